@@ -122,7 +122,8 @@
 //!
 //! Reading a corrupted row returns an error. But a damaged inner page can hide rows, and the others would read as a state
 //! that never was. So every page has a checksum in a file beside this one ([`sums`]), with which it is compared whenever it is
-//! read from the disk. A start therefore reads little, however large the file is. Without valid checksums, as after an earlier
+//! read from the disk. A start therefore reads little, however large the file is; [`scrub`] reads the rest later.
+//! Without valid checksums, as after an earlier
 //! release has written the file, every page in use is verified first. Of 400 random flips of single bits, half of which hit
 //! used parts of the file, none went unnoticed. One case escapes: a flipped bit in the header that selects the older of the
 //! last two checkpoints, which is intact but outdated. Replaying the journal detects that, because its last purged entry must
@@ -145,6 +146,7 @@ mod model;
 mod parts;
 mod queue;
 mod read;
+mod scrub;
 mod snapshot;
 mod staging;
 mod sums;
@@ -245,7 +247,7 @@ struct Counters {
 #[derive(Debug)]
 struct Abandon {
     shared: Arc<Shared>,
-    tasks: [tokio::task::AbortHandle; 2],
+    tasks: [tokio::task::AbortHandle; 3],
 }
 
 impl Store {
@@ -263,7 +265,8 @@ impl Store {
         let (ended_sender, ended) = watch::channel(false);
         let flusher = spawner.spawn(flush::run(shared.clone(), ended_sender)).abort_handle();
         let vacuum = spawner.spawn(vacuum::run(shared.clone())).abort_handle();
-        let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum] });
+        let scrub = spawner.spawn(scrub::run(shared.clone())).abort_handle();
+        let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum, scrub] });
         Ok(Self { shared, ended, _abandon: abandon })
     }
 

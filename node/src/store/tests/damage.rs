@@ -194,3 +194,37 @@ async fn checksums_that_are_void_are_made_anew() {
     disk.remove("store.redb.sums").unwrap();
     reopen(&disk).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn damage_that_nobody_reads_is_found_in_the_background() {
+    let disk = SimulatedDisk::new();
+    let store = open_with(&disk, idle_config()).await;
+    let entity = |number: u32| EntityChange {
+        key: key(&format!("{number:03}")),
+        version: 1,
+        deleted: false,
+        events: vec![event(1, format!("event {number:03}{:3000}", ""))],
+        snapshot: None,
+        beginning: None,
+    };
+    let (entities, expired) = ((0..400).map(entity).collect(), RowBounds::default());
+    store
+        .write(Changes { shard: SHARD, head: head(1), entities, outcomes: vec![], expired, agenda: vec![] })
+        .await
+        .unwrap();
+    store.close().await.unwrap();
+    let backend = disk.process_killed().open("store.redb").unwrap();
+    let mut bytes = vec![0; backend.len().unwrap() as usize];
+    backend.read(0, &mut bytes).unwrap();
+    for is_damaged in [false, true] {
+        let (disk, fatal) = (disk.process_killed(), Fatal::default());
+        // Some slices into its table.
+        for place in (0..bytes.len()).filter(|place| is_damaged && bytes[*place..].starts_with(b"event 333")) {
+            disk.flip_bit("store.redb", place * 8);
+        }
+        let _store = open_with(&disk, fatal.config()).await;
+        assert!(fatal.said().is_empty(), "a start does not read it");
+        Seams::simulated(1).spawner.sleep(Duration::from_secs(600)).await;
+        assert_eq!(fatal.said().iter().any(|said| said.contains("is damaged")), is_damaged);
+    }
+}
