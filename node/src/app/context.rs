@@ -129,7 +129,6 @@ impl Node {
             self.open(identity, cluster, &peers, listener, answerer).await?;
         let disk_is_low = Arc::new(AtomicBool::new(self.disk_is_low()));
         let notices = Arc::new(Notices::default());
-        notices.of_disk(Arc::downgrade(&self.disk), config.store.reserve.0, seams);
         notices.of_keys(&self.guard);
         observe::files(&self.metrics, &journal, &store);
         let groups = Groups::new(identity.node, peers.clone(), seams);

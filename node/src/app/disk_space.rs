@@ -21,11 +21,13 @@ const RESERVE_PART: u64 = 20;
 
 /// Looks at this node's disk until dropped. `reserve` is the space that is kept free.
 pub(super) async fn watch(context: Arc<NodeContext>, disk: Weak<dyn Disk>, reserve: u64, seams: Seams) {
-    let mut is_low = false;
+    let (mut is_low, trend) = (false, Arc::default());
+    context.notices.of_disk(disk.clone(), reserve, Arc::clone(&trend));
     loop {
         let disk = disk.clone();
         let space = seams.spawner.blocking(move || disk.upgrade().and_then(|disk| disk.space().ok())).await;
         if let Some(space) = space {
+            trend.lock().note(seams.clock.now(), space.free);
             let was_low = is_low;
             is_low = is_low_on(space, reserve, was_low);
             if is_low != was_low {

@@ -9,6 +9,7 @@ mod compaction;
 mod conflicts;
 mod context;
 mod disk_space;
+mod disk_trend;
 mod drain;
 mod gather;
 pub(crate) mod notices;
