@@ -32,7 +32,7 @@ enum Reading {
 }
 
 macro_rules! meter {
-    ($meter:ident, $kind:literal, $retention:expr) => {
+    ($meter:ident, $kind:literal, $retention:expr, $factor:literal $(, $more:item)*) => {
         struct $meter;
 
         impl Entity for $meter {
@@ -54,17 +54,34 @@ macro_rules! meter {
             }
 
             fn evolve(state: &mut Total, Reading::Read { units }: &Reading) {
-                state.total += units;
+                state.total += units * $factor;
             }
+
+            $($more)*
         }
     };
 }
 
-meter!(LastReadings, "last-readings", Retention::Last(KEPT));
-meter!(NewReadings, "new-readings", Retention::For(TIME));
+meter!(LastReadings, "last-readings", Retention::Last(KEPT), 1);
+meter!(NewReadings, "new-readings", Retention::For(TIME), 1);
+meter!(Unconverted, "last-readings", Retention::Last(KEPT), 1000, const STATE_VERSION: u32 = 1;);
+meter!(
+    Converted,
+    "last-readings",
+    Retention::Last(KEPT),
+    1000,
+    const STATE_VERSION: u32 = 1;,
+    fn upcast_state(version: u32, state: &Value) -> Option<Total> {
+        (version == 0).then_some(Total { total: state["total"].as_u64()? * 1000 })
+    }
+);
 
 async fn start(disk: &SimulatedDisk, seams: &Seams) -> app::Handle {
-    let kinds = Registry::built_in().add(LastReadings).unwrap().add(NewReadings).unwrap();
+    start_release(LastReadings, disk, seams).await
+}
+
+async fn start_release(meter: impl Entity, disk: &SimulatedDisk, seams: &Seams) -> app::Handle {
+    let kinds = Registry::built_in().add(meter).unwrap().add(NewReadings).unwrap();
     let mut config = support::config();
     config.cluster.shards = 1;
     start_with(kinds, config, Arc::new(disk.clone()), seams).await
@@ -183,5 +200,29 @@ async fn of_an_erased_entity_only_that_is_left() {
     let other = Call::new("document", "none", "", "", "none");
     let answer = caller.erase(&other).await.unwrap();
     assert!(matches!(decode(&answer), Response::Refused(refusal) if refusal.code == Code::NotFound));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_summary_of_another_state_version_is_converted_or_refused() {
+    let (seams, disk) = (Seams::simulated(3), SimulatedDisk::new());
+    let node = start(&disk, &seams).await;
+    let caller = caller(&seams);
+    read_meter(&caller, "last-readings", 1, 60).await;
+    seams.spawner.sleep(Duration::from_secs(1000)).await;
+    node.shutdown().await.unwrap();
+    let state = async || match decode(&caller.read("last-readings", "m").await.unwrap()) {
+        Response::State { state, .. } => Ok(serde_json::from_slice::<Value>(state).unwrap()),
+        Response::Refused(refusal) => Err(refusal.code),
+        other => panic!("{other:?}"),
+    };
+
+    let node = start_release(Unconverted, &disk, &seams).await;
+    assert_eq!(state().await, Err(Code::Internal), "20,040 would mix both units");
+    node.shutdown().await.unwrap();
+
+    let node = start_release(Converted, &disk, &seams).await;
+    assert_eq!(state().await, Ok(json!({"total": 60_000})));
+    assert_eq!(total_at(&caller, "last-readings", Moment::Version(45)).await, Ok(45_000.into()));
     node.shutdown().await.unwrap();
 }

@@ -68,6 +68,9 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// Parses the output of [`Self::state_json`].
     fn state_from_json(&self, json: &[u8]) -> Result<State, Error>;
+
+    /// Converts a state that was written with another state version.
+    fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error>;
 }
 
 /// The state of one entity at one version. Immutable while it is shared; cheap to clone.
@@ -291,6 +294,14 @@ impl<E: Entity> Kind for Erased<E> {
             Ok(state) => Ok(State::new(state)),
             Err(error) => Err(Error::StateUnreadable { kind: E::KIND, message: error.to_string() }),
         }
+    }
+
+    fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error> {
+        let convert = || E::upcast_state(version, &serde_json::from_slice(json).ok()?);
+        contain(E::KIND, "upcast_state", convert)?.map(State::new).ok_or_else(|| Error::StateUnreadable {
+            kind: E::KIND,
+            message: format!("it has STATE_VERSION {version} and its events are removed; convert it in upcast_state"),
+        })
     }
 }
 

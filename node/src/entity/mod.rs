@@ -109,8 +109,8 @@ pub trait Entity: Send + Sync + 'static {
     /// the state. States that are stored with another version are ignored, and their entities are folded anew from all events.
     const STATE_VERSION: u32 = 0;
 
-    /// How long events are kept. What is removed can neither be read nor folded anew, so [`State`](Self::State) must go on reading
-    /// what earlier releases have written.
+    /// How long events are kept. What is removed can neither be read nor folded anew, so another
+    /// [`STATE_VERSION`](Self::STATE_VERSION) needs [`upcast_state`](Self::upcast_state).
     const RETENTION: Retention = Retention::Forever;
 
     /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients are told
@@ -171,6 +171,14 @@ pub trait Entity: Send + Sync + 'static {
     /// fields. `event_type` and `data` are as they are stored. `None` if it cannot be converted.
     fn upcast(event_type: &str, data: &serde_json::Value) -> Option<Self::Event> {
         let _ = (event_type, data);
+        None
+    }
+
+    /// Converts a state of another [`STATE_VERSION`](Self::STATE_VERSION) whose events [`RETENTION`](Self::RETENTION) has removed.
+    /// The result must be what [`evolve`](Self::evolve) would make of those events, because replicas remove them at different
+    /// times. With `None` the entity is not served, and nothing of it is lost.
+    fn upcast_state(version: u32, state: &serde_json::Value) -> Option<Self::State> {
+        let _ = (version, state);
         None
     }
 }

@@ -12,8 +12,8 @@ use berth_shared::seam::BootInstant;
 
 use crate::entity::erased::State;
 use crate::entity::{Registry, Timestamp};
-use crate::record::{EventBody, is_tombstone};
-use crate::shard::machine::fold;
+use crate::record::is_tombstone;
+use crate::shard::summary::fold_stored;
 use crate::shard::{Shard, refold};
 use crate::store::{self, EventsPage, Store, StoredEntity, StoredEvent};
 
@@ -243,12 +243,10 @@ impl History {
 
     /// Folds those of `events`, which directly follow the folded ones, up to the final version.
     fn fold_events(&self, folding: Folding, events: Vec<StoredEvent>) -> Option<Folding> {
-        let Folding { state, mut folded, until } = folding;
-        let wanted = events.into_iter().take_while(|event| event.version <= until).inspect(|event| {
-            folded = event.version;
-        });
-        let bodies = wanted.map(|event| EventBody { event_type: event.event_type, data: event.data });
-        let state = fold(&self.registry, &self.key, state, bodies)?;
+        let Folding { state, folded, until } = folding;
+        let wanted = &events[..events.partition_point(|event| event.version <= until)];
+        let folded = wanted.last().map_or(folded, |last| last.version);
+        let state = fold_stored(&self.registry, &self.key, state, wanted)?;
         Some(Folding { state, folded, until })
     }
 }

@@ -14,9 +14,10 @@ use berth_shared::planted::{self, Bug};
 
 use crate::entity::Registry;
 use crate::entity::erased::State;
-use crate::record::{AgendaChange, Batch, EventBody, Outcome, Received, Record, SUMMARY, is_tombstone, received_row};
+use crate::record::{AgendaChange, Batch, EventBody, Outcome, Received, Record, is_tombstone, received_row};
 use crate::shard::agenda::Agenda;
 use crate::shard::entities::{Entities, Resident, Unsnapshotted};
+use crate::shard::summary::fold_stored;
 use crate::shard::window::{RowId, Window, expires_micros, lane_of};
 use crate::store::{
     Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEntity, StoredEvent,
@@ -333,12 +334,11 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<StoredEnti
             read.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an entity snapshot")).ok()
         }),
     };
-    let events = stored.events.iter().map(|e| EventBody { event_type: e.event_type.clone(), data: e.data.clone() });
     let unsnapshotted = Unsnapshotted {
         events: stored.events.len() as u32,
         bytes: stored.events.iter().map(|e| e.data.len() as u64).sum(),
     };
-    let state = start.and_then(|start| fold(registry, key, start, events));
+    let state = start.and_then(|start| fold_stored(registry, key, start, &stored.events));
     let folded_bytes = stored.snapshot.map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
     let (version, deleted) = (stored.version, stored.deleted);
     Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted }
@@ -356,12 +356,6 @@ pub fn fold(
     for event in events {
         if is_tombstone(&event.event_type) {
             state = kind.initial();
-            continue;
-        }
-        if event.event_type == SUMMARY {
-            let read = kind.state_from_json(&event.data);
-            state =
-                read.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read a summary")).ok()?;
             continue;
         }
         let evolved = kind.evolve(state, &event);

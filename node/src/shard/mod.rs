@@ -21,6 +21,7 @@ pub mod reader;
 mod refold;
 pub mod residency;
 pub mod speculation;
+mod summary;
 pub mod table;
 pub mod time;
 mod trimming;

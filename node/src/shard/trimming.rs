@@ -6,9 +6,9 @@ use std::time::Duration;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-use super::Shard;
+use super::{Shard, summary};
 use crate::entity::Retention;
-use crate::record::{EventBody, SUMMARY, is_tombstone};
+use crate::record::{EventBody, is_tombstone};
 use crate::store::{self, Span, StoredEvent};
 
 /// Entities looked at per step.
@@ -68,11 +68,13 @@ impl Shard {
         let (Some(event), Some(state)) = (self.event(key, last).await?, self.state_at(key, last).await?) else {
             return Ok(());
         };
-        let EventBody { event_type, data } = match is_tombstone(&event.event_type) {
-            true => EventBody::trimmed_tombstone(),
-            false => EventBody { event_type: SUMMARY.into(), data: state },
+        let Some(kind) = self.registry.get(key.kind()) else { return Ok(()) };
+        let beginning = if is_tombstone(&event.event_type) {
+            let EventBody { event_type, data } = EventBody::trimmed_tombstone();
+            StoredEvent { event_type, data, metadata: bytes::Bytes::new(), ..event }
+        } else {
+            summary::of(&event, state, kind.state_version())
         };
-        let beginning = StoredEvent { event_type, data, metadata: bytes::Bytes::new(), ..event };
         self.load(vec![key.clone()]).await?;
         self.store.room().await?;
         let machine = self.machine();
