@@ -62,10 +62,16 @@ impl Clock for SystemClock {
     }
 }
 
+#[cfg(not(target_vendor = "apple"))]
+const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;
+/// Apple's systems have no CLOCK_BOOTTIME. Their CLOCK_MONOTONIC goes on while the machine sleeps: see their `clock_gettime(3)`.
+#[cfg(target_vendor = "apple")]
+const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
+
 /// CLOCK_BOOTTIME, for callers that can hold no clock, such as the consensus library's runtime.
 pub fn system_now() -> BootInstant {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = rustix::time::clock_gettime(BOOT_CLOCK);
     BootInstant(time.tv_sec.cast_unsigned() * 1_000_000_000 + time.tv_nsec.cast_unsigned())
 }
 
