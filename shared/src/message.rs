@@ -99,6 +99,7 @@ pub struct Execute<'a> {
     pub id: &'a str,
     pub command: &'a str,
     /// JSON arguments.
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub body: &'a [u8],
     pub precondition: Precondition,
     pub principal: &'a str,
@@ -149,6 +150,7 @@ pub enum Response<'a> {
     State {
         version: Version,
         /// JSON.
+        #[serde(serialize_with = "serde_bytes::serialize")]
         state: &'a [u8],
         seen: Seen,
     },
@@ -160,6 +162,7 @@ pub enum Response<'a> {
     },
     /// JSON: an array of kind descriptions.
     Kinds {
+        #[serde(serialize_with = "serde_bytes::serialize")]
         json: &'a [u8],
     },
     Report(Box<NodeReport>),
@@ -179,6 +182,7 @@ pub enum Response<'a> {
     Stale {
         /// Bounds the staleness: everything acknowledged longer ago than this is included. `None` if the replica cannot tell.
         lag_micros: Option<u64>,
+        #[serde(serialize_with = "serde_bytes::serialize")]
         answer: &'a [u8],
     },
     Events {
@@ -245,8 +249,10 @@ pub struct ListedEntity<'a> {
 pub struct Executed<'a> {
     pub version: Version,
     /// JSON.
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub reply: &'a [u8],
     /// JSON; absent if it was not requested.
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub state: Option<&'a [u8]>,
     /// True for the stored outcome of an earlier request with the same idempotency key.
     pub replayed: bool,
@@ -267,6 +273,7 @@ pub struct Event<'a> {
     /// Microseconds since 1970, strictly increasing per shard.
     pub time_micros: u64,
     /// JSON.
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub data: &'a [u8],
     /// Name of the credential that caused the event; empty if it is not known.
     pub principal: &'a str,
@@ -294,6 +301,7 @@ pub struct EventOfVersion5<'a> {
     pub version: Version,
     pub event_type: &'a str,
     pub time_micros: u64,
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub data: &'a [u8],
 }
 

@@ -114,7 +114,7 @@ pub(super) struct Entry<'a> {
 pub(super) enum Payload<'a> {
     Blank,
     /// As laid out in [`crate::record`].
-    Batch(&'a [u8]),
+    Batch(#[serde(serialize_with = "serde_bytes::serialize")] &'a [u8]),
     /// Members as encoded in the journal.
     Membership(&'a [u8]),
 }
@@ -156,6 +156,7 @@ pub(super) struct SnapshotPart<'a> {
     pub(super) stream: u64,
     pub(super) vote: Vote,
     /// In the store's encoding, which numbers the chunks and marks the last one.
+    #[serde(serialize_with = "serde_bytes::serialize")]
     pub(super) chunk: &'a [u8],
 }
 
