@@ -79,6 +79,8 @@ pub(super) struct Connection<S> {
     unflushed: bool,
     heard_at: BootInstant,
     pinged: bool,
+    /// Set while the task lets others go first, which may add to the outbox.
+    is_gathering: bool,
     timer: Option<(BootInstant, BoxFuture<'static, ()>)>,
 }
 
@@ -99,6 +101,7 @@ impl<S: Side> Connection<S> {
             unflushed: false,
             heard_at: seams.clock.now(),
             pinged: false,
+            is_gathering: false,
             timer: None,
         }
     }
@@ -126,6 +129,13 @@ impl<S: Side> Connection<S> {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+        // The runtime runs a woken task next, which would write each frame by itself. One that wakes itself goes to the end of
+        // the queue, so the frames of all tasks that are ready now leave in one write.
+        self.is_gathering = !self.is_gathering && !self.side.with_outbox(|outbox| outbox.is_empty());
+        if self.is_gathering {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         match self.poll_rounds(context) {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(())) => Poll::Ready(Ended::Drained),

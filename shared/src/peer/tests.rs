@@ -2,6 +2,7 @@
 
 mod bounds;
 mod ending;
+mod gathering;
 mod liveness;
 
 use std::collections::HashSet;
