@@ -8,5 +8,5 @@ use berth_node::entity::Registry;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    berth_node::main_with(|| Ok(Registry::shipped()))
+    berth_node::main_with(|| Ok(Registry::all_examples()))
 }

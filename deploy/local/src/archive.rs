@@ -112,7 +112,7 @@ pub(crate) async fn verify(arguments: &VerifyArguments, seams: &Seams) -> anyhow
         None => (0..source.shards()).map(ShardId).collect(),
     };
     let folder = tempfile::tempdir().context("no temporary folder")?;
-    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(Registry::shipped()));
+    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(Registry::all_examples()));
     let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds, seams).await?;
     match entity {
         Some(key) => print_events(&store, shards[0], key)?,

@@ -168,7 +168,7 @@ async fn start_node(
     config.cluster.expect = Some(options.nodes);
     config.shard.resident_bytes_max = options.resident_cap;
     config.archive = options.archive.clone();
-    let started = app::start(config, Registry::shipped(), disk, Arc::new(Chitchat), seams.clone(), tracing).await;
+    let started = app::start(config, Registry::all_examples(), disk, Arc::new(Chitchat), seams.clone(), tracing).await;
     started.with_context(|| format!("node {}", number + 1))
 }
 

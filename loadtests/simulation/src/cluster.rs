@@ -75,7 +75,7 @@ pub async fn start_node(
     gossip: Simulated,
     seams: Seams,
 ) -> Result<app::Handle, app::Error> {
-    let (config, kinds) = (node_config(number, settings), Registry::shipped());
+    let (config, kinds) = (node_config(number, settings), Registry::all_examples());
     app::start(config, kinds, Arc::new(disk), Arc::new(gossip), seams, Tracing::OFF).await
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use berth_shared::key;
 
 use super::erased::{self, Erased, Kind, contain, read_event};
-use super::kinds::{Account, Cart, Counter, Document, Topic, Transfer};
+use super::kinds::{Account, Cart, Counter, Document, Reminder, Topic, Transfer};
 use super::{Entity, EntityKey, Message, describe};
 use crate::record::{EventBody, is_tombstone};
 
@@ -60,10 +60,17 @@ impl Registry {
         added.expect("the built-in kinds follow the rules, as every test of this crate that starts with them shows")
     }
 
-    /// The kinds of the shipped programs: those of [`Self::built_in`], `topic` and `transfer`.
+    /// The kinds of [`Self::built_in`], `topic` and `transfer`.
     pub fn shipped() -> Self {
         let added = Self::built_in().add(Topic).and_then(|kinds| kinds.add(Transfer));
         added.expect("the shipped kinds follow the rules, as every test of the programs shows")
+    }
+
+    /// The kinds of `berth-node` and `berth`: those of [`Self::shipped`], and `reminder`. Not for other programs: a release may add
+    /// a kind here whose name one of theirs has.
+    #[doc(hidden)]
+    pub fn all_examples() -> Self {
+        Self::shipped().add(Reminder).expect("the examples follow the rules, as every test of the programs shows")
     }
 
     /// Lets other entities react to what happens to those of a kind. The messages belong to the same commit; if the function

@@ -151,7 +151,7 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
 
     let kinds = gateway.get("/v1/kinds").await.json();
     let names: Vec<&Value> = kinds["kinds"].as_array().unwrap().iter().map(|kind| &kind["kind"]).collect();
-    assert_eq!(names, ["account", "cart", "counter", "document", "topic", "transfer"]);
+    assert_eq!(names, ["account", "cart", "counter", "document", "reminder", "topic", "transfer"]);
     assert!(gateway.get("/v1/kinds/cart").await.json()["commands"]["add-item"].is_object());
     local.stop("TERM").await;
 }

@@ -5,6 +5,7 @@ pub mod account;
 pub mod cart;
 pub mod counter;
 pub mod document;
+pub mod reminder;
 pub mod topic;
 pub mod transfer;
 
@@ -12,5 +13,6 @@ pub use account::Account;
 pub use cart::Cart;
 pub use counter::Counter;
 pub use document::Document;
+pub use reminder::Reminder;
 pub use topic::Topic;
 pub use transfer::Transfer;
