@@ -128,9 +128,22 @@ impl Store {
         after: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.agenda_within(shard, prefix, after, limit, usize::MAX)
+    }
+
+    /// Like [`Self::agenda`], with rows of `bytes_max` together at most. A single row may be larger.
+    pub fn agenda_within(
+        &self,
+        shard: ShardId,
+        prefix: &[u8],
+        after: &[u8],
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
         let look = |queue: &Queue| {
-            let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
+            // The newest first: a row that it removes must not count towards the limit.
+            let layers = [Some(queue.filling()), queue.writing().map(Arc::as_ref)];
             let mut pending = BTreeMap::new();
             for layer in layers.into_iter().flatten().filter_map(|layer| layer.shard(shard)) {
                 let mut written = 0;
@@ -139,8 +152,7 @@ impl Store {
                     if !key.starts_with(prefix) || written == limit {
                         break;
                     }
-                    written += usize::from(row.is_some());
-                    pending.insert(key.clone(), row.clone());
+                    written += usize::from(pending.entry(key.clone()).or_insert_with(|| row.clone()).is_some());
                 }
             }
             pending
@@ -151,19 +163,30 @@ impl Store {
         let table = transaction.open_table(AGENDA).map_err(redb::Error::from)?;
         let start = start.map(|key| layout::agenda_key(shard, generation, key));
         let prefix = layout::agenda_key(shard, generation, prefix);
-        // So many that enough are left if every pending change removes one.
+        let (mut count, mut bytes) = (0, 0);
         let stored = table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))?;
-        for row in stored.take(limit.saturating_add(pending.len())) {
+        for row in stored {
             let (key, row) = row?;
-            if !key.value().starts_with(&prefix) {
+            if !key.value().starts_with(&prefix) || count == limit || bytes > bytes_max {
                 break;
             }
             let content = layout::decode_agenda(key.value(), row.value());
             let content = content.map_err(|error| Error::damaged("agenda", key.value(), error))?;
             let own = Bytes::copy_from_slice(&key.value()[GENERATION_BYTES..]);
-            pending.entry(own).or_insert_with(|| Some(Bytes::copy_from_slice(content)));
+            if let Some(row) = pending.entry(own).or_insert_with(|| Some(Bytes::copy_from_slice(content))) {
+                count += 1;
+                bytes += row.len();
+            }
         }
-        Ok(pending.into_iter().filter_map(|(key, row)| Some((key, row?))).take(limit).collect())
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for (key, row) in pending.into_iter().filter_map(|(key, row)| Some((key, row?))).take(limit) {
+            bytes += row.len();
+            if bytes > bytes_max && !rows.is_empty() {
+                break;
+            }
+            rows.push((key, row));
+        }
+        Ok(rows)
     }
 
     /// Visits every outcome in a shard's window, each lane by ascending row, to rebuild an index at startup. Blocks.

@@ -61,3 +61,16 @@ async fn rows_go_with_their_shard() {
     target.delete(SHARD).await.unwrap();
     assert_eq!(read(&target, "", "", 9), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_page_has_no_gaps_and_is_bounded_by_bytes() {
+    let store = open_with(&SimulatedDisk::new(), idle_config()).await;
+    store.write(with_rows(1, vec![put("a1", "11"), put("a2", "22"), put("a3", "33"), put("a4", "44")])).await.unwrap();
+    let layer = store.take_layer().unwrap();
+    store.write(with_rows(2, vec![removed("a1")])).await.unwrap();
+    assert_eq!(read(&store, "a", "", 1), ["a2=22"]);
+    store.write_layer(&layer);
+    store.drop_layer();
+    let lengths = [1, 4, 5, 6].map(|bytes_max| store.agenda_within(SHARD, b"a", b"", 9, bytes_max).unwrap().len());
+    assert_eq!(lengths, [1, 2, 2, 3]);
+}
