@@ -101,6 +101,10 @@ pub struct ShardConfig {
     pub resident_bytes_max: ByteSize,
     /// Limit on waiting commands, per shard. Further ones are refused as overloaded.
     pub mailbox_max: usize,
+    /// If false, messages are parked instead of run, and timers are put off.
+    pub agenda: bool,
+    /// Limit on pending and parked messages, per node. Beyond it, all nodes refuse commands that send.
+    pub agenda_max: ByteSize,
     /// Limit on unanswered commands, per entity. Further ones are refused as overloaded.
     pub entity_queue_max: usize,
     /// Memory for unanswered commands, per node. Further ones are refused as overloaded.
@@ -222,6 +226,8 @@ impl Default for ShardConfig {
         Self {
             resident_bytes_max: ByteSize(256 << 20),
             mailbox_max: 1024,
+            agenda: true,
+            agenda_max: ByteSize(1 << 30),
             entity_queue_max: 128,
             commands_size: ByteSize(256 << 20),
             batches_in_flight_max: 4,
@@ -439,6 +445,7 @@ impl Validate for ClusterConfig {
 impl Validate for ShardConfig {
     fn validate(&self) -> Result<(), config::Error> {
         within("resident_bytes_max", self.resident_bytes_max, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
+        within("agenda_max", self.agenda_max, ByteSize(64 << 10)..=ByteSize(1 << 40))?;
         within("mailbox_max", self.mailbox_max, 1..=1_000_000)?;
         within("entity_queue_max", self.entity_queue_max, 1..=1_000_000)?;
         within("commands_size", self.commands_size, ByteSize(32 << 20)..=ByteSize(1 << 40))?;

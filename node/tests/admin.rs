@@ -267,3 +267,41 @@ async fn replicas_that_contradict_each_other_are_told() {
     let metrics = get(&seams, "GET", "/metrics").await.2;
     assert!(metrics.lines().any(|line| line.starts_with("berth_node_conflicting_shards{") && line.ends_with(" 1")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_stops_the_agenda_and_drops_a_message() {
+    let (seams, disk) = (Seams::simulated(1), Arc::new(SimulatedDisk::new()));
+    let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
+    config.cluster.shards = 4;
+    config.shard.agenda = false;
+    config.shard.agenda_max.0 = 64 << 10;
+    let node = support::start_with(Registry::shipped(), config.clone(), disk.clone(), &seams).await;
+    let transfer = async |id: &str| {
+        let call = Call::new("transfer", id, "start", r#"{"from":"a","to":"b","amountCents":1}"#, id);
+        matches!(decode(&Caller::new(&seams, 4).execute(&call).await.unwrap()), Response::Executed(_))
+    };
+    for id in 0..16 {
+        assert!(transfer(&id.to_string()).await);
+    }
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    assert!(!transfer("more").await, "16 parked messages count as 64 KiB");
+    let agenda = json(&seams, "/v1/agenda").await;
+    assert_eq!((&agenda["parkedCount"], &agenda["parked"][0]["message"]), (&16.into(), &"transfer/0@1.0".into()));
+    let path = format!("/v1/agenda/{}", agenda["parked"][0]["id"].as_str().unwrap());
+    for (method, status) in [("POST", "409 Conflict"), ("DELETE", "204 No Content"), ("DELETE", "404 Not Found")] {
+        assert_eq!(get(&seams, method, &path).await.0, format!("HTTP/1.1 {status}"));
+    }
+    node.shutdown().await.unwrap();
+
+    config.shard.agenda = true;
+    let node = support::start_with(Registry::shipped(), config, disk, &seams).await;
+    seams.spawner.sleep(Duration::from_secs(5)).await;
+    assert_eq!(json(&seams, "/v1/agenda").await["parkedCount"], 0);
+    for (id, reason) in [("0", "failed"), ("1", "not-open")] {
+        let answer = Caller::new(&seams, 4).read("transfer", id).await.unwrap();
+        let Response::State { state, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
+        assert_eq!(serde_json::from_slice::<Value>(state).unwrap()["reason"], reason);
+    }
+    assert!(transfer("more").await);
+    node.shutdown().await.unwrap();
+}

@@ -11,11 +11,14 @@ use super::{Admin, json};
 
 /// Messages and timers of the shards that this node owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct AgendaView {
-    /// Shards whose owner did not take messages so far.
+    /// Pairs of shards whose deliveries have not caught up for 100 ms or more.
     pub waiting: Vec<WaitingView>,
     /// Messages that are set aside. Those behind them, between the same entities, wait.
     pub parked: Vec<ParkedView>,
+    /// Number of parked messages; `parked` lists the first ones of each shard.
+    pub parked_count: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -27,6 +30,8 @@ pub struct WaitingView {
     pub to: u16,
     /// Age of the oldest message.
     pub seconds: u64,
+    pub messages: usize,
+    pub bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -66,7 +71,7 @@ async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Respo
         Some(true) => StatusCode::NO_CONTENT.into_response(),
         Some(false) => {
             let head = (StatusCode::CONFLICT, "not-handled", "Conflict");
-            admin.problem(head, "the receiver still cannot handle the message; the node's log says why", uri)
+            admin.problem(head, "an earlier message is parked, or the receiver still fails; see the node's log", uri)
         }
         None => {
             let head = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");

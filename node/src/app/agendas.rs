@@ -7,9 +7,11 @@ use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::context::NodeContext;
 use super::stages::Stage;
 use crate::admin::agenda::{self, AgendaView, ParkedView, WaitingView};
-use crate::shard::agenda::{Envelope, Rows};
+use crate::config::ShardConfig;
+use crate::shard::agenda::{Envelope, Rows, is_parked};
 use crate::shard::table::{Hosted, ShardTable};
 
 /// Messages that are shown per shard.
@@ -33,17 +35,8 @@ impl agenda::Agendas for Agendas {
             let mut view = AgendaView::default();
             for hosted in table.iter().flat_map(|table| owned(table)) {
                 view.waiting.extend(waiting(&hosted, now));
-                let parked = hosted.shard.agenda(Rows::parked(&[]), SHOWN_MAX).await;
-                let parked = parked
-                    .inspect_err(|error| tracing::error!(%error, "cannot read the messages that are set aside"))
-                    .unwrap_or_default();
-                let read = parked.iter().filter_map(|(key, row)| Some((key, Envelope::read(row)?)));
-                view.parked.extend(read.map(|(key, envelope)| ParkedView {
-                    id: format!("{}-{}", hosted.shard.id(), hex(key)),
-                    message: envelope.id(),
-                    to: envelope.to,
-                    command: envelope.command,
-                }));
+                view.parked_count += hosted.shard.machine().agenda.parked();
+                view.parked.extend(parked(&hosted).await);
             }
             view
         })
@@ -53,12 +46,9 @@ impl agenda::Agendas for Agendas {
         let table = self.shard_table();
         Box::pin(async move {
             let (shard, key) = id.split_once('-')?;
-            let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key)?);
+            let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key).filter(|key| is_parked(key))?);
             let hosted = owned(&*table?).find(|hosted| hosted.shard.id() == shard)?;
-            // The rows from this key on.
-            let before = key.split_last().map(|(last, rest)| [rest, &[last.saturating_sub(1)]].concat())?;
-            let rows = hosted.shard.agenda(Rows::parked(&before), SHOWN_MAX).await.ok()?;
-            let (key, row) = rows.into_iter().find(|(found, _)| *found == key)?;
+            let (key, row) = hosted.shard.agenda_rows(vec![key.into()]).await.ok()?.into_iter().next()?;
             let done = match is_dropped {
                 true => hosted.errands.discard(&key, &row),
                 false => hosted.errands.again(&key, &row),
@@ -77,24 +67,72 @@ fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Hosted>> + use<> {
 
 fn waiting(hosted: &Hosted, now_micros: u64) -> Vec<WaitingView> {
     let machine = hosted.shard.machine();
-    let waiting = machine.agenda.waiting.iter().map(|(to, since)| WaitingView {
-        shard: hosted.shard.id().0,
-        to: to.0,
-        seconds: now_micros.saturating_sub(*since) / 1_000_000,
+    let waiting = machine.agenda.pending.iter().filter_map(|(to, pending)| {
+        Some(WaitingView {
+            shard: hosted.shard.id().0,
+            to: to.0,
+            seconds: now_micros.saturating_sub(pending.since_micros()?) / 1_000_000,
+            messages: pending.messages(),
+            bytes: pending.bytes(),
+        })
     });
     waiting.collect()
 }
 
-/// A sentence for `berth status`, if something is wrong.
-pub(super) fn notice(table: &ShardTable, now_micros: u64) -> Option<String> {
+async fn parked(hosted: &Hosted) -> Vec<ParkedView> {
+    let (mut shown, mut after) = (Vec::new(), Vec::new());
+    while shown.len() < SHOWN_MAX {
+        let rows = hosted.shard.agenda(Rows::parked(&after), SHOWN_MAX - shown.len()).await;
+        let rows = rows.inspect_err(|error| tracing::error!(%error, "cannot read parked messages")).unwrap_or_default();
+        let Some((last, _)) = rows.last() else { break };
+        after = last.to_vec();
+        let read = rows.iter().filter_map(|(key, row)| Some((key, Envelope::read(row)?)));
+        shown.extend(read.map(|(key, envelope)| ParkedView {
+            id: format!("{}-{}", hosted.shard.id(), hex(key)),
+            message: envelope.id(),
+            to: envelope.to,
+            command: envelope.command,
+        }));
+    }
+    shown
+}
+
+/// True if the shards that this node owns hold as many messages as they may.
+pub(super) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
+    owned(table).map(|hosted| hosted.shard.machine().agenda.bytes()).sum::<usize>() >= config.agenda_max.as_usize()
+}
+
+/// Stops new work that sends while any live node is full. Messages never wait for room, so a shard between clients and an absent
+/// one would otherwise grow without bound.
+pub(super) fn apply_back_pressure(context: &NodeContext, is_full_here: bool) {
+    let members = context.gossip.members().borrow().clone();
+    let mut others = members.iter().filter(|member| member.node != context.identity.node);
+    let is_congested = is_full_here || others.any(|member| member.suspected.is_none() && member.facts.agenda_is_full);
+    for hosted in context.shard_table.all() {
+        hosted.shard.machine().agenda.is_congested = is_congested;
+    }
+}
+
+/// A sentence for `berth status`, if messages are held up.
+pub(super) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
+    let mut parts = Vec::new();
+    if !config.agenda {
+        parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
+    }
+    if is_full(table, config) {
+        parts.push("shard.agenda_max is reached, so commands that send are refused".to_owned());
+    }
+    let waiting: Vec<_> = owned(table).flat_map(|hosted| waiting(&hosted, now_micros)).collect();
+    let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
+    if let Some(WaitingView { to, seconds: seconds @ 1.., .. }) = oldest {
+        let pending: usize = waiting.iter().map(|waiting| waiting.messages).sum();
+        parts.push(format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
+    }
     let parked: usize = owned(table).map(|hosted| hosted.shard.machine().agenda.parked()).sum();
     if parked > 0 {
-        return Some(format!(
-            "{parked} messages cannot be handled by their receivers: see /v1/agenda on its admin port"
-        ));
+        parts.push(format!("{parked} messages cannot be handled by their receivers"));
     }
-    let oldest = owned(table).flat_map(|hosted| waiting(&hosted, now_micros)).max_by_key(|waiting| waiting.seconds)?;
-    (oldest.seconds >= 10).then(|| format!("messages to shard {} wait for {} s", oldest.to, oldest.seconds))
+    (!parts.is_empty()).then(|| format!("{}: see /v1/agenda on its admin port", parts.join("; ")))
 }
 
 /// Age of the oldest message that an owner did not take, and the number of those that are set aside.

@@ -11,6 +11,7 @@ use berth_shared::report::{Load, Member, NodeState};
 use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::watch;
 
+use super::agendas;
 use super::context::NodeContext;
 use super::stages::Stage;
 use crate::cluster::membership::Facts;
@@ -49,7 +50,9 @@ impl Announcer {
             let state = self.stage.borrow_and_update().state();
             // A new plan is published at once, because peers fetch it as soon as they hear of its epoch.
             plan.borrow_and_update();
-            self.context.gossip.publish(facts(&self.context, &self.config, state, load));
+            let facts = facts(&self.context, &self.config, state, load);
+            agendas::apply_back_pressure(&self.context, facts.agenda_is_full);
+            self.context.gossip.publish(facts);
             let changed = async {
                 tokio::select! {
                     biased;
@@ -75,6 +78,7 @@ pub(super) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         version: SOFTWARE.to_owned(),
         load,
         disk_is_low: context.disk_is_low.load(Ordering::Relaxed),
+        agenda_is_full: agendas::is_full(&context.shard_table, &config.shard),
         led: context.owners.led(),
         system: context.shard_table.system().and_then(|system| system.group.term()),
     }

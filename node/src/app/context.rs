@@ -137,7 +137,7 @@ impl Node {
         let shard_table = ShardTable::new(config.cluster.shards);
         observe::shards(&self.metrics, &owners, &shard_table);
         observe::agendas(&self.metrics, &shard_table, seams);
-        notices.of_messages(&shard_table, seams);
+        notices.of_messages(&shard_table, &config.shard, seams);
         let residency = Residency::with_keys(config.shard.resident_bytes_max.as_usize(), config.shard.keys_bytes());
         observe::residency(&self.metrics, &residency);
         let (plans, moves) = (Plans::default(), Arc::new(Moves::default()));
@@ -149,6 +149,7 @@ impl Node {
         let clock_correction = clocks::Correction::default();
         notices.of_clock(&clock_correction);
         let outlet = Outlet {
+            gossip: gossip.clone(),
             owners: owners.clone(),
             plans: plans.clone(),
             shard_table: shard_table.clone(),
@@ -168,6 +169,7 @@ impl Node {
             shard_table: shard_table.clone(),
             peers: peers.clone(),
             outlet: Arc::new(outlet),
+            runs_agenda: config.shard.agenda,
             batches: self.metrics.batches.clone(),
             moves_max: config.cluster.moves_per_node,
             disk_is_low: disk_is_low.clone(),
@@ -270,6 +272,7 @@ impl Node {
             version: SOFTWARE.to_owned(),
             load: Load::default(),
             disk_is_low: self.disk_is_low(),
+            agenda_is_full: false,
             led: Vec::new(),
             system: None,
         };

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::disk_trend::Trend;
 use super::{agendas, clocks, disk_space};
 use crate::archive::Progress;
+use crate::config::ShardConfig;
 use crate::disk::Disk;
 use crate::shard::table::ShardTable;
 
@@ -50,9 +51,10 @@ impl Notices {
         }));
     }
 
-    pub(super) fn of_messages(&self, shard_table: &Arc<ShardTable>, seams: &Seams) {
+    pub(super) fn of_messages(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, seams: &Seams) {
+        let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
-        self.0.lock().push(Box::new(move || agendas::notice(&table, clock.wall_micros())));
+        self.0.lock().push(Box::new(move || agendas::notice(&table, &config, clock.wall_micros())));
     }
 
     pub(super) fn of_archive(&self, progress: &Arc<Progress>, seams: &Seams) {

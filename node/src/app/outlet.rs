@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
 
+use crate::cluster::membership::Gossip;
 use crate::cluster::plans::Plans;
 use crate::record::Delivery;
 use crate::service::owners::Owners;
@@ -23,6 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Outlet {
     pub(super) owners: Arc<Owners>,
+    pub(super) gossip: Arc<dyn Gossip>,
     pub(super) plans: Plans,
     pub(super) shard_table: Arc<ShardTable>,
     pub(super) peers: Peers,
@@ -41,12 +43,26 @@ impl courier::Outlet for Outlet {
             None
         })
     }
+
+    fn term(&self, shard: ShardId) -> Option<Term> {
+        self.owner(shard).map(|(term, _)| term)
+    }
 }
 
 impl Outlet {
+    /// The latest owner that this node's replica or gossip knows of.
+    fn owner(&self, shard: ShardId) -> Option<(Term, NodeId)> {
+        let members = self.gossip.members().borrow().clone();
+        let heard = members.iter().filter_map(|member| {
+            let led = &member.facts.led;
+            led.binary_search_by_key(&shard, |(shard, _)| *shard).ok().map(|at| (led[at].1, member.node))
+        });
+        heard.chain(self.owners.owner(shard).map(|owner| (owner.term, owner.node))).max()
+    }
+
     /// The node that owns the shard as far as is known, and then those that may own it by now.
     fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
-        let known = self.owners.owner(shard).map(|owner| owner.node);
+        let known = self.owner(shard).map(|(_, node)| node);
         let plan = self.plans.newest();
         let planned = plan.iter().flat_map(|plan| plan.owner_of(shard).into_iter().chain(plan.replicas_of(shard)));
         let mut candidates: Vec<NodeId> = Vec::new();

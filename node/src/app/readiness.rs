@@ -123,6 +123,7 @@ mod tests {
                 version: "test".to_owned(),
                 load: Load::default(),
                 disk_is_low: false,
+                agenda_is_full: false,
                 led: led.collect(),
                 system: None,
             };

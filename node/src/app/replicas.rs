@@ -51,6 +51,8 @@ pub(crate) struct Parts {
     pub(crate) peers: Peers,
     /// Takes messages to other shards.
     pub(crate) outlet: Arc<dyn Outlet>,
+    /// The setting `shard.agenda`.
+    pub(crate) runs_agenda: bool,
     pub(crate) batches: Batches,
     /// Limit on replicas that arrive at the same time.
     pub(crate) moves_max: usize,
@@ -120,7 +122,12 @@ impl Replicas {
         let batches = self.parts.batches.clone();
         let executor::Handle { mailbox, errands, pause } =
             Executor::start(executor.clone(), shard.clone(), group.clone(), batches, seams.clone());
-        let errands = Errands { registry: registry.clone(), mailbox: errands, seams: seams.clone() };
+        let errands = Errands {
+            registry: registry.clone(),
+            mailbox: errands,
+            seams: seams.clone(),
+            runs_kinds: self.parts.runs_agenda,
+        };
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry };
         if id != SYSTEM_SHARD {
             self.parts.owners.follow(shard.clone(), &group, seams);

@@ -149,6 +149,7 @@ mod tests {
                 version: "test/1".to_owned(),
                 load: Load::default(),
                 disk_is_low: false,
+                agenda_is_full: false,
                 led: vec![],
                 system: None,
             }),

@@ -21,7 +21,9 @@ use serde_json::value::RawValue;
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::telemetry::Traceparent;
 
+use super::pending::Pending;
 use crate::entity::{Message, Timestamp};
 use crate::record::{AgendaChange, MessageNumber, RECEIVED_LANE, read_received};
 
@@ -31,8 +33,10 @@ const DUE: u8 = 4;
 /// Messages that a command from outside, or a timer, may cause, directly or through others. It ends loops that double.
 const CAUSED_MAX: u32 = 1_000_000;
 
-/// Time after which an entity is called again that could not handle a call.
+/// Interval at which an entity is called that cannot handle the call.
 pub const FAILED_CALL_MICROS: u64 = 60 * 1_000_000;
+/// A parked message counts as at least this large, because each replica keeps its key in memory.
+const PARKED_BYTES_MIN: usize = 4096;
 
 /// A message on its way.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,6 +63,9 @@ pub struct Envelope {
     pub answers: bool,
     /// How many messages it may still cause.
     pub left: u32,
+    /// The span of the command that sent it, if that is recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
 }
 
 impl Envelope {
@@ -99,6 +106,7 @@ pub struct Sending<'a> {
     pub left: Option<u32>,
     /// Number of shards in the cluster.
     pub shards: u16,
+    pub trace: Option<Traceparent>,
 }
 
 impl Sending<'_> {
@@ -119,6 +127,7 @@ impl Sending<'_> {
                 if_exists: message.if_exists,
                 answers: false,
                 left,
+                traceparent: self.traceparent(),
             })
         });
         Some(envelopes.filter_map(|envelope| self.row(&envelope, 1 + envelope.place)).collect())
@@ -139,8 +148,13 @@ impl Sending<'_> {
             if_exists: true,
             answers: true,
             left: question.left.saturating_sub(1),
+            traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
+    }
+
+    fn traceparent(&self) -> Option<String> {
+        self.trace.map(|trace| trace.text().as_str().to_owned())
     }
 
     /// `place` is that among all that the record sends.
@@ -197,10 +211,9 @@ pub fn read_sent(key: &[u8]) -> Option<(ShardId, MessageNumber)> {
     (*lane == SENT).then_some((ShardId(u16::from_be_bytes(*shard)), MessageNumber(number)))
 }
 
-/// True if one of these rows sends something to one of the shards.
-pub fn sends_to(rows: &[AgendaChange], shards: &BTreeSet<ShardId>) -> bool {
-    let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
-    !shards.is_empty() && sent.any(|(shard, _)| shards.contains(&shard))
+/// True for the key of a parked message.
+pub fn is_parked(key: &[u8]) -> bool {
+    key.first() == Some(&PARKED)
 }
 
 /// When a row is due, in microseconds since 1970.
@@ -230,6 +243,13 @@ pub fn timer(at_micros: u64, entity: &EntityKey) -> Bytes {
     [&[DUE][..], &at_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat().into()
 }
 
+/// Row of a timer that is put off into the next interval. Each entity has its own moment in an interval, so that calls are spread,
+/// and several timers of one entity become one.
+pub fn put_off(now_micros: u64, interval_micros: u64, entity: &EntityKey) -> AgendaChange {
+    let at_micros = (now_micros / interval_micros + 1) * interval_micros + entity.hash64() % interval_micros;
+    AgendaChange { key: timer(at_micros, entity), row: Some(Bytes::new()) }
+}
+
 /// Lets a received message wait for its time.
 pub fn postpone(envelope: &Envelope, at_micros: u64, number: MessageNumber) -> AgendaChange {
     let between = &parked_between(&envelope.to, &envelope.from)[1..];
@@ -243,7 +263,8 @@ pub fn park(envelope: &Envelope, number: MessageNumber) -> AgendaChange {
     AgendaChange { key: key.into(), row: Some(envelope.write()) }
 }
 
-fn parked_between(to: &str, from: &str) -> Vec<u8> {
+/// Prefix of the keys of parked messages between two entities.
+pub fn parked_between(to: &str, from: &str) -> Vec<u8> {
     [&[PARKED][..], to.as_bytes(), &[0], from.as_bytes(), &[0]].concat()
 }
 
@@ -251,26 +272,37 @@ fn parked_between(to: &str, from: &str) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub struct Agenda {
     received: HashMap<ShardId, MessageNumber>,
-    parked: BTreeSet<Bytes>,
+    /// Keys of parked messages, with the bytes that each counts for.
+    parked: BTreeMap<Bytes, usize>,
+    /// Invariant: the sum of `parked`.
+    parked_bytes: usize,
     /// Shards to which something was sent since the courier looked.
     sent_to: BTreeSet<ShardId>,
-    /// True if anything became due since the last look.
-    has_new_due: bool,
-    /// When the oldest message was sent, of those that the owners of these shards did not take.
-    pub waiting: BTreeMap<ShardId, u64>,
-    /// Shards for which so much waits that commands from outside may not add to it. Messages always may: otherwise two full shards
-    /// would wait for each other.
-    pub full: BTreeSet<ShardId>,
+    /// The earliest time of the rows that were added to the due lane since the courier looked.
+    pub(super) new_due_micros: Option<u64>,
+    /// Messages that wait for each shard, as the courier has counted them. Empty unless this node is the owner.
+    pub pending: BTreeMap<ShardId, Pending>,
+    /// True while any node holds more messages than `shard.agenda_max`.
+    pub is_congested: bool,
 }
 
 impl Agenda {
     pub fn apply(&mut self, AgendaChange { key, row }: &AgendaChange) {
         match (key.first(), row) {
             (Some(&RECEIVED_LANE), Some(row)) => self.received.extend(read_received(key, row)),
-            (Some(&PARKED), Some(_)) => drop(self.parked.insert(key.clone())),
-            (Some(&PARKED), None) => drop(self.parked.remove(key)),
+            (Some(&PARKED), _) => {
+                self.parked_bytes -= self.parked.remove(key).unwrap_or(0);
+                if let Some(row) = row {
+                    let bytes = row.len().max(PARKED_BYTES_MIN);
+                    // A copy, because the key may share the memory of a whole batch.
+                    self.parked.insert(Bytes::copy_from_slice(key), bytes);
+                    self.parked_bytes += bytes;
+                }
+            }
             (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(shard, _)| shard)),
-            (Some(&DUE), Some(_)) => self.has_new_due = true,
+            (Some(&DUE), Some(_)) => {
+                self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
+            }
             _ => {}
         }
     }
@@ -280,52 +312,29 @@ impl Agenda {
         self.received.get(&shard).copied().unwrap_or_default()
     }
 
-    /// True if an earlier message between these two is set aside, so that this one must wait behind it.
-    pub fn is_parked_between(&self, to: &str, from: &str) -> bool {
-        let between = parked_between(to, from);
-        self.parked
-            .range::<[u8], _>((Bound::Included(&between[..]), Bound::Unbounded))
-            .next()
-            .is_some_and(|key| key.starts_with(&between))
-    }
-
-    /// True if this row is the first that is set aside between its two entities.
-    pub fn is_first_parked(&self, key: &[u8]) -> bool {
-        let Some(between) = key.len().checked_sub(16).map(|end| &key[..end]) else { return false };
-        self.parked
-            .range::<[u8], _>((Bound::Included(between), Bound::Unbounded))
-            .next()
-            .is_some_and(|first| first == key)
+    /// Keys of parked messages that begin with `prefix`, in order.
+    pub fn parked_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+        let from = self.parked.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
     }
 
     pub fn parked(&self) -> usize {
         self.parked.len()
     }
 
-    /// Notes that messages of since `since_micros` wait for the owner of a shard.
-    pub fn waits(&mut self, to: ShardId, since_micros: u64, is_full: bool) {
-        self.waiting.entry(to).or_insert(since_micros);
-        if is_full {
-            self.full.insert(to);
-        }
+    /// Size of the messages that are pending or parked.
+    pub fn bytes(&self) -> usize {
+        self.parked_bytes + self.pending.values().map(Pending::bytes).sum::<usize>()
     }
 
-    pub fn has_delivered(&mut self, to: ShardId) {
-        self.waiting.remove(&to);
-        self.full.remove(&to);
-    }
-
-    pub fn forget_waiting(&mut self) {
-        self.waiting.clear();
-        self.full.clear();
+    /// True if these rows send a message for which there is no room.
+    pub fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
+        let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
+        sent.any(|(to, _)| self.is_congested || self.pending.get(&to).is_some_and(Pending::is_full))
     }
 
     pub fn take_sent_to(&mut self) -> BTreeSet<ShardId> {
         std::mem::take(&mut self.sent_to)
-    }
-
-    pub fn take_new_due(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_due)
     }
 }
 
@@ -348,7 +357,9 @@ mod tests {
 
     #[test]
     fn envelopes_are_read_and_written_as_they_were_first() {
-        for text in [ENVELOPE, SHORT] {
+        let traced =
+            SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
+        for text in [ENVELOPE, SHORT, &traced] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let newer = SHORT.replace("\"left\"", "\"later\":[1],\"left\"");

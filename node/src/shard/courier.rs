@@ -9,29 +9,32 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ShardId, Term};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use super::agenda::{Rows, read_due, read_sent};
+use super::agenda::{Agenda, Rows, read_due, read_sent};
 use super::errand::Errands;
 use super::group::Group;
 use super::table::Hosted;
 use crate::record::{AgendaChange, Delivery, MessageNumber, Received};
 use crate::store;
 
-/// Messages per delivery, and their bytes; a single one may be larger.
+/// Messages per delivery.
 const MESSAGES_MAX: usize = 256;
-const BYTES_MAX: usize = 512 * 1024;
-/// Messages that may wait for one shard, and their bytes, before commands from outside that send more are refused.
-const WAITING_MAX: usize = 10_000;
-const WAITING_BYTES_MAX: usize = 64 << 20;
+/// Interval at which a courier with undelivered messages counts them, and looks for a new owner of their shard.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// Shards whose rows are removed at the same time, so that the records share a commit.
+const SETTLING_MAX: usize = 16;
+/// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Pauses between deliveries that fail.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -39,7 +42,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Calls that are due, and messages that were set aside, at once.
 const CALLS_MAX: usize = 64;
-/// Longest time without a look at what is due: the wall clock may be set.
+/// Longest time without a look at the clock while a timer is set: the wall clock may be set.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How far a shard has come with the messages of another one.
@@ -55,6 +58,9 @@ pub struct Arrived {
 pub trait Outlet: Send + Sync + fmt::Debug {
     /// `None` if the owner of the receiving shard did not answer.
     fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>>;
+
+    /// The latest term in which the shard is known to have an owner.
+    fn term(&self, shard: ShardId) -> Option<Term>;
 }
 
 /// Works off the agenda of one shard.
@@ -73,7 +79,7 @@ pub async fn run(courier: Courier, group: Arc<dyn Group>) {
     let mut leading = group.leading();
     loop {
         let leads = leading.borrow_and_update().is_some();
-        courier.shard.machine().agenda.forget_waiting();
+        courier.shard.machine().agenda.pending.clear();
         let work = async {
             match leads {
                 true => {
@@ -108,15 +114,72 @@ impl Courier {
                 waiting.remove(&to);
                 busy.insert(to);
                 under_way.push(async move {
-                    self.deliver_to(to, progress).await;
-                    to
+                    tokio::select! {
+                        biased;
+                        () = self.deliver_to(to, progress) => {}
+                        () = self.count_pending(to, progress) => {}
+                        () = self.new_owner(to) => return (to, false),
+                    }
+                    self.shard.machine().agenda.pending.remove(&to);
+                    (to, true)
                 });
             }
             tokio::select! {
                 biased;
-                Some(to) = under_way.next(), if !under_way.is_empty() => { busy.remove(&to); }
+                Some((to, is_done)) = under_way.next(), if !under_way.is_empty() => {
+                    busy.remove(&to);
+                    waiting.extend((!is_done).then_some(to));
+                }
                 () = changed => {}
             }
+        }
+    }
+
+    /// Returns when `to` has another owner, which ends a pause or the wait for the old one.
+    async fn new_owner(&self, to: ShardId) {
+        let known = self.outlet.term(to);
+        loop {
+            self.seams().spawner.sleep(WATCH_INTERVAL).await;
+            if self.outlet.term(to) > known {
+                return;
+            }
+        }
+    }
+
+    /// Counts the messages that wait for `to`, until dropped. Deliveries that keep up end before anything is read.
+    async fn count_pending(&self, to: ShardId, progress: &Progress) {
+        loop {
+            self.seams().spawner.sleep(WATCH_INTERVAL).await;
+            loop {
+                let last = progress.lock().get(&to).map(|(arrived, _)| arrived.last).unwrap_or_default();
+                let counted = {
+                    let mut machine = self.shard.machine();
+                    let pending = machine.agenda.pending.entry(to).or_default();
+                    pending.arrived(last);
+                    pending.counted()
+                };
+                let rows = self.rows(Rows::sent_to(to, counted), MESSAGES_MAX).await;
+                if rows.is_empty() {
+                    break;
+                }
+                let mut machine = self.shard.machine();
+                let pending = machine.agenda.pending.entry(to).or_default();
+                for (number, row) in rows.iter().filter_map(|(key, row)| Some((read_sent(key)?.1, row))) {
+                    pending.count(number, row.len());
+                }
+            }
+        }
+    }
+
+    /// Waits until the agenda meets a condition.
+    async fn until(&self, is_met: impl Fn(&Agenda) -> bool) {
+        loop {
+            // Registered before the look, so that no change falls in between.
+            let changed = self.shard.agenda_changed.notified();
+            if is_met(&self.shard.machine().agenda) {
+                return;
+            }
+            changed.await;
         }
     }
 
@@ -157,23 +220,13 @@ impl Courier {
         let mut last = progress.lock().get(&to).map(|(arrived, _)| arrived.last);
         loop {
             let after = last.unwrap_or_default();
-            let mut messages = match last {
+            let messages = match last {
                 Some(_) => self.rows(Rows::sent_to(to, after), MESSAGES_MAX).await,
                 None => Vec::new(),
             };
             if last.is_some() && messages.is_empty() {
-                self.shard.machine().agenda.has_delivered(to);
                 return;
             }
-            let oldest = messages.first().and_then(|(key, _)| read_sent(key)).map(|(_, number)| number.time_micros());
-            let mut bytes = 0;
-            let within = messages.iter().take_while(|(_, row)| {
-                let is_first = bytes == 0;
-                bytes += row.len();
-                is_first || bytes <= BYTES_MAX
-            });
-            let within = within.count();
-            messages.truncate(within);
             let numbered = messages.iter().filter_map(|(key, row)| Some((read_sent(key)?.1, row.to_vec())));
             let delivery = Delivery { from, to, after, messages: numbered.collect() };
             let answer = self.outlet.deliver(delivery).await;
@@ -192,11 +245,6 @@ impl Courier {
             if has_moved {
                 pause = PAUSE_MIN;
             } else {
-                let since = oldest.unwrap_or_else(|| self.seams().clock.wall_micros());
-                let waiting = self.rows(Rows::sent_to(to, MessageNumber::default()), WAITING_MAX).await;
-                let bytes: usize = waiting.iter().map(|(_, row)| row.len()).sum();
-                let is_full = waiting.len() == WAITING_MAX || bytes > WAITING_BYTES_MAX;
-                self.shard.machine().agenda.waits(to, since, is_full);
                 self.seams().spawner.sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
@@ -215,9 +263,7 @@ impl Courier {
                 (!std::mem::replace(is_settled, true)).then_some((*to, *arrived))
             };
             let due: Vec<_> = progress.lock().iter_mut().filter_map(is_due).collect();
-            for (to, arrived) in due {
-                self.settle(to, arrived).await;
-            }
+            stream::iter(due).for_each_concurrent(SETTLING_MAX, |(to, arrived)| self.settle(to, arrived)).await;
         }
     }
 
@@ -243,10 +289,9 @@ impl Courier {
     /// Runs what is due.
     async fn call_all(&self) {
         loop {
-            let changed = self.shard.agenda_changed.notified();
-            self.shard.machine().agenda.take_new_due();
-            let now = self.seams().clock.wall_micros();
+            self.shard.machine().agenda.new_due_micros = None;
             let rows = self.rows(Rows::due(), CALLS_MAX).await;
+            let now = self.seams().clock.wall_micros();
             let next = rows.iter().filter_map(|(key, _)| read_due(key)).find(|at| *at > now);
             let due = rows.iter().filter(|(key, _)| read_due(key).is_some_and(|at| at <= now));
             let calls = due.map(|(key, row)| match row.is_empty() {
@@ -255,14 +300,14 @@ impl Courier {
             });
             let calls: Vec<_> = calls.collect();
             if calls.is_empty() {
-                let pause = next.map_or(LOOK_INTERVAL, |at| Duration::from_micros(at - now)).min(LOOK_INTERVAL);
-                let until_due_changes = async {
-                    changed.await;
-                    while !self.shard.machine().agenda.take_new_due() {
-                        self.shard.agenda_changed.notified().await;
+                let earlier =
+                    self.until(|agenda| agenda.new_due_micros.is_some_and(|at| at < next.unwrap_or(u64::MAX)));
+                match next {
+                    Some(at) => {
+                        self.seams().spawner.timeout(Duration::from_micros(at - now).min(LOOK_INTERVAL), earlier).await;
                     }
-                };
-                let _ = self.seams().spawner.timeout(pause, until_due_changes).await;
+                    None => earlier.await,
+                }
                 continue;
             }
             let done = join_all(calls.into_iter().flatten()).await;
@@ -274,28 +319,32 @@ impl Courier {
 
     /// Tries what was set aside, from time to time: repaired code may handle it.
     async fn retry_all(&self) {
-        let mut pause = PAUSE_MAX;
+        let mut pause = RETRY_PAUSE_MIN;
         loop {
-            self.seams().spawner.sleep(pause).await;
-            pause = (pause * 2).min(LOOK_INTERVAL * 6);
-            if self.shard.machine().agenda.parked() == 0 {
-                pause = PAUSE_MAX;
-                continue;
-            }
-            let mut after = Vec::new();
-            loop {
-                let rows = self.rows(Rows::parked(&after), CALLS_MAX).await;
-                let Some((last, _)) = rows.last() else { break };
-                after = last.to_vec();
-                for (key, row) in &rows {
-                    let is_first = self.shard.machine().agenda.is_first_parked(key);
-                    if let Some(done) = is_first.then(|| self.errands.again(key, row)).flatten()
-                        && done.await == Ok(true)
-                    {
-                        // The one behind it may follow at once.
-                        pause = PAUSE_MIN;
-                    }
+            self.until(|agenda| agenda.parked() > 0).await;
+            let parked = self.shard.machine().agenda.parked();
+            // When an operator drops one, those behind it follow at once.
+            self.seams().spawner.timeout(pause, self.until(|agenda| agenda.parked() < parked)).await;
+            pause = if self.retry_each().await { PAUSE_MIN } else { (pause * 2).min(RETRY_PAUSE_MAX) };
+        }
+    }
+
+    /// Tries the parked messages once, and returns whether any was handled. The executor keeps their order.
+    async fn retry_each(&self) -> bool {
+        let (mut after, mut has_moved) = (Vec::new(), false);
+        loop {
+            let rows = self.rows(Rows::parked(&after), CALLS_MAX).await;
+            let Some((last, _)) = rows.last() else { return has_moved };
+            after = last.to_vec();
+            let calls: Vec<_> = rows.iter().filter_map(|(key, row)| self.errands.again(key, row)).collect();
+            if join_all(calls).await.contains(&Ok(true)) {
+                has_moved = true;
+            } else {
+                // The highest number skips the rest between the same two entities, which must wait anyway.
+                if let Some(number) = after.last_chunk_mut() {
+                    *number = u128::MAX.to_be_bytes();
                 }
+                self.seams().spawner.sleep(RETRY_PAUSE_MIN).await;
             }
         }
     }
@@ -308,10 +357,7 @@ pub async fn receive(hosted: &Hosted, delivery: Delivery) -> Option<Arrived> {
     let mut under_way = Vec::with_capacity(messages.len());
     for (number, row) in messages {
         let received = Received { from, previous: after, number };
-        let machine = || hosted.shard.machine();
-        let waits =
-            |envelope: &super::agenda::Envelope| machine().agenda.is_parked_between(&envelope.to, &envelope.from);
-        let Some(done) = hosted.errands.message(received, &row, waits) else { break };
+        let Some(done) = hosted.errands.message(received, &row) else { break };
         under_way.push(done);
         after = number;
     }

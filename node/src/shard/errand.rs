@@ -7,6 +7,7 @@ use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Precondition, Response};
 use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Role, Traceparent, Tracing};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -26,21 +27,23 @@ pub struct Errands {
     pub registry: Arc<Registry>,
     pub mailbox: Mailbox,
     pub seams: Seams,
+    /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
+    /// drop a message and know that it had no effect.
+    pub runs_kinds: bool,
 }
 
 /// Resolves to whether the command was decided and applied.
 pub type Done = oneshot::Receiver<bool>;
 
 impl Errands {
-    /// A message from another shard. `waits_behind` says that an earlier one between the same entities is set aside.
-    pub fn message(&self, received: Received, row: &[u8], waits_behind: impl Fn(&Envelope) -> bool) -> Option<Done> {
+    /// A message from another shard.
+    pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
         let envelope = Envelope::read(row)?;
         let now = self.seams.clock.wall_micros();
         let later = envelope.at_micros.filter(|at| *at > now);
         let aside = || Action::Agenda(vec![agenda::park(&envelope, received.number)]);
         let action = match later {
             Some(at) => Action::Agenda(vec![agenda::postpone(&envelope, at, received.number)]),
-            None if waits_behind(&envelope) => aside(),
             None => self.run(&envelope).unwrap_or_else(aside),
         };
         let after_micros = received.number.time_micros();
@@ -57,7 +60,7 @@ impl Errands {
         let action = match self.run(&envelope) {
             Some(run) => run,
             None if parked.key == *key => return None,
-            None => return self.change(vec![settled, parked], 0),
+            None => Action::Agenda(vec![settled, parked]),
         };
         self.submit(action, Errand { envelope: Some(envelope), settles: Some(key.clone()), ..Errand::default() })
     }
@@ -72,13 +75,13 @@ impl Errands {
     pub fn wake(&self, key: &Bytes) -> Option<Done> {
         let entity = agenda::entity_of(key)?;
         let errand = Errand { settles: Some(key.clone()), ..Errand::default() };
-        match self.registry.get(entity.kind()).cloned() {
+        match self.registry.get(entity.kind()).filter(|_| self.runs_kinds).cloned() {
             Some(kind) => self.put(entity, kind, Action::Wake, errand),
             // A node of another release may know the kind.
             None => {
-                let later = agenda::timer(self.seams.clock.wall_micros() + agenda::FAILED_CALL_MICROS, &entity);
+                let later = agenda::put_off(self.seams.clock.wall_micros(), agenda::FAILED_CALL_MICROS, &entity);
                 let settled = AgendaChange { key: key.clone(), row: None };
-                self.change(vec![settled, AgendaChange { key: later, row: Some(Bytes::new()) }], 0)
+                self.submit(Action::Agenda(vec![settled, later]), errand)
             }
         }
     }
@@ -90,7 +93,7 @@ impl Errands {
 
     /// The command of a message; `None` if this program does not know it.
     fn run(&self, envelope: &Envelope) -> Option<Action> {
-        let kind = self.registry.get(envelope.receiver()?.kind())?;
+        let kind = self.registry.get(envelope.receiver()?.kind()).filter(|_| self.runs_kinds)?;
         let decoded = kind.decode(&envelope.command, envelope.body.get().as_bytes());
         let explained = decoded.inspect_err(|error| {
             tracing::warn!(message = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is set aside");
@@ -111,6 +114,9 @@ impl Errands {
         let request_id = self.seams.random.next_u128();
         let if_exists = errand.envelope.as_ref().is_some_and(|envelope| envelope.if_exists);
         let principal = errand.envelope.as_ref().map(|envelope| format!("entity:{}", envelope.from));
+        let parent = errand.envelope.as_ref().and_then(|envelope| Traceparent::parse(envelope.traceparent.as_ref()?));
+        let span = parent.map(|parent| Tracing::part("message", Role::Internal, parent, &*self.seams.random));
+        let trace = span.as_ref().map(|span| span.traceparent);
         let command = Command {
             key,
             kind,
@@ -136,7 +142,9 @@ impl Errands {
                 };
                 // The courier may have stopped waiting.
                 let _ = sender.send(is_decided);
-            }),
+                drop(span);
+            })
+            .traced(trace),
             errand: Some(Box::new(errand)),
         };
         self.mailbox.try_send(command).ok().map(|()| done)

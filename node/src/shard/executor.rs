@@ -6,7 +6,9 @@
 //! an outcome without events waits for every record it was decided on, and for a confirmed leadership.
 
 mod admission;
+mod deciding;
 mod errands;
+mod loading;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,11 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hashbrown::HashMap;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, watch};
 
-use berth_shared::ids::{Term, Version};
+use berth_shared::ids::Term;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Response, Seen};
 use berth_shared::planted::{self, Bug};
@@ -27,21 +28,17 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Role, Tracing};
 
 use crate::metrics::Batches;
-use crate::record::{Batch, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Scope, Status, metadata};
+use crate::record::{Batch, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Scope, Status};
 use crate::shard::Shard;
-use crate::shard::agenda::{self, Envelope};
-use crate::shard::command::{Action, Command};
-use crate::shard::decide::{self, View, decide};
-use crate::shard::entities::Resident;
+use crate::shard::command::Command;
 use crate::shard::group::{Group, Proposed};
 use crate::shard::in_flight::{Abandon, Decided, Finished, InFlight};
 use crate::shard::machine::{After, Applied};
 use crate::shard::pause::{self, Pause, Pausing};
 use crate::shard::speculation::{BatchNumber, Speculation};
 use crate::shard::time::ShardTime;
-use crate::shard::window::RowId;
-use crate::store::{self, OutcomeRow};
 use admission::refuse_expired;
+use loading::Loaded;
 
 /// Limit on records per batch; more wait for the next one.
 const BATCH_RECORDS_MAX: usize = 256;
@@ -327,110 +324,6 @@ impl Executor {
         }
     }
 
-    fn decide_one(&mut self, term: Term, batch: BatchNumber, command: Command, loaded: &Loaded, draft: &mut Draft) {
-        let Some(command) = self.admit(term, command, loaded) else { return };
-        let mut command = command;
-        if let Action::Agenda(rows) = &mut command.action {
-            let rows = std::mem::take(rows);
-            return self.change_agenda(batch, command, rows, draft);
-        }
-        if matches!(command.action, Action::Discard) {
-            return self.change_agenda(batch, command, Vec::new(), draft);
-        }
-        let Some(view) = self.view(&command.key, loaded) else {
-            // Passivated since it was loaded; it is read again with the next batch.
-            self.again.push_back(command);
-            return;
-        };
-        let view = match view {
-            Ok(view) => view,
-            Err(detail) => {
-                // Otherwise a message would hold up all others of its shard.
-                if let Some(rows) = self.set_aside(batch, &command) {
-                    return self.change_agenda(batch, command, rows, draft);
-                }
-                return command.answer.refuse(Code::Unavailable, detail);
-            }
-        };
-        let time_micros = self.time_for(&command);
-        if matches!(command.action, Action::Wake)
-            && let Err(rows) = errands::wake(&view, &mut command, time_micros)
-        {
-            return self.change_agenda(batch, command, rows, draft);
-        }
-        if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
-            return command.answer.refuse(Code::InvalidRequest, "the time is not in the past of the entity's shard");
-        }
-        let decided = decide(&view, &command, time_micros).and_then(|mut verdict| {
-            verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
-            Ok(verdict)
-        });
-        let verdict = match decided {
-            Ok(verdict) => verdict,
-            Err(error) => {
-                tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
-                if let Some(rows) = self.set_aside(batch, &command) {
-                    return self.change_agenda(batch, command, rows, draft);
-                }
-                return command.answer.refuse(Code::Internal, "the entity's code failed; nothing was written");
-            }
-        };
-        let version = view.version + verdict.events.len() as Version;
-        let agenda = match self.agenda_of(&view, &command, &verdict, version, time_micros) {
-            Ok(agenda) => agenda,
-            Err(detail) => {
-                if let Some(rows) = self.set_aside(batch, &command) {
-                    return self.change_agenda(batch, command, rows, draft);
-                }
-                return command.answer.refuse(Code::Internal, detail);
-            }
-        };
-        if agenda.is_some() && command.errand.is_none() && !self.shard.may_send() {
-            let detail = "messages and timers need all nodes to run this release; some run an earlier one";
-            return command.answer.refuse(Code::Unavailable, detail);
-        }
-        let rows = agenda.as_ref().map_or(&[][..], |agenda| &agenda.rows);
-        if command.errand.is_none() && agenda::sends_to(rows, &self.shard.machine().agenda.full) {
-            let detail = "too many messages wait for the entities that this command would send to";
-            return command.answer.refuse(Code::Overloaded, detail);
-        }
-        let decide::Verdict { outcome, events, state, deleted, json, .. } = verdict;
-        let stored = !events.is_empty()
-            || !matches!(command.request.origin, KeyOrigin::Gateway { .. })
-            || matches!(command.action, Action::PassTime(_))
-            || command.attempt > 1
-            || agenda.is_some();
-        if !stored {
-            let decided = Decided { command, outcome, version, json };
-            return self.answer_without_record(term, decided);
-        }
-        let changed = !events.is_empty();
-        let next = View { version, deleted, state: state.clone(), json: Some(json.clone()) };
-        self.speculation.record(batch, &command, changed.then_some(next));
-        let cause = command.errand.as_ref().and_then(|errand| errand.envelope.as_ref()).map(Envelope::id);
-        let metadata = if changed {
-            metadata::encode(&command.principal, cause.as_deref().unwrap_or_default())
-        } else {
-            Bytes::new()
-        };
-        let sent = agenda.iter().flat_map(|agenda| &agenda.rows).filter_map(|change| change.row.as_ref());
-        draft.bytes += sent.map(Bytes::len).sum::<usize>();
-        draft.bytes += outcome.reply.len() + events.iter().map(|event| event.data.len()).sum::<usize>();
-        draft.state_bytes += if changed { json.len() } else { 0 };
-        draft.after.push(changed.then(|| After { state, json: json.clone() }));
-        draft.records.push(Record {
-            key: command.key.clone(),
-            request: command.request,
-            base_version: view.version,
-            time_micros,
-            outcome: outcome.clone(),
-            events,
-            metadata,
-            agenda,
-        });
-        draft.decided.push(Decided { command, outcome, version, json });
-    }
-
     fn answer_without_record(&mut self, term: Term, decided: Decided) {
         match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
             Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
@@ -512,52 +405,6 @@ impl Executor {
         let clock = &self.seams.clock;
         self.time.next(clock.now(), clock.wall_micros(), applied_micros)
     }
-
-    /// Returns the entity on which the next decision must be based; `None` if it is not in memory.
-    fn view(&self, key: &EntityKey, loaded: &Loaded) -> Option<Result<View, &'static str>> {
-        if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::DropBaseVersionCheck)) {
-            return Some(Ok(view.clone()));
-        }
-        let resident = self.shard.resident(key).or_else(|| loaded.entities.get(key).cloned())?;
-        let Some(state) = resident.state else {
-            return Some(Err("this node cannot read the entity's history"));
-        };
-        Some(Ok(View { version: resident.version, deleted: resident.deleted, state, json: resident.json }))
-    }
-
-    /// Reads from the store what the next `count` commands need and memory does not have.
-    async fn load(&mut self, count: usize) -> Result<Loaded, store::Error> {
-        let mut keys: Vec<EntityKey> = Vec::new();
-        let mut rows: Vec<RowId> = Vec::new();
-        {
-            let machine = self.shard.machine();
-            for command in self.again.iter().take(count) {
-                rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
-                let key = &command.key;
-                if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
-                    keys.push(key.clone());
-                }
-            }
-        }
-        if keys.is_empty() && rows.is_empty() {
-            return Ok(Loaded::default());
-        }
-        keys.sort_unstable();
-        keys.dedup();
-        let entities = self.shard.load(keys).await?;
-        let outcomes = if rows.is_empty() { Vec::new() } else { self.shard.outcomes(rows.clone()).await? };
-        Ok(Loaded { entities, rows, outcomes })
-    }
-}
-
-/// Data read from the store for one round of decisions. Entities are as new as the machine's at the time of the read, and
-/// cannot have changed since: only this task proposes, and speculation has the changes in flight.
-#[derive(Default)]
-struct Loaded {
-    entities: HashMap<EntityKey, Resident>,
-    /// The requested outcomes; `outcomes` has those that were found.
-    rows: Vec<RowId>,
-    outcomes: Vec<OutcomeRow>,
 }
 
 impl fmt::Debug for Executor {

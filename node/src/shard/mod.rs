@@ -16,6 +16,7 @@ pub mod incarnation;
 pub mod listing;
 pub mod machine;
 pub mod pause;
+pub mod pending;
 pub mod polling;
 pub mod reader;
 mod refold;
@@ -58,6 +59,9 @@ use window::{RowId, Window};
 /// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
 pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
 
+/// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
+const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;
+
 /// A shard, shared by all its users on this node. None of its locks is held across an await.
 #[derive(Debug)]
 pub struct Shard {
@@ -98,11 +102,18 @@ impl Shard {
         let mut rows = Vec::new();
         store.outcomes(id, &mut |row| rows.push(row))?;
         let head = store.shard_head(id).unwrap_or_default();
-        let mut agenda = Vec::new();
+        let mut agenda = agenda::Agenda::default();
         for lane in 1..=MEMORY_LANE_MAX {
-            agenda.extend(store.agenda(id, &[lane], &[], usize::MAX)?);
+            let mut after = Bytes::new();
+            loop {
+                let page = store.agenda_within(id, &[lane], &after, usize::MAX, AGENDA_PAGE_BYTES_MAX)?;
+                let Some((last, _)) = page.last() else { break };
+                after = last.clone();
+                for (key, row) in page {
+                    agenda.apply(&AgendaChange { key, row: Some(row) });
+                }
+            }
         }
-        let agenda = agenda.into_iter().map(|(key, row)| AgendaChange { key, row: Some(row) }).collect();
         let machine = Machine::new(id, registry.clone(), head, rows.into_iter().collect(), agenda);
         let shard = Arc::new(Self {
             id,
@@ -363,10 +374,23 @@ impl Shard {
         Ok(())
     }
 
-    /// Reads rows of the agenda.
+    /// Reads a page of the agenda. Only an empty one is the last: large rows make it shorter than `limit`.
     pub async fn agenda(&self, rows: agenda::Rows, limit: usize) -> Result<Vec<(Bytes, Bytes)>, store::Error> {
         let (store, id) = (self.store.clone(), self.id);
-        self.blocking(move || store.agenda(id, &rows.prefix, &rows.after, limit)).await
+        self.blocking(move || store.agenda_within(id, &rows.prefix, &rows.after, limit, AGENDA_PAGE_BYTES_MAX)).await
+    }
+
+    /// Reads the rows of the agenda with these keys. Those that are gone are left out.
+    pub async fn agenda_rows(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let read = self.blocking(move || {
+            let mut rows = HashMap::new();
+            for key in keys {
+                rows.extend(store.agenda(id, &key, &[], 1)?.into_iter().filter(|(found, _)| *found == key));
+            }
+            Ok(rows)
+        });
+        read.await
     }
 
     /// Makes everything applied durable in the store.

@@ -1,15 +1,18 @@
 //! Decisions of the owner that are not applied yet: entities ahead of the machine, running idempotency keys, and batches in
 //! flight. Pure; owned by the executor's task.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 
+use bytes::Bytes;
 use hashbrown::HashMap;
 
 use berth_shared::ids::{RequestId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
-use crate::record::{Fingerprint, MessageNumber, Received, Scope};
+use crate::record::{AgendaChange, Fingerprint, MessageNumber, Received, Scope};
+use crate::shard::agenda::{self, Agenda};
 use crate::shard::command::Command;
 use crate::shard::decide::View;
 
@@ -26,8 +29,8 @@ pub struct Speculation {
     in_flight: VecDeque<BatchNumber>,
     /// The last message of each shard that is decided and not applied yet.
     received: HashMap<ShardId, (BatchNumber, MessageNumber)>,
-    /// The last batch that sets a message aside, until it is applied.
-    parking: Option<BatchNumber>,
+    /// Parked and due rows of the agenda that are changed in flight: the last batch that does so, and whether they exist then.
+    rows: BTreeMap<Bytes, (BatchNumber, bool)>,
     /// Keys of each batch in flight, to be released together.
     keys: HashMap<BatchNumber, Vec<(Scope, EntityKey)>>,
 }
@@ -68,13 +71,23 @@ impl Speculation {
         self.received.get(&from).map(|(_, number)| *number)
     }
 
-    /// Notes that `batch` sets a message aside.
-    pub fn parks(&mut self, batch: BatchNumber) {
-        self.parking = Some(batch);
+    /// Notes that `batch` changes these rows of the agenda.
+    pub fn change_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange]) {
+        let own = rows.iter().filter(|change| agenda::read_sent(&change.key).is_none());
+        self.rows.extend(own.map(|change| (change.key.clone(), (batch, change.row.is_some()))));
     }
 
-    pub fn is_parking(&self) -> bool {
-        self.parking.is_some()
+    /// Whether a row exists once everything in flight is applied; `None` if nothing in flight changes it.
+    pub fn has_row(&self, key: &[u8]) -> Option<bool> {
+        self.rows.get(key).map(|(_, exists)| *exists)
+    }
+
+    /// The first key of a parked message that begins with `prefix`, once everything in flight is applied.
+    pub fn first_parked(&self, applied: &Agenda, prefix: &[u8]) -> Option<Bytes> {
+        let kept = applied.parked_under(prefix).find(|key| self.has_row(key) != Some(false));
+        let ahead = self.rows.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let added = ahead.take_while(|(key, _)| key.starts_with(prefix)).find(|(_, (_, exists))| *exists);
+        kept.into_iter().chain(added.map(|(key, _)| key)).min().cloned()
     }
 
     /// Records a decision in `batch`: later decisions see `view`, and later attempts see the key as running.
@@ -99,7 +112,7 @@ impl Speculation {
     pub fn finished(&mut self, batch: BatchNumber) -> Vec<Command> {
         self.in_flight.retain(|b| *b != batch);
         self.received.retain(|_, (last, _)| *last != batch);
-        self.parking.take_if(|parking| *parking <= batch);
+        self.rows.retain(|_, (last, _)| *last != batch);
         let mut joined = Vec::new();
         for (scope, key) in self.keys.remove(&batch).unwrap_or_default() {
             if let Some(running) = self.running.remove(&scope) {
@@ -112,7 +125,7 @@ impl Speculation {
         joined
     }
 
-    /// Voids everything decided ahead (rule W2). Running keys stay, because their records may still be applied.
+    /// Voids everything decided ahead (rule W2). Running keys and rows stay, because their records may still be applied.
     pub fn discard_views(&mut self) {
         self.ahead.clear();
         self.received.clear();
@@ -130,7 +143,7 @@ impl Speculation {
         }
         self.in_flight.clear();
         self.keys.clear();
-        self.parking = None;
+        self.rows.clear();
         self.running.drain().flat_map(|(_, running)| running.joined).collect()
     }
 }

@@ -7,6 +7,7 @@ mod asking;
 mod scripted;
 
 mod deleting;
+mod deliveries;
 mod limits;
 mod listing;
 mod messages;

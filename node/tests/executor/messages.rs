@@ -4,12 +4,13 @@ use berth_node::entity::kinds::{Counter, counter};
 use berth_node::entity::{Happened, Message, Registry};
 use berth_node::record::{MessageNumber, Received};
 use berth_node::shard::agenda::{Envelope, Rows, read_sent};
-use berth_node::shard::errand::Done;
+use berth_node::shard::errand::{Done, Errands};
 use berth_shared::ids::ShardId;
 
+use bytes::Bytes;
 use serde_json::json;
 
-use crate::scripted::{Answered, Ask, Options, Stage};
+use crate::scripted::{Answered, Ask, Options, Stage, TERM};
 
 /// Another shard, whose messages arrive here.
 const OTHER: ShardId = ShardId(5);
@@ -43,8 +44,7 @@ fn envelope(command: &str, body: &str) -> Vec<u8> {
 
 fn receive(stage: &Stage, previous: u128, number: u128, row: &[u8]) -> Done {
     let received = Received { from: OTHER, previous: MessageNumber(previous), number: MessageNumber(number) };
-    let waits = |envelope: &Envelope| stage.shard.machine().agenda.is_parked_between(&envelope.to, &envelope.from);
-    stage.errands().message(received, row, waits).unwrap()
+    stage.errands().message(received, row).unwrap()
 }
 
 fn last_received(stage: &Stage) -> u128 {
@@ -160,4 +160,94 @@ async fn a_transfer_that_waits_for_an_answer_cannot_be_deleted() {
     let refused = stage.run(Ask::delete("transfer", "1")).await;
     assert!(matches!(refused, Answered::Refused { .. }), "{refused:?}");
     assert_eq!(stage.applied("transfer", "1").await.unwrap().0, 1);
+}
+
+/// A message that adds one to `counter/a`. `more` has further fields.
+fn addition(more: &str) -> Vec<u8> {
+    let fields = r#""from":"transfer/1","version":1,"place":0,"to":"counter/a","command":"add","body":{"by":1}"#;
+    format!(r#"{{{fields},{more}"left":9}}"#).into_bytes()
+}
+
+/// Parks messages 1 to `count`, which can be handled when they are tried again.
+async fn park(stage: &Stage, count: u128, row: &[u8]) -> Vec<(Bytes, Bytes)> {
+    let errands = Errands { runs_kinds: false, ..stage.errands() };
+    for number in 1..=count {
+        let received = Received { from: OTHER, previous: MessageNumber(number - 1), number: MessageNumber(number) };
+        errands.message(received, row).unwrap();
+    }
+    stage.apply_all().await;
+    stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap()
+}
+
+const LATER: &str = r#""atMicros":9000000000000000,"#;
+
+#[tokio::test(start_paused = true)]
+async fn a_row_is_settled_once() {
+    let stage = stage().await;
+    let mut rows = park(&stage, 1, &addition(r#""answer":"withdrawn","#)).await;
+    receive(&stage, 1, 2, &addition(LATER));
+    stage.apply_all().await;
+    rows.extend(stage.shard.agenda(Rows::due(), 9).await.unwrap());
+    for term in [TERM + 1, TERM + 2] {
+        for (key, row) in &rows {
+            stage.errands().again(key, row).unwrap();
+            stage.errands().again(key, row).unwrap();
+            stage.errands().discard(key, row).unwrap();
+        }
+        stage.apply_all().await;
+        assert_eq!(stage.counter("a").await.unwrap().0, 2);
+        assert_eq!(sent(&stage).await.len(), 1, "one answer");
+        stage.lead(term).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_overtakes_an_unreadable_message_in_its_delivery() {
+    let stage = stage().await;
+    receive(&stage, 0, 10, &envelope("fly", "{}"));
+    receive(&stage, 10, 20, &envelope("open", "{}"));
+    receive(&stage, 20, 30, &addition(""));
+    stage.apply_all().await;
+    assert_eq!(stage.applied("account", "alice").await, None);
+    assert_eq!(stage.counter("a").await.unwrap().0, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retried_and_due_messages_wait_behind_parked_ones() {
+    let stage = stage().await;
+    let parked = park(&stage, 2, &addition("")).await;
+    receive(&stage, 2, 3, &addition(LATER));
+    stage.apply_all().await;
+    let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
+    for (key, row) in [&parked[1], &due[0]] {
+        stage.errands().again(key, row).unwrap();
+    }
+    stage.apply_all().await;
+    assert_eq!(stage.counter("a").await, None);
+    for (key, row) in stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap() {
+        stage.errands().again(&key, &row).unwrap();
+    }
+    stage.apply_all().await;
+    assert_eq!(stage.counter("a").await.unwrap().0, 3);
+    assert_eq!(stage.shard.machine().agenda.bytes(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_postponed_message_survives_a_refused_proposal() {
+    let stage = stage().await;
+    receive(&stage, 0, 10, &addition(LATER));
+    stage.settle().await;
+    stage.take().refuse();
+    stage.apply_all().await;
+    assert_eq!((last_received(&stage), stage.shard.agenda(Rows::due(), 9).await.unwrap().len()), (10, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn congestion_stops_only_clients_that_send() {
+    let stage = stage().await;
+    stage.shard.machine().agenda.is_congested = true;
+    assert!(matches!(stage.run(start()).await, Answered::Refused { .. }));
+    receive(&stage, 0, 10, &addition(r#""answer":"withdrawn","#));
+    stage.run(Ask::add("a", r#"{"by":1}"#)).await;
+    assert_eq!((stage.counter("a").await.unwrap().0, sent(&stage).await.len()), (2, 1));
 }

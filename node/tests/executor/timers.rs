@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node::entity::{Context, Decision, Due, Entity, Registry, Timestamp};
-use berth_node::record::{Delivery, MessageNumber};
+use berth_node::entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
+use berth_node::record::{AgendaChange, Delivery, MessageNumber};
 use berth_node::shard::agenda::{self, Rows};
 use berth_node::shard::courier::{self, Arrived, Courier, Outlet};
+use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
@@ -48,7 +49,21 @@ impl Entity for Seat {
     type Reply = ();
     type Rejection = std::convert::Infallible;
 
-    fn decide(&self, _: &State, command: &Command, context: &Context<'_>) -> Result<Decision<Event>, Self::Rejection> {
+    fn decide(
+        &self,
+        state: &State,
+        command: &Command,
+        context: &Context<'_>,
+    ) -> Result<Decision<Event>, Self::Rejection> {
+        let overdue = context.now.as_micros().saturating_sub(state.held_until.map_or(0, Timestamp::as_micros));
+        match (command, context.key.id()) {
+            (Command::Expire, "hesitant") if overdue < 5_000_000 => return Ok(Decision::no_change()),
+            (Command::Expire, "sending") => {
+                let message = Message::new("seat", "other", "release", serde_json::json!({}));
+                return Ok(Decision::event(Event::Expired).send(message));
+            }
+            _ => {}
+        }
         Ok(Decision::event(match command {
             Command::Hold { seconds } => {
                 Event::Held { until: Timestamp::from_micros(context.now.as_micros() + seconds * 1_000_000) }
@@ -75,6 +90,10 @@ impl Entity for Seat {
 struct Nowhere;
 
 impl Outlet for Nowhere {
+    fn term(&self, _: ShardId) -> Option<Term> {
+        None
+    }
+
     fn deliver(&self, _: Delivery) -> BoxFuture<'static, Option<Arrived>> {
         Box::pin(async { Some(Arrived { last: MessageNumber::default(), time_micros: 0 }) })
     }
@@ -90,7 +109,7 @@ async fn stage() -> Stage {
 }
 
 /// Lets time pass, and applies what is proposed meanwhile.
-async fn pass(stage: &Stage, time: Duration) {
+pub(crate) async fn pass(stage: &Stage, time: Duration) {
     let end = stage.seams.clock.now() + time;
     while stage.seams.clock.now() < end {
         stage.seams.spawner.sleep(Duration::from_millis(10)).await;
@@ -159,10 +178,45 @@ async fn a_new_owner_calls_those_that_became_due_meanwhile() {
 async fn a_timer_of_a_kind_that_this_program_does_not_know_is_kept() {
     let registry = Registry::new().add(Seat).unwrap();
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
-    stage.errands().wake(&agenda::timer(1, &EntityKey::new("boat", "a").unwrap())).unwrap();
+    let key = agenda::timer(1, &EntityKey::new("boat", "a").unwrap());
+    stage.errands().change(vec![AgendaChange { key: key.clone(), row: Some("".into()) }], 0).unwrap();
+    stage.errands().wake(&key).unwrap();
     stage.settle().await;
     stage.apply_all().await;
     let rows = stage.shard.agenda(Rows::due(), 9).await.unwrap();
     assert_eq!(rows.len(), 1);
     assert!(agenda::read_due(&rows[0].0) > Some(stage.seams.clock.wall_micros()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_without_an_event_is_repeated() {
+    let stage = stage().await;
+    hold(&stage, "hesitant", r#"{"seconds":1}"#).await;
+    pass(&stage, Duration::from_secs(2)).await;
+    assert_eq!(expired(&stage, "hesitant").await, 0);
+    pass(&stage, Duration::from_mins(2)).await;
+    assert_eq!(expired(&stage, "hesitant").await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn congestion_puts_off_timers_that_send() {
+    let stage = stage().await;
+    stage.shard.machine().agenda.is_congested = true;
+    for id in ["sending", "a"] {
+        hold(&stage, id, r#"{"seconds":1}"#).await;
+    }
+    pass(&stage, Duration::from_secs(12)).await;
+    assert_eq!((expired(&stage, "sending").await, expired(&stage, "a").await), (0, 1));
+    stage.shard.machine().agenda.is_congested = false;
+    pass(&stage, Duration::from_secs(10)).await;
+    assert_eq!(expired(&stage, "sending").await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_timer_wakes_the_courier() {
+    let stage = stage().await;
+    hold(&stage, "late", r#"{"seconds":60}"#).await;
+    hold(&stage, "soon", r#"{"seconds":1}"#).await;
+    pass(&stage, Duration::from_millis(1100)).await;
+    assert_eq!(expired(&stage, "soon").await, 1);
 }

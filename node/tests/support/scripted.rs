@@ -328,7 +328,7 @@ impl Stage {
 
     pub(crate) fn errands(&self) -> Errands {
         let (registry, seams) = (self.registry.clone(), self.seams.clone());
-        Errands { registry, mailbox: self.errands.clone(), seams }
+        Errands { registry, mailbox: self.errands.clone(), seams, runs_kinds: true }
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

@@ -62,6 +62,8 @@ pub struct Facts {
     pub load: Load,
     /// True if the node's disk is nearly full.
     pub disk_is_low: bool,
+    /// True if its shards hold more messages than `shard.agenda_max`.
+    pub agenda_is_full: bool,
     /// The shards that the node owns, each with its term; ascending.
     pub led: Vec<(ShardId, Term)>,
     /// The term in which the node leads the system shard, if it does.

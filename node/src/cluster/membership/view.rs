@@ -110,6 +110,7 @@ mod tests {
             version: "test".to_owned(),
             load: Load::default(),
             disk_is_low: false,
+            agenda_is_full: false,
             led: vec![],
             system: None,
         };

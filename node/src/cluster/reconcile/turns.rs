@@ -86,6 +86,7 @@ mod tests {
                 version: "berth-node/0".to_owned(),
                 load: Load::default(),
                 disk_is_low: false,
+                agenda_is_full: false,
                 led: vec![(ShardId(number as u16), 1)],
                 system: None,
             };

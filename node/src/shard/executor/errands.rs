@@ -5,13 +5,15 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::telemetry::Traceparent;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Draft, Executor};
+use super::deciding::Undecided;
+use super::{Draft, Executor, Loaded};
 use crate::entity::{self, erased};
 use crate::record::{Agenda, AgendaChange, MessageNumber, Outcome, Received, Record, Status};
-use crate::shard::agenda::{self, Sending};
+use crate::shard::agenda::{self, Envelope, Sending};
 use crate::shard::command::{Action, Command, Errand};
 use crate::shard::decide::{Verdict, View};
 use crate::shard::in_flight::Decided;
@@ -21,6 +23,8 @@ use crate::shard::speculation::BatchNumber;
 const AHEAD_MICROS_MAX: u64 = 30 * 1_000_000;
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = 100_000;
+/// Interval at which a timer is tried while there is no room for its messages.
+const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 
 impl Executor {
     /// Returns a message that follows the last one decided from its shard. Others are refused, and are sent again if needed.
@@ -35,8 +39,7 @@ impl Executor {
         }
         let known = self.speculation.received(from);
         let last = known.unwrap_or_else(|| self.shard.machine().agenda.received(from));
-        // While one is being set aside, it is not known yet which others must wait behind it.
-        if previous == last && !self.speculation.is_parking() {
+        if previous == last {
             return Some(command);
         }
         command.answer.refuse(Code::InProgress, "the message does not follow the last one");
@@ -52,22 +55,78 @@ impl Executor {
     }
 
     /// The record for a message or a call that its receiver cannot handle; `None` if it stays where it is.
-    pub(super) fn set_aside(&mut self, batch: BatchNumber, command: &Command) -> Option<Vec<AgendaChange>> {
-        let Errand { envelope, settles, .. } = command.errand.as_deref()?;
-        let settled = settles.clone().map(|key| AgendaChange { key, row: None });
-        if envelope.is_none() {
-            let again_micros = self.seams.clock.wall_micros() + agenda::FAILED_CALL_MICROS;
-            return settled.map(|settled| vec![settled, timer(again_micros, &command.key)]);
+    pub(super) fn set_aside(&self, command: &Command) -> Option<Vec<AgendaChange>> {
+        if command.is_timer() {
+            return Some(self.put_off(command, agenda::FAILED_CALL_MICROS));
         }
-        let parked = envelope.as_ref().map(|envelope| agenda::park(envelope, command.number()));
-        // It was set aside before, and is tried again later.
-        if let (Some(settled), Some(parked)) = (&settled, &parked)
-            && settled.key == parked.key
-        {
-            return None;
+        let parked = agenda::park(command.envelope()?, command.number());
+        (command.settles() != Some(&parked.key)).then(|| command.settled_with(Some(parked)))
+    }
+
+    fn put_off(&self, command: &Command, interval_micros: u64) -> Vec<AgendaChange> {
+        command.settled_with(Some(agenda::put_off(self.seams.clock.wall_micros(), interval_micros, &command.key)))
+    }
+
+    /// Refuses a command whose row is gone (rule M3). An operator, or the courier of an earlier term, may have read the same row.
+    /// The owner can tell, because only its own records are applied in its term; replicas need not read the row.
+    pub(super) fn check_unsettled(&self, command: &Command, loaded: &Loaded) -> Result<(), Undecided> {
+        let Some(key) = command.settles() else { return Ok(()) };
+        let exists = self.speculation.has_row(key).unwrap_or_else(|| loaded.agenda.contains_key(key));
+        if exists { Ok(()) } else { Err(Undecided::Refused(Code::NotFound, "its row is settled already")) }
+    }
+
+    /// Keeps a message behind the parked ones between the same two entities.
+    pub(super) fn check_order(&self, command: &Command) -> Result<(), Undecided> {
+        let Some(envelope) = command.envelope() else { return Ok(()) };
+        let between = agenda::parked_between(&envelope.to, &envelope.from);
+        let first = self.speculation.first_parked(&self.shard.machine().agenda, &between);
+        if first.is_some_and(|first| command.settles() != Some(&first)) {
+            return Err(Undecided::Failed(Code::InProgress, "an earlier message is parked"));
         }
-        self.speculation.parks(batch);
-        Some(settled.into_iter().chain(parked).collect())
+        Ok(())
+    }
+
+    /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
+    pub(super) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
+        if command.errand.is_none() && !self.shard.may_send() {
+            let detail = "messages and timers need all nodes to run this release; some run an earlier one";
+            return Err(Undecided::Refused(Code::Unavailable, detail));
+        }
+        if command.envelope().is_some() || !self.shard.machine().agenda.lacks_room_for(rows) {
+            return Ok(());
+        }
+        if command.is_timer() {
+            return Err(Undecided::Rows(self.put_off(command, NO_ROOM_MICROS)));
+        }
+        Err(Undecided::Refused(Code::Overloaded, "the command sends messages, and too many wait already"))
+    }
+
+    /// Gives a timer the command for which its entity is due now, or corrects its row.
+    pub(super) fn wake(&self, view: &View, command: &mut Command, time_micros: u64) -> Result<(), Undecided> {
+        let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
+        let due = due.map_err(|error| {
+            tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
+            Undecided::Failed(Code::Internal, "it cannot say when it is due")
+        })?;
+        // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
+        let wall_micros = self.seams.clock.wall_micros();
+        let next_micros = match due {
+            Some((at, _)) if at.as_micros() > wall_micros => Some(at.as_micros()),
+            Some((at, _)) if at.as_micros() > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
+            Some((_, run)) => {
+                command.action = Action::Run(run);
+                return Ok(());
+            }
+            None => None,
+        };
+        Err(Undecided::Rows(command.settled_with(next_micros.map(|at| timer(at, &command.key)))))
+    }
+
+    /// Lets later decisions see these rows, and counts them towards the size of the batch.
+    pub(super) fn note_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange], draft: &mut Draft) {
+        self.speculation.change_rows(batch, rows);
+        draft.bytes +=
+            rows.iter().map(|change| change.key.len() + change.row.as_ref().map_or(0, Bytes::len)).sum::<usize>();
     }
 
     /// Adds a record that changes nothing but the agenda.
@@ -86,7 +145,7 @@ impl Executor {
         }
         self.speculation.record(batch, &command, None);
         let outcome = Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() };
-        draft.bytes += rows.iter().filter_map(|change| change.row.as_ref()).map(Bytes::len).sum::<usize>();
+        self.note_rows(batch, &rows, draft);
         draft.after.push(None);
         draft.records.push(Record {
             key,
@@ -107,7 +166,15 @@ impl Executor {
             return Vec::new();
         };
         let (incarnation, shards) = (self.shard.machine().head().incarnation, self.config.shards);
-        let sending = Sending { from: &command.key, version: 0, incarnation, time_micros, left: None, shards };
+        let sending = Sending {
+            from: &command.key,
+            version: 0,
+            incarnation,
+            time_micros,
+            left: None,
+            shards,
+            trace: command.trace(),
+        };
         let settled = AgendaChange { key: key.clone(), row: None };
         let told = sending.answer(envelope, &entity::Outcome::Rejected("failed".to_owned()));
         std::iter::once(settled).chain(told).collect()
@@ -122,8 +189,7 @@ impl Executor {
         version: Version,
         time_micros: u64,
     ) -> Result<Option<Box<Agenda>>, &'static str> {
-        let errand = command.errand.as_deref();
-        let envelope = errand.and_then(|errand| errand.envelope.as_ref());
+        let envelope = command.envelope();
         let incarnation = self.shard.machine().head().incarnation;
         let sending = Sending {
             from: &command.key,
@@ -132,9 +198,9 @@ impl Executor {
             time_micros,
             left: envelope.map(|envelope| envelope.left),
             shards: self.config.shards,
+            trace: command.trace(),
         };
-        let settled = errand.and_then(|errand| errand.settles.clone());
-        let mut rows: Vec<AgendaChange> = settled.into_iter().map(|key| AgendaChange { key, row: None }).collect();
+        let mut rows = command.settled_with(None);
         if let Some(question) = envelope.filter(|envelope| envelope.answer.is_some()) {
             rows.extend(sending.answer(question, &outcome_of(&verdict.outcome)));
         }
@@ -142,8 +208,7 @@ impl Executor {
             rows.extend(sending.rows(&verdict.messages).ok_or("it causes too many messages")?);
         }
         if !verdict.events.is_empty() {
-            let is_call = errand.is_some_and(|errand| errand.envelope.is_none());
-            timers(view, command, verdict, time_micros, is_call, &mut rows).map_err(|error| {
+            timers(view, command, verdict, time_micros, &mut rows).map_err(|error| {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
                 "it cannot say when it is due"
             })?;
@@ -153,38 +218,18 @@ impl Executor {
     }
 }
 
-/// Decides what a timer means now: it runs a command, or only its row changes.
-pub(super) fn wake(view: &View, command: &mut Command, time_micros: u64) -> Result<(), Vec<AgendaChange>> {
-    let row = command.errand.as_ref().and_then(|errand| errand.settles.clone()).unwrap_or_default();
-    let settled = AgendaChange { key: row.clone(), row: None };
-    let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
-    match due {
-        Ok(Some((at, run))) if at.as_micros() <= time_micros => {
-            command.action = Action::Run(run);
-            Ok(())
-        }
-        Ok(Some((at, _))) => Err(vec![settled, timer(at.as_micros(), &command.key)]),
-        Ok(None) => Err(vec![settled]),
-        Err(error) => {
-            tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
-            Err(vec![settled, timer(time_micros + agenda::FAILED_CALL_MICROS, &command.key)])
-        }
-    }
-}
-
 fn timers(
     view: &View,
     command: &Command,
     verdict: &Verdict,
     time_micros: u64,
-    is_call: bool,
     rows: &mut Vec<AgendaChange>,
 ) -> Result<(), erased::Error> {
     let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
     let before = due(view.deleted, &view.state)?.map(|(at, _)| at.as_micros());
     let after = due(verdict.deleted, &verdict.state)?.map(|(at, _)| at.as_micros());
     // A loop through timers is slow.
-    let after = after.map(|at| if is_call { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
+    let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
     let outdated = before.filter(|before| after != Some(*before));
     rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at, &command.key), row: None }));
     // Written even if it is the same: an entity from before its kind had timers has none.
@@ -211,6 +256,28 @@ fn outcome_of(outcome: &Outcome) -> entity::Outcome {
 }
 
 impl Command {
+    pub(super) fn envelope(&self) -> Option<&Envelope> {
+        self.errand.as_ref()?.envelope.as_ref()
+    }
+
+    pub(super) fn settles(&self) -> Option<&Bytes> {
+        self.errand.as_ref()?.settles.as_ref()
+    }
+
+    pub(super) fn is_timer(&self) -> bool {
+        self.settles().is_some() && self.envelope().is_none()
+    }
+
+    /// The command's span, if it is recorded.
+    pub(super) fn trace(&self) -> Option<Traceparent> {
+        self.answer.trace().filter(|trace| trace.is_sampled())
+    }
+
+    /// Removes the command's row, if it has one, and writes `next`.
+    fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
+        self.settles().map(|key| AgendaChange { key: key.clone(), row: None }).into_iter().chain(next).collect()
+    }
+
     fn received(&self) -> Option<Received> {
         self.errand.as_ref()?.received
     }

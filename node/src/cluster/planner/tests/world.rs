@@ -132,6 +132,7 @@ impl World {
                 version: "test/1".to_owned(),
                 load: Load::default(),
                 disk_is_low: false,
+                agenda_is_full: false,
                 led: vec![],
                 system: None,
             }),
