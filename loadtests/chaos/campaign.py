@@ -7,6 +7,7 @@ cluster ends.
 
 import asyncio
 import hashlib
+import itertools
 import json
 import os
 import platform
@@ -21,6 +22,7 @@ from chaos import catalogue, clients, disks, histories, limits, linear, planted,
 from chaos.cluster import ROOT, Stuck
 from chaos.elastic import ElasticTrial, elastic_trial
 from chaos.scene import ROWS, Scene
+from chaos.transfers import Transfers
 from chaos.trial import COUNTS, LAG_SECONDS_MAX, SUCCESS, Report, clean, counts
 
 CALM_SECONDS = 1.2
@@ -36,6 +38,8 @@ CLUSTERS_IN_VAIN_MAX = 3
 OF_SERVICE = ("no-failover", "too-few", "stuck")
 EXCUSED_MAX, EXCUSED_SHARE_MAX = 5, 0.1
 DISK_MIB = 1024
+# Transfers per second beside the other load, and their accounts. Each is five commits.
+TRANSFER_RATE, TRANSFER_ACCOUNTS = 10, 12
 MIX = {"sessions": 8, "in_session": 0.2, "stale": 0.1, "documents": 10, "document_bytes": 200, "entities": 30}
 
 
@@ -59,6 +63,7 @@ class Result:
     operations: int = 0  # checked ones, retries included
     ordered: int = 0  # how many of these the second checker put in an order
     acknowledged: int = 0
+    transfers: int = 0  # checked ones
     planted: str | None = None  # flaw that was planted afterwards, to test both checkers
     calm_share: float | None = None
     fault_share: float | None = None
@@ -114,6 +119,7 @@ class Campaign(ElasticTrial):
     def __init__(self, *arguments, **more):
         super().__init__(*arguments, **more)
         self.remembered = {}  # entity → (number of events, hash of them)
+        self.segments = itertools.count(1)
 
     async def killed(self, processes):
         """Kills all processes with kill -9 at once."""
@@ -196,19 +202,27 @@ class Segment:
         """Runs the fault, the recovery and the checks. Violations are added to the trial. Raises Stuck if the cluster has become
         unusable."""
         trial = self.trial
-        self.load = await trial.new_load(f"{self.number}", **MIX)
+        # The number of a fault that did not count is used again, and the entities must be new.
+        name = str(next(trial.segments))
+        self.load = await trial.new_load(name, **MIX)
+        transfers = Transfers(trial, f"money-{name}", TRANSFER_ACCOUNTS)
         trial.watch_hashes()
         self.load.start()
         try:
+            await transfers.start(TRANSFER_RATE)
             await asyncio.sleep(CALM_SECONDS)
             await self.make_faults()
             well = await self.until_well() if not self.spoils else None
             if well is not None:
                 await asyncio.sleep(CALM_SECONDS)
+            transfers.stop()
             await self.load.stop()
             self.check_shares(well)
+            await transfers.verify(must_end=not self.spoils)
+            self.result.transfers = len(transfers.made)
             await self.verify()
         finally:
+            transfers.close()
             if self.takeover is not None:
                 self.takeover.cancel()
                 await asyncio.gather(self.takeover, return_exceptions=True)

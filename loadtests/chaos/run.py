@@ -25,7 +25,7 @@ import tempfile
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, elastic, failover, flap, handoffs, isolation, kill9, large, large_join, live, message_rate, messages, recover, restarts, returning, steps, strangers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, elastic, failover, flap, handoffs, isolation, kill9, large, large_join, live, message_failover, message_rate, messages, recover, restarts, returning, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import ROOT, START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 
@@ -52,6 +52,9 @@ SCENARIOS = {
     "large-join": (large_join.large_join, 1, False),
     "messages": (messages.messages, 20, True),
     "message-rate": (message_rate.message_rate, 3, False),
+    "message-failover": (message_failover.message_failover, 50, False),
+    "timers": (timers.timers, 1, False),
+    "timers-outage": (timers.timers, 1, False),
     "large": (large.large, 1, False),
     "archive": (archive.archive, 10, False),
     "strangers": (strangers.strangers, 1, True),
@@ -59,6 +62,7 @@ SCENARIOS = {
 }
 # Defaults, and the scenarios with other ones.
 RATE, RATE_OF = 300, dict.fromkeys(("scale", "rolling", "wipe", "hand-offs", "steps", "flap"), 550)
+RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000)
 NODES, NODES_OF = 3, {"flap": 4}
 GATEWAYS, GATEWAYS_OF = 2, {"catalogue": 3}
 SHARDS, SHARDS_OF = 64, {"catalogue": 16}
@@ -73,7 +77,7 @@ def arguments():
     parser.add_argument("--gateways", type=int, help=f"{GATEWAYS}, and 3 in catalogue")
     parser.add_argument("--shards", type=int, help=f"{SHARDS}, and 16 in catalogue")
     parser.add_argument("--replicas", type=int, default=3)
-    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, and 550 where members change")
+    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change, 1000 in timers")
     parser.add_argument("--strict", type=float, default=0.3, help="the share of reads that are strict")
     parser.add_argument("--seconds", type=float, default=4, help="of load before the failure, at most")
     parser.add_argument("--away", type=float, default=10, help="seconds that a node misses in catch-up, and the storage in archive")
@@ -92,6 +96,8 @@ def arguments():
     parser.add_argument("--pause-max", type=float, default=250, help="bound of milliseconds without a success in a hand-off")
     parser.add_argument("--streams", type=int, default=2000, help="live histories on one gateway in live")
     parser.add_argument("--cut", type=float, default=30, help="seconds that messages are left out in flap")
+    parser.add_argument("--timers", type=int, help="reminders; 100,000 in timers, and 10,000 in timers-outage")
+    parser.add_argument("--down", type=float, default=60, help="seconds that everything is dead in timers-outage")
     parser.add_argument("--bytes", type=int, default=2000, help="of each document in large")
     parser.add_argument("--joining", type=int, default=0, help="nodes that join the large one, to get copies and take over")
     parser.add_argument("--faults", type=int, help="catalogue: how many, at least; 500, or one of each given row")
