@@ -384,7 +384,7 @@ fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident
 
 /// Returns a record's part of its shard's content hash, over outcome and events (xxh3, 128 bits). The parts are summed, so
 /// their order does not matter.
-fn content_hash(record: &Record) -> u128 {
+pub(crate) fn content_hash(record: &Record) -> u128 {
     let key = record.key.hash64();
     let Outcome { status, reply, .. } = &record.outcome;
     let scope = u64::from_le_bytes(record.request.scope.0[..8].try_into().unwrap_or_default());
