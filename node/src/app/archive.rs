@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use berth_shared::ids::{ReplicaId, ShardId};
+use berth_shared::seam::BootInstant;
 
 use super::Error;
 use super::context::NodeContext;
 use super::stages::Node;
-use crate::archive::{self, Location, Progress, Restored, Source, Target, Writer};
+use crate::archive::{self, Lag, Location, Progress, Restored, Source, Target, Writer};
 use crate::cluster::identity;
 use crate::cluster::plan::Plan;
 use crate::config::Restore;
@@ -22,8 +23,10 @@ const WHOLE: &str = "restored.redb";
 /// Where the node archives, and what it restores if it founds a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Archives {
-    pub(super) written: Option<Location>,
+    written: Option<Location>,
     restored: Option<Location>,
+    /// When the node started, unless it was a founding member by then.
+    started: Option<BootInstant>,
 }
 
 impl Node {
@@ -34,6 +37,7 @@ impl Node {
         Ok(Archives {
             written: self.open_archive(config.url.as_ref()).await?,
             restored: self.open_archive(restored).await?,
+            started: self.identity.record().is_none().then(|| self.seams.clock.now()),
         })
     }
 
@@ -43,16 +47,22 @@ impl Node {
     }
 
     /// Archives the shards that this node owns, while it runs.
-    pub(super) fn archive(&self, context: &NodeContext, location: &Location) {
-        let progress = Arc::new(Progress::default());
-        super::observe::archive(&self.metrics, &progress, &self.seams);
-        context.notices.of_archive(&progress, &self.seams);
+    pub(super) fn archive(&self, context: &NodeContext, archives: &Archives) {
+        let Some(archive) = &archives.written else { return };
+        let founded = archives.started.filter(|_| context.identity.record().is_some());
+        let lag = Arc::new(Lag::new(context.shard_table.clone(), founded, self.seams.clone()));
+        super::observe::archive(&self.metrics, &lag);
+        context.notices.of_archive(&lag);
         let writer = Writer {
-            location: location.of_cluster(context.cluster),
+            archive: archive.clone(),
+            cluster: context.cluster,
+            location: archive.of_cluster(context.cluster),
             node: context.identity.node,
             journal: context.journal.clone(),
             shard_table: context.shard_table.clone(),
-            progress,
+            progress: Progress::default(),
+            lag,
+            key_lifetime: self.config.shard.key_lifetime.0,
             interval: self.config.archive.interval.0,
             keep: self.config.archive.keep.0,
             seams: self.seams.clone(),
@@ -73,6 +83,11 @@ impl Node {
                 return Err(Error::NothingArchived(archive.url().to_owned()));
             }
             tracing::info!(url = archive.url(), "the archive is empty, and so is the new cluster");
+        }
+        if let (Some(source), Some(written)) = (&source, &archives.written)
+            && source.url().starts_with(written.url().trim_end_matches('/'))
+        {
+            archive::note_ancestors(written, context.cluster, source).await?;
         }
         Ok(source)
     }

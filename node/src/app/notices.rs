@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::disk_trend::Trend;
 use super::{agendas, clocks, disk_space};
-use crate::archive::Progress;
+use crate::archive::Lag;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
 use crate::shard::table::ShardTable;
@@ -57,10 +57,13 @@ impl Notices {
         self.0.lock().push(Box::new(move || agendas::notice(&table, &config, clock.wall_micros())));
     }
 
-    pub(super) fn of_archive(&self, progress: &Arc<Progress>, seams: &Seams) {
-        let (progress, clock) = (progress.clone(), seams.clock.clone());
+    pub(super) fn of_archive(&self, lag: &Arc<Lag>) {
+        let lag = lag.clone();
         self.0.lock().push(Box::new(move || {
-            Some(format!("the archive lacks its writes of the last {} s", progress.lag(clock.now()).as_secs()))
+            Some(match lag.known() {
+                Some(lag) => format!("the archive lacks its writes of the last {} s", lag.as_secs()),
+                None => "the archive may lack all writes of some of its shards".to_owned(),
+            })
         }));
     }
 }

@@ -6,7 +6,7 @@ use berth_shared::seam::Seams;
 
 use super::agendas;
 use super::conflicts::Conflicts;
-use crate::archive::Progress;
+use crate::archive::Lag;
 use crate::cluster::reconcile::Moves;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -75,10 +75,11 @@ pub(super) fn conflicts(metrics: &Metrics, conflicts: &Arc<Conflicts>) {
     metrics.page.observed_gauge("berth_node_conflicting_shards", help, &[], move || of.len() as f64);
 }
 
-pub(super) fn archive(metrics: &Metrics, progress: &Arc<Progress>, seams: &Seams) {
-    let (of, clock) = (progress.clone(), seams.clock.clone());
+pub(super) fn archive(metrics: &Metrics, lag: &Arc<Lag>) {
+    let lag = Arc::downgrade(lag);
+    let seconds = move || lag.upgrade().map_or(0.0, |lag| lag.at_most().as_secs_f64());
     let help = "Seconds of the newest writes that would be lost with all disks, because they are not archived yet.";
-    metrics.page.observed_gauge("berth_node_archive_lag_seconds", help, &[], move || of.lag(clock.now()).as_secs_f64());
+    metrics.page.observed_gauge("berth_node_archive_lag_seconds", help, &[], seconds);
 }
 
 pub(super) fn residency(metrics: &Metrics, residency: &Arc<Residency>) {

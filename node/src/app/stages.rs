@@ -181,9 +181,7 @@ impl Node {
         self.compact(&context);
         self.renew_states(&context);
         self.while_running(retention::run(self.registry.clone(), context.shard_table.clone(), self.seams.clone()));
-        if let Some(location) = &archives.written {
-            self.archive(&context, location);
-        }
+        self.archive(&context, &archives);
         let (disk, reserve) = (Arc::downgrade(&self.disk), self.config.store.reserve.0);
         self.while_running(disk_space::watch(context.clone(), disk, reserve, self.seams.clone()));
         self.while_running(conflicts::watch(context.clone(), self.seams.clone()));

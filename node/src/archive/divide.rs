@@ -1,19 +1,22 @@
 //! Divides restored shards among another number of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hashbrown::HashMap;
 
 use berth_shared::ids::{LogId, ShardId, Version};
 
 use super::restore::{Failed, Restored, Target};
-use crate::record::{AgendaChange, read_received};
+use crate::record::{AgendaChange, Status, read_received};
 use crate::shard::agenda::{self, Envelope};
 use crate::shard::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
 use crate::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, Store};
 
 /// Rows of an agenda read at once.
 const AGENDA_ROWS: usize = 1000;
+
+/// The new shard of each recent event of one restored shard, by its time and version.
+type Places = HashMap<(u64, Version), ShardId>;
 
 /// A shard that is being filled.
 #[derive(Default)]
@@ -26,10 +29,6 @@ struct Filling {
 }
 
 /// Fills the shards `ours`, of `count` in all, with what belongs to them of `shards` in `from`.
-///
-/// An outcome does not name its entity, but has the time and the version of its last event, which no other event of its shard
-/// has. One that is not found by that, without an event or with another lifetime, goes to every shard, where it does no harm: its
-/// key contains the entity's.
 pub async fn divide(
     from: &Store,
     shards: &[Restored],
@@ -38,18 +37,23 @@ pub async fn divide(
     target: &Target,
 ) -> Result<Vec<Restored>, Failed> {
     let mut filling: BTreeMap<ShardId, Filling> = ours.iter().map(|shard| (*shard, Filling::default())).collect();
+    let mut key_micros: BTreeSet<u64> = shards.iter().flat_map(|restored| &restored.key_micros).copied().collect();
+    if key_micros.is_empty() {
+        key_micros.insert(CLIENT_KEY_MICROS);
+    }
+    let longest_micros = key_micros.iter().copied().fold(GATEWAY_KEY_MICROS, u64::max);
     for restored in shards {
         let mut parts = Parts::new(restored.shard);
         let mut snapshot = from.snapshot(restored.shard).await?;
-        // Only the last day's events can have an outcome.
-        let day = restored.time_micros.saturating_sub(CLIENT_KEY_MICROS);
-        let mut places: HashMap<(u64, Version), ShardId> = HashMap::new();
+        // Earlier events have no outcome any more.
+        let since_micros = restored.time_micros.saturating_sub(longest_micros);
+        let mut places = Places::new();
         while let Some(chunk) = snapshot.next_chunk().await? {
             for part in parts.take(&chunk).map_err(crate::store::Error::from)? {
                 match part {
                     Part::Entity(change) => {
                         let shard = change.key.shard(count);
-                        let recent = change.events.iter().filter(|event| event.time_micros >= day);
+                        let recent = change.events.iter().filter(|event| event.time_micros >= since_micros);
                         places.extend(recent.map(|event| ((event.time_micros, event.version), shard)));
                         if let Some(filling) = filling.get_mut(&shard) {
                             filling.entities.push(change);
@@ -58,13 +62,8 @@ pub async fn divide(
                     // See below.
                     Part::Agenda(_) => {}
                     Part::Outcome(outcome) => {
-                        let lifetime = match outcome.lane {
-                            Lane::Gateway => GATEWAY_KEY_MICROS,
-                            Lane::Client => CLIENT_KEY_MICROS,
-                        };
-                        let time_micros = outcome.expires_micros.saturating_sub(lifetime);
-                        let place = places.get(&(time_micros, outcome.version));
-                        let of = |shard: &ShardId| place.is_none_or(|place| place == shard);
+                        let found = shards_of(&outcome, &places, &key_micros);
+                        let of = |shard: &ShardId| found.is_empty() || found.contains(shard);
                         filling.iter_mut().filter(|(shard, _)| of(shard)).for_each(|(_, filling)| {
                             filling.outcomes.push(outcome.clone());
                         });
@@ -96,9 +95,30 @@ pub async fn divide(
         // Its keys may have come from any of them.
         filling.time_micros = time_micros;
         let last = write(shard, &mut filling, outcomes, target).await?;
-        divided.push(Restored { shard, last, time_micros, content_hash: 0, lost: None });
+        divided.push(Restored {
+            shard,
+            last,
+            time_micros,
+            content_hash: 0,
+            key_micros: key_micros.clone(),
+            lost: None,
+        });
     }
     Ok(divided)
+}
+
+/// The shards where an outcome may belong; none if it cannot be told.
+///
+/// An outcome does not name its entity. But it expires one lifetime after its last event, whose time and version no other event
+/// of its shard has. One without an event goes to every shard, where it answers nobody else: its key contains the entity's.
+fn shards_of(outcome: &OutcomeRow, places: &Places, key_micros: &BTreeSet<u64>) -> Vec<ShardId> {
+    let place =
+        |lifetime: &u64| places.get(&(outcome.expires_micros.checked_sub(*lifetime)?, outcome.version)).copied();
+    match outcome.lane {
+        _ if outcome.outcome.status != Status::Accepted => Vec::new(),
+        Lane::Gateway => place(&GATEWAY_KEY_MICROS).into_iter().collect(),
+        Lane::Client => key_micros.iter().filter_map(place).collect(),
+    }
 }
 
 /// The agenda of a restored shard, each row with the shard where it belongs by now. Messages that have not arrived are there

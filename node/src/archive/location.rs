@@ -65,7 +65,8 @@ impl Location {
 
     /// The last part of the path: the cluster's id, if this is the place of one.
     pub(super) fn cluster(&self) -> String {
-        self.storage.folder.filename().unwrap_or_default().to_owned()
+        let local = || self.storage.local.as_ref()?.file_name()?.to_str();
+        self.storage.folder.filename().or_else(local).unwrap_or_default().to_owned()
     }
 
     /// The part of the archive that belongs to this cluster.
@@ -136,6 +137,22 @@ impl Location {
         unpacked.map_err(|source| self.object_error(name, source))
     }
 
+    /// The header of an object that one can do without; `None` if it is missing or damaged.
+    pub(super) async fn header<H>(&self, name: &str) -> Result<Option<H>, Error>
+    where
+        H: DeserializeOwned + Send + 'static,
+    {
+        match self.get(name).await {
+            Ok((header, _)) => Ok(Some(header)),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) if error.is_damage() => {
+                tracing::warn!("an object is passed over: {error}");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     pub(super) async fn delete(&self, name: &str) -> Result<(), Error> {
         match self.storage.objects.delete(&self.path(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -168,9 +185,12 @@ impl Error {
             Self::Object { source, .. } => {
                 matches!(source, pack::Error::Foreign | pack::Error::Checksum | pack::Error::Content(_))
             }
-            Self::Storage { source, .. } => matches!(source, object_store::Error::NotFound { .. }),
-            _ => false,
+            _ => self.is_missing(),
         }
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        matches!(self, Self::Storage { source: object_store::Error::NotFound { .. }, .. })
     }
 
     /// True if an object itself is at fault, and not the way to it.

@@ -11,10 +11,13 @@
 //!
 //! | name | content |
 //! | --- | --- |
-//! | `cluster` | number of shards |
+//! | `cluster` | number of shards, and lifetimes of idempotency keys |
 //! | `bases/SHARD/TAKEN-TIME-INCARNATION-INDEX/PART` | chunks of a snapshot; the last part has `-last` after its number. `TIME` is the shard's |
 //! | `log/TIME-NODE-PART` | entries that one node has applied in some seconds, for each shard that it owns |
-//! | `positions/NODE` | how far the log of each shard is archived, for the next owner |
+//! | `positions/NODE` | how far the log of each shard is archived and when it was whole, for the next owner. Also the cluster's heartbeat |
+//! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure |
+//! | `rewritten` | how far each marker is carried out |
+//! | `ancestors` | clusters that this one was restored from |
 //!
 //! # Invariants
 //!
@@ -24,20 +27,31 @@
 //! 3. A base counts once its last part is there, because parts are written in order. An owner continues another one's entries
 //!    only if they follow a whole base.
 //! 4. Nothing here delays a command. While the storage is away, logs keep what it lacks until the journal is half full.
+//! 5. A marker is written before the entry or base that shows its erasure, and stays while a restore can begin before it. A restore
+//!    redacts what it reads by the markers, so an erased entity stays erased however far the objects are rewritten.
 
+mod ancestors;
 mod divide;
+mod erasures;
+mod lag;
 mod location;
+mod maintenance;
 mod names;
 mod pack;
 mod positions;
 mod prune;
+mod redact;
 mod restore;
+mod rewrite;
 mod source;
 mod storage;
 mod writer;
 
+pub use ancestors::note_ancestors;
 pub use divide::divide;
+pub use lag::Lag;
 pub use location::{Error, Location};
+pub use maintenance::maintain;
 pub use positions::Progress;
 pub use restore::{Failed, Lost, Restored, Target, check_whole, restore, restore_aside};
 pub use source::{Incomplete, Source};

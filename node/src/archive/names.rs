@@ -7,6 +7,9 @@ pub(super) const CLUSTER: &str = "cluster";
 pub(super) const BASES: &str = "bases";
 pub(super) const LOG: &str = "log";
 pub(super) const POSITIONS: &str = "positions";
+pub(super) const ERASURES: &str = "erasures";
+pub(super) const REWRITTEN: &str = "rewritten";
+pub(super) const ANCESTORS: &str = "ancestors";
 const LAST: &str = "-last";
 
 /// A snapshot of a shard.
@@ -69,6 +72,10 @@ impl Log {
 
 pub(super) fn positions(node: NodeId) -> String {
     format!("{POSITIONS}/{node}")
+}
+
+pub(super) fn marker(micros: u64, random: u64) -> String {
+    format!("{ERASURES}/{micros:016x}-{random:016x}")
 }
 
 #[cfg(test)]

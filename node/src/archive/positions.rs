@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use berth_shared::ids::{LogIndex, ShardId};
-use berth_shared::seam::BootInstant;
 
 /// A shard gets a new base once its entries since the last one have this many bytes, and as many as the base. So a restore
 /// reads at most about twice what it needs.
@@ -25,6 +24,9 @@ pub(super) struct Position {
     pub(super) base: Option<Taken>,
     /// Bytes of the entries since that base was begun.
     pub(super) log_bytes: u64,
+    /// Everything applied by this time is archived. 0 if it is not known, as in positions of earlier releases.
+    #[serde(default)]
+    pub(super) whole_micros: u64,
 }
 
 /// The positions that one node stores, by shard.
@@ -41,12 +43,10 @@ pub(super) struct Taken {
 #[derive(Debug, Default)]
 pub struct Progress(Mutex<BTreeMap<ShardId, Place>>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Place {
     /// `None` until there is a base to follow.
     position: Option<Position>,
-    /// When everything applied was archived, for the last time.
-    whole_at: BootInstant,
     is_owned: bool,
     /// True if the positions of former owners were looked at since this node owns it.
     is_taken_over: bool,
@@ -66,17 +66,13 @@ impl Position {
 
 impl Progress {
     /// Notes which shards this node owns. Returns those that it has to [take over](Self::take_over).
-    pub(super) fn own(&self, owned: &[ShardId], now: BootInstant) -> Vec<ShardId> {
+    pub(super) fn own(&self, owned: &[ShardId]) -> Vec<ShardId> {
         let mut places = self.0.lock();
         for (_, place) in places.iter_mut().filter(|(shard, _)| !owned.contains(shard)) {
             (place.is_owned, place.is_taken_over) = (false, false);
         }
         for shard in owned {
-            let new = Place { position: None, whole_at: now, is_owned: false, is_taken_over: false, tried_micros: 0 };
-            let place = places.entry(*shard).or_insert(new);
-            if !std::mem::replace(&mut place.is_owned, true) {
-                place.whole_at = now;
-            }
+            places.entry(*shard).or_default().is_owned = true;
         }
         owned.iter().filter(|shard| !places[*shard].is_taken_over).copied().collect()
     }
@@ -109,13 +105,13 @@ impl Progress {
         }
     }
 
-    /// Notes that everything applied at `when` is archived.
-    pub(super) fn is_whole(&self, shard: ShardId, when: BootInstant) {
-        if let Some(place) = self.0.lock().get_mut(&shard)
-            && place.position.is_some_and(|position| position.base.is_some())
-        {
-            place.whole_at = when;
-        }
+    /// Notes that all entries applied by this time are archived. Returns whether they can be restored, which takes a base.
+    pub(super) fn caught_up(&self, shard: ShardId, micros: u64) -> bool {
+        let mut places = self.0.lock();
+        let position = places.get_mut(&shard).and_then(|place| place.position.as_mut());
+        let Some(position) = position.filter(|position| position.base.is_some()) else { return false };
+        position.whole_micros = micros;
+        true
     }
 
     /// Notes a base that ends with `index` and is now in the archive, unless there is a gap after it. `log_bytes` are those that
@@ -151,13 +147,6 @@ impl Progress {
         let based = |place: &Place| place.position.filter(|position| position.base.is_some());
         places.iter().filter_map(|(shard, place)| Some((shard.0, based(place)?))).collect()
     }
-
-    /// How old the newest state is that could be restored of every shard that this node owns.
-    pub fn lag(&self, now: BootInstant) -> Duration {
-        let places = self.0.lock();
-        let owned = places.values().filter(|place| place.is_owned);
-        owned.map(|place| now.since(place.whole_at)).max().unwrap_or_default()
-    }
 }
 
 #[cfg(test)]
@@ -167,21 +156,17 @@ mod tests {
     const KEEP: Duration = Duration::from_secs(100);
     const SHARD: ShardId = ShardId(3);
 
-    fn at(seconds: u64) -> BootInstant {
-        BootInstant(0) + Duration::from_secs(seconds)
-    }
-
     fn position(base: Option<Taken>) -> Position {
-        Position { incarnation: 0, after: 10, index: 10, base, log_bytes: 0 }
+        Position { incarnation: 0, after: 10, index: 10, base, log_bytes: 0, whole_micros: 0 }
     }
 
     #[test]
     fn a_base_counts_only_if_the_entries_after_it_have_no_gap() {
         let (progress, taken) = (Progress::default(), Taken { micros: 5, bytes: 9 });
-        assert_eq!(progress.own(&[SHARD], at(0)), [SHARD]);
+        assert_eq!(progress.own(&[SHARD]), [SHARD]);
         assert_eq!(progress.next_base(5, KEEP), None, "a former owner may have one");
         progress.take_over(SHARD, None);
-        assert_eq!(progress.own(&[SHARD], at(0)), []);
+        assert_eq!(progress.own(&[SHARD]), []);
         assert_eq!(progress.next_base(5, KEEP), Some(SHARD));
         progress.set(SHARD, Some(position(None)));
         progress.advance(SHARD, 12, 7);
@@ -198,28 +183,27 @@ mod tests {
     }
 
     #[test]
-    fn the_lag_is_that_of_the_owned_shard_furthest_behind() {
+    fn a_shard_is_whole_only_with_a_base() {
         let progress = Progress::default();
-        progress.own(&[SHARD, ShardId(4)], at(10));
-        progress.set(SHARD, Some(position(Some(Taken { micros: 0, bytes: 0 }))));
-        progress.is_whole(SHARD, at(20));
-        progress.is_whole(ShardId(4), at(20));
-        assert_eq!(progress.lag(at(21)), Duration::from_secs(11), "the other one has no base");
-        progress.own(&[SHARD], at(21));
-        assert_eq!(progress.lag(at(21)), Duration::from_secs(1));
+        progress.own(&[SHARD]);
+        progress.set(SHARD, Some(position(None)));
+        assert!(!progress.caught_up(SHARD, 20));
+        progress.based(SHARD, 0, 10, Taken { micros: 5, bytes: 9 }, 0);
+        assert!(progress.caught_up(SHARD, 21));
+        assert_eq!(progress.stored()[&3].whole_micros, 21);
     }
 
     #[test]
     fn an_owner_continues_from_the_furthest_position_and_a_shard_that_fails_waits() {
         let (progress, other) = (Progress::default(), ShardId(4));
         let far = Position { index: 90, ..position(Some(Taken { micros: 1, bytes: 0 })) };
-        assert_eq!(progress.own(&[SHARD, other], at(0)), [SHARD, other]);
-        assert_eq!(progress.own(&[SHARD, other], at(1)), [SHARD, other], "nothing is known yet");
+        assert_eq!(progress.own(&[SHARD, other]), [SHARD, other]);
+        assert_eq!(progress.own(&[SHARD, other]), [SHARD, other], "nothing is known yet");
         progress.take_over(SHARD, Some(far));
         progress.take_over(other, None);
         assert_eq!(progress.get(SHARD), Some(far));
-        assert_eq!(progress.own(&[other], at(2)), []);
-        assert_eq!(progress.own(&[SHARD, other], at(3)), [SHARD], "another one owned it meanwhile");
+        assert_eq!(progress.own(&[other]), []);
+        assert_eq!(progress.own(&[SHARD, other]), [SHARD], "another one owned it meanwhile");
         progress.take_over(SHARD, Some(position(None)));
         assert_eq!(progress.get(SHARD), Some(far));
         progress.set(SHARD, None);

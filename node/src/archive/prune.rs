@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn positions_stay_until_others_are_ahead_in_every_shard() {
         let stored = |shards: &[(u16, u64)]| -> Stored {
-            let position = |index| Position { incarnation: 0, after: 0, index, base: None, log_bytes: 0 };
+            let position =
+                |index| Position { incarnation: 0, after: 0, index, base: None, log_bytes: 0, whole_micros: 0 };
             shards.iter().map(|(shard, index)| (*shard, position(*index))).collect()
         };
         let of = [

@@ -1,7 +1,7 @@
 //! Restores shards into a store: installs a base of each, and applies the archived entries after it, exactly as the lost replicas
 //! did.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -12,8 +12,9 @@ use berth_shared::seam::Seams;
 
 use super::names::{Base, Log};
 use super::prune::SKEW_MICROS;
+use super::redact::{Messages, Redactor};
 use super::source::Source;
-use super::writer::{Chunks, Stretch};
+use super::writer::{Chunks, Redacted, Stretch};
 use super::{Error, Location};
 use crate::disk::Disk;
 use crate::entity::Registry;
@@ -21,8 +22,10 @@ use crate::entity::Timestamp;
 use crate::journal::{self, Entry, Payload};
 use crate::record::Batch;
 use crate::shard::Shard;
+use crate::shard::machine::Verdict;
 use crate::shard::residency::Residency;
-use crate::store::{self, ShardHead, Store};
+use crate::shard::window::{expires_micros, lane_of};
+use crate::store::{self, Lane, ShardHead, Store};
 
 /// Objects read at the same time.
 const READ_AHEAD: usize = 4;
@@ -50,7 +53,10 @@ pub struct Restored {
     pub last: LogId,
     /// The shard's time at that entry: roughly when the last write was decided.
     pub time_micros: u64,
+    /// The content hash that the archived shard had at that entry.
     pub content_hash: u128,
+    /// Lifetimes that idempotency keys of its clients are known to have had.
+    pub key_micros: BTreeSet<u64>,
     /// Set if something is missing that was archived, and belongs to the wanted time.
     pub lost: Option<Lost>,
 }
@@ -90,8 +96,11 @@ struct Growing {
     /// When its base was taken, which has everything applied by then.
     taken_micros: u64,
     /// Entries that came before those they follow, by index, with the bytes of each.
-    early: BTreeMap<u64, (Entry, usize)>,
+    early: BTreeMap<u64, (Entry, Redacted, usize)>,
     early_bytes: usize,
+    /// The amount that its content hash lacks, because records were redacted.
+    redacted_hash: u128,
+    key_micros: BTreeSet<u64>,
     /// The first entry known to be later than the wanted time.
     later: Option<u64>,
     /// True if nothing more belongs to the wanted time.
@@ -116,8 +125,9 @@ pub async fn restore(source: &Source, shards: &[ShardId], target: &Target) -> Re
         }
         match content {
             Ok(stretches) => {
-                for (stretch, entries) in stretches {
+                for (mut stretch, mut entries) in stretches {
                     if let Some(shard) = growing.get_mut(&ShardId(stretch.shard)) {
+                        Redactor::new(&source.erasures, Messages::None).entries(&mut stretch, &mut entries);
                         shard.take(&stretch, entries, source.until_micros).await?;
                     }
                 }
@@ -157,7 +167,7 @@ pub async fn restore_aside(
 async fn begin(source: &Source, id: ShardId, target: &Target) -> Result<(Base, Growing), Failed> {
     let mut why = "there is none".to_owned();
     for (base, parts) in source.bases.get(&id).into_iter().flatten() {
-        match install(source, id, parts, target).await {
+        match install(source, base, parts, target).await {
             Ok(ShardHead { applied, incarnation, .. }) => {
                 let Target { store, registry, residency, seams } = target.clone();
                 let open = move || Shard::open(id, registry, store, residency, seams);
@@ -172,6 +182,8 @@ async fn begin(source: &Source, id: ShardId, target: &Target) -> Result<(Base, G
                         taken_micros: base.taken_micros,
                         early: BTreeMap::new(),
                         early_bytes: 0,
+                        redacted_hash: 0,
+                        key_micros: source.key_micros.clone(),
                         later: None,
                         is_done: false,
                         has_gap: false,
@@ -187,18 +199,20 @@ async fn begin(source: &Source, id: ShardId, target: &Target) -> Result<(Base, G
     Err(Failed::Base { shard: id, why })
 }
 
-async fn install(source: &Source, id: ShardId, parts: &[String], target: &Target) -> Result<ShardHead, Failed> {
-    let mut staging = target.store.stage(id).await?;
+async fn install(source: &Source, base: &Base, parts: &[String], target: &Target) -> Result<ShardHead, Failed> {
+    let mut staging = target.store.stage(base.shard).await?;
+    let redactor = Redactor::new(&source.erasures, Messages::None);
     for part in parts {
         let (chunks, mut body): (Chunks, _) = source.location.get(part).await?;
         for bytes in chunks {
-            staging.add(body.split_to(bytes.min(body.len()))).await?;
+            let chunk = redactor.chunk(base, &body.split_to(bytes.min(body.len())));
+            staging.add(chunk.map_err(store::Error::from)?).await?;
         }
     }
     Ok(staging.commit().await?.publish())
 }
 
-async fn read_log(location: &Location, log: Log) -> (Log, Result<Vec<(Stretch, Vec<Entry>)>, Error>) {
+pub(super) async fn read_log(location: &Location, log: Log) -> (Log, Result<Vec<(Stretch, Vec<Entry>)>, Error>) {
     (log, read_stretches(location, log.name()).await)
 }
 
@@ -230,20 +244,22 @@ impl Growing {
                 self.later = Some(index);
                 break;
             }
-            if self.early.insert(index, (entry, bytes)).is_none() {
+            let redacted = stretch.redacted.get(&index).cloned().unwrap_or_default();
+            if self.early.insert(index, (entry, redacted, bytes)).is_none() {
                 self.early_bytes += bytes;
             }
         }
         while !self.is_done
-            && let Some((entry, bytes)) = self.early.remove(&(self.last.index + 1))
+            && let Some((entry, redacted, bytes)) = self.early.remove(&(self.last.index + 1))
         {
             self.early_bytes -= bytes;
-            self.apply(entry, until).await?;
+            self.apply(entry, &redacted, until).await?;
         }
         self.is_done |= self.later == Some(self.last.index + 1);
         let head = self.shard.machine().head().clone();
         let is_at_end = !self.is_done && head.applied == end;
-        if is_at_end && stretch.hash.as_ref().is_some_and(|hash| *hash != format!("{:032x}", head.content_hash)) {
+        let content_hash = head.content_hash.wrapping_add(self.redacted_hash);
+        if is_at_end && stretch.hash.as_ref().is_some_and(|hash| *hash != format!("{content_hash:032x}")) {
             return Err(Failed::Differs(self.shard.id()));
         }
         Ok(())
@@ -266,7 +282,8 @@ impl Growing {
         });
         let head = self.shard.machine().head().clone();
         let ShardHead { shard_time_micros: time_micros, content_hash, .. } = head;
-        Restored { shard, last: self.last, time_micros, content_hash, lost }
+        let content_hash = content_hash.wrapping_add(self.redacted_hash);
+        Restored { shard, last: self.last, time_micros, content_hash, key_micros: self.key_micros, lost }
     }
 
     /// True if it has everything that was archived and belongs to the wanted time.
@@ -288,14 +305,23 @@ impl Growing {
         self.shard.time_micros().max(self.taken_micros).max(since)
     }
 
-    async fn apply(&mut self, entry: Entry, until: Option<u64>) -> Result<(), Failed> {
+    async fn apply(&mut self, entry: Entry, redacted: &Redacted, until: Option<u64>) -> Result<(), Failed> {
         let Entry { log_id, payload } = entry;
         let applied = match payload {
             Payload::Blank | Payload::Membership(_) => self.shard.apply_blank(log_id).await,
             Payload::Batch(batch) => {
                 let wanted = up_to(batch, until);
                 self.is_done = wanted.is_cut;
-                self.shard.apply(log_id, &wanted.batch).await.map(drop)
+                let origins = wanted.batch.records().iter().map(|record| record.request.origin);
+                let of_clients = origins.filter(|origin| lane_of(*origin) == Lane::Client);
+                self.key_micros.extend(of_clients.map(|origin| expires_micros(origin, 0)));
+                self.shard.apply(log_id, &wanted.batch).await.map(|applied| {
+                    for (position, difference) in redacted {
+                        if applied.verdicts.get(*position) == Some(&Verdict::Applied) {
+                            self.redacted_hash = self.redacted_hash.wrapping_add(*difference);
+                        }
+                    }
+                })
             }
         };
         self.last = log_id;

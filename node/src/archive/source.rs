@@ -1,10 +1,12 @@
 //! Finds what a restore reads: the newest cluster of an archive that is whole at the wanted time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::{ClusterId, LogIndex, ShardId};
 
+use super::ancestors::Ancestors;
+use super::erasures::Erasures;
 use super::names::{self, Base, Log};
 use super::positions::{Position, Stored};
 use super::writer::Cluster;
@@ -16,6 +18,10 @@ use crate::entity::Timestamp;
 pub struct Source {
     pub(super) location: Location,
     shards: u16,
+    /// Lifetimes of idempotency keys, as far as the cluster has named them.
+    pub(super) key_micros: BTreeSet<u64>,
+    /// All erasures, also those after the wanted time.
+    pub(super) erasures: Erasures,
     /// The whole bases of each shard with the names of their parts, newest first.
     pub(super) bases: BTreeMap<ShardId, Vec<(Base, Vec<String>)>>,
     pub(super) logs: Vec<Log>,
@@ -53,7 +59,7 @@ impl Source {
             locations.push(archive.clone());
         }
         let (mut whole, mut faults) = (Vec::new(), Vec::new());
-        for location in locations {
+        for location in &locations {
             let cluster = location.cluster();
             match Self::read(location.clone(), until_micros).await {
                 Ok(None) => {}
@@ -75,7 +81,7 @@ impl Source {
         }
         whole.sort_by_key(|(_, source)| source.newest_micros());
         faults.sort_by_key(|(newest, ..)| *newest);
-        let Some((cluster, source)) = whole.pop() else {
+        let Some((cluster, mut source)) = whole.pop() else {
             return faults.pop().map_or(Ok(None), |(.., fault)| Err(fault));
         };
         if let Some((_, _, fault)) = faults.pop_if(|(newest, ..)| *newest > source.newest_micros()) {
@@ -86,7 +92,27 @@ impl Source {
         for (_, cluster, fault) in faults {
             tracing::warn!(%cluster, "another cluster in the archive is passed over: {}", in_one_line(&fault));
         }
+        source.read_erasures(&locations).await?;
         Ok(Some(source))
+    }
+
+    /// Reads the markers of this cluster, and of those among `clusters` that have succeeded it.
+    async fn read_erasures(&mut self, clusters: &[Location]) -> Result<(), Error> {
+        for location in clusters {
+            let is_own = location.cluster() == self.location.cluster();
+            if !is_own && Ancestors::read(location).await?.ended(&self.location).await?.is_none() {
+                continue;
+            }
+            match self.erasures.read(location, location.list(names::ERASURES).await?).await? {
+                // The log has the erasure too.
+                Some(damage) if is_own && self.until_micros.is_none() => {
+                    tracing::warn!("an erasure marker is passed over: {}", in_one_line(&damage));
+                }
+                Some(damage) => return Err(damage),
+                None => {}
+            }
+        }
+        Ok(())
     }
 
     fn newest_micros(&self) -> u64 {
@@ -94,9 +120,9 @@ impl Source {
     }
 
     async fn read(location: Location, until_micros: Option<u64>) -> Result<Option<Self>, Error> {
-        let shards = match location.get::<Cluster>(names::CLUSTER).await {
-            Ok((cluster, _)) => cluster.shards,
-            Err(Error::Storage { source: object_store::Error::NotFound { .. }, .. }) => return Ok(None),
+        let Cluster { shards, key_micros } = match location.get::<Cluster>(names::CLUSTER).await {
+            Ok((cluster, _)) => cluster,
+            Err(error) if error.is_missing() => return Ok(None),
             Err(error) => return Err(error),
         };
         // Before the logs, which are archived first: otherwise some seem to be missing.
@@ -133,7 +159,8 @@ impl Source {
             }
         }
         let logs = location.list(names::LOG).await?.iter().filter_map(|name| Log::parse(name)).collect();
-        Ok(Some(Self { location, shards, bases, logs, ends, knows_ends, until_micros }))
+        let erasures = Erasures::default();
+        Ok(Some(Self { location, shards, key_micros, erasures, bases, logs, ends, knows_ends, until_micros }))
     }
 
     pub fn url(&self) -> &str {

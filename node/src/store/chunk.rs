@@ -357,6 +357,27 @@ impl Content {
     }
 }
 
+/// Returns the chunk with each row as `change` returns it, and without those for which that is `None`.
+pub(super) fn rewrite(
+    shard: ShardId,
+    chunk: &Bytes,
+    change: impl Fn(&FileRow) -> Result<Option<Vec<u8>>, SnapshotError>,
+) -> Result<Bytes, SnapshotError> {
+    let (header, reader) = (Header::read(chunk)?, Received::new(shard, 0));
+    let mut builder = ChunkBuilder::new(header.snapshot, header.number, chunk.len());
+    // Rows stay in their chunk, even if they grow.
+    builder.bytes_max = usize::MAX;
+    let mut rest = chunk.slice(HEADER_BYTES..);
+    while !rest.is_empty() {
+        let row = reader.read_row(&mut rest)?;
+        if let Some(changed) = change(&row)? {
+            let added = builder.add(row.kind, &row.key, &changed);
+            added.map_err(|error| SnapshotError::Row { table: row.kind.table(), error })?;
+        }
+    }
+    Ok(builder.finish(header.is_last))
+}
+
 /// The row as a change of an empty agenda.
 pub(super) fn agenda_change(row: &FileRow) -> Result<AgendaChange, SnapshotError> {
     let content = layout::decode_agenda(&row.key, &row.row);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use berth_shared::ids::ShardId;
 
+use super::Redaction;
 use super::chunk::Received;
 
 const HEADER_BYTES: usize = 18;
@@ -26,7 +27,11 @@ pub fn chunks(data: &[u8]) {
         let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..1]), &bytes[5..]);
         bytes[1..5].copy_from_slice(&sum.to_le_bytes());
         assert!(bytes.len() >= HEADER_BYTES);
-        let Ok(taken) = sealed.take(&Bytes::from(bytes)) else { continue };
+        let bytes = Bytes::from(bytes);
+        let redaction = Redaction { is_erased: &|_| true, is_removed: &|_| true, expired_micros: u64::MAX };
+        let redacted = redaction.apply(ShardId(3), &bytes);
+        let Ok(taken) = sealed.take(&bytes) else { continue };
+        assert!(redacted.is_ok(), "a valid chunk can be redacted");
         assert!(taken.rows.iter().all(|row| row.key.len() + row.row.len() <= chunk.len() + 32));
         sealed = taken.received;
         assert!(!sealed.is_whole() || sealed.head().is_some(), "a whole snapshot has a head");

@@ -146,6 +146,7 @@ mod model;
 mod parts;
 mod queue;
 mod read;
+mod redaction;
 mod scrub;
 mod snapshot;
 mod staging;
@@ -182,6 +183,7 @@ pub use model::{
     OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEntity, StoredEvent,
 };
 pub use parts::{Part, Parts};
+pub(crate) use redaction::{Redaction, without_reply};
 pub use snapshot::SnapshotReader;
 pub use staging::{Installed, Staging};
 pub use sums::name_of as name_of_sums;

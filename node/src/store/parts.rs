@@ -78,7 +78,7 @@ impl Parts {
     }
 }
 
-fn entity_key(key: &[u8]) -> Result<EntityKey, RowError> {
+pub(super) fn entity_key(key: &[u8]) -> Result<EntityKey, RowError> {
     let invalid = || RowError::Field("a key");
     let text = std::str::from_utf8(key.get(GENERATION_BYTES..).ok_or_else(invalid)?).map_err(|_| invalid())?;
     let (kind, id) = text.split_once('\0').ok_or_else(invalid)?;

@@ -2,6 +2,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "damages files of an archive, which no disk of a node has")]
 
+mod erasing;
+mod lag;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +17,7 @@ use berth_node::cluster::membership::Chitchat;
 use berth_node::config::{Config, Restore};
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::{Registry, Timestamp};
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::message::Response;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
@@ -22,6 +25,8 @@ use serde_json::Value;
 use support::{Call, Caller, decode, settle};
 
 const SHARDS: u16 = 4;
+/// Bytes of an object before its content.
+const PREFIX_BYTES: usize = 58;
 const COUNTERS: usize = 40;
 /// More than the interval of the archive, and what its writes take.
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(10);
@@ -37,7 +42,7 @@ fn config(name: &str, nodes: u16, shards: u16, archive: &Path) -> Config {
 async fn start(config: &Config, address: &str, disk: &SimulatedDisk, seams: &Seams) -> app::Handle {
     let config = Config { listen: address.to_owned(), ..config.clone() };
     let (disk, gossip) = (Arc::new(disk.clone()), Arc::new(Chitchat));
-    app::start(config, Registry::built_in(), disk, gossip, seams.clone(), Tracing::OFF).await.unwrap()
+    app::start(config, Registry::shipped(), disk, gossip, seams.clone(), Tracing::OFF).await.unwrap()
 }
 
 /// Starts a cluster on empty disks.
@@ -48,6 +53,13 @@ async fn found(config: &Config, seams: &Seams) -> Vec<app::Handle> {
     }
     settle(&nodes.iter().collect::<Vec<_>>(), config.cluster.shards, seams).await;
     nodes
+}
+
+/// Starts a cluster of one node on this disk.
+async fn alone(config: &Config, disk: &SimulatedDisk, seams: &Seams) -> Vec<app::Handle> {
+    let node = start(config, &config.listen, disk, seams).await;
+    settle(&[&node], config.cluster.shards, seams).await;
+    vec![node]
 }
 
 async fn end(nodes: Vec<app::Handle>) {
@@ -148,7 +160,7 @@ async fn a_new_cluster_of_any_size_goes_on_where_the_lost_one_was_archived() {
 async fn try_out(archive: &Path, until: Option<Timestamp>, seams: &Seams) -> Result<Vec<Restored>, String> {
     let location = Location::open(&archive.display().to_string(), None, seams).await.unwrap();
     let source = Source::find(&location, until.map(Timestamp::as_micros), None).await.map_err(|e| e.to_string())?;
-    let (disk, registry) = (SimulatedDisk::new(), Arc::new(Registry::built_in()));
+    let (disk, registry) = (SimulatedDisk::new(), Arc::new(Registry::shipped()));
     let shards: Vec<ShardId> = (0..SHARDS).map(ShardId).collect();
     let restored = restore_aside(&source.unwrap(), &shards, &disk, "aside.redb", registry, seams).await;
     let (store, restored) = restored.map_err(|error| error.to_string())?;
@@ -157,10 +169,18 @@ async fn try_out(archive: &Path, until: Option<Timestamp>, seams: &Seams) -> Res
     Ok(restored)
 }
 
-fn files(folder: &Path, kind: &str) -> Vec<PathBuf> {
-    let cluster = std::fs::read_dir(folder).unwrap().next().unwrap().unwrap().path();
+fn clusters(archive: &Path) -> Vec<ClusterId> {
+    let names = std::fs::read_dir(archive).unwrap().map(|entry| entry.unwrap().file_name());
+    names.map(|name| name.to_str().unwrap().parse().unwrap()).collect()
+}
+
+fn files(archive: &Path, kind: &str) -> Vec<PathBuf> {
+    files_in(&archive.join(clusters(archive)[0].to_string()).join(kind))
+}
+
+fn files_in(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![cluster.join(kind)];
+    let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
             let is_folder = entry.file_type().unwrap().is_dir();
@@ -260,4 +280,49 @@ async fn a_restored_cluster_is_archived_again_and_comes_back_by_itself() {
         damage(&object);
     }
     assert_eq!(refused, 1, "only the newest cluster is not passed over");
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_of_any_lifetime_go_to_their_own_shards_only() {
+    let (seams, folder) = (Seams::simulated(12), tempfile::tempdir().unwrap());
+    let (mut lost, disk) = (config("lost", 1, SHARDS, folder.path()), SimulatedDisk::new());
+    lost.shard.key_lifetime.0 = Duration::from_secs(72 * 3600);
+    // The first round is in the bases only, and older than a day at the second.
+    let url = lost.archive.url.take();
+    for round in 1..=2 {
+        let nodes = alone(&lost, &disk, &seams).await;
+        Client { nodes: &nodes, shards: SHARDS, seams: &seams }.count(round).await;
+        end(nodes).await;
+        lost.archive.url.clone_from(&url);
+        seams.spawner.sleep(Duration::from_secs(25 * 3600)).await;
+    }
+    let mut divided = config("divided", 1, 7, folder.path());
+    // A shard with the keys of all would refuse new ones.
+    divided.shard.window_keys_max = COUNTERS;
+    restore(divided, Restore::Latest, 2, &seams).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_encrypted_archive_is_restored_with_its_key_only() {
+    let (seams, folder) = (Seams::simulated(13), tempfile::tempdir().unwrap());
+    let (archive, key) = (folder.path().join("archive"), folder.path().join("key"));
+    std::fs::write(&key, "k".repeat(32)).unwrap();
+    let mut config = config("sealed", 1, SHARDS, &archive);
+    config.archive.key_file = Some(key.clone());
+    let nodes = found(&config, &seams).await;
+    let client = Client { nodes: &nodes, shards: SHARDS, seams: &seams };
+    client.count(1).await;
+    client.count(2).await;
+    end(nodes).await;
+    for file in files_in(&archive) {
+        assert!(zstd::decode_all(&std::fs::read(file).unwrap()[PREFIX_BYTES..]).is_err());
+    }
+    assert!(try_out(&archive, None, &seams).await.unwrap_err().contains("archive.key_file is not set"));
+    restore(config.clone(), Restore::Latest, 2, &seams).await;
+
+    std::fs::write(&key, "o".repeat(32)).unwrap();
+    config.archive.restore = Some(Restore::Latest);
+    let node = start(&config, "sealed-0:7400", &SimulatedDisk::new(), &seams).await;
+    node.ended().await;
+    assert!(node.shutdown().await.unwrap_err().to_string().contains("encrypted with another key"));
 }

@@ -1,0 +1,99 @@
+//! Erasure markers: small objects that say which entities were erased, and when. Restores and rewrites go by them.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+
+use super::{Error, Location};
+use crate::journal::{Entry, Payload};
+use crate::record::EventBody;
+use crate::shard::Shard;
+use crate::store::{self, Part, StoredEvent};
+
+/// Markers read at the same time.
+const READ_AHEAD: usize = 16;
+
+/// The shard's time of the last erasure of some entities, by `kind/id`. The header of a marker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Erasures(BTreeMap<String, u64>);
+
+impl Erasures {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// True if the entity was erased after this time.
+    pub(super) fn covers(&self, entity: &str, time_micros: u64) -> bool {
+        self.0.get(entity).is_some_and(|erased| time_micros < *erased)
+    }
+
+    /// The time of the last erasure in each of `count` shards.
+    pub(super) fn by_shard(&self, count: u16) -> BTreeMap<ShardId, u64> {
+        let mut shards = BTreeMap::new();
+        for (entity, micros) in &self.0 {
+            if let Some(key) = entity.split_once('/').and_then(|(kind, id)| EntityKey::new(kind, id).ok()) {
+                let last = shards.entry(key.shard(count)).or_insert(0);
+                *last = (*micros).max(*last);
+            }
+        }
+        shards
+    }
+
+    /// Adds the markers with these names. Returns the error of a damaged one, if any.
+    pub(super) async fn read(&mut self, location: &Location, names: Vec<String>) -> Result<Option<Error>, Error> {
+        let get = |name: String| async move { location.get::<Self>(&name).await };
+        let (mut read, mut damage) = (stream::iter(names).map(get).buffered(READ_AHEAD), None);
+        while let Some(marker) = read.next().await {
+            match marker {
+                Ok((marker, _)) => marker.0.iter().for_each(|(entity, micros)| self.add(entity, *micros)),
+                Err(error) if error.is_missing() => {}
+                Err(error) if error.is_damage() => damage = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(damage)
+    }
+
+    /// Adds the erasures among applied entries. A log also has records that were dropped (rule W1), so the store is asked
+    /// whether the history is gone.
+    pub(super) async fn add_applied(&mut self, shard: &Shard, entries: &[Entry]) -> Result<(), store::Error> {
+        let erasure = EventBody::erasure();
+        for entry in entries {
+            let Payload::Batch(batch) = &entry.payload else { continue };
+            for record in batch.records() {
+                if batch.decision_term() != entry.log_id.term || record.events.last() != Some(&erasure) {
+                    continue;
+                }
+                let page = shard.events_within(&record.key, 0, 1, 0).await?;
+                let first = page.and_then(|page| page.events.into_iter().next());
+                if let Some(first) = first.filter(|first| first.time_micros >= record.time_micros) {
+                    let micros = if is_erasure(&first) { first.time_micros } else { record.time_micros };
+                    self.add(record.key.as_str(), micros);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the erasures since this time that a part of a snapshot shows.
+    pub(super) fn add_stored(&mut self, part: &Part, since_micros: u64) {
+        let Part::Entity(change) = part else { return };
+        for event in change.events.iter().filter(|event| event.time_micros >= since_micros && is_erasure(event)) {
+            self.add(change.key.as_str(), event.time_micros);
+        }
+    }
+
+    fn add(&mut self, entity: &str, micros: u64) {
+        let last = self.0.entry(entity.to_owned()).or_default();
+        *last = micros.max(*last);
+    }
+}
+
+fn is_erasure(event: &StoredEvent) -> bool {
+    let EventBody { event_type, data } = EventBody::erasure();
+    event.event_type == event_type && event.data == data
+}

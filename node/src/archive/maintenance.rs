@@ -1,0 +1,86 @@
+//! Prunes and rewrites the folder of a cluster, and those of its ancestors. All that it knows is in the archive, so any node
+//! can continue after a crash at any step.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_shared::ids::ClusterId;
+
+use super::ancestors::Ancestors;
+use super::erasures::Erasures;
+use super::names::{self, Base};
+use super::prune::{self, SKEW_MICROS};
+use super::redact::Messages;
+use super::writer::Cluster;
+use super::{Error, Location, rewrite};
+
+/// A live cluster writes its positions within this time: the longest `archive.interval`, and the difference of clocks.
+const SILENCE_MICROS: u64 = 3600 * 1_000_000 + SKEW_MICROS;
+
+/// Removes the data of erased entities, and objects that no restore to the last `keep` needs.
+pub async fn maintain(archive: &Location, cluster: ClusterId, now_micros: u64, keep: Duration) -> Result<(), Error> {
+    let (own, keep_micros) = (archive.of_cluster(cluster), keep.as_micros() as u64);
+    // Erasing does not wait for a storage that refuses deletions.
+    let pruned = prune::run(&own, now_micros, keep).await;
+    let finished = rewrite::run(&own, now_micros, Messages::Settled(BTreeSet::new())).await?;
+    let bases: Vec<_> = own.list(names::BASES).await?.iter().filter_map(|name| Base::parse(name)).collect();
+    let old = bases
+        .iter()
+        .filter(|(base, _, is_last)| *is_last && now_micros.saturating_sub(base.taken_micros) > keep_micros);
+    let old_shards = old.map(|(base, ..)| base.shard).collect::<BTreeSet<_>>().len();
+    let covers_keep = old_shards == usize::from(own.get::<Cluster>(names::CLUSTER).await?.0.shards);
+
+    let (ancestors, mut has_ancestors) = (Ancestors::read(&own).await?, false);
+    for id in archive.clusters().await? {
+        let folder = archive.of_cluster(id);
+        let Some(sign) = ancestors.ended(&folder).await? else { continue };
+        has_ancestors = true;
+        let silence_micros = SILENCE_MICROS + if sign.has_heartbeat { 0 } else { keep_micros };
+        if now_micros.saturating_sub(sign.micros) < silence_micros {
+            continue;
+        }
+        if covers_keep {
+            delete(&folder).await?;
+        } else {
+            copy_markers(&own, &folder).await?;
+            rewrite::run(&folder, now_micros, Messages::All).await?;
+            prune::run(&folder, now_micros, keep).await?;
+        }
+    }
+
+    // A marker stays as long as a restore can begin before it.
+    let first_micros = bases.iter().map(|(base, ..)| base.taken_micros).min().unwrap_or(0).saturating_sub(SKEW_MICROS);
+    for name in finished {
+        if !has_ancestors && name < names::marker(first_micros, 0) {
+            own.delete(&name).await?;
+        }
+    }
+    pruned
+}
+
+/// Lets an ancestor's folder be restored alone, also while it is half rewritten.
+async fn copy_markers(from: &Location, to: &Location) -> Result<(), Error> {
+    let copied = to.list(names::ERASURES).await?;
+    for name in from.list(names::ERASURES).await? {
+        if copied.binary_search(&name).is_err()
+            && let Some(marker) = from.header::<Erasures>(&name).await?
+        {
+            to.put(&name, marker, Vec::new()).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete(folder: &Location) -> Result<(), Error> {
+    // Without the first, no restore looks at the rest.
+    for name in [names::CLUSTER, names::REWRITTEN, names::ANCESTORS] {
+        folder.delete(name).await?;
+    }
+    for objects in [names::BASES, names::LOG, names::ERASURES, names::POSITIONS] {
+        for name in folder.list(objects).await? {
+            folder.delete(&name).await?;
+        }
+    }
+    tracing::info!(cluster = folder.cluster(), "the folder of an earlier cluster is deleted from the archive");
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Takes the data of erased entities out of entries and chunks. Pure.
+//!
+//! Each event becomes a tombstone that erases. Versions, times and idempotency keys stay, so that applying gives every record
+//! the verdict that it had.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use berth_shared::ids::ShardId;
+
+use super::erasures::Erasures;
+use super::names::Base;
+use super::writer::Stretch;
+use crate::journal::{Entry, Payload};
+use crate::record::{AgendaChange, Batch, EventBody, MessageNumber, Record};
+use crate::shard::agenda::Envelope;
+use crate::shard::machine::content_hash;
+use crate::store::{Redaction, SnapshotError, without_reply};
+
+/// Redacts the objects of one cluster.
+pub(super) struct Redactor<'a> {
+    erasures: &'a Erasures,
+    messages: Messages,
+    /// Outcomes in a base do not name their entity, so all that have expired by this time lose their replies.
+    pub(super) expired_micros: u64,
+}
+
+/// The messages from and to erased entities that are removed. A cluster delivers those that wait at an erasure, so a restore
+/// needs them until then.
+pub(super) enum Messages {
+    None,
+    /// Those whose rows a later record removes. For that, entries come newest first, and bases last. Bounded by the rows that
+    /// wait at one time, and those of erased entities.
+    Settled(BTreeSet<(ShardId, Bytes)>),
+    All,
+}
+
+impl<'a> Redactor<'a> {
+    pub(super) fn new(erasures: &'a Erasures, messages: Messages) -> Self {
+        Self { erasures, messages, expired_micros: 0 }
+    }
+
+    /// Redacts the entries of a stretch, and notes in it how their hashes differ. Returns whether anything has changed.
+    pub(super) fn entries(&mut self, stretch: &mut Stretch, entries: &mut [Entry]) -> bool {
+        if self.erasures.is_empty() {
+            return false;
+        }
+        let mut has_changed = false;
+        for entry in entries.iter_mut().rev() {
+            let Payload::Batch(batch) = &mut entry.payload else { continue };
+            let mut records = batch.records().to_vec();
+            for (position, (record, before)) in records.iter_mut().zip(batch.records()).enumerate().rev() {
+                self.record(ShardId(stretch.shard), record);
+                if record != before {
+                    let difference = content_hash(before).wrapping_sub(content_hash(record));
+                    stretch.redacted.entry(entry.log_id.index).or_default().push((position, difference));
+                }
+            }
+            if records != batch.records() {
+                *batch = Arc::new(Batch::new(batch.decision_term(), records));
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    pub(super) fn chunk(&self, base: &Base, chunk: &Bytes) -> Result<Bytes, SnapshotError> {
+        if self.erasures.is_empty() {
+            return Ok(chunk.clone());
+        }
+        let redaction = Redaction {
+            is_erased: &|entity| self.erasures.covers(entity.as_str(), base.time_micros),
+            is_removed: &|change| self.removes(base.shard, change),
+            expired_micros: self.expired_micros,
+        };
+        redaction.apply(base.shard, chunk)
+    }
+
+    fn record(&mut self, shard: ShardId, record: &mut Record) {
+        if self.erasures.covers(record.key.as_str(), record.time_micros) {
+            record.events.fill(EventBody::erasure());
+            record.outcome = without_reply(&record.outcome);
+            record.metadata = Bytes::new();
+        }
+        for change in record.agenda.iter_mut().flat_map(|agenda| &mut agenda.rows).rev() {
+            if self.removes(shard, change) {
+                change.row = None;
+            }
+            if let Messages::Settled(settled) = &mut self.messages {
+                // A copy, because the key shares the memory of its whole batch.
+                let row = (shard, Bytes::copy_from_slice(&change.key));
+                if change.row.is_none() {
+                    settled.insert(row);
+                } else {
+                    settled.remove(&row);
+                }
+            }
+        }
+    }
+
+    fn removes(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> bool {
+        let may_go = match &self.messages {
+            Messages::None => false,
+            Messages::Settled(settled) => settled.contains(&(shard, key.clone())),
+            Messages::All => true,
+        };
+        let envelope = row.as_deref().filter(|_| may_go).and_then(Envelope::read);
+        envelope.zip(key.last_chunk()).is_some_and(|(envelope, number)| {
+            let sent_micros = MessageNumber(u128::from_be_bytes(*number)).time_micros();
+            self.erasures.covers(&envelope.from, sent_micros) || self.erasures.covers(&envelope.to, sent_micros)
+        })
+    }
+}

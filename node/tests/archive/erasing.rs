@@ -1,0 +1,202 @@
+//! Erased entities leave the archive, and everything else in it stays.
+
+use berth_node::archive::maintain;
+
+use super::*;
+
+/// In the events and the stored state of a document.
+const TEXT: &str = "a secret of the diary";
+/// In the events and replies of accounts, and in the messages of a transfer.
+const AMOUNT: &str = "7350918264";
+const HOUR: Duration = Duration::from_secs(3600);
+const KEEP_HOURS: u32 = 7 * 24;
+
+impl Client<'_> {
+    async fn run(&self, call: Call<'_>) {
+        for node in self.nodes {
+            let caller = Caller::at(self.seams, node.address(), self.shards);
+            let answer = if call.command == "erase" { caller.erase(&call).await } else { caller.execute(&call).await };
+            match decode(&answer.unwrap()) {
+                Response::Executed(_) => return,
+                Response::WrongOwner { .. } => {}
+                other => panic!("{other:?}"),
+            }
+        }
+        panic!("nobody owns {}", call.id);
+    }
+
+    /// Returns a time at which the secrets and one round of counts are archived.
+    async fn write_secrets(&self) -> Timestamp {
+        // After the first bases.
+        self.seams.spawner.sleep(ARCHIVED_WITHIN).await;
+        let long = format!(r#"{{"value":"{}"}}"#, TEXT.repeat(100));
+        for key in ["1", "2", "3", "4"] {
+            self.run(Call::new("document", "diary", "put", &long.replacen(TEXT, key, 1), key)).await;
+        }
+        self.run(Call::new("account", "a", "open", "{}", "1")).await;
+        self.run(Call::new("account", "b", "open", "{}", "1")).await;
+        self.run(Call::new("account", "a", "deposit", &format!(r#"{{"amountCents":{AMOUNT}}}"#), "2")).await;
+        let transfer = format!(r#"{{"from":"a","to":"b","amountCents":{AMOUNT}}}"#);
+        self.run(Call::new("transfer", "t", "start", &transfer, "1")).await;
+        self.count(1).await;
+        Timestamp::from_micros(self.seams.clock.wall_micros())
+    }
+
+    async fn erase_secrets(&self) {
+        for (kind, id) in [("document", "diary"), ("account", "a"), ("account", "b"), ("transfer", "t")] {
+            self.run(Call::new(kind, id, "erase", "", "erase")).await;
+        }
+        self.run(Call::new("document", "diary", "put", r#"{"value":"a new life"}"#, "new")).await;
+        self.count(2).await;
+    }
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+}
+
+/// The objects that have this text, once they are unpacked.
+fn having(folder: &Path, text: &str) -> Vec<PathBuf> {
+    let unpacked = |file: &Path| zstd::decode_all(&std::fs::read(file).unwrap()[PREFIX_BYTES..]).unwrap();
+    files_in(folder).into_iter().filter(|file| contains(&unpacked(file), text)).collect()
+}
+
+async fn maintain_after(hours: u32, archive: &Path, cluster: ClusterId, seams: &Seams) {
+    let location = Location::open(&archive.display().to_string(), None, seams).await.unwrap();
+    let now_micros = seams.clock.wall_micros() + (HOUR * hours).as_micros() as u64;
+    maintain(&location, cluster, now_micros, HOUR * KEEP_HOURS).await.unwrap();
+}
+
+/// Restores a cluster, checks the counters, and returns the diary's state and history.
+async fn diary(archive: &Path, restore: Restore, shards: u16, seams: &Seams) -> Vec<u8> {
+    let mut config = config("reader", 1, shards, archive);
+    (config.archive.url, config.archive.restore_from) = (None, config.archive.url);
+    config.archive.restore = Some(restore);
+    let nodes = found(&config, seams).await;
+    Client { nodes: &nodes, shards, seams }.check(if matches!(restore, Restore::Latest) { 2 } else { 1 }).await;
+    let caller = Caller::at(seams, nodes[0].address(), shards);
+    let (state, events) = (caller.read("document", "diary").await, caller.events("document", "diary", 0).await);
+    end(nodes).await;
+    [state.unwrap(), events.unwrap()].concat()
+}
+
+async fn stays_erased(archive: &Path, at: Timestamp, shards: u16, seams: &Seams) {
+    let diary = diary(archive, Restore::Time(at), shards, seams).await;
+    assert!(!contains(&diary, TEXT) && contains(&diary, r#"{"erased":true}"#));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erased_entity_leaves_the_archive_and_no_restore_revives_it() {
+    let (seams, folder) = (Seams::simulated(8), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let mut nodes = found(&config("erasing", 3, SHARDS, archive), &seams).await;
+    let client = Client { nodes: &nodes, shards: SHARDS, seams: &seams };
+    let before = client.write_secrets().await;
+    let hashes = |restored: Vec<Restored>| restored.iter().map(|shard| shard.content_hash).collect::<Vec<_>>();
+    let whole = hashes(try_out(archive, Some(before), &seams).await.unwrap());
+    client.erase_secrets().await;
+    stays_erased(archive, before, SHARDS, &seams).await;
+    assert!(!having(archive, TEXT).is_empty() && !having(archive, AMOUNT).is_empty(), "nothing is rewritten yet");
+
+    // It has led the system shard.
+    nodes.sort_by_key(|node| node.node);
+    nodes.remove(0).shutdown().await.unwrap();
+    seams.spawner.sleep(Duration::from_secs(65)).await;
+    end(nodes).await;
+    assert_eq!((having(archive, TEXT), having(archive, AMOUNT)), (vec![], vec![]));
+    assert_eq!(hashes(try_out(archive, Some(before), &seams).await.unwrap()), whole);
+    stays_erased(archive, before, SHARDS, &seams).await;
+    assert!(contains(&diary(archive, Restore::Latest, SHARDS, &seams).await, "a new life"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_that_only_a_base_shows_counts_and_late_objects_are_found() {
+    let (seams, folder) = (Seams::simulated(9), tempfile::tempdir().unwrap());
+    let (archive, disk) = (folder.path(), SimulatedDisk::new());
+    let config = config("gap", 1, SHARDS, archive);
+    let nodes = alone(&config, &disk, &seams).await;
+    let before = Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
+    end(nodes).await;
+    let mut without = config.clone();
+    without.archive.url = None;
+    let nodes = alone(&without, &disk, &seams).await;
+    Client { nodes: &nodes, shards: SHARDS, seams: &seams }.erase_secrets().await;
+    end(nodes).await;
+    // Without positions the owner takes new bases, as it does after a gap in its log.
+    std::fs::remove_file(&files(archive, "positions")[0]).unwrap();
+    let nodes = alone(&config, &disk, &seams).await;
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    end(nodes).await;
+
+    let late = having(archive, TEXT).remove(0);
+    let content = std::fs::read(&late).unwrap();
+    let cluster = clusters(archive)[0];
+    maintain_after(0, archive, cluster, &seams).await;
+    assert!(having(archive, TEXT).is_empty());
+    std::fs::write(&late, content).unwrap();
+    let mut config = super::config("reader", 1, SHARDS, archive);
+    (config.archive.url, config.archive.restore_from) = (None, config.archive.url);
+    (config.archive.restore, config.archive.accept_loss) = (Some(Restore::Time(before)), true);
+    let nodes = found(&config, &seams).await;
+    let events = Caller::at(&seams, nodes[0].address(), SHARDS).events("document", "diary", 0).await.unwrap();
+    assert!(!contains(&events, TEXT) && contains(&events, "erased"));
+    end(nodes).await;
+    maintain_after(25, archive, cluster, &seams).await;
+    assert_eq!((having(archive, TEXT), having(archive, AMOUNT)), (vec![], vec![]));
+}
+
+/// Restores a second cluster into the same archive, and erases there. Returns its id, and a time before the erasures.
+async fn erase_in_successor(archive: &Path, seams: &Seams) -> (ClusterId, Timestamp) {
+    let (first, mut config) = (clusters(archive)[0], config("second", 1, SHARDS, archive));
+    config.archive.restore = Some(Restore::Latest);
+    let nodes = found(&config, seams).await;
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    let before = Timestamp::from_micros(seams.clock.wall_micros());
+    seams.spawner.sleep(Duration::from_secs(1)).await;
+    Client { nodes: &nodes, shards: SHARDS, seams }.erase_secrets().await;
+    end(nodes).await;
+    (clusters(archive).into_iter().find(|id| *id != first).unwrap(), before)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_folder_of_a_lost_ancestor_is_erased_in_and_pruned() {
+    let (seams, folder) = (Seams::simulated(10), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let nodes = found(&config("first", 1, SHARDS, archive), &seams).await;
+    let in_first = Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
+    end(nodes).await;
+    let first = archive.join(clusters(archive)[0].to_string());
+    let (second, in_second) = erase_in_successor(archive, &seams).await;
+    assert!(!having(&archive.join(format!("{second}/bases")), TEXT).is_empty());
+    stays_erased(archive, in_first, SHARDS, &seams).await;
+    stays_erased(archive, in_second, SHARDS, &seams).await;
+
+    maintain_after(2, archive, second, &seams).await;
+    assert!(having(archive, TEXT).is_empty());
+    assert!(!having(archive, AMOUNT).is_empty(), "replies stay while their keys hold");
+    stays_erased(&first, in_first, SHARDS, &seams).await;
+    stays_erased(archive, in_second, 3, &seams).await;
+    maintain_after(27, archive, second, &seams).await;
+    assert!(having(archive, AMOUNT).is_empty() && first.join("cluster").exists());
+    maintain_after(KEEP_HOURS + 1, archive, second, &seams).await;
+    assert_eq!(clusters(archive), [second]);
+    assert!(contains(&diary(archive, Restore::Latest, SHARDS, &seams).await, "a new life"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_folder_of_an_ancestor_that_lives_on_is_left_alone() {
+    let (seams, folder) = (Seams::simulated(11), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let nodes = found(&config("first", 1, SHARDS, archive), &seams).await;
+    let before = Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
+    let first = archive.join(clusters(archive)[0].to_string());
+    let (second, _) = erase_in_successor(archive, &seams).await;
+    end(nodes).await;
+    let content = || files_in(&first).iter().map(|file| std::fs::read(file).unwrap()).collect::<Vec<_>>();
+    let untouched = content();
+    for hours in [0, 2, KEEP_HOURS + 1] {
+        maintain_after(hours, archive, second, &seams).await;
+    }
+    assert_eq!(content(), untouched);
+    assert!(contains(&diary(archive, Restore::Time(before), SHARDS, &seams).await, TEXT));
+}
