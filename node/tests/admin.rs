@@ -305,3 +305,37 @@ async fn an_operator_stops_the_agenda_and_drops_a_message() {
     assert!(transfer("more").await);
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_node_holds_up_the_clients_of_others() {
+    let seams = Seams::simulated(1);
+    let mut nodes = Vec::new();
+    for address in [ADDRESS, "second:7400"] {
+        let mut config = Config { listen: address.to_owned(), ..config() };
+        config.cluster.seeds = vec![ADDRESS.to_owned()];
+        config.cluster.shards = 4;
+        config.shard.agenda = false;
+        config.shard.agenda_max.0 = 64 << 10;
+        nodes.push(support::start_with(Registry::shipped(), config, Arc::new(SimulatedDisk::new()), &seams).await);
+    }
+    support::settle(&[&nodes[0], &nodes[1]], 4, &seams).await;
+    // All messages are parked at the owner of one account.
+    let accepted = async |node: &app::Handle, ids: std::ops::Range<u32>| {
+        let (caller, mut accepted) = (Caller::at(&seams, node.address(), 4), 0);
+        for id in ids.map(|id| id.to_string()) {
+            let call = Call::new("transfer", &id, "start", r#"{"from":"a","to":"b","amountCents":1}"#, &id);
+            accepted += u32::from(matches!(decode(&caller.execute(&call).await.unwrap()), Response::Executed(_)));
+        }
+        accepted
+    };
+    for node in &nodes {
+        assert!(accepted(node, 0..16).await > 0);
+    }
+    seams.spawner.sleep(Duration::from_secs(5)).await;
+    for node in &nodes {
+        assert_eq!(accepted(node, 16..48).await, 0);
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}

@@ -8,6 +8,7 @@
 //! | 3 sent | shard of the receiver (2), number (16) | an [`Envelope`] to deliver |
 //! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
 //! | | time (8), entity, a zero byte | empty, for a timer |
+//! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
 //!
 //! Numbers are big-endian, so that rows are in order. An envelope is JSON, whose readers ignore fields that they do not know.
 
@@ -30,6 +31,7 @@ use crate::record::{AgendaChange, MessageNumber, RECEIVED_LANE, read_received};
 const PARKED: u8 = 2;
 const SENT: u8 = 3;
 const DUE: u8 = 4;
+const ERASED: u8 = 5;
 /// Messages that a command from outside, or a timer, may cause, directly or through others. It ends loops that double.
 const CAUSED_MAX: u32 = 1_000_000;
 
@@ -198,6 +200,11 @@ impl Rows {
         Self { prefix: vec![PARKED], after: after.to_vec() }
     }
 
+    /// Erasures whose messages are not dropped yet, the earliest first.
+    pub fn erased() -> Self {
+        Self { prefix: vec![ERASED], after: Vec::new() }
+    }
+
     pub fn received() -> Self {
         Self { prefix: vec![RECEIVED_LANE], after: Vec::new() }
     }
@@ -227,15 +234,31 @@ pub fn received_key(shard: ShardId) -> Vec<u8> {
     [&[RECEIVED_LANE][..], &shard.0.to_be_bytes()].concat()
 }
 
-/// The entity to which something is due, or for which it is set aside.
+/// The entity to which something is due, for which it is set aside, or that was erased.
 pub fn entity_of(key: &[u8]) -> Option<EntityKey> {
     let rest = match *key.first()? {
-        DUE => key.get(9..)?,
+        DUE | ERASED => key.get(9..)?,
         PARKED => key.get(1..)?,
         _ => return None,
     };
     let end = rest.iter().position(|byte| *byte == 0)?;
     key_of(std::str::from_utf8(&rest[..end]).ok()?)
+}
+
+/// The number of a parked or postponed message.
+pub fn number_of(key: &[u8]) -> Option<MessageNumber> {
+    Some(MessageNumber(u128::from_be_bytes(*key.last_chunk()?)))
+}
+
+/// Row that has the courier drop the messages of an erased entity.
+pub fn erasure(time_micros: u64, entity: &EntityKey) -> AgendaChange {
+    let key = [&[ERASED][..], &time_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat();
+    AgendaChange { key: key.into(), row: Some(Bytes::new()) }
+}
+
+/// The entity and the time of such a row.
+pub fn read_erasure(key: &[u8]) -> Option<(EntityKey, u64)> {
+    Some((entity_of(key)?, u64::from_be_bytes(*key.strip_prefix(&[ERASED])?.first_chunk()?)))
 }
 
 /// Row of a timer.
@@ -280,6 +303,8 @@ pub struct Agenda {
     sent_to: BTreeSet<ShardId>,
     /// The earliest time of the rows that were added to the due lane since the courier looked.
     pub(super) new_due_micros: Option<u64>,
+    /// True if an entity was erased since the courier looked.
+    pub(super) has_new_erasure: bool,
     /// Messages that wait for each shard, as the courier has counted them. Empty unless this node is the owner.
     pub pending: BTreeMap<ShardId, Pending>,
     /// True while any node holds more messages than `shard.agenda_max`.
@@ -303,6 +328,7 @@ impl Agenda {
             (Some(&DUE), Some(_)) => {
                 self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
             }
+            (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
             _ => {}
         }
     }
@@ -377,6 +403,8 @@ mod tests {
         assert!(sent_key(ShardId(7), MessageNumber::new(0, u64::MAX, 9)) < sent_key(ShardId(7), number));
         let (timer, postponed, parked) = (timer(9, &account), postpone(&envelope, 9, number), park(&envelope, number));
         assert_eq!(&timer[..], b"\x04\0\0\0\0\0\0\0\x09account/a\0");
+        assert_eq!(&erasure(9, &account).key[..], b"\x05\0\0\0\0\0\0\0\x09account/a\0");
+        assert_eq!(read_erasure(&erasure(9, &account).key), Some((account.clone(), 9)));
         for key in [&timer, &postponed.key, &parked.key] {
             assert_eq!(entity_of(key), Some(account.clone()));
         }

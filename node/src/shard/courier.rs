@@ -4,6 +4,8 @@
 //! A message is repeated until the receiver's shard says that it has it. That shard remembers the number of the last one, so a
 //! repetition has no effect. Only what is committed is sent, so an owner that was deposed does no harm either.
 
+mod erasing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -86,7 +88,7 @@ pub async fn run(courier: Courier, group: Arc<dyn Group>) {
                     let progress = Progress::default();
                     let deliveries =
                         async { tokio::join!(courier.deliver_all(&progress), courier.settle_all(&progress)) };
-                    tokio::join!(deliveries, courier.call_all(), courier.retry_all());
+                    tokio::join!(deliveries, courier.call_all(), courier.retry_all(), courier.erase_all());
                 }
                 false => std::future::pending().await,
             }

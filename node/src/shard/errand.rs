@@ -16,7 +16,7 @@ use super::command::{Action, Answer, Command, Errand};
 use super::executor::Mailbox;
 use crate::entity::Registry;
 use crate::entity::erased::Kind;
-use crate::record::{AgendaChange, Fingerprint, KeyOrigin, MessageNumber, Received, RequestKey, Scope};
+use crate::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
 
 /// Time for a decision.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ impl Errands {
     /// A message that waited for its time, or was set aside. `None` if it still cannot be handled.
     pub fn again(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
         let envelope = Envelope::read(row)?;
-        let number = MessageNumber(u128::from_be_bytes(*key.last_chunk()?));
+        let number = agenda::number_of(key)?;
         let parked = agenda::park(&envelope, number);
         let settled = AgendaChange { key: key.clone(), row: None };
         let action = match self.run(&envelope) {
@@ -65,7 +65,7 @@ impl Errands {
         self.submit(action, Errand { envelope: Some(envelope), settles: Some(key.clone()), ..Errand::default() })
     }
 
-    /// Gives up a message that was set aside.
+    /// Gives up a parked or postponed message.
     pub fn discard(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
         let errand = Errand { envelope: Some(Envelope::read(row)?), settles: Some(key.clone()), ..Errand::default() };
         self.submit(Action::Discard, errand)

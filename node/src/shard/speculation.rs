@@ -77,6 +77,10 @@ impl Speculation {
         self.rows.extend(own.map(|change| (change.key.clone(), (batch, change.row.is_some()))));
     }
 
+    pub fn changes_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
     /// Whether a row exists once everything in flight is applied; `None` if nothing in flight changes it.
     pub fn has_row(&self, key: &[u8]) -> Option<bool> {
         self.rows.get(key).map(|(_, exists)| *exists)

@@ -1,9 +1,13 @@
 //! Messages between entities, as their shards decide and apply them.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use berth_node::entity::kinds::{Counter, counter};
 use berth_node::entity::{Happened, Message, Registry};
 use berth_node::record::{MessageNumber, Received};
-use berth_node::shard::agenda::{Envelope, Rows, read_sent};
+use berth_node::shard::agenda::{Envelope, Rows, number_of, read_sent};
+use berth_node::shard::courier::{self, Courier};
 use berth_node::shard::errand::{Done, Errands};
 use berth_shared::ids::ShardId;
 
@@ -11,6 +15,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use crate::scripted::{Answered, Ask, Options, Stage, TERM};
+use crate::timers::{Nowhere, pass};
 
 /// Another shard, whose messages arrive here.
 const OTHER: ShardId = ShardId(5);
@@ -250,4 +255,29 @@ async fn congestion_stops_only_clients_that_send() {
     receive(&stage, 0, 10, &addition(r#""answer":"withdrawn","#));
     stage.run(Ask::add("a", r#"{"by":1}"#)).await;
     assert_eq!((stage.counter("a").await.unwrap().0, sent(&stage).await.len()), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasing_drops_the_messages_that_wait_for_the_entity() {
+    let stage = stage().await;
+    stage.run(Ask::add("a", "{}")).await;
+    park(&stage, 1, &addition(r#""answer":"withdrawn","#)).await;
+    receive(&stage, 1, 2, &addition(LATER));
+    receive(&stage, 2, 3, String::from_utf8(addition(LATER)).unwrap().replace("counter/a", "counter/ab").as_bytes());
+    stage.apply_all().await;
+    stage.run(Ask::new("counter", "a", "?erase", "")).await;
+    let afterwards = MessageNumber::new(0, stage.shard.time_micros() + 1, 1);
+    receive(&stage, 3, afterwards.0, &addition(LATER));
+    stage.apply_all().await;
+    // As after a failover, the courier learns of the erasure from the store.
+    let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+    pass(&stage, Duration::from_secs(3)).await;
+    let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
+    let kept: Vec<_> = due.iter().filter_map(|(key, _)| number_of(key)).collect();
+    assert_eq!(kept, [afterwards, MessageNumber(3)]);
+    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+    assert_eq!(stage.counter("a").await.unwrap().0, 2);
+    assert_eq!(sent(&stage).await[0].1.body.get(), r#"{"outcome":{"rejected":"failed"}}"#);
+    assert!(stage.shard.agenda(Rows::erased(), 9).await.unwrap().is_empty());
 }

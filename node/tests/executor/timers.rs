@@ -87,7 +87,7 @@ impl Entity for Seat {
 }
 
 #[derive(Debug)]
-struct Nowhere;
+pub(crate) struct Nowhere;
 
 impl Outlet for Nowhere {
     fn term(&self, _: ShardId) -> Option<Term> {

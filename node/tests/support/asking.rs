@@ -65,6 +65,7 @@ impl<'a> Ask<'a> {
     pub(crate) fn action(&self, kind: &dyn Kind) -> Action {
         match self.command {
             "" => Action::Delete,
+            "?erase" => Action::Erase,
             name => Action::Run(kind.decode(name, self.body.as_bytes()).unwrap()),
         }
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Draft, Executor, Loaded};
 use crate::record::{Agenda, AgendaChange, KeyOrigin, Record, metadata};
-use crate::shard::agenda::Envelope;
+use crate::shard::agenda::{Envelope, erasure};
 use crate::shard::command::{Action, Command};
 use crate::shard::decide::{Verdict, View, decide};
 use crate::shard::in_flight::Decided;
@@ -86,7 +86,10 @@ impl Executor {
         }
         let version = view.version + verdict.events.len() as Version;
         let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
-        let agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
+        let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
+        if matches!(command.action, Action::Erase) && !verdict.events.is_empty() && self.may_hold_messages(loaded) {
+            agenda.get_or_insert_default().rows.push(erasure(time_micros, &command.key));
+        }
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;
         }

@@ -122,6 +122,11 @@ impl Executor {
         Err(Undecided::Rows(command.settled_with(next_micros.map(|at| timer(at, &command.key)))))
     }
 
+    /// True if a message may be parked or postponed in this shard. Only then does an erasure cost a row.
+    pub(super) fn may_hold_messages(&self, loaded: &Loaded) -> bool {
+        loaded.has_due || self.speculation.changes_rows() || self.shard.machine().agenda.parked() > 0
+    }
+
     /// Lets later decisions see these rows, and counts them towards the size of the batch.
     pub(super) fn note_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange], draft: &mut Draft) {
         self.speculation.change_rows(batch, rows);
@@ -284,8 +289,7 @@ impl Command {
 
     /// Number of the message; 0 if it is none.
     fn number(&self) -> MessageNumber {
-        let settles =
-            || self.errand.as_ref()?.settles.as_ref()?.last_chunk().map(|number| u128::from_be_bytes(*number));
-        self.received().map_or_else(|| MessageNumber(settles().unwrap_or_default()), |received| received.number)
+        let settled = || agenda::number_of(self.settles()?);
+        self.received().map(|received| received.number).or_else(settled).unwrap_or_default()
     }
 }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use super::Executor;
+use crate::shard::agenda::Rows;
+use crate::shard::command::Action;
 use crate::shard::decide::View;
 use crate::shard::entities::Resident;
 use crate::shard::window::RowId;
@@ -40,15 +42,17 @@ impl Executor {
         }
         let settled = self.again.iter().take(count).filter_map(|command| command.settles().cloned());
         let settled: Vec<Bytes> = settled.collect();
+        let erases = self.again.iter().take(count).any(|command| matches!(command.action, Action::Erase));
+        let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
         if keys.is_empty() && rows.is_empty() && settled.is_empty() {
-            return Ok(Loaded::default());
+            return Ok(Loaded { has_due, ..Loaded::default() });
         }
         keys.sort_unstable();
         keys.dedup();
         let entities = self.shard.load(keys).await?;
         let outcomes = if rows.is_empty() { Vec::new() } else { self.shard.outcomes(rows.clone()).await? };
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
-        Ok(Loaded { entities, rows, outcomes, agenda })
+        Ok(Loaded { entities, rows, outcomes, agenda, has_due })
     }
 }
 
@@ -62,4 +66,6 @@ pub(super) struct Loaded {
     pub(super) outcomes: Vec<OutcomeRow>,
     /// The rows of the agenda that commands settle, as far as they exist.
     pub(super) agenda: HashMap<Bytes, Bytes>,
+    /// True if the due lane has rows. Read for erasures only.
+    pub(super) has_due: bool,
 }
