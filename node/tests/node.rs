@@ -54,6 +54,10 @@ async fn a_command_is_answered_read_and_listed() {
 
     // As in a rolling update, where gateways of the release before are still there.
     let answer = Caller::of_version(&seams, 64, PROTOCOL_VERSION - 1).events("counter", "a", 0).await.unwrap();
+    assert!(matches!(decode(&answer), Response::EventsOfVersion6 { .. }));
+    let Ok(Response::Events { events: converted, .. }) = Response::decode(&answer) else { panic!("no events") };
+    assert_eq!(converted, events);
+    let answer = Caller::of_version(&seams, 64, 5).events("counter", "a", 0).await.unwrap();
     assert!(matches!(decode(&answer), Response::EventsOfVersion5 { .. }));
     let Ok(Response::Events { events, .. }) = Response::decode(&answer) else { panic!("{:?}", decode(&answer)) };
     assert_eq!((events.len(), events[0].version, events[0].principal), (1, 1, ""));

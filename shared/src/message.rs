@@ -185,31 +185,51 @@ pub enum Response<'a> {
         #[serde(serialize_with = "serde_bytes::serialize")]
         answer: &'a [u8],
     },
+    /// [`Response::Events`] for gateways of protocol version 6.
+    EventsOfVersion6 {
+        events: Vec<EventOfVersion6<'a>>,
+        next: Option<Version>,
+        seen: Seen,
+    },
+    /// Sentences for people.
+    Notices(Vec<String>),
     Events {
         events: Vec<Event<'a>>,
         /// The `after` of the next page, if there is one.
         next: Option<Version>,
         seen: Seen,
     },
-    /// Sentences for people.
-    Notices(Vec<String>),
 }
 
 impl<'a> Response<'a> {
-    /// Decodes a response of this protocol version or the one before.
+    /// Decodes a response of any protocol version that this program speaks.
     pub fn decode(payload: &'a [u8]) -> Result<Self, postcard::Error> {
         Ok(match peer::decode(payload)? {
             Self::EventsOfVersion5 { events, next, seen } => {
+                Self::Events { events: events.into_iter().map(Event::from).collect(), next, seen }
+            }
+            Self::EventsOfVersion6 { events, next, seen } => {
                 Self::Events { events: events.into_iter().map(Event::from).collect(), next, seen }
             }
             response => response,
         })
     }
 
-    /// Converts the response for a gateway of protocol version 5.
-    pub fn for_version_5(self) -> Self {
+    /// Converts the response for a gateway that speaks this protocol version.
+    pub fn for_version(self, protocol: u16) -> Self {
         match self {
-            Self::Events { events, next, seen } => {
+            Self::Events { events, next, seen } if protocol == 6 => {
+                let events = events.into_iter().map(|event| {
+                    let Event { version, event_type, time_micros, data, principal, causation, .. } = event;
+                    EventOfVersion6 {
+                        event: EventOfVersion5 { version, event_type, time_micros, data },
+                        principal,
+                        causation,
+                    }
+                });
+                Self::EventsOfVersion6 { events: events.collect(), next, seen }
+            }
+            Self::Events { events, next, seen } if protocol == 5 => {
                 let events = events.into_iter().map(|event| EventOfVersion5 {
                     version: event.version,
                     event_type: event.event_type,
@@ -279,6 +299,8 @@ pub struct Event<'a> {
     pub principal: &'a str,
     /// The message of another entity that caused the event, such as `transfer/17@1.0`; empty if there is none.
     pub causation: &'a str,
+    /// The span of the command that wrote the event; empty if it was not recorded.
+    pub traceparent: &'a str,
 }
 
 /// Event type of a summary, whose data is the state at its version. It stands for all events up to there, which were removed.
@@ -308,7 +330,22 @@ pub struct EventOfVersion5<'a> {
 impl<'a> From<EventOfVersion5<'a>> for Event<'a> {
     fn from(event: EventOfVersion5<'a>) -> Self {
         let EventOfVersion5 { version, event_type, time_micros, data } = event;
-        Self { version, event_type, time_micros, data, principal: "", causation: "" }
+        Self { version, event_type, time_micros, data, principal: "", causation: "", traceparent: "" }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EventOfVersion6<'a> {
+    /// Nesting adds no bytes.
+    #[serde(borrow)]
+    pub event: EventOfVersion5<'a>,
+    pub principal: &'a str,
+    pub causation: &'a str,
+}
+
+impl<'a> From<EventOfVersion6<'a>> for Event<'a> {
+    fn from(EventOfVersion6 { event, principal, causation }: EventOfVersion6<'a>) -> Self {
+        Self { principal, causation, ..event.into() }
     }
 }
 

@@ -68,14 +68,14 @@ pub(crate) fn without_body(status: StatusCode, version: Version, session: Option
     response
 }
 
-/// `{"kind","id","events":[{"version","type","time","principal"?,"causation"?,"data"}],"next"}`
+/// `{"kind","id","events":[{"version","type","time","principal"?,"causation"?,"traceparent"?,"data"}],"next"}`
 pub(crate) fn events(
     key: &EntityKey,
     events: &[Event<'_>],
     next: Option<Version>,
     session: Option<HeaderValue>,
 ) -> Response<Body> {
-    let causes = |event: &Event<'_>| event.principal.len() + event.causation.len();
+    let causes = |event: &Event<'_>| event.principal.len() + event.causation.len() + event.traceparent.len();
     let json =
         events.iter().map(|event| event.data.len() + event.event_type.len() + causes(event) + EVENT_OVERHEAD_BYTES);
     let mut out = BytesMut::with_capacity(OVERHEAD_BYTES + key.as_str().len() + json.sum::<usize>());
@@ -195,7 +195,9 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
 
 /// Writes who and what caused an event, if it is known: the end of the value before, and values without the last quote.
 pub(super) fn put_causes(out: &mut BytesMut, event: &Event<'_>) {
-    for (name, value) in [("principal", event.principal), ("causation", event.causation)] {
+    for (name, value) in
+        [("principal", event.principal), ("causation", event.causation), ("traceparent", event.traceparent)]
+    {
         if !value.is_empty() {
             out.put_slice(b"\",\"");
             out.put_slice(name.as_bytes());
@@ -249,6 +251,7 @@ mod tests {
             data: b"{}",
             principal: "",
             causation: "",
+            traceparent: "",
         };
         let late = Event {
             version: 5,
@@ -256,6 +259,7 @@ mod tests {
             data: b"",
             principal: "key:a\"b",
             causation: "a/b@1.0",
+            traceparent: "",
             ..added.clone()
         };
         let page = body(events(&key, &[added, late], Some(5), None));

@@ -271,6 +271,7 @@ fn content(question: &Question<'_>, _n: usize) -> Result<Bytes, CallError> {
                 data: b"{\"by\":1}",
                 principal: "key:shop",
                 causation: "",
+                traceparent: "",
             };
             reply(&Reply::Events { events: vec![event], next: Some(after + 1), seen: SEEN })
         }

@@ -174,6 +174,7 @@ mod tests {
             time_micros: 0,
             principal: "",
             causation: "",
+            traceparent: "",
         };
         let versions = |events: &[Event<'static>]| following(4, events).map(|event| event.version).collect::<Vec<_>>();
         let added = |version| event(version, "added", "{}");

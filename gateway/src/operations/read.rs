@@ -99,7 +99,7 @@ impl History {
 /// Removes from `events` what the caller may not see.
 pub(super) fn visible(mut events: Vec<Event<'_>>, shows_principals: bool) -> Vec<Event<'_>> {
     if !shows_principals {
-        events.iter_mut().for_each(|event| (event.principal, event.causation) = ("", ""));
+        events.iter_mut().for_each(|event| (event.principal, event.causation, event.traceparent) = ("", "", ""));
     }
     events
 }

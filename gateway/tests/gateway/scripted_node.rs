@@ -414,6 +414,7 @@ fn tell(incoming: Incoming, last: u64) {
         data: data.as_bytes(),
         principal: "key:shop",
         causation: "",
+        traceparent: "",
     };
     let events = (after + 1..=upto).map(event).collect();
     let seen = Seen { incarnation: 1, index: 1 };

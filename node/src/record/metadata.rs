@@ -5,29 +5,31 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Fields<'a> {
+/// Fields are empty where there is nothing to say.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fields<'a> {
     /// Name of the credential that sent the command.
     #[serde(borrow, default)]
-    principal: Cow<'a, str>,
+    pub principal: Cow<'a, str>,
     /// The message that is the command.
     #[serde(borrow, default, skip_serializing_if = "str::is_empty")]
-    cause: Cow<'a, str>,
+    pub cause: Cow<'a, str>,
+    /// The command's span, if it is recorded.
+    #[serde(borrow, default, skip_serializing_if = "str::is_empty")]
+    pub traceparent: Cow<'a, str>,
 }
 
-/// Metadata of a command of `principal`, caused by the message `cause`; empty if there is neither.
-pub fn encode(principal: &str, cause: &str) -> Bytes {
-    if principal.is_empty() && cause.is_empty() {
+/// Returns no bytes if all fields are empty.
+pub fn encode(fields: &Fields<'_>) -> Bytes {
+    if *fields == Fields::default() {
         return Bytes::new();
     }
     // Text always encodes.
-    serde_json::to_vec(&Fields { principal: principal.into(), cause: cause.into() }).unwrap_or_default().into()
+    serde_json::to_vec(fields).unwrap_or_default().into()
 }
 
-/// The name of the credential in `metadata`, and the message that caused the event; empty if there is none.
-pub fn decode(metadata: &[u8]) -> (Cow<'_, str>, Cow<'_, str>) {
-    let Fields { principal, cause } = serde_json::from_slice(metadata).unwrap_or_default();
-    (principal, cause)
+pub fn decode(metadata: &[u8]) -> Fields<'_> {
+    serde_json::from_slice(metadata).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -35,13 +37,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_survives_and_an_anonymous_caller_costs_nothing() {
-        for name in ["key:shop", "jwt:a\"b\\ü\n"] {
-            assert_eq!(decode(&encode(name, "")), (name.into(), "".into()));
+    fn metadata_is_read_and_written_as_each_release_stored_it() {
+        for (stored, [principal, cause, traceparent]) in [
+            ("", ["", "", ""]),
+            (r#"{"principal":"jwt:a\"b\\ü\n"}"#, ["jwt:a\"b\\ü\n", "", ""]),
+            (r#"{"principal":"entity:a/b","cause":"a/b@1.0"}"#, ["entity:a/b", "a/b@1.0", ""]),
+            (r#"{"principal":"","traceparent":"00-1-2-01"}"#, ["", "", "00-1-2-01"]),
+        ] {
+            let fields = Fields { principal: principal.into(), cause: cause.into(), traceparent: traceparent.into() };
+            assert_eq!(decode(stored.as_bytes()), fields);
+            assert_eq!(encode(&fields), stored);
         }
-        assert!(encode("", "").is_empty());
-        assert_eq!(decode(b""), ("".into(), "".into()));
-        assert_eq!(decode(br#"{"later":1,"principal":"key:shop"}"#).0, "key:shop");
-        assert_eq!(decode(&encode("entity:a/b", "a/b@1.0")), ("entity:a/b".into(), "a/b@1.0".into()));
+        assert_eq!(decode(br#"{"later":1,"principal":"key:shop"}"#).principal, "key:shop");
     }
 }

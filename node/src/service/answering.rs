@@ -48,16 +48,17 @@ impl Answering {
         match polled {
             Ok(Polled { page, seen, .. }) => {
                 let causes: Vec<_> = page.events.iter().map(|event| metadata::decode(&event.metadata)).collect();
-                let events = page.events.iter().zip(&causes).map(|(event, (principal, causation))| Event {
+                let events = page.events.iter().zip(&causes).map(|(event, causes)| Event {
                     version: event.version,
                     event_type: std::str::from_utf8(&event.event_type).unwrap_or_default(),
                     time_micros: event.time_micros,
                     data: &event.data,
-                    principal,
-                    causation,
+                    principal: &causes.principal,
+                    causation: &causes.cause,
+                    traceparent: &causes.traceparent,
                 });
                 let response = Response::Events { events: events.collect(), next: page.next, seen };
-                let response = if reply.version() == 5 { response.for_version_5() } else { response };
+                let response = response.for_version(reply.version());
                 self.send(reply, &response);
             }
             Err(error) => self.refuse(reply, &error),

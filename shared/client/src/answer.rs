@@ -67,6 +67,12 @@ pub struct Event {
     pub event_type: String,
     /// RFC 3339, in UTC.
     pub time: String,
+    /// The credential that caused it. This field and the next two need the role `audit`.
+    pub principal: Option<String>,
+    /// The message that caused it, such as `transfer/17@1.0`.
+    pub causation: Option<String>,
+    /// The span of its command, if that was recorded.
+    pub traceparent: Option<String>,
     #[serde(default)]
     pub data: Value,
 }

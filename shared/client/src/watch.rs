@@ -72,6 +72,9 @@ struct CloudEvent {
     event_type: String,
     #[serde(default)]
     time: String,
+    principal: Option<String>,
+    causation: Option<String>,
+    traceparent: Option<String>,
     #[serde(default)]
     data: Value,
 }
@@ -216,9 +219,9 @@ async fn read(open: &mut Open) -> Result<Bytes, Failure> {
 
 fn event(message: &Message) -> Result<Event, String> {
     let version = message.id.parse().map_err(|_| format!("{:?} is no version", message.id))?;
-    let CloudEvent { event_type, time, data } =
+    let CloudEvent { event_type, time, principal, causation, traceparent, data } =
         serde_json::from_str(&message.data).map_err(|error| format!("event {version} is no CloudEvent: {error}"))?;
-    Ok(Event { version, event_type, time, data })
+    Ok(Event { version, event_type, time, principal, causation, traceparent, data })
 }
 
 /// True if earlier events were removed, so that a history may go on with this one after any other.

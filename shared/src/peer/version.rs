@@ -1,12 +1,11 @@
-//! Versions of the peer protocol. A program speaks its own version and the previous one, so that a cluster can be upgraded one
+//! Versions of the peer protocol. A program speaks its own version and at least the previous one, so that a cluster can be upgraded one
 //! release at a time without downtime. A connection keeps one version for its lifetime.
 
 use std::fmt;
 
 /// Newest version that this program speaks. Raised with every change of the wire format.
-pub const PROTOCOL_VERSION: u16 = 6;
-/// Oldest version that this program speaks. From version 6 on, it is the one before [`PROTOCOL_VERSION`]; version 5 was the
-/// first to negotiate.
+pub const PROTOCOL_VERSION: u16 = 7;
+/// Oldest version that this program speaks. It is lower than [`PROTOCOL_VERSION`]; version 5 was the first to negotiate.
 const OLDEST_VERSION: u16 = 5;
 
 /// The versions that a program speaks.

@@ -41,3 +41,26 @@ async fn spans_go_where_the_variables_of_opentelemetry_say() {
     process.signal("INT");
     assert_eq!(process.ended().await.code(), Some(0), "{}", process.errors());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sampled_trace_follows_messages_into_histories() {
+    const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c";
+    let collector = Seams::system().network.listen("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", collector.local_address().unwrap());
+    let variables = [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str())];
+    let local = Local::greeted(Process::start_with(&["--ephemeral"], &variables)).await;
+    let mut rest = local.gateway().await;
+    for (flags, expected) in [("01", Some(TRACE)), ("00", None)] {
+        let (path, parent) = (format!("/v1/entities/transfer/{flags}"), format!("{TRACE}-b7ad6b7169203331-{flags}"));
+        let body = r#"{"from":"a","to":"b","amountCents":1}"#;
+        assert_eq!(rest.post(&format!("{path}/start"), &[JSON, ("traceparent", &parent)], body).await.status, 200);
+        // The account's answer causes the second event.
+        let page = rest.get(&format!("{path}/events?after=1&wait=10")).await.json();
+        assert_eq!(page["events"][0]["type"], "refused");
+        assert_eq!(page["events"][0]["traceparent"].as_str().map(|text| &text[..TRACE.len()]), expected);
+    }
+    drop(collector);
+    let mut process = local.process;
+    process.signal("INT");
+    assert_eq!(process.ended().await.code(), Some(0), "{}", process.errors());
+}

@@ -110,6 +110,7 @@ mod tests {
             data: b"{\"by\":1}",
             principal: "key:shop",
             causation: "",
+            traceparent: "",
         }
     }
 

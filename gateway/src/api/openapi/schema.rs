@@ -73,6 +73,10 @@ struct Event {
     /// messages of that version. Absent if there was none, or if the caller lacks the role `audit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     causation: Option<String>,
+    /// Span of the command that wrote the event, as in W3C Trace Context. Messages continue the trace of their sender. Absent if the
+    /// span was not recorded, or if the caller lacks the role `audit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    traceparent: Option<String>,
     /// As the kind defines it.
     data: Value,
 }

@@ -42,6 +42,7 @@ impl Book {
             data: b"{\"by\":1}",
             principal: "",
             causation: "",
+            traceparent: "",
         };
         let events: Vec<Event<'_>> = (after + 1..=last).map(event).collect();
         if events.is_empty() && *wait_millis > 0 {
@@ -165,6 +166,7 @@ async fn no_trouble_with_nodes_makes_a_gap_or_a_double() {
             data: b"{}",
             principal: "",
             causation: "",
+            traceparent: "",
         };
         reply(&Reply::Events { events: versions.iter().map(event).collect(), next: None, seen: SEEN })
     };

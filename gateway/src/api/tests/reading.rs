@@ -133,9 +133,16 @@ async fn a_stale_answer_says_how_far_behind_it_may_be() {
 #[tokio::test(start_paused = true)]
 async fn histories_of_nodes_with_the_protocol_version_before_are_read() {
     let api = api(|question: &Question<'_>, _| {
-        let event =
-            Event { version: 1, event_type: "added", time_micros: 1, data: b"{}", principal: "", causation: "" };
-        let page = Reply::Events { events: vec![event], next: None, seen: SEEN }.for_version_5();
+        let event = Event {
+            version: 1,
+            event_type: "added",
+            time_micros: 1,
+            data: b"{}",
+            principal: "",
+            causation: "",
+            traceparent: "",
+        };
+        let page = Reply::Events { events: vec![event], next: None, seen: SEEN }.for_version(5);
         match question {
             Question::Events { consistency: Consistency::Stale, .. } => stale(Some(0), &page),
             _ => reply(&page),

@@ -123,6 +123,7 @@ async fn a_watch_asks_once_for_what_its_session_has_seen() {
             data: b"{}",
             principal: "",
             causation: "",
+            traceparent: "",
         };
         let events = if *after < 4 { vec![event] } else { vec![] };
         let page = Response::Events { events, next: None, seen: SEEN };

@@ -16,6 +16,7 @@ fn has_events(node: &ScriptedNode, length: Arc<Mutex<u64>>) {
             data: b"{\"by\":1}",
             principal: "key:shop",
             causation: "",
+            traceparent: "",
         };
         let events = (after + 1..=last).map(event).collect();
         Response::Events { events, next: None, seen: SEEN }
@@ -126,8 +127,15 @@ async fn a_reader_that_takes_nothing_is_cut_off_and_is_read_nothing_ahead() {
     says(&node, |request| {
         let Request::Events { after, .. } = request else { panic!("{request:?}") };
         static DATA: [u8; 256 * 1024] = [b'1'; 256 * 1024];
-        let event =
-            Event { version: after + 1, event_type: "put", time_micros: 1, data: &DATA, principal: "", causation: "" };
+        let event = Event {
+            version: after + 1,
+            event_type: "put",
+            time_micros: 1,
+            data: &DATA,
+            principal: "",
+            causation: "",
+            traceparent: "",
+        };
         Response::Events { events: vec![event], next: Some(after + 1), seen: SEEN }
     });
     let mut client = entities(&seams).await;

@@ -133,5 +133,10 @@ impl Executor {
 
 fn metadata_of(command: &Command) -> Bytes {
     let cause = command.envelope().map(Envelope::id).unwrap_or_default();
-    metadata::encode(&command.principal, &cause)
+    let traceparent = command.trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
+    metadata::encode(&metadata::Fields {
+        principal: command.principal.as_str().into(),
+        cause: cause.into(),
+        traceparent: traceparent.into(),
+    })
 }
