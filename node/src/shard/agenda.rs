@@ -34,6 +34,9 @@ const DUE: u8 = 4;
 const ERASED: u8 = 5;
 /// Messages that a command from outside, or a timer, may cause, directly or through others. It ends loops that double.
 const CAUSED_MAX: u32 = 1_000_000;
+/// An entity that sends to itself too goes on with its work, as a topic does with its next subscribers. Its other messages then
+/// share one part in this many of what is left; with equal shares, nothing would be left for the third page.
+const OTHERS_PART: u32 = 16;
 
 /// Interval at which an entity is called that cannot handle the call.
 pub const FAILED_CALL_MICROS: u64 = 60 * 1_000_000;
@@ -115,7 +118,14 @@ impl Sending<'_> {
     /// Rows that send `messages`; `None` if they are more than the command may cause.
     pub fn rows(&self, messages: &[Message]) -> Option<Vec<AgendaChange>> {
         let (left, count) = (self.left.unwrap_or(CAUSED_MAX), messages.len() as u32);
-        let left = left.checked_sub(count)? / count.max(1);
+        let left = left.checked_sub(count)?;
+        let is_own = |message: &Message| message.kind == self.from.kind() && message.id == self.from.id();
+        let own = messages.iter().filter(|message| is_own(message)).count() as u32;
+        let for_others = match own {
+            0 => left,
+            _ if own == count => 0,
+            _ => left / OTHERS_PART,
+        };
         let envelopes = (0..).zip(messages).filter_map(|(place, message)| {
             Some(Envelope {
                 from: self.from.as_str().to_owned(),
@@ -128,7 +138,7 @@ impl Sending<'_> {
                 at_micros: message.at.map(Timestamp::as_micros),
                 if_exists: message.if_exists,
                 answers: false,
-                left,
+                left: if is_own(message) { (left - for_others) / own } else { for_others / (count - own) },
                 traceparent: self.traceparent(),
             })
         });
@@ -149,7 +159,7 @@ impl Sending<'_> {
             at_micros: None,
             if_exists: true,
             answers: true,
-            left: question.left.saturating_sub(1),
+            left: self.left.unwrap_or(question.left).saturating_sub(1),
             traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
@@ -392,6 +402,29 @@ mod tests {
         assert_eq!(Envelope::read(newer.as_bytes()).unwrap().id(), "transfer/17@2.1");
         let answer = SHORT.replace("\"left\"", "\"answers\":true,\"left\"");
         assert_eq!(Envelope::read(answer.as_bytes()).unwrap().id(), "account/a@2.1", "that of its question");
+    }
+
+    #[test]
+    fn shares_last_for_twenty_pages_and_never_grow() {
+        let from = EntityKey::new("topic", "t").unwrap();
+        let mut page = vec![Message::new("cart", "a", "hear", 0.into()); 500];
+        page.push(Message::new("topic", "t", "forward", 0.into()));
+        let mut left = CAUSED_MAX;
+        for _ in 0..20 {
+            let sending = Sending {
+                from: &from,
+                version: 1,
+                incarnation: 0,
+                time_micros: 1,
+                left: Some(left),
+                shards: 1,
+                trace: None,
+            };
+            let rows = sending.rows(&page).unwrap().into_iter();
+            let shares: Vec<u32> = rows.map(|change| Envelope::read(&change.row.unwrap()).unwrap().left).collect();
+            assert!(shares[0] >= 30 && shares.iter().sum::<u32>() + 501 <= left);
+            left = shares[500];
+        }
     }
 
     #[test]

@@ -281,3 +281,22 @@ async fn erasing_drops_the_messages_that_wait_for_the_entity() {
     assert_eq!(sent(&stage).await[0].1.body.get(), r#"{"outcome":{"rejected":"failed"}}"#);
     assert!(stage.shard.agenda(Rows::erased(), 9).await.unwrap().is_empty());
 }
+
+/// Each event of a counter sends this many messages.
+fn reacting(count: usize) -> Registry {
+    Registry::built_in().on::<Counter>(move |_, _| vec![Message::new("account", "a", "open", json!({})); count])
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_and_further_messages_share_what_is_left() {
+    let stage = stage_with(reacting(1)).await;
+    receive(&stage, 0, 10, &addition(r#""answer":"withdrawn","#));
+    stage.apply_all().await;
+    assert_eq!(sent(&stage).await.iter().map(|(_, message)| message.left).collect::<Vec<_>>(), [3, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn too_many_reactions_fail_their_command() {
+    let stage = stage_with(reacting(1025)).await;
+    assert!(matches!(stage.run(Ask::add("a", "{}")).await, Answered::Refused { .. }));
+}

@@ -6,6 +6,7 @@ use berth_shared::problem::Code;
 use bytes::Bytes;
 
 use super::{Draft, Executor, Loaded};
+use crate::entity::{Message, erased};
 use crate::record::{Agenda, AgendaChange, KeyOrigin, Record, metadata};
 use crate::shard::agenda::{Envelope, erasure};
 use crate::shard::command::{Action, Command};
@@ -72,7 +73,9 @@ impl Executor {
             return Err(Undecided::Refused(Code::InvalidRequest, "the time is not in the past of the entity's shard"));
         }
         let decided = decide(&view, command, time_micros).and_then(|mut verdict| {
-            verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
+            let reactions = self.shard.registry().react(&command.key, &verdict.events)?;
+            check_size(command, &reactions)?;
+            verdict.messages.extend(reactions);
             Ok(verdict)
         });
         let verdict = decided.map_err(|error| {
@@ -129,6 +132,17 @@ impl Executor {
         });
         draft.decided.push(Decided { command, outcome, version, json });
     }
+}
+
+/// Reactions have the same limits as a kind's own messages, so that a record stays small enough to replicate.
+fn check_size(command: &Command, reactions: &[Message]) -> Result<(), erased::Error> {
+    let bytes: usize = reactions.iter().map(|message| message.body.to_string().len()).sum();
+    if reactions.len() <= erased::MESSAGES_MAX && bytes <= erased::EVENT_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("reactions send {} messages of {bytes} bytes; the limits are 1,024 and 1 MiB", reactions.len());
+    Err(erased::Error::Message { kind: command.key.kind().to_owned(), message })
 }
 
 fn metadata_of(command: &Command) -> Bytes {
