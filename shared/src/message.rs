@@ -2,6 +2,7 @@
 //! frame, without copying.
 //!
 //! A change of any type here is a change of the wire: raise [`crate::peer::PROTOCOL_VERSION`].
+#![allow(clippy::ref_option_ref, reason = "in the code that serde derives")]
 
 use serde::{Deserialize, Serialize};
 
