@@ -14,7 +14,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::system_conf::parse_resolv_conf;
+use hickory_resolver::system_conf;
 use parking_lot::Mutex;
 
 use super::BootInstant;
@@ -114,6 +114,13 @@ impl Dns {
         Ok(Read { at, resolver: builder.build()?, flaw })
     }
 
+    /// Apple's systems keep these settings in a store of their own, and the library parses no file there.
+    #[cfg(target_vendor = "apple")]
+    fn read_resolv_conf(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
+        Ok(system_conf::read_system_conf()?)
+    }
+
+    #[cfg(not(target_vendor = "apple"))]
     fn read_resolv_conf(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
         #[expect(clippy::disallowed_methods, reason = "this is the seam")]
         let mut text = std::fs::read(&self.file)?;
@@ -121,7 +128,7 @@ impl Dns {
             // The library needs a server to read the rest of the file. The servers of the file are not queried.
             text.extend_from_slice(b"\nnameserver 127.0.0.1\n");
         }
-        parse_resolv_conf(text)
+        system_conf::parse_resolv_conf(text)
     }
 
     async fn look_up(&self, host: &str) -> io::Result<Resolved> {

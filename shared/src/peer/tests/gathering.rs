@@ -33,6 +33,7 @@ impl AsyncWrite for Writes {
 struct Sender(Arc<Mutex<Outbox>>);
 
 impl Sender {
+    #[expect(clippy::unused_async, reason = "it runs as a task")]
     async fn ping(self) {
         self.0.lock().append(&Header::ping(), Bytes::new());
         self.with_outbox(Outbox::take_waker).into_iter().for_each(std::task::Waker::wake);
