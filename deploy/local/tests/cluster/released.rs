@@ -24,15 +24,15 @@ use crate::client::{Connection, PATIENCE};
 
 const NODES: u16 = 3;
 
-/// Unpacks a tar archive that has plain files and folders only, with short names.
-fn unpack(archive: &Path, into: &Path) {
+/// Unpacks a tar archive that has plain files and folders only.
+pub(crate) fn unpack(archive: &Path, into: &Path) {
     const BLOCK_BYTES: usize = 512;
     let packed = fs::read(archive).unwrap();
     let mut bytes = &zstd::decode_all(&packed[..]).unwrap()[..];
     while let Some((header, rest)) = bytes.split_at_checked(BLOCK_BYTES).filter(|(header, _)| header[0] != 0) {
         let text =
             |field: &'_ [u8]| String::from_utf8(field.split(|byte| *byte == 0).next().unwrap().to_vec()).unwrap();
-        let path = into.join(text(&header[..100]));
+        let path = into.join(text(&header[345..500])).join(text(&header[..100]));
         let length = usize::from_str_radix(text(&header[124..136]).trim(), 8).unwrap();
         match header[156] {
             b'5' => fs::create_dir_all(&path).unwrap(),

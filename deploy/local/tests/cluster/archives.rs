@@ -1,0 +1,77 @@
+//! The commands `verify` and `restore`, on stored archives that every release must restore.
+//!
+//! In each, `counter/c` got 5 and then 2 under the keys `first` and `second`, and `document/diary` a secret in between. The file
+//! `between` has a time after that. The first count is in a base. `key` is there if the archive is encrypted.
+#![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
+
+use std::fs;
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use crate::program::{Local, printed, refused};
+use crate::released::unpack;
+
+fn sample(name: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/archives/{name}.tar.zst")), folder.path());
+    folder
+}
+
+/// Verifies and restores a sample. Returns the history of the diary at the time between the counts.
+async fn restores(name: &str) -> String {
+    let folder = sample(name);
+    let [archive, key, data, between] =
+        ["a", "key", "data", "between"].map(|name| folder.path().join(name).display().to_string());
+    let mut from = vec!["--from", &archive];
+    if Path::new(&key).exists() {
+        let (code, errors) = refused(&["verify", "--from", &archive]).await;
+        assert!(code == Some(1) && errors.contains("it is encrypted"), "{errors}");
+        from.extend(["--key-file", &key]);
+    }
+    let verify = [&["verify"], &from[..]].concat();
+    assert!(printed(&verify).await.ends_with("2 of 2 shards are whole"));
+
+    let restore = [&["restore", "--nodes", "1", "--data", &data], &from[..]].concat();
+    assert!(printed(&restore).await.starts_with("Restored."));
+    assert!(refused(&restore).await.1.contains("has the data of a cluster already"));
+    let local = Local::start(&["--nodes", "1", "--data", &data]).await;
+    let mut gateway = local.gateway().await;
+    let headers = [("content-type", "application/json"), ("idempotency-key", "first")];
+    assert_eq!(gateway.post("/v1/entities/counter/c/add", &headers, r#"{"by":5}"#).await.json()["version"], 1);
+    assert_eq!(gateway.get("/v1/entities/counter/c").await.json()["state"]["value"], 7);
+    local.kill();
+
+    let between = fs::read_to_string(between).unwrap();
+    let history = |entity| [&verify[..], &["--at", between.trim(), "--entity", entity]].concat();
+    assert_eq!(printed(&history("counter/c")).await.lines().count(), 1);
+    printed(&history("document/diary")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn archives_of_an_earlier_release_are_restored() {
+    for name in ["a866063", "a866063-encrypted"] {
+        assert!(restores(name).await.contains("secret"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_fails_for_a_damaged_archive_and_restore_leaves_nothing() {
+    let folder = sample("a866063");
+    let [archive, data] = ["a", "data"].map(|name| folder.path().join(name).display().to_string());
+    let cluster = fs::read_dir(&archive).unwrap().next().unwrap().unwrap().path();
+    let last = fs::read_dir(cluster.join("log")).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+    fs::write(last, "damaged").unwrap();
+    for command in [&["verify"][..], &["restore", "--nodes", "1", "--data", &data]] {
+        let (code, errors) = refused(&[command, &["--from", &archive]].concat()).await;
+        assert!(code == Some(1) && errors.contains("not whole"), "{errors}");
+    }
+    assert!(!Path::new(&data).exists());
+}
+
+/// The diary was erased at the end, and the objects were rewritten.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_archive_with_markers_and_redacted_records_is_restored() {
+    let diary = restores("redacted").await;
+    assert!(diary.contains(r#"{"erased":true}"#) && !diary.contains("secret"), "{diary}");
+}
