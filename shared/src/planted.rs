@@ -51,10 +51,20 @@ pub enum Bug {
     ForgetSentMessages,
     /// A replica that installs a snapshot drops what it says of messages.
     ForgetAgendaInSnapshots,
+    /// The first and the last message of a delivery change places.
+    SwapMessages,
+    /// A delivery without an answer is not repeated.
+    GiveUpDelivery,
+    /// A message that is to wait for a time runs when it arrives.
+    IgnoreMessageTime,
+    /// A timer runs as soon as it is set.
+    RingAtOnce,
+    /// A timer that gets another time loses its row, and gets no new one.
+    LoseMovedTimer,
 }
 
 impl Bug {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 25] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -75,6 +85,11 @@ impl Bug {
         Self::ReceiveTwice,
         Self::ForgetSentMessages,
         Self::ForgetAgendaInSnapshots,
+        Self::SwapMessages,
+        Self::GiveUpDelivery,
+        Self::IgnoreMessageTime,
+        Self::RingAtOnce,
+        Self::LoseMovedTimer,
     ];
 
     /// Name on a command line.
@@ -100,6 +115,11 @@ impl Bug {
             Self::ReceiveTwice => "receive-twice",
             Self::ForgetSentMessages => "forget-sent-messages",
             Self::ForgetAgendaInSnapshots => "forget-agenda-in-snapshots",
+            Self::SwapMessages => "swap-messages",
+            Self::GiveUpDelivery => "give-up-delivery",
+            Self::IgnoreMessageTime => "ignore-message-time",
+            Self::RingAtOnce => "ring-at-once",
+            Self::LoseMovedTimer => "lose-moved-timer",
         }
     }
 }

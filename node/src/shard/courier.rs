@@ -230,8 +230,16 @@ impl Courier {
                 return;
             }
             let numbered = messages.iter().filter_map(|(key, row)| Some((read_sent(key)?.1, row.to_vec())));
-            let delivery = Delivery { from, to, after, messages: numbered.collect() };
+            let mut delivery = Delivery { from, to, after, messages: numbered.collect() };
+            if planted::is(Bug::SwapMessages)
+                && let [(_, first), .., (_, last)] = &mut delivery.messages[..]
+            {
+                std::mem::swap(first, last);
+            }
             let answer = self.outlet.deliver(delivery).await;
+            if planted::is(Bug::GiveUpDelivery) && answer.is_none() {
+                std::future::pending::<()>().await;
+            }
             let sent =
                 messages.last().and_then(|(key, _)| read_sent(key)).filter(|_| planted::is(Bug::ForgetSentMessages));
             if let Some((_, last)) = sent {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Precondition, Response};
+use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Role, Traceparent, Tracing};
 use bytes::Bytes;
@@ -40,7 +41,7 @@ impl Errands {
     pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
         let envelope = Envelope::read(row)?;
         let now = self.seams.clock.wall_micros();
-        let later = envelope.at_micros.filter(|at| *at > now);
+        let later = envelope.at_micros.filter(|at| *at > now && !planted::is(Bug::IgnoreMessageTime));
         let aside = || Action::Agenda(vec![agenda::park(&envelope, received.number)]);
         let action = match later {
             Some(at) => Action::Agenda(vec![agenda::postpone(&envelope, at, received.number)]),

@@ -110,6 +110,8 @@ impl Executor {
         })?;
         // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
         let wall_micros = self.seams.clock.wall_micros();
+        let due =
+            due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { entity::Timestamp::default() } else { at }, run));
         let next_micros = match due {
             Some((at, _)) if at.as_micros() > wall_micros => Some(at.as_micros()),
             Some((at, _)) if at.as_micros() > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
@@ -241,6 +243,8 @@ fn timers(
     let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
     let outdated = before.filter(|before| after != Some(*before));
     rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at, &command.key), row: None }));
+    let after = after.map(|at| if planted::is(Bug::RingAtOnce) { time_micros } else { at });
+    let after = after.filter(|_| !(planted::is(Bug::LoseMovedTimer) && outdated.is_some()));
     // Written even if it is the same: an entity from before its kind had timers has none.
     rows.extend(after.map(|at| timer(at, &command.key)));
     Ok(())
