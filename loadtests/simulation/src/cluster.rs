@@ -12,6 +12,7 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 
 use crate::network::HTTP_PORT;
+use crate::relay::Relay;
 
 /// Number of seed nodes. Further nodes are numbered after them.
 pub const NODES: usize = 3;
@@ -75,7 +76,7 @@ pub async fn start_node(
     gossip: Simulated,
     seams: Seams,
 ) -> Result<app::Handle, app::Error> {
-    let (config, kinds) = (node_config(number, settings), Registry::all_examples());
+    let (config, kinds) = (node_config(number, settings), Registry::all_examples().add(Relay)?);
     app::start(config, kinds, Arc::new(disk), Arc::new(gossip), seams, Tracing::OFF).await
 }
 

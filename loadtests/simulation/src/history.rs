@@ -9,6 +9,8 @@ use berth_shared::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use berth_shared::report::NodeReport;
 use serde_json::{Value, json};
 
+use crate::relay::{Arrival, Note};
+
 /// Type of the event that a deletion writes.
 pub const TOMBSTONE: &str = "berth-deleted";
 /// Error code of a write whose version precondition does not hold.
@@ -155,6 +157,18 @@ pub struct History {
     pub healed: u64,
     /// Faults of the transfers between accounts.
     pub wrong_transfers: Vec<String>,
+    pub agenda: Agenda,
+}
+
+/// Messages and timers of a run, and their effects at its end.
+#[derive(Clone, Debug, Default)]
+pub struct Agenda {
+    /// Notes whose sending was acknowledged.
+    pub notes: Vec<Note>,
+    /// Relay by relay, in the order of their effects.
+    pub arrivals: Vec<Arrival>,
+    /// Event log of every reminder that was set.
+    pub reminders: Vec<Vec<Event>>,
 }
 
 /// State of the nodes, sampled every few milliseconds.

@@ -20,6 +20,9 @@
 //! - Drained nodes have left, without replicas, and are members of no group.
 //! - Joins, departures, failures and returns explain the number of plans.
 //!
+//! **Messages and timers.** Clients also start transfers, set reminders, and have a [`relay`] send notes. Money is conserved, each
+//! message has one effect, in order between two entities, nothing is early, and nothing is lost or pending at the end.
+//!
 //! **Determinism.** Each host is a tokio runtime with paused time, which turmoil steps by a millisecond at a time. Turmoil seeds
 //! the runtimes and the network. All other nondeterminism goes through the seams, which this crate implements.
 
@@ -32,6 +35,7 @@ pub mod network;
 pub mod observer;
 pub mod plan;
 pub mod planted;
+pub mod relay;
 pub mod run;
 pub mod summary;
 pub mod trace;

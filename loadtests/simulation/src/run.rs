@@ -229,10 +229,15 @@ impl<'a> Run<'a> {
             });
             let mut moving = client(count + 2);
             let transfers = seams.spawner.spawn(async move { moving.transfer_until(end).await });
+            let mut scheduling = client(count + 3);
+            // It stops with the faults, so that a run seldom has to wait for a timer.
+            let last = healed - SETTLING.as_nanos() as u64;
+            let agenda = seams.spawner.spawn(async move { scheduling.schedule_until(last, end).await });
             for worker in working.collect::<Vec<_>>() {
                 worker.await?;
             }
             history.lock().wrong_transfers = transfers.await?;
+            history.lock().agenda = agenda.await??;
             client(count + 1).read_logs().await?;
             Ok(())
         });

@@ -1,5 +1,6 @@
 //! Checks the promises on a recorded history, each in a file of its own. Pure functions that return violations.
 
+mod agenda;
 mod agreement;
 mod complete;
 mod departed;
@@ -43,6 +44,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         departed::check,
         removed::check,
         planned::check,
+        agenda::check,
         money::check,
     ];
     let violations: Vec<Violation> = checks.iter().flat_map(|check| check(history)).collect();

@@ -2,7 +2,7 @@
 
 use crate::history::{History, Violation};
 
-const PROMISE: &str = "every message has one effect";
+const PROMISE: &str = "transfers end and conserve money";
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
     history.wrong_transfers.iter().map(|wrong| Violation::new(PROMISE, wrong.clone())).collect()

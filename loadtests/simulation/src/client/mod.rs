@@ -1,6 +1,7 @@
 //! Clients of a run. Each sends one request at a time over HTTP to one of the gateways, with the session token of its latest
 //! response, and records the outcome in the history.
 
+mod agenda;
 mod answer;
 mod http;
 mod transfers;
@@ -306,17 +307,17 @@ impl Client {
         all.sort();
         all.dedup();
         for entity in all {
-            let log = self.read_log(&entity).await?;
+            let log = self.read_log(&path(&entity)).await?;
             self.history.lock().logs.insert(entity, log);
         }
         Ok(())
     }
 
-    async fn read_log(&mut self, entity: &Entity) -> Result<Vec<Event>, String> {
+    async fn read_log(&mut self, entity_path: &str) -> Result<Vec<Event>, String> {
         let mut log = Vec::new();
         let mut after = 0;
         loop {
-            let path = format!("{}/events?after={after}&limit={PAGE}", path(entity));
+            let path = format!("{entity_path}/events?after={after}&limit={PAGE}");
             let answer = self.send("GET", &path, &[], "").await?;
             if answer.status == 404 {
                 return Ok(log);

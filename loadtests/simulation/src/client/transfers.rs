@@ -11,9 +11,9 @@ use super::Client;
 const ACCOUNTS: u64 = 4;
 const PAID_IN_CENTS: i64 = 10_000;
 /// Mean pause between two transfers.
-const PAUSE: Duration = Duration::from_millis(300);
+const PAUSE: Duration = Duration::from_millis(500);
 /// Simulated time for everything that was sent to arrive, once nothing fails any more.
-const ENDING_MAX: Duration = Duration::from_secs(30);
+pub(super) const ENDING_MAX: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Starts transfers until the run is `end` nanoseconds old, and returns what is wrong afterwards.
@@ -40,7 +40,7 @@ impl Client {
     }
 
     /// Repeats a command until it is answered.
-    async fn tell(&mut self, path: &str, key: &str, body: &Value) {
+    pub(super) async fn tell(&mut self, path: &str, key: &str, body: &Value) {
         let (path, body) = (format!("/v1/entities/{path}"), body.to_string());
         while !matches!(self.send("POST", &path, &[("idempotency-key", key)], &body).await, Ok(told) if told.status == 200)
         {
@@ -48,10 +48,11 @@ impl Client {
         }
     }
 
-    async fn state(&mut self, entity: &str) -> Value {
+    /// Repeats a read until it is answered. Null if there is no such entity.
+    pub(super) async fn state(&mut self, entity: &str) -> Value {
         loop {
             if let Ok(answer) = self.send("GET", &format!("/v1/entities/{entity}"), &[], "").await
-                && let Some(found) = answer.json().filter(|_| answer.status == 200)
+                && let Some(found) = answer.json().filter(|_| matches!(answer.status, 200 | 404))
             {
                 return found["state"].clone();
             }

@@ -1,0 +1,82 @@
+//! A client that has relays send notes, and sets, moves and cancels reminders, while everything fails. It records what became of
+//! them, and judges nothing.
+
+use std::time::Duration;
+
+use berth_node::entity::Timestamp;
+use serde_json::json;
+
+use super::Client;
+use super::transfers::ENDING_MAX;
+use crate::history::Agenda;
+use crate::relay::{self, Note};
+
+const RELAYS: u64 = 3;
+/// Notes per command.
+const NOTES_MAX: u64 = 3;
+/// Mean pause between two commands.
+const PAUSE: Duration = Duration::from_millis(350);
+/// How far ahead something is due: far enough that the owner may change meanwhile.
+const AHEAD_MICROS_MAX: u64 = 2_500_000;
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Client {
+    /// Sends commands until the run is `last` nanoseconds old, and reads their effects from `end` on.
+    pub async fn schedule_until(&mut self, last: u64, end: u64) -> Result<Agenda, String> {
+        let (mut agenda, mut reminders) = (Agenda::default(), 0);
+        while self.host.elapsed_nanos() < last {
+            if self.is_drawn(65) {
+                self.send_notes(&mut agenda.notes).await;
+            } else {
+                self.set_reminder(reminders).await;
+                reminders += 1;
+            }
+            let pause = self.draw(2 * PAUSE.as_nanos() as u64 + 1);
+            self.seams.spawner.sleep(Duration::from_nanos(pause)).await;
+        }
+        self.seams.spawner.sleep(Duration::from_nanos(end.saturating_sub(self.host.elapsed_nanos()))).await;
+        let deadline = end + ENDING_MAX.as_nanos() as u64;
+        for number in 0..reminders {
+            let reminder = format!("reminder/{number}");
+            while !self.state(&reminder).await["dueAt"].is_null() && self.host.elapsed_nanos() < deadline {
+                self.seams.spawner.sleep(LOOK_INTERVAL).await;
+            }
+            agenda.reminders.push(self.read_log(&format!("/v1/entities/{reminder}")).await?);
+        }
+        loop {
+            agenda.arrivals.clear();
+            for number in 0..RELAYS {
+                let state = self.state(&format!("relay/{number}")).await;
+                let state: Option<relay::State> = serde_json::from_value(state).map_err(|error| error.to_string())?;
+                agenda.arrivals.extend(state.unwrap_or_default().arrivals);
+            }
+            if agenda.arrivals.len() >= agenda.notes.len() || self.host.elapsed_nanos() > deadline {
+                return Ok(agenda);
+            }
+            self.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn send_notes(&mut self, sent: &mut Vec<Note>) {
+        let (from, to, first) = (self.draw(RELAYS), self.draw(RELAYS), sent.len());
+        for _ in 0..=self.draw(NOTES_MAX) {
+            sent.push(Note { number: sent.len(), from, to, at: self.is_drawn(40).then(|| self.soon()) });
+        }
+        self.tell(&format!("relay/{from}/send"), &format!("notes-{first}"), &json!({ "notes": sent[first..] })).await;
+    }
+
+    /// Each reminder is a new one, because a later command would repair a timer that was lost.
+    async fn set_reminder(&mut self, number: usize) {
+        let set = format!("reminder/{number}/set");
+        self.tell(&set, "set", &json!({ "dueAt": self.soon() })).await;
+        match self.draw(6) {
+            0 => self.tell(&format!("reminder/{number}/cancel"), "cancel", &json!({})).await,
+            1 | 2 => self.tell(&set, "move", &json!({ "dueAt": self.soon() })).await,
+            _ => {}
+        }
+    }
+
+    fn soon(&self) -> Timestamp {
+        Timestamp::from_micros(self.seams.clock.wall_micros() + self.draw(AHEAD_MICROS_MAX))
+    }
+}
