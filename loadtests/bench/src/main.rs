@@ -6,6 +6,7 @@
 mod client;
 mod constant;
 mod machine;
+mod messages;
 mod postgres;
 mod processes;
 mod profile;
@@ -64,7 +65,7 @@ struct Options {
     /// Measure only these cases.
     #[arg(long, value_enum, value_delimiter = ',')]
     cases: Vec<Case>,
-    /// Profile the CPU time in one more run of each case, with `perf` if it is installed.
+    /// Profile the CPU time in one more run of each case but `messages`, with `perf` if it is installed.
     #[arg(long)]
     profile: bool,
 }
@@ -140,7 +141,10 @@ fn measure(options: &Options) -> Result<bool> {
             for case in cases.iter().copied() {
                 // The gateway's fair queue takes the entities of the last second into account.
                 pause(BETWEEN_CASES);
-                let measured = wrk::run(options, case, connections, &processes(case), &out)?;
+                let measured = match case {
+                    Case::Messages => messages::run(options, connections, &processes(case))?,
+                    _ => wrk::run(options, case, connections, &processes(case), &out)?,
+                };
                 println!("round {round}: {connections:>3} {:<15} {measured}", case.name());
                 report.add(case, connections, measured);
             }
@@ -150,7 +154,7 @@ fn measure(options: &Options) -> Result<bool> {
     report.flush_after(after);
     if options.profile {
         for connections in options.connections.iter().copied() {
-            for case in cases.iter().copied() {
+            for case in cases.iter().copied().filter(|case| *case != Case::Messages) {
                 let profile = profile::take(options, case, connections, &processes(case), &out)?;
                 report.add_profile(case, connections, profile);
             }

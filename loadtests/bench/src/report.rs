@@ -25,6 +25,8 @@ pub(crate) enum Case {
     Hot,
     /// The same by the service on PostgreSQL.
     PostgresHot,
+    /// Messages between entities, those of transfers, and the time from a command to the effect of its message.
+    Messages,
 }
 
 /// The server under test.
@@ -55,7 +57,7 @@ struct Run {
 }
 
 impl Case {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Constant,
         Self::Reads,
         Self::PostgresReads,
@@ -63,6 +65,7 @@ impl Case {
         Self::PostgresWrites,
         Self::Hot,
         Self::PostgresHot,
+        Self::Messages,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -74,13 +77,14 @@ impl Case {
             Self::PostgresWrites => "postgres-writes",
             Self::Hot => "hot",
             Self::PostgresHot => "postgres-hot",
+            Self::Messages => "messages",
         }
     }
 
     pub(crate) fn server(self) -> Server {
         match self {
             Self::Constant => Server::Constant,
-            Self::Reads | Self::Writes | Self::Hot => Server::Berth,
+            Self::Reads | Self::Writes | Self::Hot | Self::Messages => Server::Berth,
             Self::PostgresReads | Self::PostgresWrites | Self::PostgresHot => Server::Postgres,
         }
     }
@@ -104,6 +108,7 @@ impl Case {
             Self::PostgresWrites => "durable writes, PostgreSQL",
             Self::Hot => "one hot entity",
             Self::PostgresHot => "one hot entity, PostgreSQL",
+            Self::Messages => "messages",
         }
     }
 }
@@ -156,13 +161,14 @@ impl Report {
         let mut connections: Vec<u32> = self.runs.iter().map(|run| run.connections).collect();
         connections.sort_unstable();
         connections.dedup();
-        for connections in connections {
+        for connections in connections.iter().copied() {
             for case in Case::ALL {
                 if self.of(case, connections).next().is_some() {
                     self.render_row(&mut text, case, connections);
                 }
             }
         }
+        text.extend(connections.into_iter().filter_map(|connections| self.messages_to_writes(connections)));
         if !self.is_clean() {
             text.push_str("\nSome requests failed: the figures do not count.\n");
         }
@@ -197,6 +203,17 @@ impl Report {
             value(|m| m.server_user_micros),
             value(|m| m.server_kernel_micros),
         );
+    }
+
+    /// Compares messages with writes, if both were measured.
+    fn messages_to_writes(&self, connections: u32) -> Option<String> {
+        let ratio = |of: fn(&Measured) -> f64| {
+            Some(self.median(Case::Messages, connections, of)? / self.median(Case::Writes, connections, of)?)
+        };
+        let (rate, time) = (ratio(|m| m.requests_per_second)?, ratio(|m| m.p50_micros)?);
+        Some(format!(
+            "\n{connections} connections: messages/s {rate:.2} × writes/s, effect {time:.2} × a write's p50\n"
+        ))
     }
 
     fn of(&self, case: Case, connections: u32) -> impl Iterator<Item = &Measured> {
@@ -280,6 +297,15 @@ mod tests {
         );
         assert!(text.contains("| 64 | reads, PostgreSQL | 1 |"), "{text}");
         assert!(report.is_clean());
+    }
+
+    #[test]
+    fn messages_are_compared_with_writes() {
+        let mut report = report();
+        report.add(Case::Messages, 8, Measured { p50_micros: 220.0, ..measured(500.0, 0) });
+        assert!(!report.render().contains("writes/s"));
+        report.add(Case::Writes, 8, measured(1_000.0, 0));
+        assert!(report.render().contains("8 connections: messages/s 0.50 × writes/s, effect 2.20 × a write's p50"));
     }
 
     #[test]

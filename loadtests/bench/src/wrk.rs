@@ -77,6 +77,7 @@ fn script(case: Case, counters: u32) -> String {
         }
         Case::Writes | Case::PostgresWrites => ("POST", "/v1/entities/counter/bench-\" .. number .. \"/add", counters),
         Case::Hot | Case::PostgresHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
+        Case::Messages => unreachable!("messages have a driver of their own"),
     };
     let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };
     format!(
