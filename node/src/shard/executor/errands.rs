@@ -269,6 +269,17 @@ fn outcome_of(outcome: &Outcome) -> entity::Outcome {
 }
 
 impl Command {
+    /// Keeps a message from being dated before its time. The shard's time lags behind a wall clock that has jumped ahead.
+    pub(super) fn check_time(&self, time_micros: u64) -> Result<(), Undecided> {
+        let Some(envelope) = self.envelope() else { return Ok(()) };
+        match envelope.at_micros.filter(|at| *at > time_micros && !planted::is(Bug::IgnoreMessageTime)) {
+            None => Ok(()),
+            // Its row stays, and the courier tries again.
+            Some(_) if self.settles().is_some() => Err(Undecided::Refused(Code::InProgress, "its time has not come")),
+            Some(at) => Err(Undecided::Rows(vec![agenda::postpone(envelope, at, self.number())])),
+        }
+    }
+
     pub(super) fn envelope(&self) -> Option<&Envelope> {
         self.errand.as_ref()?.envelope.as_ref()
     }
