@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from chaos import clients, wire
+from chaos import clients, s3, wire
 from chaos.cluster import Stuck
 from chaos.histories import OK, UNKNOWN
 from chaos.network import Loopback
@@ -30,11 +30,12 @@ async def archive(options: argparse.Namespace, network: type[Loopback]) -> int:
     for number in range(1, options.repeat + 1):
         name = f"archive-{number}"
         folder = Path(options.place, name, "archive")
-        settings = {"BERTH_ARCHIVE__URL": str(folder), "BERTH_ARCHIVE__RESTORE": "latest"}
-        trial = Trial(options, network(), name, node_settings=settings)
-        cells = trial.new_row(**{"with": VARIANTS.get(number % 10, "")})
-        async with supervised(trial), trial:
-            await lose_everything(trial, folder, cells)
+        storage = contextlib.nullcontext({"BERTH_ARCHIVE__URL": str(folder)}) if options.s3 is None else s3.server(options.s3)
+        with storage as settings:
+            trial = Trial(options, network(), name, node_settings={**settings, "BERTH_ARCHIVE__RESTORE": "latest"})
+            cells = trial.new_row(**{"with": VARIANTS.get(number % 10, "") if options.s3 is None else "s3"})
+            async with supervised(trial), trial:
+                await lose_everything(trial, folder, cells)
         held = not trial.violations
         report.row(trial, **cells)
         if held:

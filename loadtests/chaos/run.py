@@ -81,6 +81,7 @@ def arguments():
     parser.add_argument("--strict", type=float, default=0.3, help="the share of reads that are strict")
     parser.add_argument("--seconds", type=float, default=4, help="of load before the failure, at most")
     parser.add_argument("--away", type=float, default=10, help="seconds that a node misses in catch-up, and the storage in archive")
+    parser.add_argument("--s3", type=int, nargs="?", const=0, metavar="PORT", help="archive: to moto_server on loopback, not to a folder")
     parser.add_argument("--pause", type=float, default=10, help="seconds that an owner is stopped or cut off")
     parser.add_argument("--back", type=float, default=2, help="seconds after which a killed node is started again; below 0: never")
     parser.add_argument("--parallel", type=int, default=2, help="bootstraps at once")
