@@ -189,13 +189,11 @@ async fn a_timer_of_a_kind_that_this_program_does_not_know_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_without_an_event_is_repeated() {
+async fn a_call_without_an_event_waits_for_the_next_event() {
     let stage = stage().await;
     hold(&stage, "hesitant", r#"{"seconds":1}"#).await;
-    pass(&stage, Duration::from_secs(2)).await;
-    assert_eq!(expired(&stage, "hesitant").await, 0);
     pass(&stage, Duration::from_mins(2)).await;
-    assert_eq!(expired(&stage, "hesitant").await, 1);
+    assert_eq!(expired(&stage, "hesitant").await, 0, "a second call would have written one");
 }
 
 #[tokio::test(start_paused = true)]

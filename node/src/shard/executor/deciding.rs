@@ -83,11 +83,6 @@ impl Executor {
             tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
             Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
         })?;
-        if command.is_timer() && verdict.events.is_empty() {
-            let (kind, reason) = (command.key.kind(), String::from_utf8_lossy(&verdict.outcome.reason));
-            tracing::warn!(kind, %reason, "a timer's command wrote no event; it is called again later");
-            return Err(Undecided::Failed(Code::Internal, "the entity is still due"));
-        }
         let version = view.version + verdict.events.len() as Version;
         let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
         let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
