@@ -34,9 +34,9 @@ const DUE: u8 = 4;
 const ERASED: u8 = 5;
 /// Messages that a command from outside, or a timer, may cause, directly or through others. It ends loops that double.
 const CAUSED_MAX: u32 = 1_000_000;
-/// An entity that sends to itself too goes on with its work, as a topic does with its next subscribers. Its other messages then
-/// share one part in this many of what is left; with equal shares, nothing would be left for the third page.
-const OTHERS_PART: u32 = 16;
+/// An entity that sends this many messages, and some to itself, works through pages, as a topic does. With equal shares nothing
+/// would be left for the third page, so its own get three quarters on top. All pages then cause four times as much as one.
+const PAGE_MESSAGES_MIN: u32 = 100;
 
 /// Interval at which an entity is called that cannot handle the call.
 pub const FAILED_CALL_MICROS: u64 = 60 * 1_000_000;
@@ -121,11 +121,8 @@ impl Sending<'_> {
         let left = left.checked_sub(count)?;
         let is_own = |message: &Message| message.kind == self.from.kind() && message.id == self.from.id();
         let own = messages.iter().filter(|message| is_own(message)).count() as u32;
-        let for_others = match own {
-            0 => left,
-            _ if own == count => 0,
-            _ => left / OTHERS_PART,
-        };
+        let share = left / count.max(1);
+        let own_share = if count - own >= PAGE_MESSAGES_MIN { share.max(left / 4 * 3 / own.max(1)) } else { share };
         let envelopes = (0..).zip(messages).filter_map(|(place, message)| {
             Some(Envelope {
                 from: self.from.as_str().to_owned(),
@@ -138,7 +135,7 @@ impl Sending<'_> {
                 at_micros: message.at.map(Timestamp::as_micros),
                 if_exists: message.if_exists,
                 answers: false,
-                left: if is_own(message) { (left - for_others) / own } else { for_others / (count - own) },
+                left: if is_own(message) { own_share } else { share },
                 traceparent: self.traceparent(),
             })
         });
@@ -159,7 +156,7 @@ impl Sending<'_> {
             at_micros: None,
             if_exists: true,
             answers: true,
-            left: self.left.unwrap_or(question.left).saturating_sub(1),
+            left: question.left.saturating_sub(1),
             traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
@@ -405,12 +402,11 @@ mod tests {
     }
 
     #[test]
-    fn shares_last_for_twenty_pages_and_never_grow() {
+    fn shares_are_equal_and_last_for_twenty_pages() {
         let from = EntityKey::new("topic", "t").unwrap();
-        let mut page = vec![Message::new("cart", "a", "hear", 0.into()); 500];
-        page.push(Message::new("topic", "t", "forward", 0.into()));
-        let mut left = CAUSED_MAX;
-        for _ in 0..20 {
+        let shares = |others: usize, left: u32| {
+            let mut page = vec![Message::new("cart", "a", "hear", 0.into()); others];
+            page.push(Message::new("topic", "t", "forward", 0.into()));
             let sending = Sending {
                 from: &from,
                 version: 1,
@@ -420,11 +416,14 @@ mod tests {
                 shards: 1,
                 trace: None,
             };
-            let rows = sending.rows(&page).unwrap().into_iter();
-            let shares: Vec<u32> = rows.map(|change| Envelope::read(&change.row.unwrap()).unwrap().left).collect();
-            assert!(shares[0] >= 30 && shares.iter().sum::<u32>() + 501 <= left);
-            left = shares[500];
-        }
+            let rows = sending.rows(&page)?;
+            let share = |place: usize| Envelope::read(rows[place].row.as_ref().unwrap()).unwrap().left;
+            Some((share(0), share(others)))
+        };
+        assert_eq!(shares(1, 102), Some((50, 50)));
+        assert_eq!(shares(500, CAUSED_MAX).unwrap().0, 1995);
+        let pages = std::iter::successors(shares(500, CAUSED_MAX), |(_, left)| shares(500, *left)).take(99).count();
+        assert!((20..30).contains(&pages), "{pages}");
     }
 
     #[test]

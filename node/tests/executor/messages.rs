@@ -288,11 +288,11 @@ fn reacting(count: usize) -> Registry {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_and_further_messages_share_what_is_left() {
+async fn a_reaction_does_not_shorten_the_saga_that_is_answered() {
     let stage = stage_with(reacting(1)).await;
     receive(&stage, 0, 10, &addition(r#""answer":"withdrawn","#));
     stage.apply_all().await;
-    assert_eq!(sent(&stage).await.iter().map(|(_, message)| message.left).collect::<Vec<_>>(), [3, 3]);
+    assert_eq!(sent(&stage).await.iter().map(|(_, message)| message.left).collect::<Vec<_>>(), [8, 8]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -203,11 +203,7 @@ impl Executor {
             version,
             incarnation,
             time_micros,
-            // An answer and further messages get half each, or a loop of both would double for ever.
-            left: envelope.map(|envelope| {
-                let does_both = envelope.answer.is_some() && !verdict.messages.is_empty();
-                if does_both { envelope.left / 2 } else { envelope.left }
-            }),
+            left: envelope.map(|envelope| envelope.left),
             shards: self.config.shards,
             trace: command.trace(),
         };
