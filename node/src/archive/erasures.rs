@@ -12,7 +12,7 @@ use super::{Error, Location};
 use crate::journal::{Entry, Payload};
 use crate::record::EventBody;
 use crate::shard::Shard;
-use crate::store::{self, Part, StoredEvent};
+use crate::store::{self, Part};
 
 /// Markers read at the same time.
 const READ_AHEAD: usize = 16;
@@ -71,7 +71,7 @@ impl Erasures {
                 let page = shard.events_within(&record.key, 0, 1, 0).await?;
                 let first = page.and_then(|page| page.events.into_iter().next());
                 if let Some(first) = first.filter(|first| first.time_micros >= record.time_micros) {
-                    let micros = if is_erasure(&first) { first.time_micros } else { record.time_micros };
+                    let micros = if first.is_erasure() { first.time_micros } else { record.time_micros };
                     self.add(record.key.as_str(), micros);
                 }
             }
@@ -82,7 +82,7 @@ impl Erasures {
     /// Adds the erasures since this time that a part of a snapshot shows.
     pub(super) fn add_stored(&mut self, part: &Part, since_micros: u64) {
         let Part::Entity(change) = part else { return };
-        for event in change.events.iter().filter(|event| event.time_micros >= since_micros && is_erasure(event)) {
+        for event in change.events.iter().filter(|event| event.time_micros >= since_micros && event.is_erasure()) {
             self.add(change.key.as_str(), event.time_micros);
         }
     }
@@ -91,9 +91,4 @@ impl Erasures {
         let last = self.0.entry(entity.to_owned()).or_default();
         *last = micros.max(*last);
     }
-}
-
-fn is_erasure(event: &StoredEvent) -> bool {
-    let EventBody { event_type, data } = EventBody::erasure();
-    event.event_type == event_type && event.data == data
 }

@@ -77,6 +77,13 @@ impl Speculation {
         self.rows.extend(own.map(|change| (change.key.clone(), (batch, change.row.is_some()))));
     }
 
+    /// The time of the entity's last erasure in flight.
+    pub fn erased_micros(&self, entity: &EntityKey) -> Option<u64> {
+        // Theirs is the last lane.
+        let mut erasures = self.rows.keys().rev().map_while(|key| agenda::read_erasure(key));
+        erasures.find(|(erased, _)| erased == entity).map(|(_, micros)| micros)
+    }
+
     pub fn changes_rows(&self) -> bool {
         !self.rows.is_empty()
     }

@@ -211,6 +211,11 @@ impl StoredEvent {
         berth_shared::message::is_beginning(&self.event_type, &self.data)
     }
 
+    /// True if it is a tombstone that erases.
+    pub fn is_erasure(&self) -> bool {
+        self.event_type == berth_shared::message::TOMBSTONE && self.data == berth_shared::message::ERASED
+    }
+
     /// Size of this event in the store.
     pub fn stored_bytes(&self) -> u64 {
         (13 + self.event_type.len() + self.data.len() + self.metadata.len()) as u64

@@ -300,3 +300,15 @@ async fn too_many_reactions_fail_their_command() {
     let stage = stage_with(reacting(1025)).await;
     assert!(matches!(stage.run(Ask::add("a", "{}")).await, Answered::Refused { .. }));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_does_not_revive_an_erased_entity() {
+    let stage = stage().await;
+    stage.run(Ask::add("a", "{}")).await;
+    let parked = park(&stage, 1, &addition("")).await;
+    stage.run(Ask::new("counter", "a", "?erase", "")).await;
+    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
+    stage.apply_all().await;
+    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+    assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
+}

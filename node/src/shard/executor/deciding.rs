@@ -58,6 +58,9 @@ impl Executor {
 
     fn decision(&mut self, command: &mut Command, loaded: &Loaded) -> Result<Decision, Undecided> {
         self.check_unsettled(command, loaded)?;
+        if self.is_for_erased(command, loaded) {
+            command.action = Action::Discard;
+        }
         match &command.action {
             Action::Agenda(rows) => return Err(Undecided::Rows(rows.clone())),
             Action::Discard => return Err(Undecided::Rows(Vec::new())),

@@ -75,6 +75,12 @@ impl Executor {
         if exists { Ok(()) } else { Err(Undecided::Refused(Code::NotFound, "its row is settled already")) }
     }
 
+    /// True if a message has waited while its receiver was erased. The courier drops those, but a retry may come first.
+    pub(super) fn is_for_erased(&self, command: &Command, loaded: &Loaded) -> bool {
+        let erased = || self.speculation.erased_micros(&command.key).max(loaded.erased.get(&command.key).copied());
+        command.has_waited() && erased().is_some_and(|micros| command.number().time_micros() <= micros)
+    }
+
     /// Keeps a message behind the parked ones between the same two entities.
     pub(super) fn check_order(&self, command: &Command) -> Result<(), Undecided> {
         let Some(envelope) = command.envelope() else { return Ok(()) };
@@ -282,6 +288,11 @@ impl Command {
 
     pub(super) fn settles(&self) -> Option<&Bytes> {
         self.errand.as_ref()?.settles.as_ref()
+    }
+
+    /// True for a message that was parked or postponed.
+    pub(super) fn has_waited(&self) -> bool {
+        self.settles().is_some() && self.envelope().is_some()
     }
 
     pub(super) fn is_timer(&self) -> bool {

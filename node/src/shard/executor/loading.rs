@@ -1,5 +1,7 @@
 //! Reads from the store what a round of decisions needs, so that deciding itself never waits.
 
+use std::collections::BTreeSet;
+
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use crate::shard::command::Action;
 use crate::shard::decide::View;
 use crate::shard::entities::Resident;
 use crate::shard::window::RowId;
-use crate::store::{self, OutcomeRow};
+use crate::store::{self, OutcomeRow, StoredEvent};
 
 impl Executor {
     /// Returns the entity on which the next decision must be based; `None` if it is not in memory.
@@ -52,7 +54,19 @@ impl Executor {
         let entities = self.shard.load(keys).await?;
         let outcomes = if rows.is_empty() { Vec::new() } else { self.shard.outcomes(rows.clone()).await? };
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
-        Ok(Loaded { entities, rows, outcomes, agenda, has_due })
+        let erased = self.load_erasures(count).await?;
+        Ok(Loaded { entities, rows, outcomes, agenda, has_due, erased })
+    }
+
+    async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
+        let waited = self.again.iter().take(count).filter(|command| command.has_waited());
+        let receivers: BTreeSet<EntityKey> = waited.map(|command| command.key.clone()).collect();
+        let mut erased = HashMap::new();
+        for key in receivers {
+            let first = self.shard.events_within(&key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
+            erased.extend(first.filter(StoredEvent::is_erasure).map(|first| (key, first.time_micros)));
+        }
+        Ok(erased)
     }
 }
 
@@ -68,4 +82,6 @@ pub(super) struct Loaded {
     pub(super) agenda: HashMap<Bytes, Bytes>,
     /// True if the due lane has rows. Read for erasures only.
     pub(super) has_due: bool,
+    /// When the receivers of parked and postponed messages were erased, if they were.
+    pub(super) erased: HashMap<EntityKey, u64>,
 }
