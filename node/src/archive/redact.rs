@@ -27,8 +27,8 @@ pub(super) struct Redactor<'a> {
     pub(super) expired_micros: u64,
 }
 
-/// The messages from and to erased entities that are removed. A cluster delivers those that wait at an erasure, so a restore
-/// needs them until then.
+/// The messages *from* erased entities that lose their content, as all *to* them do. A cluster delivers those that wait at an
+/// erasure, so a restore needs them until then.
 pub(super) enum Messages {
     None,
     /// Those whose rows a later record removes. For that, entries come newest first, and bases last. Bounded by the rows that
@@ -72,7 +72,7 @@ impl<'a> Redactor<'a> {
         }
         let redaction = Redaction {
             is_erased: &|entity| self.erasures.covers(entity.as_str(), base.time_micros),
-            is_removed: &|change| self.removes(base.shard, change),
+            message: &|change| self.message(base.shard, change),
             expired_micros: self.expired_micros,
         };
         redaction.apply(base.shard, chunk)
@@ -85,10 +85,9 @@ impl<'a> Redactor<'a> {
             record.metadata = Bytes::new();
         }
         for change in record.agenda.iter_mut().flat_map(|agenda| &mut agenda.rows).rev() {
-            if self.removes(shard, change) {
-                change.row = None;
-            }
-            if let Messages::Settled(settled) = &mut self.messages {
+            if let Some(erased) = self.message(shard, change) {
+                change.row = Some(erased);
+            } else if let Messages::Settled(settled) = &mut self.messages {
                 // A copy, because the key shares the memory of its whole batch.
                 let row = (shard, Bytes::copy_from_slice(&change.key));
                 if change.row.is_none() {
@@ -100,16 +99,15 @@ impl<'a> Redactor<'a> {
         }
     }
 
-    fn removes(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> bool {
+    fn message(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> Option<Bytes> {
         let may_go = match &self.messages {
             Messages::None => false,
             Messages::Settled(settled) => settled.contains(&(shard, key.clone())),
             Messages::All => true,
         };
-        let envelope = row.as_deref().filter(|_| may_go).and_then(Envelope::read);
-        envelope.zip(key.last_chunk()).is_some_and(|(envelope, number)| {
-            let sent_micros = MessageNumber(u128::from_be_bytes(*number)).time_micros();
-            self.erasures.covers(&envelope.from, sent_micros) || self.erasures.covers(&envelope.to, sent_micros)
-        })
+        let envelope = Envelope::read(row.as_ref()?)?;
+        let sent_micros = MessageNumber(u128::from_be_bytes(*key.last_chunk()?)).time_micros();
+        let is_erased = |entity: &str| self.erasures.covers(entity, sent_micros);
+        (is_erased(&envelope.to) || (may_go && is_erased(&envelope.from))).then(|| envelope.erased())
     }
 }

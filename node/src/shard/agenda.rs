@@ -88,6 +88,12 @@ impl Envelope {
         serde_json::from_slice(row).ok()
     }
 
+    /// The row without its content. No kind has its command, so it is parked where it arrives: operators see it, and its sender
+    /// is answered when they drop it.
+    pub fn erased(self) -> Bytes {
+        Self { command: "(erased)".to_owned(), body: RawValue::NULL.to_owned(), traceparent: None, ..self }.write()
+    }
+
     fn write(&self) -> Bytes {
         // Text and raw JSON always encode.
         serde_json::to_vec(self).unwrap_or_default().into()

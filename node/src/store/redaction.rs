@@ -15,8 +15,8 @@ use crate::record::{AgendaChange, EventBody, Outcome, Status};
 pub(crate) struct Redaction<'a> {
     /// These entities lose their state, and each of their events becomes a tombstone that erases.
     pub(crate) is_erased: &'a dyn Fn(&EntityKey) -> bool,
-    /// These rows of the agenda are left out.
-    pub(crate) is_removed: &'a dyn Fn(&AgendaChange) -> bool,
+    /// Returns the replacement for a row of the agenda, if it needs one.
+    pub(crate) message: &'a dyn Fn(&AgendaChange) -> Option<Bytes>,
     /// Outcomes that have expired by this time lose their replies.
     pub(crate) expired_micros: u64,
 }
@@ -24,8 +24,10 @@ pub(crate) struct Redaction<'a> {
 impl Redaction<'_> {
     pub(crate) fn apply(&self, shard: ShardId, chunk: &Bytes) -> Result<Bytes, SnapshotError> {
         chunk::rewrite(shard, chunk, |row| {
-            if row.kind == Row::Agenda && (self.is_removed)(&chunk::agenda_change(row)?) {
-                return Ok(None);
+            if row.kind == Row::Agenda
+                && let Some(message) = (self.message)(&chunk::agenda_change(row)?)
+            {
+                return Ok(Some(layout::encode_agenda(&row.key, &message)));
             }
             self.row(row).map_err(|error| SnapshotError::Row { table: row.kind.table(), error })
         })

@@ -200,3 +200,28 @@ async fn the_folder_of_an_ancestor_that_lives_on_is_left_alone() {
     assert_eq!(content(), untouched);
     assert!(contains(&diary(archive, Restore::Time(before), SHARDS, &seams).await, TEXT));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_under_way_to_an_erased_entity_is_restored_without_its_content() {
+    let (seams, folder) = (Seams::simulated(12), tempfile::tempdir().unwrap());
+    let nodes = found(&config("paying", 1, 1, folder.path()), &seams).await;
+    let client = Client { nodes: &nodes, shards: 1, seams: &seams };
+    client.write_secrets().await;
+    let answer = Caller::at(&seams, nodes[0].address(), 1).events("transfer", "t", 0).await.unwrap();
+    let Response::Events { events, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
+    let withdrawn_micros = events[1].time_micros;
+    client.run(Call::new("account", "b", "erase", "", "erase")).await;
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    end(nodes).await;
+    let location = Location::open(&folder.path().display().to_string(), None, &seams).await.unwrap();
+    // Before and after the objects are rewritten.
+    for _ in 0..2 {
+        let source = Source::find(&location, Some(withdrawn_micros), None).await.unwrap().unwrap();
+        let (disk, kinds) = (SimulatedDisk::new(), Arc::new(Registry::shipped()));
+        let (store, _) = restore_aside(&source, &[ShardId(0)], &disk, "aside.redb", kinds, &seams).await.unwrap();
+        let rows = store.agenda(ShardId(0), &[], &[], 99).unwrap();
+        let deposit = r#""to":"account/b","command":"(erased)","body":null,"answer":"deposited""#;
+        assert!(rows.iter().any(|(_, row)| contains(row, deposit)), "{rows:?}");
+        maintain_after(0, folder.path(), clusters(folder.path())[0], &seams).await;
+    }
+}
