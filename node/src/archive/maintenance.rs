@@ -35,16 +35,17 @@ pub async fn maintain(archive: &Location, cluster: ClusterId, now_micros: u64, k
         let folder = archive.of_cluster(id);
         let Some(sign) = ancestors.ended(&folder).await? else { continue };
         has_ancestors = true;
-        let silence_micros = SILENCE_MICROS + if sign.has_heartbeat { 0 } else { keep_micros };
-        if now_micros.saturating_sub(sign.micros) < silence_micros {
+        let silence_micros = now_micros.saturating_sub(sign.micros);
+        if !sign.has_heartbeat || silence_micros < SILENCE_MICROS {
             continue;
         }
-        if covers_keep {
+        let its_micros = folder.header::<Cluster>(names::CLUSTER).await?.map_or(0, |cluster| cluster.keep_micros);
+        if covers_keep && silence_micros > its_micros {
             delete(&folder).await?;
         } else {
             copy_markers(&own, &folder).await?;
             rewrite::run(&folder, now_micros, Messages::All).await?;
-            prune::run(&folder, now_micros, keep).await?;
+            prune::run(&folder, now_micros, keep.max(Duration::from_micros(its_micros))).await?;
         }
     }
 

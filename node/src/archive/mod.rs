@@ -11,7 +11,7 @@
 //!
 //! | name | content |
 //! | --- | --- |
-//! | `cluster` | number of shards, and lifetimes of idempotency keys |
+//! | `cluster` | number of shards, lifetimes of idempotency keys, and how long the archive is kept |
 //! | `bases/SHARD/TAKEN-TIME-INCARNATION-INDEX/PART` | chunks of a snapshot; the last part has `-last` after its number. `TIME` is the shard's |
 //! | `log/TIME-NODE-PART` | entries that one node has applied in some seconds, for each shard that it owns |
 //! | `positions/NODE` | how far the log of each shard is archived and when it was whole, for the next owner. Also the cluster's heartbeat |

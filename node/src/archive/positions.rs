@@ -55,6 +55,16 @@ struct Place {
 }
 
 impl Position {
+    /// The position for the next owner. Earlier releases wrote no markers, so their base counts as ancient: a new one is taken,
+    /// and searched for all erasures.
+    pub(super) fn inherited(self) -> Self {
+        if self.whole_micros > 0 {
+            self
+        } else {
+            Self { base: self.base.map(|base| Taken { micros: 0, ..base }), ..self }
+        }
+    }
+
     /// True if the shard needs a base: it has none, or the one it has is too old or followed by too much.
     fn wants_base(&self, now_micros: u64, keep: Duration) -> bool {
         self.base.is_none_or(|base| {

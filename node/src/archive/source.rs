@@ -120,7 +120,7 @@ impl Source {
     }
 
     async fn read(location: Location, until_micros: Option<u64>) -> Result<Option<Self>, Error> {
-        let Cluster { shards, key_micros } = match location.get::<Cluster>(names::CLUSTER).await {
+        let Cluster { shards, key_micros, .. } = match location.get::<Cluster>(names::CLUSTER).await {
             Ok((cluster, _)) => cluster,
             Err(error) if error.is_missing() => return Ok(None),
             Err(error) => return Err(error),

@@ -73,6 +73,9 @@ pub(super) struct Cluster {
     /// Each lifetime that idempotency keys of clients have had. Earlier releases name none.
     #[serde(default)]
     pub(super) key_micros: BTreeSet<u64>,
+    /// Its `archive.keep`, which successors respect. Earlier releases name none.
+    #[serde(default)]
+    pub(super) keep_micros: u64,
 }
 
 impl Cluster {
@@ -132,6 +135,8 @@ impl Writer {
                 }
                 Ok(()) => {}
                 Err(error) => {
+                    // The folder may be gone when the storage is back.
+                    is_known = false;
                     if !std::mem::replace(&mut told, true) {
                         tracing::error!("writes are not archived until this is mended: {}", in_one_line(&error));
                     }
@@ -150,11 +155,16 @@ impl Writer {
         self.location.prepare().await?;
         let mut key_micros = match self.location.get::<Cluster>(names::CLUSTER).await {
             Ok((cluster, _)) => cluster.key_micros,
+            Err(error) if error.is_missing() => {
+                (0..self.shard_table.shards()).for_each(|shard| self.progress.set(ShardId(shard), None));
+                BTreeSet::new()
+            }
             Err(error) if error.is_of_object() => BTreeSet::new(),
             Err(error) => return Err(error.into()),
         };
         key_micros.insert(self.key_lifetime.as_micros() as u64);
-        let cluster = Cluster { shards: self.shard_table.shards(), key_micros };
+        let cluster =
+            Cluster { shards: self.shard_table.shards(), key_micros, keep_micros: self.keep.as_micros() as u64 };
         self.location.put(names::CLUSTER, cluster, Vec::new()).await?;
         Ok(())
     }
@@ -176,7 +186,7 @@ impl Writer {
         if !new.is_empty() {
             let furthest = self.read_positions().await?;
             for shard in new {
-                self.progress.take_over(shard, furthest.get(&shard.0).copied());
+                self.progress.take_over(shard, furthest.get(&shard.0).copied().map(Position::inherited));
             }
         }
         let log = Log { micros: self.seams.clock.wall_micros(), node: self.node, part: 0 };

@@ -178,6 +178,9 @@ async fn the_folder_of_a_lost_ancestor_is_erased_in_and_pruned() {
     stays_erased(archive, in_second, 3, &seams).await;
     maintain_after(27, archive, second, &seams).await;
     assert!(having(archive, AMOUNT).is_empty() && first.join("cluster").exists());
+    let location = Location::open(&archive.display().to_string(), None, &seams).await.unwrap();
+    maintain(&location, second, seams.clock.wall_micros() + (HOUR * 28).as_micros() as u64, HOUR).await.unwrap();
+    assert!(first.join("cluster").exists(), "a successor that keeps less respects the ancestor's time");
     maintain_after(KEEP_HOURS + 1, archive, second, &seams).await;
     assert_eq!(clusters(archive), [second]);
     assert!(contains(&diary(archive, Restore::Latest, SHARDS, &seams).await, "a new life"));
