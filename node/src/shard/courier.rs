@@ -142,7 +142,7 @@ impl Courier {
         let known = self.outlet.term(to);
         loop {
             self.seams().spawner.sleep(WATCH_INTERVAL).await;
-            if self.outlet.term(to) > known {
+            if self.outlet.term(to) > known && !planted::is(Bug::GiveUpDelivery) {
                 return;
             }
         }
