@@ -186,12 +186,19 @@ async fn park(stage: &Stage, count: u128, row: &[u8]) -> Vec<(Bytes, Bytes)> {
 
 const LATER: &str = r#""atMicros":9000000000000000,"#;
 
+/// Receives an addition that must wait, and lets its time come.
+async fn become_due(stage: &Stage, number: u128) {
+    let at_micros = stage.seams.clock.wall_micros() + 1_000_000;
+    receive(stage, number - 1, number, &addition(&format!(r#""atMicros":{at_micros},"#)));
+    stage.apply_all().await;
+    pass(stage, Duration::from_secs(2)).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_row_is_settled_once() {
     let stage = stage().await;
     let mut rows = park(&stage, 1, &addition(r#""answer":"withdrawn","#)).await;
-    receive(&stage, 1, 2, &addition(LATER));
-    stage.apply_all().await;
+    become_due(&stage, 2).await;
     rows.extend(stage.shard.agenda(Rows::due(), 9).await.unwrap());
     for term in [TERM + 1, TERM + 2] {
         for (key, row) in &rows {
@@ -221,8 +228,7 @@ async fn nothing_overtakes_an_unreadable_message_in_its_delivery() {
 async fn retried_and_due_messages_wait_behind_parked_ones() {
     let stage = stage().await;
     let parked = park(&stage, 2, &addition("")).await;
-    receive(&stage, 2, 3, &addition(LATER));
-    stage.apply_all().await;
+    become_due(&stage, 3).await;
     let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
     for (key, row) in [&parked[1], &due[0]] {
         stage.errands().again(key, row).unwrap();
