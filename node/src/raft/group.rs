@@ -30,10 +30,7 @@ use super::leadership::Leadership;
 use super::membership::meet;
 use super::message::Vote;
 use super::needed::Needed;
-use super::{
-    Callback, ELECTION_TIMEOUT_MIN, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on, node_of,
-    nodes_of,
-};
+use super::{Callback, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on, node_of, nodes_of};
 use crate::journal::Journal;
 use crate::record::Batch;
 use crate::shard::Shard;
@@ -247,11 +244,6 @@ impl<R: Runtime> RaftGroup<R> {
 
 impl<R: Runtime> Paced for RaftGroup<R> {
     fn pulse(&self, now: BootInstant, heartbeat: bool, connected: &[NodeId]) {
-        // Between heartbeats nothing can be due for a leader, or for a follower that has just heard one.
-        let is_led = self.heard.at().is_some_and(|at| now < at + ELECTION_TIMEOUT_MIN);
-        if !heartbeat && (is_led || self.term().is_some()) {
-            return;
-        }
         let (vote, leads) = {
             let metrics = self.metrics.borrow_watched();
             (Vote::from_raft::<R>(&metrics.vote), metrics.state.is_leader())
