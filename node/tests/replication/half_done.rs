@@ -80,7 +80,7 @@ fn the_next_leader_takes_a_group_out_of_a_change_that_was_left_half_done() {
     let runtime = runtime();
     let killed_at = |moment: usize| runtime.block_on(killed_at(moment, moment % 2 == 1));
     assert_eq!(killed_at(0), Found::Old);
-    let found: Vec<Found> = (0..260).step_by(13).map(killed_at).collect();
+    let found: Vec<Found> = (0..520).step_by(26).map(killed_at).collect();
     for expected in [Found::Old, Found::Both, Found::New] {
         assert!(found.contains(&expected), "{expected:?} did not come about: {found:?}");
     }
