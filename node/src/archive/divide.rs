@@ -45,7 +45,7 @@ pub async fn divide(
     for restored in shards {
         let mut parts = Parts::new(restored.shard);
         let mut snapshot = from.snapshot(restored.shard).await?;
-        // Earlier events have no outcome any more.
+        // The outcomes of earlier events have expired.
         let since_micros = restored.time_micros.saturating_sub(longest_micros);
         let mut places = Places::new();
         while let Some(chunk) = snapshot.next_chunk().await? {
