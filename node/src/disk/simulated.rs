@@ -1,9 +1,10 @@
 //! A disk in memory with the failure modes of real ones. In a power cut, each sector of 512 bytes independently keeps its
 //! synced content or any version written since, and a file's length likewise. All randomness is seeded, so a failure replays.
 
+mod file;
 mod plain;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -16,6 +17,7 @@ use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 
 use super::{Backend, Disk, PlainFile, Space, check_name, initialise, name_of_new};
+use file::File;
 
 const SECTOR_BYTES: usize = 512;
 /// In the name of a file that another has replaced, and that may still be open.
@@ -72,19 +74,6 @@ struct State {
     segment_bytes: Option<u64>,
     /// `None` for as much as is ever needed.
     free: Option<u64>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct File {
-    /// Content that reads return.
-    written: Vec<u8>,
-    /// Content that survives a power cut.
-    synced: Vec<u8>,
-    /// For every sector changed since the last sync, all its versions since.
-    unsynced_sectors: BTreeMap<usize, Vec<[u8; SECTOR_BYTES]>>,
-    unsynced_lengths: Vec<usize>,
-    /// For a plain file, the sectors of the last sync, and those written later but before a power cut.
-    newest_sectors: Option<BTreeSet<usize>>,
 }
 
 impl SimulatedDisk {
@@ -426,71 +415,6 @@ impl StorageBackend for OpenFile {
     }
 }
 
-impl File {
-    fn write(&mut self, span: Range<usize>, data: &[u8]) {
-        if span.end > self.written.len() {
-            self.set_len(span.end);
-        }
-        self.written[span.clone()].copy_from_slice(data);
-        self.note_versions(span);
-    }
-
-    fn set_len(&mut self, len: usize) {
-        let before = self.written.len();
-        // Truncated bytes read as zeros if the file grows again.
-        if len < before {
-            self.written[len..].fill(0);
-            self.note_versions(len..before);
-        }
-        self.written.resize(len, 0);
-        self.unsynced_lengths.push(len);
-    }
-
-    fn note_versions(&mut self, span: Range<usize>) {
-        for sector in span.start / SECTOR_BYTES..span.end.div_ceil(SECTOR_BYTES) {
-            let start = sector * SECTOR_BYTES;
-            let end = (start + SECTOR_BYTES).min(self.written.len());
-            let mut version = [0; SECTOR_BYTES];
-            version[..end - start].copy_from_slice(&self.written[start..end]);
-            self.unsynced_sectors.entry(sector).or_default().push(version);
-        }
-    }
-
-    fn sync(&mut self) {
-        if let Some(newest) = self.newest_sectors.as_mut().filter(|_| !self.unsynced_sectors.is_empty()) {
-            *newest = self.unsynced_sectors.keys().copied().collect();
-        }
-        self.synced.resize(self.written.len(), 0);
-        for (sector, _) in std::mem::take(&mut self.unsynced_sectors) {
-            let start = (sector * SECTOR_BYTES).min(self.written.len());
-            let end = (start + SECTOR_BYTES).min(self.written.len());
-            self.synced[start..end].copy_from_slice(&self.written[start..end]);
-        }
-        self.unsynced_lengths.clear();
-    }
-
-    /// A possible state after a power cut: each unsynced sector and the length have their synced value, or any written since.
-    fn survivor(&self, random: &SeededRandom) -> Self {
-        let mut bytes = self.synced.clone();
-        for (sector, versions) in &self.unsynced_sectors {
-            let Some(version) = one_of(random, versions.len() + 1).checked_sub(1) else { continue };
-            let start = sector * SECTOR_BYTES;
-            if bytes.len() < start + SECTOR_BYTES {
-                bytes.resize(start + SECTOR_BYTES, 0);
-            }
-            bytes[start..start + SECTOR_BYTES].copy_from_slice(&versions[version]);
-        }
-        let len = match one_of(random, self.unsynced_lengths.len() + 1).checked_sub(1) {
-            None => self.synced.len(),
-            Some(change) => self.unsynced_lengths[change],
-        };
-        bytes.resize(len, 0);
-        let mut newest_sectors = self.newest_sectors.clone();
-        newest_sectors.iter_mut().for_each(|newest| newest.extend(self.unsynced_sectors.keys()));
-        Self { written: bytes.clone(), synced: bytes, newest_sectors, ..Self::default() }
-    }
-}
-
 fn is_replaced(name: &str) -> bool {
     name.contains(REPLACED)
 }
@@ -514,6 +438,8 @@ fn fail_if(fault: Option<io::ErrorKind>, what: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn contents(disk: &SimulatedDisk) -> Vec<u8> {
