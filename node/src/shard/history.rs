@@ -59,8 +59,17 @@ impl Shard {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Option<EventsPage>, store::Error> {
+        // Those who follow an entity ask twice for each event, before and after it. Neither read needs the file.
+        let version = self.machine().entities.peek(key).map(|resident| resident.version);
+        if let Some(version) = version.filter(|version| *version <= after) {
+            return Ok((version > 0).then(|| EventsPage { events: Vec::new(), next: None }));
+        }
+        let bytes_max = bytes_max.min(PAGE_BYTES_MAX);
+        if let Some(page) = self.store.queued_events(self.id, key, after, limit, bytes_max) {
+            return Ok(Some(page));
+        }
         let (store, id, key) = (self.store.clone(), self.id, key.clone());
-        self.blocking(move || store.events(id, &key, after, limit, bytes_max.min(PAGE_BYTES_MAX))).await
+        self.blocking(move || store.events(id, &key, after, limit, bytes_max)).await
     }
 
     /// Returns the entity at `moment`. The result for a time is final only once the shard's time has passed it.

@@ -1,4 +1,4 @@
-//! Reads of the file merged with the layers that are not in it yet. Calls block.
+//! Reads of the file merged with the layers that are not in it yet. Most calls block.
 //!
 //! A reader first copies what it needs from the layers, the one being written before the one that fills, and only then begins
 //! its transaction. So everything that has left the layers is in the transaction. Changes that are in both count once:
@@ -94,6 +94,32 @@ impl Store {
         }
         let last = page.events.last().map_or(after, |event| event.version);
         Ok(Some(EventsPage { events: page.events, next: (last < newest).then_some(last) }))
+    }
+
+    /// Returns the page of [`Self::events`] if it has events and the layers hold them all. Does not block.
+    pub fn queued_events(
+        &self,
+        shard: ShardId,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Option<EventsPage> {
+        let queue = self.shared.queue.lock();
+        let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
+        let pending = || layers.iter().flatten().filter_map(|layer| layer.entity(shard, key));
+        if pending().any(|pending| pending.beginning.is_some()) {
+            return None;
+        }
+        let mut page =
+            Page { events: Vec::new(), next: after.checked_add(1)?, limit: limit.max(1), bytes_left: bytes_max };
+        for event in pending().flat_map(|pending| &pending.events).skip_while(|event| event.version <= after) {
+            if event.version != page.next || page.add(event.clone()).is_break() {
+                break;
+            }
+        }
+        let (last, newest) = (page.events.last()?.version, pending().next_back()?.version);
+        Some(EventsPage { events: page.events, next: (last < newest).then_some(last) })
     }
 
     /// Reads an outcome; `None` if it was never stored or has expired. Blocks.

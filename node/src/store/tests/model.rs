@@ -159,6 +159,9 @@ pub(super) fn check_shard(store: &Store, shard: ShardId, expected: &ModelShard) 
         let mut after = Some(0);
         while let Some(from) = after {
             let page = store.events(shard, key, from, 3, 500).map_err(read)?;
+            if let queued @ Some(_) = store.queued_events(shard, key, from, 3, 500) {
+                same("queued events", format!("{queued:?}"), format!("{page:?}"))?;
+            }
             after = page.as_ref().and_then(|page| page.next);
             history.extend(page.into_iter().flat_map(|page| page.events));
         }
