@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 
 use super::{Admin, json};
+use crate::store;
 
 /// Messages and timers of the shards that this node owns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -51,7 +52,7 @@ pub trait Agendas: Send + Sync {
 
     /// Runs the message again, or drops it, which its sender learns as the rejection `failed`. `None` if this node has no such
     /// message, else whether it is done with.
-    fn settle(&self, id: String, is_dropped: bool) -> BoxFuture<'static, Option<bool>>;
+    fn settle(&self, id: String, is_dropped: bool) -> BoxFuture<'static, Result<Option<bool>, store::Error>>;
 }
 
 pub(super) async fn survey(State(admin): State<Admin>) -> Response {
@@ -68,12 +69,16 @@ pub(super) async fn discard(State(admin): State<Admin>, Path(id): Path<String>, 
 
 async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Response {
     match admin.agendas.settle(id, is_dropped).await {
-        Some(true) => StatusCode::NO_CONTENT.into_response(),
-        Some(false) => {
+        Ok(Some(true)) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Some(false)) => {
             let head = (StatusCode::CONFLICT, "not-handled", "Conflict");
             admin.problem(head, "an earlier message is parked, or the receiver still fails; see the node's log", uri)
         }
-        None => {
+        Err(error) => {
+            let head = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Service unavailable");
+            admin.problem(head, &format!("the node cannot read its store: {error}"), uri)
+        }
+        Ok(None) => {
             let head = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");
             admin.problem(head, "the shards that this node owns have no such message", uri)
         }

@@ -13,6 +13,7 @@ use crate::admin::agenda::{self, AgendaView, ParkedView, WaitingView};
 use crate::config::ShardConfig;
 use crate::shard::agenda::{Envelope, Rows, is_parked};
 use crate::shard::table::{Hosted, ShardTable};
+use crate::store;
 
 /// Messages that are shown per shard.
 const SHOWN_MAX: usize = 100;
@@ -42,23 +43,29 @@ impl agenda::Agendas for Agendas {
         })
     }
 
-    fn settle(&self, id: String, is_dropped: bool) -> BoxFuture<'static, Option<bool>> {
+    fn settle(&self, id: String, is_dropped: bool) -> BoxFuture<'static, Result<Option<bool>, store::Error>> {
         let table = self.shard_table();
         Box::pin(async move {
-            let (shard, key) = id.split_once('-')?;
-            let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key).filter(|key| is_parked(key))?);
-            let hosted = owned(&*table?).find(|hosted| hosted.shard.id() == shard)?;
-            let (key, row) = hosted.shard.agenda_rows(vec![key.into()]).await.ok()?.into_iter().next()?;
+            let Some((hosted, key)) = table.and_then(|table| locate(&table, &id)) else { return Ok(None) };
+            let rows = hosted.shard.agenda_rows(vec![key.into()]).await?;
+            let Some((key, row)) = rows.into_iter().next() else { return Ok(None) };
             let done = match is_dropped {
                 true => hosted.errands.discard(&key, &row),
                 false => hosted.errands.again(&key, &row),
             };
-            Some(match done {
+            Ok(Some(match done {
                 Some(done) => done.await == Ok(true),
                 None => false,
-            })
+            }))
         })
     }
+}
+
+/// The shard and the key of a parked message's id, if this node owns that shard.
+fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Hosted>, Vec<u8>)> {
+    let (shard, key) = id.split_once('-')?;
+    let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key).filter(|key| is_parked(key))?);
+    Some((owned(table).find(|hosted| hosted.shard.id() == shard)?, key))
 }
 
 fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Hosted>> + use<> {
