@@ -228,3 +228,37 @@ async fn a_message_under_way_to_an_erased_entity_is_restored_without_its_content
         maintain_after(0, folder.path(), clusters(folder.path())[0], &seams).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rewrite_that_ends_after_any_object_restores_and_is_completed() {
+    let (seams, folder) = (Seams::simulated(13), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let nodes = found(&config("halted", 1, SHARDS, archive), &seams).await;
+    let client = Client { nodes: &nodes, shards: SHARDS, seams: &seams };
+    let before = client.write_secrets().await;
+    // In a later object than the others.
+    client.run(Call::new("document", "diary", "put", &format!(r#"{{"value":"{TEXT}"}}"#), "5")).await;
+    client.erase_secrets().await;
+    end(nodes).await;
+    let hashes = async || {
+        let restored = try_out(archive, None, &seams).await.unwrap();
+        restored.iter().map(|shard| shard.content_hash).collect::<Vec<_>>()
+    };
+    let (cluster, whole) = (clusters(archive)[0], hashes().await);
+    let mut old: Vec<_> =
+        files(archive, "log").into_iter().map(|file| (file.clone(), std::fs::read(file).unwrap())).collect();
+    old.sort();
+    maintain_after(0, archive, cluster, &seams).await;
+    old.retain(|(file, content)| std::fs::read(file).unwrap() != *content);
+    assert!(old.len() > 1);
+    // The newest object is rewritten first, and the pass is noted last.
+    for left in 0..=old.len() {
+        std::fs::remove_file(archive.join(format!("{cluster}/rewritten"))).unwrap();
+        old[..left].iter().for_each(|(file, content)| std::fs::write(file, content).unwrap());
+        stays_erased(archive, before, SHARDS, &seams).await;
+        assert_eq!(hashes().await, whole, "{left}");
+        maintain_after(0, archive, cluster, &seams).await;
+        assert_eq!((having(archive, TEXT), having(archive, AMOUNT)), (vec![], vec![]), "{left}");
+        assert_eq!(hashes().await, whole, "{left}");
+    }
+}
