@@ -17,6 +17,9 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Entities that are handed to the store at once. It writes them in the order of their keys.
 const PART: u64 = 100_000;
 

@@ -17,6 +17,9 @@ use clap::Parser;
 use parking_lot::Mutex;
 use serde_json::json;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs whole Berth clusters in simulation.
 #[derive(Debug, Parser)]
 struct Arguments {
