@@ -15,7 +15,7 @@ from chaos.trial import Report, Trial, percentile, supervised
 
 COLUMNS = [("try", 3), ("timers", 6), ("rang", 6), ("p50 ms", 8), ("p99 ms", 8), ("max ms", 8), ("seen p99 ms", 11), ("violations", 10)]
 P99_MS_MAX = 100
-# Time from the setting of a reminder until it is due.
+# Time from the setting of the last reminder until the first is due.
 LEAD_SECONDS = 10
 # Time after which a reminder that could have rung counts as lost.
 LOST_SECONDS = 30
@@ -39,12 +39,14 @@ async def timers(options: argparse.Namespace, network: type[Loopback]) -> int:
 
 
 async def running(trial: Trial, caller: Caller) -> dict[str, float]:
-    """Reminders are set at the rate at which earlier ones ring."""
-    first, seen = time.time() + LEAD_SECONDS, []
-    due = [first + number / trial.options.rate for number in range(trial.options.timers or 100_000)]
+    """Reminders are set at the rate at which they ring. With a short `--lead` both happen at once, which doubles the writes."""
+    count = trial.options.timers or 100_000
+    lead = trial.options.lead or LEAD_SECONDS + count / trial.options.rate
+    first, seen = time.time() + lead, []
+    due = [first + number / trial.options.rate for number in range(count)]
 
     async def set_in_turn(number: int) -> None:
-        await sleep_until(due[number] - LEAD_SECONDS)
+        await sleep_until(due[number] - lead)
         await set_one(caller, number, due[number])
 
     async def watch(number: int) -> None:
