@@ -9,14 +9,16 @@ use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
 use berth_node::config::Config;
 use berth_node::disk::SimulatedDisk;
-use berth_node::entity::Registry;
+use berth_node::entity::kinds::{Counter, counter};
+use berth_node::entity::{Happened, Message, Registry, Timestamp};
 use berth_node::store::{self, Changes, ShardHead, Store};
 use berth_shared::auth::{self, ApiKey, Mode};
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 use berth_shared::message::{Request, Response};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
-use serde_json::Value;
+use serde_json::{Value, json};
 use support::{ADDRESS, Call, Caller, config, decode, start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -338,4 +340,42 @@ async fn a_full_node_holds_up_the_clients_of_others() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_shards_go_on_sending_to_each_other() {
+    let seams = Seams::simulated(1);
+    let shard = |id| EntityKey::new("counter", id).unwrap().shard(64);
+    assert_ne!(shard("a"), shard("b"));
+    let later = Timestamp::from_micros(seams.clock.wall_micros() + 20_000_000);
+    // A client's 10 fills the other counter's shard with poison. Later, both count down in turns.
+    let kinds = Registry::built_in().on::<Counter>(move |happened, counter| {
+        let Happened::Event(&counter::Event::Added { by: by @ 2.. }) = happened else { return Vec::new() };
+        let other = if counter.id() == "a" { "b" } else { "a" };
+        let beside = (0..).map(|id: u32| id.to_string());
+        let mut beside = beside.filter(|id| EntityKey::new("counter", id).unwrap().shard(64) == shard(other));
+        let poison = Message::new("counter", beside.next().unwrap(), "fly", json!({}));
+        let mut messages = vec![poison; if by == 10 { 16 } else { 0 }];
+        messages.push(Message::new("counter", other, "add", json!({ "by": by - 1 })).at(later));
+        messages
+    });
+    let mut config = config();
+    config.shard.agenda_max.0 = 64 << 10;
+    let node = support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), &seams).await;
+    let caller = Caller::new(&seams, 64);
+    let begins = async |id: &str, key: &str| {
+        let answer = caller.execute(&Call::new("counter", id, "add", r#"{"by":10}"#, key)).await.unwrap();
+        matches!(decode(&answer), Response::Executed(_))
+    };
+    assert_eq!(tokio::join!(begins("a", "1"), begins("b", "2")), (true, true));
+    for (seconds, value) in [(2, 10), (20, 55)] {
+        seams.spawner.sleep(Duration::from_secs(seconds)).await;
+        for id in ["a", "b"] {
+            assert!(!begins(id, "more").await, "there is no room");
+            let answer = caller.read("counter", id).await.unwrap();
+            let Response::State { state, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
+            assert_eq!(serde_json::from_slice::<Value>(state).unwrap()["value"], value);
+        }
+    }
+    node.shutdown().await.unwrap();
 }

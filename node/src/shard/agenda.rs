@@ -24,6 +24,8 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
+use super::forks::Chain;
+use super::front::Front;
 use super::pending::Pending;
 use crate::entity::{Message, Timestamp};
 use crate::record::{AgendaChange, MessageNumber, RECEIVED_LANE, read_received};
@@ -68,6 +70,9 @@ pub struct Envelope {
     pub answers: bool,
     /// How many messages it may still cause.
     pub left: u32,
+    /// Set if a step that led to it both answered and sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<Chain>,
     /// The span of the command that sent it, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
@@ -115,6 +120,7 @@ pub struct Sending<'a> {
     pub time_micros: u64,
     /// How many messages the command may cause; `None` for one from outside.
     pub left: Option<u32>,
+    pub chain: Option<Chain>,
     /// Number of shards in the cluster.
     pub shards: u16,
     pub trace: Option<Traceparent>,
@@ -142,6 +148,7 @@ impl Sending<'_> {
                 if_exists: message.if_exists,
                 answers: false,
                 left: if is_own(message) { own_share } else { share },
+                chain: self.chain,
                 traceparent: self.traceparent(),
             })
         });
@@ -163,6 +170,7 @@ impl Sending<'_> {
             if_exists: true,
             answers: true,
             left: question.left.saturating_sub(1),
+            chain: self.chain,
             traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
@@ -312,6 +320,8 @@ pub struct Agenda {
     parked: BTreeMap<Bytes, usize>,
     /// Invariant: the sum of `parked`.
     parked_bytes: usize,
+    /// The first rows of the lanes that the courier works off, by lane.
+    fronts: BTreeMap<u8, Front>,
     /// Shards to which something was sent since the courier looked.
     sent_to: BTreeSet<ShardId>,
     /// The earliest time of the rows that were added to the due lane since the courier looked.
@@ -325,7 +335,11 @@ pub struct Agenda {
 }
 
 impl Agenda {
-    pub fn apply(&mut self, AgendaChange { key, row }: &AgendaChange) {
+    pub fn apply(&mut self, change: &AgendaChange) {
+        let AgendaChange { key, row } = change;
+        if let Some(front) = key.first().and_then(|lane| self.fronts.get_mut(lane)) {
+            front.apply(change);
+        }
         match (key.first(), row) {
             (Some(&RECEIVED_LANE), Some(row)) => self.received.extend(read_received(key, row)),
             (Some(&PARKED), _) => {
@@ -344,6 +358,12 @@ impl Agenda {
             (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
             _ => {}
         }
+    }
+
+    /// The front of the lane that a key or a prefix belongs to, if that lane has one.
+    pub(super) fn front(&mut self, key: &[u8]) -> Option<&mut Front> {
+        let lane = *key.first().filter(|lane| [SENT, DUE].contains(lane))?;
+        Some(self.fronts.entry(lane).or_insert_with(|| Front::new(lane)))
     }
 
     /// The last message received from `shard`.
@@ -398,7 +418,8 @@ mod tests {
     fn envelopes_are_read_and_written_as_they_were_first() {
         let traced =
             SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
-        for text in [ENVELOPE, SHORT, &traced] {
+        let forked = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);
+        for text in [ENVELOPE, SHORT, &traced, &forked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
         let newer = SHORT.replace("\"left\"", "\"later\":[1],\"left\"");
@@ -419,6 +440,7 @@ mod tests {
                 incarnation: 0,
                 time_micros: 1,
                 left: Some(left),
+                chain: None,
                 shards: 1,
                 trace: None,
             };

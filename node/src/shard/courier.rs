@@ -25,6 +25,7 @@ use super::agenda::{Agenda, Rows, read_due, read_sent};
 use super::errand::Errands;
 use super::group::Group;
 use super::table::Hosted;
+use super::time::followed;
 use crate::record::{AgendaChange, Delivery, MessageNumber, Received};
 use crate::store;
 
@@ -32,8 +33,9 @@ use crate::store;
 const MESSAGES_MAX: usize = 256;
 /// Interval at which a courier with undelivered messages counts them, and looks for a new owner of their shard.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// Shards whose rows are removed at the same time, so that the records share a commit.
-const SETTLING_MAX: usize = 16;
+/// Shards whose rows are removed by one record, and such records under way, which share a commit.
+const SETTLED_SHARDS_MAX: usize = 16;
+const SETTLING_MAX: usize = 4;
 /// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -243,7 +245,7 @@ impl Courier {
             let sent =
                 messages.last().and_then(|(key, _)| read_sent(key)).filter(|_| planted::is(Bug::ForgetSentMessages));
             if let Some((_, last)) = sent {
-                self.settle(to, Arrived { last, time_micros: 0 }).await;
+                self.settle(vec![(to, Arrived { last, time_micros: 0 })]).await;
             }
             let now = answer.map(|arrived| arrived.last);
             let has_moved = now.is_some() && now != last;
@@ -273,16 +275,26 @@ impl Courier {
                 (!std::mem::replace(is_settled, true)).then_some((*to, *arrived))
             };
             let due: Vec<_> = progress.lock().iter_mut().filter_map(is_due).collect();
-            stream::iter(due).for_each_concurrent(SETTLING_MAX, |(to, arrived)| self.settle(to, arrived)).await;
+            stream::iter(due)
+                .chunks(SETTLED_SHARDS_MAX)
+                .for_each_concurrent(SETTLING_MAX, |due| self.settle(due))
+                .await;
         }
     }
 
     /// Removes the rows of messages that have arrived.
-    async fn settle(&self, to: ShardId, Arrived { last, time_micros }: Arrived) {
+    async fn settle(&self, mut due: Vec<(ShardId, Arrived)>) {
         loop {
-            let rows = self.rows(Rows::sent_to(to, MessageNumber::default()), MESSAGES_MAX).await;
-            let arrived = rows.iter().filter(|(key, _)| read_sent(key).is_some_and(|(_, number)| number <= last));
-            let changes: Vec<_> = arrived.map(|(key, _)| AgendaChange { key: key.clone(), row: None }).collect();
+            let (mut changes, mut time_micros) = (Vec::new(), 0);
+            for (to, arrived) in std::mem::take(&mut due) {
+                let mut rows = self.rows(Rows::sent_to(to, MessageNumber::default()), MESSAGES_MAX).await;
+                rows.retain(|(key, _)| read_sent(key).is_some_and(|(_, number)| number <= arrived.last));
+                if !rows.is_empty() {
+                    changes.extend(rows.into_iter().map(|(key, _)| AgendaChange { key, row: None }));
+                    time_micros = followed(arrived.time_micros, self.seams().clock.wall_micros()).max(time_micros);
+                    due.push((to, arrived));
+                }
+            }
             if changes.is_empty() {
                 return;
             }

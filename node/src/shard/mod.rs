@@ -2,12 +2,15 @@
 //! the consensus group applies to it, readers read it. It knows neither sockets nor the consensus library.
 
 pub mod agenda;
+mod agenda_reads;
 pub mod command;
 pub mod courier;
 pub mod decide;
 pub mod entities;
 pub mod errand;
 pub mod executor;
+pub mod forks;
+mod front;
 pub mod group;
 pub mod hand_off;
 pub mod history;
@@ -372,25 +375,6 @@ impl Shard {
         self.note_installed(&states);
         self.waiting.wake_all();
         Ok(())
-    }
-
-    /// Reads a page of the agenda. Only an empty one is the last: large rows make it shorter than `limit`.
-    pub async fn agenda(&self, rows: agenda::Rows, limit: usize) -> Result<Vec<(Bytes, Bytes)>, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        self.blocking(move || store.agenda_within(id, &rows.prefix, &rows.after, limit, AGENDA_PAGE_BYTES_MAX)).await
-    }
-
-    /// Reads the rows of the agenda with these keys. Those that are gone are left out.
-    pub async fn agenda_rows(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>, store::Error> {
-        let (store, id) = (self.store.clone(), self.id);
-        let read = self.blocking(move || {
-            let mut rows = HashMap::new();
-            for key in keys {
-                rows.extend(store.agenda(id, &key, &[], 1)?.into_iter().filter(|(found, _)| *found == key));
-            }
-            Ok(rows)
-        });
-        read.await
     }
 
     /// Makes everything applied durable in the store.

@@ -8,6 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use crate::shard::Shard;
+use crate::shard::forks::Forks;
 
 #[derive(Debug)]
 pub struct Residency {
@@ -25,6 +26,8 @@ pub struct Residency {
     pub(super) folds: Semaphore,
     /// Permits for concurrent listings.
     pub(super) listings: Semaphore,
+    /// Counted over all shards, because a loop of messages may spread over them.
+    pub(super) forks: Mutex<Forks>,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
 }
@@ -59,6 +62,7 @@ impl Residency {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
+            forks: Mutex::default(),
             making_room: Mutex::default(),
         })
     }

@@ -16,6 +16,13 @@ pub struct ShardTime {
 
 /// Tolerance for a wall clock that runs ahead of this limit.
 const SLACK: Duration = Duration::from_secs(1);
+/// Clocks of nodes may differ by this much without harm.
+const AHEAD_MICROS_MAX: u64 = 30 * 1_000_000;
+
+/// A time of another shard that this one is to pass; 0 if it is too far ahead of the wall clock.
+pub(super) fn followed(other_micros: u64, wall_micros: u64) -> u64 {
+    if other_micros <= wall_micros.saturating_add(AHEAD_MICROS_MAX) { other_micros } else { 0 }
+}
 
 impl ShardTime {
     /// Starts a new term, which begins with the current wall clock.

@@ -318,3 +318,42 @@ async fn a_retry_does_not_revive_an_erased_entity() {
     assert_eq!(stage.shard.machine().agenda.parked(), 0);
     assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_meets_an_erasure_that_is_not_applied_yet() {
+    let stage = stage().await;
+    stage.run(Ask::add("a", "{}")).await;
+    let parked = park(&stage, 1, &addition("")).await;
+    stage.send(Ask::new("counter", "a", "?erase", "")).await;
+    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
+    stage.apply_all().await;
+    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+    assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
+}
+
+/// Turns what a counter sends into its next questions. Returns how many steps it makes with a budget of 9.
+async fn steps_of_a_loop(stage: &Stage, answers_go_on: bool) -> u64 {
+    let mut row = addition(r#""answer":"add","#);
+    for number in 1..90 {
+        receive(stage, number - 1, number, &row);
+        stage.apply_all().await;
+        let mut all = sent(stage).await.into_iter().filter(|(_, message)| answers_go_on || !message.answers);
+        let Some((_, next)) = all.nth(number as usize - 1) else { return stage.counter("a").await.unwrap().0 };
+        let question = Envelope { left: next.left, chain: next.chain, ..Envelope::read(&row).unwrap() };
+        row = serde_json::to_vec(&question).unwrap();
+    }
+    panic!("the loop does not end");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saga_that_answers_and_sends_has_its_whole_budget() {
+    assert_eq!(steps_of_a_loop(&stage_with(reacting(1)).await, false).await, 9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_doubles_through_answers_ends() {
+    let stage = stage_with(reacting(1)).await;
+    assert_eq!(steps_of_a_loop(&stage, true).await, 10, "the first fork, and as many as its share");
+    let parked = stage.shard.agenda(Rows::parked(&[]), 1).await.unwrap();
+    assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 0, "so no restart revives it");
+}

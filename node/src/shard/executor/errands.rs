@@ -16,11 +16,11 @@ use crate::record::{Agenda, AgendaChange, MessageNumber, Outcome, Received, Reco
 use crate::shard::agenda::{self, Envelope, Sending};
 use crate::shard::command::{Action, Command, Errand};
 use crate::shard::decide::{Verdict, View};
+use crate::shard::forks::Chain;
 use crate::shard::in_flight::Decided;
 use crate::shard::speculation::BatchNumber;
+use crate::shard::time::followed;
 
-/// Clocks of nodes may differ by this much without harm. A message from further ahead does not advance the shard's time.
-const AHEAD_MICROS_MAX: u64 = 30 * 1_000_000;
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = 100_000;
 /// Interval at which a timer is tried while there is no room for its messages.
@@ -49,9 +49,7 @@ impl Executor {
     /// The time of a record, which is after that of what causes it.
     pub(super) fn time_for(&mut self, command: &Command) -> u64 {
         let sent_micros = command.errand.as_ref().map_or(0, |errand| errand.after_micros);
-        let wall_micros = self.seams.clock.wall_micros();
-        let followed = if sent_micros <= wall_micros.saturating_add(AHEAD_MICROS_MAX) { sent_micros } else { 0 };
-        self.next_time_after(followed)
+        self.next_time_after(followed(sent_micros, self.seams.clock.wall_micros()))
     }
 
     /// The record for a message or a call that its receiver cannot handle; `None` if it stays where it is.
@@ -185,12 +183,26 @@ impl Executor {
             incarnation,
             time_micros,
             left: None,
+            chain: envelope.chain,
             shards,
             trace: command.trace(),
         };
         let settled = AgendaChange { key: key.clone(), row: None };
         let told = sending.answer(envelope, &entity::Outcome::Rejected("failed".to_owned()));
         std::iter::once(settled).chain(told).collect()
+    }
+
+    /// Counts a message that is answered and sends others. One too many in its chain loses its budget, and so is parked.
+    pub(super) fn count_fork(&self, command: &mut Command, sent: usize) {
+        let Some(envelope) = command.errand.as_mut().and_then(|errand| errand.envelope.as_mut()) else { return };
+        if envelope.answer.is_none() || !(1..=envelope.left as usize).contains(&sent) {
+            return;
+        }
+        match envelope.chain {
+            None => envelope.chain = Some(Chain { id: self.seams.random.next_u64(), share: envelope.left }),
+            Some(chain) if self.shard.residency.forks.lock().admit(chain) => {}
+            Some(_) => envelope.left = 0,
+        }
     }
 
     /// The changes of the agenda that belong to a decision. An error says why it cannot be carried out.
@@ -210,6 +222,7 @@ impl Executor {
             incarnation,
             time_micros,
             left: envelope.map(|envelope| envelope.left),
+            chain: envelope.and_then(|envelope| envelope.chain),
             shards: self.config.shards,
             trace: command.trace(),
         };
@@ -218,7 +231,16 @@ impl Executor {
             rows.extend(sending.answer(question, &outcome_of(&verdict.outcome)));
         }
         if !verdict.messages.is_empty() {
-            rows.extend(sending.rows(&verdict.messages).ok_or("it causes too many messages")?);
+            let sent = sending.rows(&verdict.messages);
+            // Logged with the retries, which are few: a loop may park a million at once.
+            if let Some(envelope) = envelope.filter(|_| sent.is_none() && command.has_waited()) {
+                tracing::warn!(
+                    id = envelope.id(),
+                    to = envelope.to,
+                    "a message stays parked: its budget is used up, as in a loop"
+                );
+            }
+            rows.extend(sent.ok_or("it causes too many messages")?);
         }
         if !verdict.events.is_empty() {
             timers(view, command, verdict, time_micros, &mut rows).map_err(|error| {
