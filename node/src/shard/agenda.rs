@@ -24,7 +24,6 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
-use super::forks::Chain;
 use super::front::Front;
 use super::pending::Pending;
 use crate::entity::{Message, Timestamp};
@@ -35,7 +34,7 @@ const SENT: u8 = 3;
 const DUE: u8 = 4;
 const ERASED: u8 = 5;
 /// Messages that a command from outside, or a timer, may cause, directly or through others. It ends loops that double.
-const CAUSED_MAX: u32 = 1_000_000;
+pub(super) const CAUSED_MAX: u32 = 1_000_000;
 /// An entity that sends this many messages, and some to itself, works through pages, as a topic does. With equal shares nothing
 /// would be left for the third page, so its own get three quarters on top. All pages then cause four times as much as one.
 const PAGE_MESSAGES_MIN: u32 = 100;
@@ -70,9 +69,9 @@ pub struct Envelope {
     pub answers: bool,
     /// How many messages it may still cause.
     pub left: u32,
-    /// Set if a step that led to it both answered and sent.
+    /// The same for all messages that follow from one command or timer; see [`super::forks`]. Earlier releases name none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub chain: Option<Chain>,
+    pub chain: Option<u64>,
     /// The span of the command that sent it, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
@@ -120,7 +119,8 @@ pub struct Sending<'a> {
     pub time_micros: u64,
     /// How many messages the command may cause; `None` for one from outside.
     pub left: Option<u32>,
-    pub chain: Option<Chain>,
+    /// That of the message that is decided. Without one, a chain begins.
+    pub chain: Option<u64>,
     /// Number of shards in the cluster.
     pub shards: u16,
     pub trace: Option<Traceparent>,
@@ -148,7 +148,7 @@ impl Sending<'_> {
                 if_exists: message.if_exists,
                 answers: false,
                 left: if is_own(message) { own_share } else { share },
-                chain: self.chain,
+                chain: Some(self.chain()),
                 traceparent: self.traceparent(),
             })
         });
@@ -170,10 +170,14 @@ impl Sending<'_> {
             if_exists: true,
             answers: true,
             left: question.left.saturating_sub(1),
-            chain: self.chain,
+            chain: Some(self.chain()),
             traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
+    }
+
+    fn chain(&self) -> u64 {
+        self.chain.unwrap_or_else(|| self.from.hash64() ^ self.time_micros)
     }
 
     fn traceparent(&self) -> Option<String> {
@@ -418,7 +422,7 @@ mod tests {
     fn envelopes_are_read_and_written_as_they_were_first() {
         let traced =
             SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
-        let forked = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);
+        let forked = SHORT.replace(":7}", r#":7,"chain":3}"#);
         for text in [ENVELOPE, SHORT, &traced, &forked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }

@@ -27,7 +27,7 @@ pub struct Residency {
     /// Permits for concurrent listings.
     pub(super) listings: Semaphore,
     /// Counted over all shards, because a loop of messages may spread over them.
-    pub(super) forks: Mutex<Forks>,
+    pub forks: Mutex<Forks>,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
 }

@@ -331,29 +331,22 @@ async fn a_retry_meets_an_erasure_that_is_not_applied_yet() {
     assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
 }
 
-/// Turns what a counter sends into its next questions. Returns how many steps it makes with a budget of 9.
-async fn steps_of_a_loop(stage: &Stage, answers_go_on: bool) -> u64 {
-    let mut row = addition(r#""answer":"add","#);
-    for number in 1..90 {
-        receive(stage, number - 1, number, &row);
-        stage.apply_all().await;
-        let mut all = sent(stage).await.into_iter().filter(|(_, message)| answers_go_on || !message.answers);
-        let Some((_, next)) = all.nth(number as usize - 1) else { return stage.counter("a").await.unwrap().0 };
-        let question = Envelope { left: next.left, chain: next.chain, ..Envelope::read(&row).unwrap() };
-        row = serde_json::to_vec(&question).unwrap();
-    }
-    panic!("the loop does not end");
-}
-
 #[tokio::test(start_paused = true)]
-async fn a_saga_that_answers_and_sends_has_its_whole_budget() {
-    assert_eq!(steps_of_a_loop(&stage_with(reacting(1)).await, false).await, 9);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_loop_that_doubles_through_answers_ends() {
+async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
     let stage = stage_with(reacting(1)).await;
-    assert_eq!(steps_of_a_loop(&stage, true).await, 10, "the first fork, and as many as its share");
+    for _ in 0..2 {
+        stage.run(Ask::add("origin", "{}")).await;
+    }
+    let chains = async || sent(&stage).await.iter().map(|(_, message)| message.chain.unwrap()).collect::<Vec<_>>();
+    let [endless, other] = chains().await[..] else { panic!("each command begins a chain") };
+    // Twenty are left, which is more than the share of any of these messages.
+    assert!((20..1_000_000).all(|_| stage.residency.forks.lock().admit(endless)));
+    for (number, chain) in (1..).zip([endless; 20].into_iter().chain([other, endless])) {
+        receive(&stage, number - 1, number, &addition(&format!(r#""answer":"add","chain":{chain},"#)));
+        stage.apply_all().await;
+    }
+    assert_eq!(stage.counter("a").await.unwrap().0, 21);
+    assert_eq!(chains().await[2..42], [endless; 40], "both the answer and the message go on with it");
     let parked = stage.shard.agenda(Rows::parked(&[]), 1).await.unwrap();
-    assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 0, "so no restart revives it");
+    assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 0);
 }

@@ -16,7 +16,6 @@ use crate::record::{Agenda, AgendaChange, MessageNumber, Outcome, Received, Reco
 use crate::shard::agenda::{self, Envelope, Sending};
 use crate::shard::command::{Action, Command, Errand};
 use crate::shard::decide::{Verdict, View};
-use crate::shard::forks::Chain;
 use crate::shard::in_flight::Decided;
 use crate::shard::speculation::BatchNumber;
 use crate::shard::time::followed;
@@ -195,13 +194,9 @@ impl Executor {
     /// Counts a message that is answered and sends others. One too many in its chain loses its budget, and so is parked.
     pub(super) fn count_fork(&self, command: &mut Command, sent: usize) {
         let Some(envelope) = command.errand.as_mut().and_then(|errand| errand.envelope.as_mut()) else { return };
-        if envelope.answer.is_none() || !(1..=envelope.left as usize).contains(&sent) {
-            return;
-        }
-        match envelope.chain {
-            None => envelope.chain = Some(Chain { id: self.seams.random.next_u64(), share: envelope.left }),
-            Some(chain) if self.shard.residency.forks.lock().admit(chain) => {}
-            Some(_) => envelope.left = 0,
+        let forks = envelope.answer.is_some() && (1..=envelope.left as usize).contains(&sent);
+        if forks && envelope.chain.is_some_and(|chain| !self.shard.residency.forks.lock().admit(chain)) {
+            envelope.left = 0;
         }
     }
 
@@ -233,7 +228,8 @@ impl Executor {
         if !verdict.messages.is_empty() {
             let sent = sending.rows(&verdict.messages);
             // Logged with the retries, which are few: a loop may park a million at once.
-            if let Some(envelope) = envelope.filter(|_| sent.is_none() && command.has_waited()) {
+            let is_retry = command.settles().is_some_and(|key| agenda::is_parked(key));
+            if let Some(envelope) = envelope.filter(|_| sent.is_none() && is_retry) {
                 tracing::warn!(
                     id = envelope.id(),
                     to = envelope.to,
