@@ -98,7 +98,7 @@ def arguments():
     parser.add_argument("--streams", type=int, default=2000, help="live histories on one gateway in live")
     parser.add_argument("--cut", type=float, default=30, help="seconds that messages are left out in flap")
     parser.add_argument("--timers", type=int, help="reminders; 100,000 in timers, and 10,000 in timers-outage")
-    parser.add_argument("--lead", type=float, help="seconds from setting a reminder to its time in timers; by default all are set first")
+    parser.add_argument("--lead", type=float, help="timers: seconds from setting to ringing; by default all are set first")
     parser.add_argument("--down", type=float, default=60, help="seconds that everything is dead in timers-outage")
     parser.add_argument("--bytes", type=int, default=2000, help="of each document in large")
     parser.add_argument("--joining", type=int, default=0, help="nodes that join the large one, to get copies and take over")
