@@ -69,8 +69,8 @@ pub struct Envelope {
     pub answers: bool,
     /// How many messages it may still cause.
     pub left: u32,
-    /// The same for all messages that follow from one command or timer; see [`super::forks`]. Earlier releases name none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The same for all messages that follow from one command or timer; see [`super::chains`]. Earlier releases name none.
+    #[serde(default, deserialize_with = "number_or_none", skip_serializing_if = "Option::is_none")]
     pub chain: Option<u64>,
     /// The span of the command that sent it, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -102,6 +102,11 @@ impl Envelope {
         // Text and raw JSON always encode.
         serde_json::to_vec(self).unwrap_or_default().into()
     }
+}
+
+/// One release wrote an object in place of the chain's number.
+fn number_or_none<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<u64>, D::Error> {
+    Ok(serde_json::Value::deserialize(field)?.as_u64())
 }
 
 fn key_of(text: &str) -> Option<EntityKey> {
@@ -422,10 +427,12 @@ mod tests {
     fn envelopes_are_read_and_written_as_they_were_first() {
         let traced =
             SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
-        let forked = SHORT.replace(":7}", r#":7,"chain":3}"#);
+        let forked = SHORT.replace(":7}", r#":7,"chain":18446744073709551615}"#);
         for text in [ENVELOPE, SHORT, &traced, &forked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
+        let with_object = SHORT.replace(":7}", r#":7,"chain":{"id":3,"share":9}}"#);
+        assert_eq!(Envelope::read(with_object.as_bytes()).unwrap().write(), SHORT);
         let newer = SHORT.replace("\"left\"", "\"later\":[1],\"left\"");
         assert_eq!(Envelope::read(newer.as_bytes()).unwrap().id(), "transfer/17@2.1");
         let answer = SHORT.replace("\"left\"", "\"answers\":true,\"left\"");

@@ -3,13 +3,13 @@
 
 pub mod agenda;
 mod agenda_reads;
+pub mod chains;
 pub mod command;
 pub mod courier;
 pub mod decide;
 pub mod entities;
 pub mod errand;
 pub mod executor;
-pub mod forks;
 mod front;
 pub mod group;
 pub mod hand_off;

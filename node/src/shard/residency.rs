@@ -8,7 +8,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use crate::shard::Shard;
-use crate::shard::forks::Forks;
+use crate::shard::chains::Chains;
 
 #[derive(Debug)]
 pub struct Residency {
@@ -27,7 +27,7 @@ pub struct Residency {
     /// Permits for concurrent listings.
     pub(super) listings: Semaphore,
     /// Counted over all shards, because a loop of messages may spread over them.
-    pub forks: Mutex<Forks>,
+    pub chains: Mutex<Chains>,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
 }
@@ -62,7 +62,7 @@ impl Residency {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
-            forks: Mutex::default(),
+            chains: Mutex::default(),
             making_room: Mutex::default(),
         })
     }

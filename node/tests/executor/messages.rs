@@ -340,7 +340,7 @@ async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
     let chains = async || sent(&stage).await.iter().map(|(_, message)| message.chain.unwrap()).collect::<Vec<_>>();
     let [endless, other] = chains().await[..] else { panic!("each command begins a chain") };
     // Twenty are left, which is more than the share of any of these messages.
-    assert!((20..1_000_000).all(|_| stage.residency.forks.lock().admit(endless)));
+    assert!((20..1_000_000).all(|_| stage.residency.chains.lock().admit(endless, true, 0)));
     for (number, chain) in (1..).zip([endless; 20].into_iter().chain([other, endless])) {
         receive(&stage, number - 1, number, &addition(&format!(r#""answer":"add","chain":{chain},"#)));
         stage.apply_all().await;
@@ -349,4 +349,22 @@ async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
     assert_eq!(chains().await[2..42], [endless; 40], "both the answer and the message go on with it");
     let parked = stage.shard.agenda(Rows::parked(&[]), 1).await.unwrap();
     assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_borrows_what_its_share_lacks_until_its_chain_has_had_too_much() {
+    // The share is nine, so each message borrows two.
+    let stage = stage_with(reacting(11)).await;
+    assert!(stage.residency.chains.lock().admit(7, false, 100_000 - 4));
+    for (number, chain) in (1..).zip([7, 7, 8, 7]) {
+        receive(&stage, number - 1, number, &addition(&format!(r#""chain":{chain},"#)));
+        stage.apply_all().await;
+    }
+    assert_eq!(sent(&stage).await.iter().map(|(_, message)| message.left).collect::<Vec<_>>(), [0; 33]);
+    // As in a restart.
+    drop(std::mem::take(&mut *stage.residency.chains.lock()));
+    let parked = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap();
+    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
+    stage.apply_all().await;
+    assert_eq!(stage.counter("a").await.unwrap().0, 3, "a loop that has ended does not begin again");
 }

@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 
 use crate::entity::{Context, Decision, Entity, Message, Rejection};
 
-/// Limit on subscribers, because the state has at most 1 MiB. Topics may subscribe to topics.
+/// Limit on subscribers, because the state has at most 1 MiB.
 pub const SUBSCRIBERS_MAX: usize = 10_000;
-/// Subscribers to whom one record sends. The topic sends itself a message to go on.
+/// Subscribers to whom one record sends. The topic sends itself a message to go on. Pages do not shrink for large data, or a
+/// small publication would overtake a large one.
 const PAGE: usize = 500;
 
 #[derive(Clone, Copy, Debug)]

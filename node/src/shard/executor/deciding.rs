@@ -87,7 +87,7 @@ impl Executor {
             Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
         })?;
         let version = view.version + verdict.events.len() as Version;
-        self.count_fork(command, verdict.messages.len());
+        self.charge_chain(command, verdict.messages.len());
         let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
         let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
         if matches!(command.action, Action::Erase) && !verdict.events.is_empty() && self.may_hold_messages(loaded) {

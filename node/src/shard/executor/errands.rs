@@ -191,12 +191,16 @@ impl Executor {
         std::iter::once(settled).chain(told).collect()
     }
 
-    /// Counts a message that is answered and sends others. One too many in its chain loses its budget, and so is parked.
-    pub(super) fn count_fork(&self, command: &mut Command, sent: usize) {
+    /// Counts a message that forks, or that sends more than its share. One too many loses its budget, and so is parked. It leaves
+    /// its chain too, or a retry would borrow again once the counts are forgotten.
+    pub(super) fn charge_chain(&self, command: &mut Command, sent: usize) {
         let Some(envelope) = command.errand.as_mut().and_then(|errand| errand.envelope.as_mut()) else { return };
-        let forks = envelope.answer.is_some() && (1..=envelope.left as usize).contains(&sent);
-        if forks && envelope.chain.is_some_and(|chain| !self.shard.residency.forks.lock().admit(chain)) {
-            envelope.left = 0;
+        let (is_fork, lacking) = (envelope.answer.is_some() && sent > 0, (sent as u32).saturating_sub(envelope.left));
+        let Some(chain) = envelope.chain.filter(|_| is_fork || lacking > 0) else { return };
+        if self.shard.residency.chains.lock().admit(chain, is_fork, lacking) {
+            envelope.left += lacking;
+        } else {
+            (envelope.left, envelope.chain) = (0, None);
         }
     }
 

@@ -239,3 +239,13 @@ async fn readers_at_the_same_time_see_whole_and_growing_histories() {
     let store = Store::open(&disk, flushed_journal(), config, seams).await.unwrap();
     assert_eq!(store.entity(SHARD, &key("a")).unwrap().unwrap().version, LAST);
 }
+
+#[tokio::test(start_paused = true)]
+async fn queued_events_are_read_without_the_file() {
+    let store = open_with(&SimulatedDisk::new(), idle_config()).await;
+    store.write(changes(1, vec![added("a", 1, 3, 10)])).await.unwrap();
+    let page = store.queued_events(SHARD, &key("a"), 1, 10, 1000).unwrap();
+    assert_eq!(page.events.iter().map(|event| event.version).collect::<Vec<_>>(), [2, 3]);
+    store.checkpoint().await.unwrap();
+    assert_eq!(store.queued_events(SHARD, &key("a"), 1, 10, 1000), None);
+}
