@@ -30,6 +30,8 @@ const KEY_LIFETIME: HumanDuration = HumanDuration(Duration::from_secs(24 * 3600)
 const ZONE_BYTES_MAX: usize = 63;
 /// Limit on `weight`, at which one unit is still a noticeable share.
 const WEIGHT_MAX: u16 = 1000;
+/// Limit on `consensus_threads`.
+const CONSENSUS_THREADS_MAX: usize = 64;
 /// Name and version of this program, as other pods see it.
 pub const SOFTWARE: &str = concat!("berth-node/", env!("CARGO_PKG_VERSION"));
 
@@ -48,6 +50,8 @@ pub struct Config {
     pub zone: Option<String>,
     /// Share of the replicas that this node should hold, relative to the other nodes. 1 to 1,000.
     pub weight: u16,
+    /// Threads that run consensus alone. With 0 it shares those of the requests.
+    pub consensus_threads: usize,
     /// DNS servers to use instead of those in /etc/resolv.conf. Empty: those in /etc/resolv.conf.
     pub dns_servers: Vec<String>,
     /// Serves `/metrics` on the admin port without a credential, even if `admin_auth` requires one.
@@ -185,6 +189,7 @@ impl Default for Config {
             admin_listen: "127.0.0.1:7490".to_owned(),
             zone: None,
             weight: 1,
+            consensus_threads: 0,
             dns_servers: Vec::new(),
             admin_metrics_open: false,
             admin_auth: auth::Config::default(),
@@ -373,6 +378,7 @@ impl Validate for Config {
             let names = format!("1 to {ZONE_BYTES_MAX} visible ASCII characters without blanks");
             allow(is_name, "zone", format!("{zone:?}"), names)?;
         }
+        within("consensus_threads", self.consensus_threads, 0..=CONSENSUS_THREADS_MAX)?;
         within("weight", self.weight, 1..=WEIGHT_MAX)?;
         config::check_dns_servers("dns_servers", &self.dns_servers)?;
         nested("admin_auth", &self.admin_auth)?;

@@ -40,6 +40,8 @@ pub mod shard;
 #[doc(hidden)]
 pub mod store;
 #[doc(hidden)]
+pub mod threads;
+#[doc(hidden)]
 pub mod transport;
 
 #[cfg(test)]

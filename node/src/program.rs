@@ -4,7 +4,6 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use berth_shared::cause::in_one_line;
@@ -22,6 +21,7 @@ use crate::config::Config;
 use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
+use crate::threads::Threads;
 
 /// A Berth node: owns shards of entities and keeps them on its disk.
 #[derive(Debug, Default, Parser)]
@@ -39,9 +39,6 @@ struct Arguments {
     #[arg(long, requires = "init", value_delimiter = ',', value_name = "ADDRESSES")]
     members: Option<Vec<String>>,
 }
-
-/// Time limit for remaining tasks after the node has stopped or failed to start.
-const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
 
 /// Runs a node until it is told to stop. SIGTERM drains it first, unless `cluster.leave_on_sigterm` is off; a second SIGTERM or
 /// Ctrl-C stops it at once. This is the whole `main` of a program with its own kinds.
@@ -74,10 +71,9 @@ fn run(arguments: &Arguments, kinds: impl FnOnce() -> Result<Registry, registry:
         members.iter().try_for_each(|member| config::address("--members", member, 1))?;
         config.cluster.init = Some(members.clone());
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-    let served = runtime.block_on(serve(config, file, registry));
-    runtime.shutdown_timeout(LEFT_OVER_MAX);
-    served
+    let threads = Threads::start(config.consensus_threads).context("cannot start threads")?;
+    let seams = threads.seams(Seams::system_with_dns(config.dns_servers()));
+    threads.run(serve(config, file, registry, seams))
 }
 
 /// Environment variable of `data_dir`.
@@ -95,8 +91,7 @@ fn data_dir(configured: &Path, variable: Option<OsString>) -> PathBuf {
     whole
 }
 
-async fn serve(config: Config, file: Option<PathBuf>, registry: Registry) -> anyhow::Result<()> {
-    let seams = Seams::system_with_dns(config.dns_servers());
+async fn serve(config: Config, file: Option<PathBuf>, registry: Registry, seams: Seams) -> anyhow::Result<()> {
     let telemetry = telemetry::init(&config.telemetry, "berth-node", config.address(), &seams).await?;
     open_files::raise();
     private::warn_if_config_is_open(file, &seams).await;

@@ -174,6 +174,7 @@ impl Host {
             clock: self.clone(),
             random: Arc::new(SeededRandom::new(self.random.next_u64())),
             spawner: Spawner::Inline,
+            consensus: None,
             network: Arc::new(HostNetwork::new(self.clone())),
         }
     }

@@ -121,7 +121,7 @@ impl Node {
         answerer: &Answerer,
     ) -> Result<Arc<NodeContext>, Error> {
         let (config, seams) = (&self.config, &self.seams);
-        let peers = Peers::new(seams.clone(), self.speaker(cluster));
+        let peers = Peers::new(seams.for_consensus(), self.speaker(cluster));
         for member in identity.record().into_iter().flat_map(|record| &record.members) {
             peers.suggest(member.node, &member.address);
         }
@@ -131,7 +131,7 @@ impl Node {
         let notices = Arc::new(Notices::default());
         notices.of_keys(&self.guard);
         observe::files(&self.metrics, &journal, &store);
-        let groups = Groups::new(identity.node, peers.clone(), seams);
+        let groups = Groups::new(identity.node, peers.clone(), &seams.for_consensus());
         let owners =
             Owners::new(identity.node, config.address().to_owned(), config.cluster.shards, config.zone.clone());
         let shard_table = ShardTable::new(config.cluster.shards);
@@ -205,7 +205,7 @@ impl Node {
     /// Opens journal and store, and completes deletions that a crash has interrupted.
     pub(super) async fn open_files(&self) -> Result<(Journal, Store), Error> {
         let (config, seams) = (&self.config, &self.seams);
-        let journal = Journal::open(&*self.disk, journal_config(config), seams.clone()).await?;
+        let journal = Journal::open(&*self.disk, journal_config(config), seams.for_consensus()).await?;
         let store = Store::open(&*self.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
         replica_files::finish_deletions(&journal, &store).await?;
         Ok((journal, store))

@@ -75,7 +75,7 @@ impl Groups {
         let (id, spawner) = (shard.id(), seams.spawner);
         let start = Start { node, shard, journal, peers, seams, snapshot_turns, voters, first_owner };
         match spawner {
-            Spawner::Threads => self.host::<SystemRuntime>(id, start).await,
+            Spawner::Threads | Spawner::On(_) => spawner.scope(Box::pin(self.host::<SystemRuntime>(id, start))).await,
             // Released programs do without it: a second runtime doubles the consensus library's code, and the time to build it.
             #[cfg(debug_assertions)]
             Spawner::Inline => self.host::<super::SimulatedRuntime>(id, start).await,

@@ -17,7 +17,7 @@ use super::connection::{Connection, Ended, Patience, Side};
 use super::frame::{CorrelationId, Decline, Frame, Header, OVERHEAD_BYTES_MAX};
 use super::handshake::{self, Peer, Refusal, RefusalCode};
 use super::outbox::Outbox;
-use super::{Class, Identity};
+use super::{Class, Identity, Role};
 use crate::seam::network::{Listener, Stream};
 use crate::seam::{BootInstant, Seams};
 
@@ -323,7 +323,13 @@ impl Server {
         let greeting = handshake::server(&mut stream, &self.identity, frame_bytes_max, gateways, &*self.seams.random);
         let greeting = self.seams.spawner.timeout(self.config.handshake_timeout, greeting);
         match self.shutdown.run_until_cancelled(greeting).await {
-            Some(Some(Ok(peer))) => self.answer(stream, &address, peer).await,
+            Some(Some(Ok(peer))) => match self.seams.consensus.filter(|_| peer.identity.role == Role::Node) {
+                // Awaited, so that a shutdown waits for it. A panic has been printed, and has closed the connection.
+                Some(consensus) => {
+                    drop(consensus.spawn(async move { self.answer(stream, &address, peer).await }).await);
+                }
+                None => self.answer(stream, &address, peer).await,
+            },
             // TLS has refused the peer's certificate, or the peer has shown none or does not speak TLS.
             Some(Some(Err(handshake::Error::Stream(error)))) if error.kind() == io::ErrorKind::InvalidData => {
                 self.tell(&address, &Refusal::ours(RefusalCode::Credential, error.to_string()));

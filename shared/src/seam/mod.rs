@@ -1,6 +1,7 @@
 //! The only access to time, randomness, tasks, sockets and (in the node) disk files. All other code receives a [`Seams`], so
 //! that a whole cluster can run in one deterministic simulation. `clippy.toml` bans the direct calls.
 
+mod accepted;
 pub mod clock;
 pub mod dns;
 pub mod network;
@@ -22,6 +23,8 @@ pub struct Seams {
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,
     pub spawner: Spawner,
+    /// Runs groups, journal and connections between nodes, if they have threads of their own.
+    pub consensus: Option<Spawner>,
     pub network: Arc<dyn Network>,
 }
 
@@ -37,8 +40,15 @@ impl Seams {
             clock: Arc::new(clock::SystemClock),
             random: Arc::new(random::SystemRandom),
             spawner: Spawner::Threads,
+            consensus: None,
             network: Arc::new(network::TcpNetwork::new(dns::Dns::new(servers))),
         }
+    }
+
+    /// The same seams, with tasks on the threads for consensus.
+    #[must_use]
+    pub fn for_consensus(&self) -> Self {
+        Self { spawner: self.consensus.unwrap_or(self.spawner), ..self.clone() }
     }
 
     /// Seeded randomness, a clock that follows tokio's (which tests pause), blocking work inline, and sockets in memory.
@@ -48,6 +58,7 @@ impl Seams {
             clock: Arc::new(clock::TokioClock::new()),
             random: Arc::new(random::SeededRandom::new(seed)),
             spawner: Spawner::Inline,
+            consensus: None,
             network: Arc::new(network::MemoryNetwork::default()),
         }
     }

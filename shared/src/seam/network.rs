@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
+use super::accepted::Accepted;
 use super::dns::{Dns, Resolver};
 
 /// A byte stream in both directions.
@@ -103,7 +104,7 @@ impl Listener for TcpAcceptor {
         Box::pin(async move {
             let (stream, address) = self.0.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(stream) as Stream, address.to_string()))
+            Ok((Box::new(Accepted::new(stream)) as Stream, address.to_string()))
         })
     }
 

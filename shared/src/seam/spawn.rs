@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::simulation;
@@ -12,6 +13,8 @@ use super::simulation;
 pub enum Spawner {
     /// Tasks on the tokio runtime, blocking work on its thread pool.
     Threads,
+    /// Like `Threads`, for a process with several runtimes: tasks run on this one, whoever starts them.
+    On(&'static Handle),
     /// Tasks on the tokio runtime, blocking work in the calling task. For deterministic simulations, which may also let the
     /// work take simulated time.
     Inline,
@@ -25,7 +28,20 @@ impl Spawner {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        tokio::spawn(future)
+        match self {
+            Self::On(runtime) => runtime.spawn(future),
+            Self::Threads | Self::Inline => tokio::spawn(future),
+        }
+    }
+
+    /// Runs `future` in the calling task. Tasks that a library starts in it run where those of [`Self::spawn`] do.
+    pub async fn scope<F: Future>(self, future: F) -> F::Output {
+        let mut future = std::pin::pin!(future);
+        std::future::poll_fn(|context| {
+            let _entered = if let Self::On(runtime) = self { Some(runtime.enter()) } else { None };
+            future.as_mut().poll(context)
+        })
+        .await
     }
 
     /// Runs work that may block, such as disk reads and fsync, without blocking other tasks. A panic of `work` reaches the caller.
@@ -42,7 +58,7 @@ impl Spawner {
                 self.pause(pauses.after).await;
                 value
             }
-            Self::Threads => {
+            Self::Threads | Self::On(_) => {
                 #[expect(clippy::disallowed_methods, reason = "this is the seam")]
                 let task = tokio::task::spawn_blocking(work);
                 match task.await {
