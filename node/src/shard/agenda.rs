@@ -72,6 +72,9 @@ pub struct Envelope {
     /// The same for all messages that follow from one command or timer; see [`super::chains`]. Earlier releases name none.
     #[serde(default, deserialize_with = "number_or_none", skip_serializing_if = "Option::is_none")]
     pub chain: Option<u64>,
+    /// How many of the steps that led to it have borrowed; see [`super::chains`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loans: Option<u32>,
     /// The span of the command that sent it, if that is recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
@@ -126,6 +129,8 @@ pub struct Sending<'a> {
     pub left: Option<u32>,
     /// That of the message that is decided. Without one, a chain begins.
     pub chain: Option<u64>,
+    /// Those of the message that is decided.
+    pub loans: Option<u32>,
     /// Number of shards in the cluster.
     pub shards: u16,
     pub trace: Option<Traceparent>,
@@ -154,6 +159,7 @@ impl Sending<'_> {
                 answers: false,
                 left: if is_own(message) { own_share } else { share },
                 chain: Some(self.chain()),
+                loans: self.loans,
                 traceparent: self.traceparent(),
             })
         });
@@ -176,6 +182,7 @@ impl Sending<'_> {
             answers: true,
             left: question.left.saturating_sub(1),
             chain: Some(self.chain()),
+            loans: self.loans,
             traceparent: self.traceparent(),
         };
         self.row(&envelope, 0)
@@ -427,7 +434,7 @@ mod tests {
     fn envelopes_are_read_and_written_as_they_were_first() {
         let traced =
             SHORT.replace(":7}", r#":7,"traceparent":"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}"#);
-        let forked = SHORT.replace(":7}", r#":7,"chain":18446744073709551615}"#);
+        let forked = SHORT.replace(":7}", r#":7,"chain":18446744073709551615,"loans":2}"#);
         for text in [ENVELOPE, SHORT, &traced, &forked] {
             assert_eq!(Envelope::read(text.as_bytes()).unwrap().write(), text);
         }
@@ -452,6 +459,7 @@ mod tests {
                 time_micros: 1,
                 left: Some(left),
                 chain: None,
+                loans: None,
                 shards: 1,
                 trace: None,
             };

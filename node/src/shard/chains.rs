@@ -15,6 +15,8 @@ use super::agenda::CAUSED_MAX;
 const CHAINS_MAX: usize = 16_384;
 /// Messages that a node lends to one chain: ten for each subscriber of a full topic.
 const LENT_MAX: u32 = 100_000;
+/// Steps that may borrow one after the other. Messages carry their number, so a loop ends even if it is too slow to be remembered.
+pub(super) const LOANS_MAX: u32 = 10_000;
 
 /// Counts by chain, in two generations. A count that is forgotten, as in a restart, only lets a loop run longer.
 #[derive(Debug, Default)]

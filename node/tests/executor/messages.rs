@@ -367,4 +367,18 @@ async fn a_message_borrows_what_its_share_lacks_until_its_chain_has_had_too_much
     stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
     stage.apply_all().await;
     assert_eq!(stage.counter("a").await.unwrap().0, 3, "a loop that has ended does not begin again");
+    assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 9, "repaired code has its share");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_no_node_remembers_ends_after_ten_thousand_loans() {
+    let stage = stage_with(reacting(10)).await;
+    receive(&stage, 0, 1, &addition(r#""chain":1,"loans":9999,"answer":"add","#));
+    receive(&stage, 1, 2, &addition(r#""chain":2,"loans":10000,"answer":"add","#));
+    stage.apply_all().await;
+    let parked = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap();
+    stage.errands().discard(&parked[0].0, &parked[0].1).unwrap();
+    stage.apply_all().await;
+    let loans: Vec<_> = sent(&stage).await.iter().map(|(_, message)| message.loans).collect();
+    assert_eq!(loans, [Some(10_000); 12], "ten messages and two answers");
 }

@@ -14,6 +14,7 @@ use super::{Draft, Executor, Loaded};
 use crate::entity::{self, erased};
 use crate::record::{Agenda, AgendaChange, MessageNumber, Outcome, Received, Record, Status};
 use crate::shard::agenda::{self, Envelope, Sending};
+use crate::shard::chains::LOANS_MAX;
 use crate::shard::command::{Action, Command, Errand};
 use crate::shard::decide::{Verdict, View};
 use crate::shard::in_flight::Decided;
@@ -183,6 +184,7 @@ impl Executor {
             time_micros,
             left: None,
             chain: envelope.chain,
+            loans: envelope.loans,
             shards,
             trace: command.trace(),
         };
@@ -191,16 +193,21 @@ impl Executor {
         std::iter::once(settled).chain(told).collect()
     }
 
-    /// Counts a message that forks, or that sends more than its share. One too many loses its budget, and so is parked. It leaves
-    /// its chain too, or a retry would borrow again once the counts are forgotten.
+    /// Counts a message that forks, or that sends more than its share. One too many is left with too little, and so is parked.
+    /// It is marked, or its retry or its answer would borrow again once the counts are forgotten.
     pub(super) fn charge_chain(&self, command: &mut Command, sent: usize) {
         let Some(envelope) = command.errand.as_mut().and_then(|errand| errand.envelope.as_mut()) else { return };
         let (is_fork, lacking) = (envelope.answer.is_some() && sent > 0, (sent as u32).saturating_sub(envelope.left));
         let Some(chain) = envelope.chain.filter(|_| is_fork || lacking > 0) else { return };
-        if self.shard.residency.chains.lock().admit(chain, is_fork, lacking) {
-            envelope.left += lacking;
-        } else {
-            (envelope.left, envelope.chain) = (0, None);
+        let loans = envelope.loans.unwrap_or(0);
+        if lacking > 0 && loans >= LOANS_MAX {
+            return;
+        }
+        match (self.shard.residency.chains.lock().admit(chain, is_fork, lacking), lacking) {
+            (true, 0) => {}
+            (true, _) => (envelope.left, envelope.loans) = (sent as u32, Some(loans + 1)),
+            (false, 0) => (envelope.left, envelope.loans) = (0, Some(LOANS_MAX)),
+            (false, _) => envelope.loans = Some(LOANS_MAX),
         }
     }
 
@@ -222,6 +229,7 @@ impl Executor {
             time_micros,
             left: envelope.map(|envelope| envelope.left),
             chain: envelope.and_then(|envelope| envelope.chain),
+            loans: envelope.and_then(|envelope| envelope.loans),
             shards: self.config.shards,
             trace: command.trace(),
         };
