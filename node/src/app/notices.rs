@@ -45,7 +45,7 @@ impl Notices {
     pub(super) fn of_clock(&self, correction: &clocks::Correction) {
         let correction = correction.clone();
         self.0.lock().push(Box::new(move || {
-            let seconds = correction.load(Ordering::Relaxed) / 1_000_000;
+            let seconds = correction.ahead_micros.load(Ordering::Relaxed) / 1_000_000;
             let way = if seconds > 0 { "behind" } else { "ahead" };
             (seconds != 0).then(|| format!("its clock is {} s {way}; it goes by those of the others", seconds.abs()))
         }));
