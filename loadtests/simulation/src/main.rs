@@ -16,6 +16,9 @@ use berth_simulation::{command, planted, simulate_plan};
 use clap::Parser;
 use parking_lot::Mutex;
 use serde_json::json;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -48,6 +51,9 @@ struct Arguments {
     /// Writes the trace of every seed to `<directory>/<seed>.<1 or 2>`.
     #[arg(long)]
     traces: Option<PathBuf>,
+    /// Prints what the hosts log, such as `berth_node=debug,openraft=info`. Meant for one seed.
+    #[arg(long, value_name = "FILTER")]
+    log: Option<Targets>,
 }
 
 /// Bugs to plant.
@@ -74,6 +80,14 @@ fn main() -> ExitCode {
     if cfg!(not(debug_assertions)) {
         eprintln!("released programs cannot be simulated: build this one with --profile simulation");
         return ExitCode::FAILURE;
+    }
+    if let Some(filter) = arguments.log.clone() {
+        let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+        let simulated_time: fn(&mut Writer<'_>) -> std::fmt::Result =
+            |line| write!(line, "{:.3}", turmoil::sim_elapsed().unwrap_or_default().as_secs_f64());
+        // Turmoil's span names the host.
+        let filter = filter.with_target("turmoil", tracing::Level::INFO);
+        tracing_subscriber::registry().with(lines.with_timer(simulated_time)).with(filter).init();
     }
     if let Some(Bugs(bugs)) = &arguments.planted {
         return prove(bugs, &arguments);

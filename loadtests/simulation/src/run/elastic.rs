@@ -236,6 +236,11 @@ impl Run<'_> {
             if self.sim.elapsed() > until {
                 let staying: Vec<usize> = self.leaving.borrow().iter().copied().collect();
                 let wrong = self.unrested();
+                for report in &self.reports {
+                    for ReplicaReport { shard, owns, voters, learners, .. } in &report.replicas {
+                        tracing::info!(node = ?report.node, %shard, owns, ?voters, ?learners, "not at rest");
+                    }
+                }
                 let what = format!("of the nodes {staying:?} not all leave, or shards are elsewhere: {wrong:?}");
                 return Err(Violation::new("comes to rest", what));
             }
