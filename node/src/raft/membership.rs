@@ -67,6 +67,7 @@ impl<R: Runtime> RaftGroup<R> {
             configurations: membership.get_joint_config().iter().map(|voters| nodes_of(membership, voters)).collect(),
             learners: nodes_of(membership, &learners),
             is_committed: metrics.membership_config.log_id() == metrics.committed_membership_config.log_id(),
+            changed: metrics.membership_config.log_id().as_ref().map_or(0, openraft::LogId::index),
             last: metrics.last_log_index.unwrap_or_default(),
             followers: others.map(|(replica, member)| (member.node, follower(*replica))).collect(),
         };
@@ -330,6 +331,7 @@ mod tests {
             configurations: vec![set(&[1, 2, 3])],
             learners: set(&[4, 5, 6]),
             is_committed: true,
+            changed: 1,
             last: LAST,
             followers: (2..=6).map(|node| (NodeId(node), follower)).collect(),
         }

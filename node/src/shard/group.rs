@@ -55,6 +55,8 @@ pub struct Observed {
     pub learners: BTreeSet<NodeId>,
     /// True if this membership is committed. It cannot be changed before that.
     pub is_committed: bool,
+    /// The entry that holds this membership.
+    pub changed: LogIndex,
     /// The last entry of the leader's log.
     pub last: LogIndex,
     /// All members but the leader.

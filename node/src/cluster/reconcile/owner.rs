@@ -296,10 +296,13 @@ impl Track {
         let members = observed.followers.iter().map(|(node, follower)| {
             let since = *self.members.entry(*node).or_insert(now);
             let heard = follower.answered.map_or(since, |answered| answered.max(since));
+            // A former member that is added again may be deleting its replica, and would be a voter without one for ever. It
+            // keeps the replica once it has the entry that added it (see `departing`), so until then it has not caught up.
+            let stays = observed.is_voter(*node) || follower.matched >= Some(observed.changed);
             (
                 *node,
                 step::Member {
-                    behind: observed.behind(*node).unwrap_or(u64::MAX),
+                    behind: observed.behind(*node).filter(|_| stays).unwrap_or(u64::MAX),
                     silent: now.since(heard),
                     age: now.since(since),
                 },
@@ -378,4 +381,32 @@ async fn ask<T: serde::de::DeserializeOwned>(
     let deadline = seams.clock.now() + time;
     let answer = peers.call(node, Class::Control, payload, deadline).await.map_err(|error| error.to_string())?;
     peer::decode(&answer).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::group::Follower;
+
+    #[test]
+    fn a_learner_gets_no_vote_before_it_has_the_entry_that_added_it() {
+        let now = BootInstant(0);
+        let planned @ [owner, voter, learner] = [1, 2, 3].map(NodeId);
+        let next_at = |matched| {
+            let follower = |matched| Follower { matched: Some(matched), answered: Some(now) };
+            let observed = Observed {
+                term: 2,
+                configurations: vec![[owner, voter].into()],
+                learners: [learner].into(),
+                is_committed: true,
+                changed: 90,
+                last: 95,
+                followers: [(voter, follower(95)), (learner, follower(matched))].into(),
+            };
+            let mut track = Track { term: 2, members: BTreeMap::new(), running: None, not_before: now, failures: 0 };
+            track.next(owner, &observed, &planned, (&planned.into(), Memory::new(now).turns), now)
+        };
+        assert_eq!(next_at(89), Next::Do(Step::CatchUp(learner)));
+        assert_eq!(next_at(90), Next::Do(Step::Promote { node: learner, voters: planned.into() }));
+    }
 }
