@@ -212,13 +212,13 @@ class Segment:
             await transfers.start(TRANSFER_RATE)
             await asyncio.sleep(CALM_SECONDS)
             await self.make_faults()
-            well = await self.until_well() if not self.spoils else None
+            well = await self.until_well()
             if well is not None:
                 await asyncio.sleep(CALM_SECONDS)
             transfers.stop()
             await self.load.stop()
             self.check_shares(well)
-            await transfers.verify(must_end=not self.spoils)
+            await transfers.verify()
             self.result.transfers = len(transfers.made)
             await self.verify()
         finally:
@@ -231,10 +231,6 @@ class Segment:
                 await self.load.stop()
             self.load.close()
         return self.result
-
-    @property
-    def spoils(self):
-        return any(row.spoils for row in self.rows)
 
     @property
     def shards(self):
@@ -268,7 +264,7 @@ class Segment:
 
     def begun(self):
         """Starts the check that every shard soon takes writes, even during the fault, if the cluster must survive it."""
-        if self.takeover is None and self.outlives and not self.spoils:
+        if self.takeover is None and self.outlives:
             begin = time.monotonic()
             self.takeover = asyncio.create_task(self.trial.until_recovered(self.load, self.shards, begin))
 
@@ -313,8 +309,7 @@ class Segment:
         found, tally = await asyncio.to_thread(histories.check, load.operations, logs, load.retries)
         second, result.ordered = await asyncio.to_thread(linear.check, load.operations, logs)
         trial.violations += found + second + histories.check_clusters(load.operations)
-        if not self.spoils:
-            await trial.until_hashes_agree()
+        await trial.until_hashes_agree()
         trial.check_disks()
         trial.cluster.check_alive()
         trial.remember(logs)
@@ -425,7 +420,7 @@ async def one_cluster(options, network, library, number, deck, report, results):
             may_pair = deck.chance.random() < options.pairs and not options.row
             segment = Segment(trial, deck.draw(trial.cluster.shape, may_pair), results.faults + 1)
             is_of_use = await conclude(segment, report, results)
-            if not is_of_use or segment.spoils or not is_wanted(options, results):
+            if not is_of_use or not is_wanted(options, results):
                 break
         if not trial.cluster.keeps_disks:
             await trial.check_remembered()

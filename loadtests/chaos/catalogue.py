@@ -87,7 +87,7 @@ def table():
     lines = []
     for row in ROWS.values():
         needs = ", ".join(NEEDS[need][1] for need in row.needs) or "namespaces"
-        outlives = "no" if row.nodes > 9 or row.gateways > 9 or row.spoils else "yes"
+        outlives = "no" if row.nodes > 9 or row.gateways > 9 else "yes"
         cells = [str(NUMBERED[row.name]), f"`{row.name}`", row.fault, row.made, row.outcome, outlives, needs]
         lines.append(f"| {' | '.join(cells)} |\n")
     return HEAD + "".join(lines) + FOOT

@@ -159,11 +159,8 @@ async def clock_and_failover(scene):
 @row(
     "clock-far-ahead", "clocks",
     made="a node's wall clock is an hour ahead while an owner dies with kill -9 (`faults.c`)",
-    outcome=(
-        "A shard may take over that time; then commands without a client's key are refused there, and nothing is executed "
-        "twice."
-    ),
-    nodes=1, needs=SHIM, mixes=False, least=0.0, spoils=True,
+    outcome="The node goes by the time of the others; its shards take commands as before.",
+    nodes=1, needs=SHIM, mixes=False,
 )
 async def clock_far_ahead(scene):
     """A node takes over whose clock is an hour ahead."""

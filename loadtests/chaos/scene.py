@@ -31,7 +31,6 @@ class Row:
     least: float = 0.5
     needs: tuple = ()
     mixes: bool = True  # whether it may overlap with another fault
-    spoils: bool = False  # whether the cluster is unusable afterwards, so that only safety is checked
 
     def outlives(self, shape):
         """True if a cluster of this shape must serve during the fault."""

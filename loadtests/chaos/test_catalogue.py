@@ -257,7 +257,7 @@ class TheCatalogue(unittest.TestCase):
                 if len(rows) == 2:
                     self.assertLessEqual(sum(row.nodes for row in rows), nodes)
                     self.assertLess(sum(row.gateways for row in rows), shape.gateways)
-                    self.assertTrue(all(row.mixes and not row.spoils for row in rows))
+                    self.assertTrue(all(row.mixes for row in rows))
             self.assertGreater(pairs, 30)
 
     def test_what_takes_a_majority_is_not_outlived(self):
@@ -266,7 +266,6 @@ class TheCatalogue(unittest.TestCase):
         self.assertFalse(ROWS["all-gateways-kill"].outlives(self.wide))
         for row in ROWS.values():
             self.assertFalse(row.mixes and ALL in (row.nodes, row.gateways), row.name)
-            self.assertFalse(row.mixes and row.spoils, row.name)
             self.assertTrue(set(row.needs) <= set(catalogue.NEEDS), row.name)
 
 

@@ -13,11 +13,11 @@ sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 from chaos import timers, transfers  # noqa: E402
 
 
-def found(phase, payer, payee, must_end=True, acknowledged=True, to="b"):
+def found(phase, payer, payee, acknowledged=True, to="b"):
     """Checks a transfer of 10 cents, after which the two balances have changed by so much."""
     balances = {"a": transfers.PAID_IN_CENTS + payer, "b": transfers.PAID_IN_CENTS + payee}
     made = [transfers.Transfer("t", "a", to, 10, acknowledged, phase)]
-    return {violation.check for violation in transfers.check(made, balances, must_end)}
+    return {violation.check for violation in transfers.check(made, balances)}
 
 
 class Money(unittest.TestCase):
@@ -33,14 +33,14 @@ class Money(unittest.TestCase):
     def test_transfers_must_end(self):
         self.assertEqual(found("depositing", -10, 0), {"pending"})
 
-    def test_money_may_be_under_way_in_a_spoilt_cluster(self):
+    def test_money_may_be_under_way_while_a_transfer_is_pending(self):
         for changes in ((0, 0), (-10, 0), (-10, 10)):
-            self.assertEqual(found("withdrawing", *changes, must_end=False), set())
-        self.assertEqual(found("withdrawing", -20, 0, must_end=False), {"money"})
+            self.assertEqual(found("withdrawing", *changes), {"pending"})
+        self.assertEqual(found("withdrawing", -20, 0), {"pending", "money"})
 
     def test_acknowledged_transfers_must_exist(self):
-        self.assertEqual(found(None, 0, 0, must_end=False), {"lost"})
-        self.assertEqual(found(None, 0, 0, must_end=False, acknowledged=False), set())
+        self.assertEqual(found(None, 0, 0), {"pending", "lost"})
+        self.assertEqual(found(None, 0, 0, acknowledged=False), {"pending"})
 
 
 class Timers(unittest.TestCase):

@@ -33,13 +33,13 @@ class Transfer:
     phase: str | None = None  # at the last read; None if there was no such entity
 
 
-def check(transfers: list[Transfer], balances: dict[str, int], must_end: bool = True) -> list[Violation]:
+def check(transfers: list[Transfer], balances: dict[str, int]) -> list[Violation]:
     """Each account has what the completed transfers say, so the sum is what was paid in. The balances are read after the phases: a
     transfer that had not ended may have moved its money since. Pure."""
     found = [Violation("lost", f"{one} does not exist") for one in transfers if one.acknowledged and one.phase is None]
     pending = [one for one in transfers if one.phase not in ENDED]
     completed = [one for one in transfers if one.phase == "completed"]
-    if pending and must_end:
+    if pending:
         found.append(Violation("pending", f"{len(pending)} transfers have not ended in time, such as {pending[:3]}"))
     found += [Violation("money", f"{one} has paid to no account") for one in completed if one.payee not in balances]
     for account, cents in balances.items():
@@ -141,10 +141,10 @@ class Transfers:
         if self.pump is not None:
             self.pump.cancel()
 
-    async def verify(self, must_end: bool = True) -> None:
-        """Stops the load, waits for the end of all transfers if they must end, and adds violations to the trial."""
+    async def verify(self) -> None:
+        """Stops the load, waits for the end of all transfers, and adds violations to the trial."""
         self.stop()
-        deadline, waiting, balances = time.monotonic() + END_SECONDS_MAX * must_end, self.made, {}
+        deadline, waiting, balances = time.monotonic() + END_SECONDS_MAX, self.made, {}
 
         async def read_phase(transfer: Transfer) -> None:
             transfer.phase = (await self.caller.get(f"transfer/{transfer.name}")).get("state", {}).get("phase")
@@ -164,8 +164,8 @@ class Transfers:
                 break
             await asyncio.sleep(RETRY_SECONDS)
         await for_each(self.accounts, read_balance)
-        self.trial.violations += check(self.made, balances, must_end)
-        if must_end and not self.count("completed"):
+        self.trial.violations += check(self.made, balances)
+        if not self.count("completed"):
             self.trial.add("harness", "no transfer was completed, so nothing was tested")
 
     def count(self, phase: str) -> int:

@@ -29,8 +29,9 @@ fn a_few_seeds_keep_all_promises() {
 }
 
 /// Each revealed a bug. In the first a starting node was drained, and ended before it had opened its replicas. In the second a
-/// leaving node led a group during a membership change, which was never finished.
-const SHOWED_SOMETHING: [u64; 2] = [22, 1180];
+/// leaving node led a group during a membership change, which was never finished. In the third a node became a voter while
+/// it deleted its replica.
+const SHOWED_SOMETHING: [u64; 3] = [22, 1180, 3_200_916];
 
 #[test]
 fn seeds_that_showed_something_keep_all_promises() {

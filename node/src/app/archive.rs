@@ -50,7 +50,9 @@ impl Node {
     pub(super) fn archive(&self, context: &NodeContext, archives: &Archives) {
         let Some(archive) = &archives.written else { return };
         let founded = archives.started.filter(|_| context.identity.record().is_some());
-        let lag = Arc::new(Lag::new(context.shard_table.clone(), founded, self.seams.clone()));
+        // By a clock that is far ahead, history would be pruned early.
+        let seams = super::clocks::corrected(&self.seams, &context.clock_correction);
+        let lag = Arc::new(Lag::new(context.shard_table.clone(), founded, seams.clone()));
         super::observe::archive(&self.metrics, &lag);
         context.notices.of_archive(&lag);
         let writer = Writer {
@@ -65,7 +67,7 @@ impl Node {
             key_lifetime: self.config.shard.key_lifetime.0,
             interval: self.config.archive.interval.0,
             keep: self.config.archive.keep.0,
-            seams: self.seams.clone(),
+            seams,
         };
         self.while_running(writer.run());
     }

@@ -171,6 +171,7 @@ impl Node {
             }
             self.mark(&context, Identity::accept_address).await?;
         }
+        self.while_running(clocks::watch(context.clone(), self.seams.clone()));
         self.take_up(&context).await?;
         let Some(()) = self.shutdown.run_until_cancelled(self.found(&context, &archives)).await.transpose()? else {
             return Ok(());
@@ -185,7 +186,6 @@ impl Node {
         let (disk, reserve) = (Arc::downgrade(&self.disk), self.config.store.reserve.0);
         self.while_running(disk_space::watch(context.clone(), disk, reserve, self.seams.clone()));
         self.while_running(conflicts::watch(context.clone(), self.seams.clone()));
-        self.while_running(clocks::watch(context.clone(), self.seams.clone()));
         self.reconcile(&context);
         self.while_running(self.become_ready(&context));
         self.shutdown.cancelled().await;
