@@ -189,8 +189,10 @@ impl Replicas {
         self.parts.shard_table.remove(shard);
         hosted.shard.waiting().close();
         self.parts.groups.stop(shard, &*hosted.group).await;
+        // A snapshot is in the store before the log knows of it.
+        let applied = hosted.shard.machine().head().applied;
         drop(hosted);
-        let ours = self.parts.journal.log_state(shard).last;
+        let ours = self.parts.journal.log_state(shard).last.max(applied);
         if ours > Some(last) {
             tracing::info!(%shard, ?ours, ?last, "keeping a replica: its shard was assigned to this node again");
             self.open_claimed(shard, &[], false).await?;
