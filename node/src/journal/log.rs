@@ -155,7 +155,20 @@ impl Log {
 
     /// Preallocates some more of a new segment, and creates its file if there is none.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
-        self.fill(FILLED_BYTES, 0)?;
+        if self.segments.next().is_some() {
+            self.fill(FILLED_BYTES, 0)?;
+        } else if let Err(error) = self.add_file() {
+            // Descriptors may have run out for a moment. Nothing rests on the file yet, and each try begins it anew, so this is
+            // fatal only once a batch needs it.
+            tracing::debug!(%error, "cannot create the next segment of the journal yet");
+        }
+        Ok(())
+    }
+
+    fn add_file(&mut self) -> io::Result<()> {
+        let number = self.files.len() as u32;
+        self.files.push(self.disk.create_plain(&file_name(&self.name, number), &[])?);
+        self.segments.add_free(number, self.disk.segment_bytes());
         Ok(())
     }
 
@@ -163,9 +176,7 @@ impl Log {
     /// whether it is fully preallocated.
     fn fill(&mut self, step: u64, bytes_min: u64) -> io::Result<bool> {
         let Some(next) = self.segments.next() else {
-            let number = self.files.len() as u32;
-            self.files.push(self.disk.create_plain(&file_name(&self.name, number), &[])?);
-            self.segments.add_free(number, self.disk.segment_bytes());
+            self.add_file()?;
             return Ok(false);
         };
         next.bytes = next.bytes.max(bytes_min);
@@ -182,4 +193,23 @@ impl Log {
 
 pub(super) fn file_name(name: &str, number: u32) -> String {
     format!("{name}.{number}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Faults, SimulatedDisk};
+
+    #[test]
+    fn a_segment_that_cannot_be_created_is_an_error_only_when_it_is_needed() {
+        let disk = SimulatedDisk::new();
+        let mut log = Log::create(disk.share(), "log", 1, BTreeMap::new()).unwrap();
+        disk.set_faults(Faults { write: Some(io::ErrorKind::Other), ..Faults::default() });
+        log.prepare().unwrap();
+        assert!(log.is_to_prepare() && log.files().len() == 1);
+        assert!(log.begin_segment(1).is_err());
+        disk.set_faults(Faults::default());
+        log.prepare().unwrap();
+        assert_eq!(log.files().len(), 2);
+    }
 }
