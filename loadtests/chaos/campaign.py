@@ -213,8 +213,7 @@ class Segment:
             await asyncio.sleep(CALM_SECONDS)
             await self.make_faults()
             well = await self.until_well()
-            if well is not None:
-                await asyncio.sleep(CALM_SECONDS)
+            await asyncio.sleep(CALM_SECONDS)
             transfers.stop()
             await self.load.stop()
             self.check_shares(well)
@@ -289,8 +288,7 @@ class Segment:
         """Checks that enough requests were answered, because a dead cluster contradicts nothing."""
         result, load = self.result, self.load
         calm = [o for o in load.operations if load.started <= o.invoked < self.began]
-        if well is not None:
-            calm += [o for o in load.operations if o.invoked >= well]
+        calm += [o for o in load.operations if o.invoked >= well]
         meanwhile = [o for o in load.operations if self.began <= o.invoked < self.ended]
         result.calm_share, result.fault_share = share(calm), share(meanwhile)
         for flaw in shares_missing(len(calm), result.calm_share, result.fault_share, self.least()):
@@ -420,7 +418,7 @@ async def one_cluster(options, network, library, number, deck, report, results):
             may_pair = deck.chance.random() < options.pairs and not options.row
             segment = Segment(trial, deck.draw(trial.cluster.shape, may_pair), results.faults + 1)
             is_of_use = await conclude(segment, report, results)
-            if not is_of_use or not is_wanted(options, results):
+            if not is_of_use or any(scene.leaves_damage for scene in segment.scenes) or not is_wanted(options, results):
                 break
         if not trial.cluster.keeps_disks:
             await trial.check_remembered()

@@ -59,6 +59,7 @@ class Scene:
         self.busy, self.when_begun = busy, when_begun
         self.began = self.ended = None
         self.effects, self.has_acted = [], True
+        self.leaves_damage = False  # whether a node runs on a disk that may be damaged
 
     # ---- Timing
 
@@ -179,6 +180,7 @@ class Scene:
         node.is_doomed = False
         if may_refuse:
             self.found("took its disk")
+            self.leaves_damage = True
 
     async def come_back_empty(self, node):
         await asyncio.to_thread(node.wipe)
