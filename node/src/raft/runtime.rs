@@ -1,5 +1,8 @@
-//! openraft's runtime: tokio's tasks, timers and channels, with a clock that includes suspended time. Its functions are static,
-//! so a type selects between the system and a simulation.
+//! openraft's runtime: tokio's tasks and timers, channels that are cheap for many small groups, and a clock that includes
+//! suspended time. Its functions are static, so a type selects between the system and a simulation.
+
+mod queue;
+mod watch;
 
 use std::fmt;
 use std::future::Future;
@@ -7,7 +10,7 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
-use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioWatch};
+use openraft_rt_tokio::{TokioMutex, TokioOneshot};
 
 use berth_shared::seam::clock::{BootInstant, system_now};
 use berth_shared::seam::simulation;
@@ -96,8 +99,8 @@ impl<S: Source> AsyncRuntime for TokioRuntime<S> {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = S::Rng;
-    type Mpsc = TokioMpsc;
-    type Watch = TokioWatch;
+    type Mpsc = queue::Queue;
+    type Watch = watch::Watch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -187,5 +190,65 @@ impl<S> Sub<Self> for Instant<S> {
 impl<S> SubAssign<Duration> for Instant<S> {
     fn sub_assign(&mut self, duration: Duration) {
         self.0 = self.0 - duration;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Context, Poll, Wake};
+
+    use super::*;
+
+    /// Polls futures by hand, and counts its wake-ups.
+    pub(super) struct Task(AtomicUsize);
+
+    impl Task {
+        pub(super) fn new() -> Arc<Self> {
+            Arc::new(Self(AtomicUsize::new(0)))
+        }
+
+        pub(super) fn poll<F: Future>(self: &Arc<Self>, future: F) -> Poll<F::Output> {
+            pin!(future).poll(&mut Context::from_waker(&self.clone().into()))
+        }
+
+        pub(super) fn woken(&self) -> usize {
+            self.0.load(Ordering::Relaxed)
+        }
+    }
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_channels_pass_the_librarys_own_tests() {
+        type Suite = openraft_rt::testing::Suite<SimulatedRuntime>;
+        Suite::test_mpsc_recv_empty().await;
+        Suite::test_mpsc_recv_channel_closed().await;
+        Suite::test_mpsc_weak_sender_wont_prevent_channel_close().await;
+        Suite::test_mpsc_weak_sender_upgrade().await;
+        Suite::test_mpsc_send().await;
+        Suite::test_mpsc_send_to_closed_channel().await;
+        Suite::test_mpsc_backpressure().await;
+        Suite::test_watch_init_value().await;
+        Suite::test_watch_overwrite_init_value().await;
+        Suite::test_watch_send_error_no_receiver().await;
+        Suite::test_watch_send_if_modified().await;
+        Suite::test_watch_wait_until_ge().await;
+        Suite::test_watch_wait_until().await;
+        Suite::test_watch_changed_marks_as_seen().await;
+        Suite::test_watch_borrow_and_update_marks_seen().await;
+        Suite::test_watch_changed_returns_immediately_when_unseen().await;
+        Suite::test_watch_multiple_borrow_then_changed().await;
+        Suite::test_watch_wait_loop_pattern().await;
+        Suite::test_watch_multiple_receivers().await;
+        Suite::test_watch_subscribe().await;
+        Suite::test_watch_send_if_different().await;
+        Suite::test_watch_send_if_greater().await;
     }
 }
