@@ -1,6 +1,7 @@
 //! Coalesces appends. After every commit the library sends an append without entries, only to tell a member the commit index;
 //! under load that doubles the number of appends. The next entries carry the commit index too, so an empty append waits for
-//! them briefly, and is dropped when they come.
+//! them briefly, and is dropped when they come. The waits of all groups of a node end at the same moments, so that their empty
+//! appends leave together, and wake the member once.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,18 +11,20 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{Fuse, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 
-use berth_shared::seam::Spawner;
+use berth_shared::seam::{BootInstant, Seams};
 
 use super::{Runtime, Types};
 
-/// Delay after which a member learns of a commit that no entries follow.
-const LINGER: Duration = Duration::from_millis(20);
+/// Interval between the moments at which members learn of commits that no entries follow.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum wait for entries.
+const LINGER_MIN: Duration = Duration::from_millis(10);
 
 /// Appends to one member, in order, without those that a later one supersedes.
 pub(super) struct Coalesced<S, R: Runtime> {
     requests: Fuse<S>,
     held: Option<Held<R>>,
-    spawner: Spawner,
+    seams: Seams,
 }
 
 struct Held<R: Runtime> {
@@ -31,9 +34,14 @@ struct Held<R: Runtime> {
 }
 
 impl<S: Stream, R: Runtime> Coalesced<S, R> {
-    pub(super) fn new(requests: S, spawner: Spawner) -> Self {
-        Self { requests: requests.fuse(), held: None, spawner }
+    pub(super) fn new(requests: S, seams: Seams) -> Self {
+        Self { requests: requests.fuse(), held: None, seams }
     }
+}
+
+/// Time from `now` until an empty append is sent.
+fn linger(now: BootInstant) -> Duration {
+    BootInstant((now + LINGER_MIN).0.next_multiple_of(INTERVAL.as_nanos() as u64)).since(now)
 }
 
 impl<S, R> Stream for Coalesced<S, R>
@@ -58,7 +66,8 @@ where
                 Poll::Ready(None) => return Poll::Ready(this.held.take().map(|held| held.request)),
                 Poll::Pending => {
                     let Some(held) = &mut this.held else { return Poll::Pending };
-                    let until = held.until.get_or_insert_with(|| Box::pin(this.spawner.sleep(LINGER)));
+                    let Seams { spawner, clock, .. } = &this.seams;
+                    let until = held.until.get_or_insert_with(|| Box::pin(spawner.sleep(linger(clock.now()))));
                     std::task::ready!(until.as_mut().poll(context));
                     return Poll::Ready(this.held.take().map(|held| held.request));
                 }
@@ -100,7 +109,7 @@ mod tests {
         let requests = futures_util::stream::unfold(receiver, |mut receiver| async move {
             receiver.recv().await.map(|request| (request, receiver))
         });
-        (sender, Coalesced::new(Box::pin(requests), Spawner::Inline))
+        (sender, Coalesced::new(Box::pin(requests), Seams::simulated(1)))
     }
 
     /// Number of entries and commit index of the next append, and its delay in milliseconds.
@@ -123,6 +132,13 @@ mod tests {
         assert_eq!(next(&mut coalesced).await, Some((0, 3, 20)), "the newest of those that nothing follows");
         sender.send(append(3, 1, 3)).unwrap();
         assert_eq!(next(&mut coalesced).await, Some((1, 3, 0)));
+    }
+
+    #[test]
+    fn commits_of_different_moments_are_told_together() {
+        let at = |millis: u64| BootInstant(millis * 1_000_000);
+        let told = [991, 1000, 1010, 1011].map(|millis| at(millis) + linger(at(millis)));
+        assert_eq!(told, [at(1020), at(1020), at(1020), at(1040)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -133,10 +133,15 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Link<R> {
     {
         Box::pin(async move {
             let (route, class) = (&self.route, self.class);
+            if class == Class::Control {
+                // A heartbeat is the only request of its stream.
+                let sent = input.then(move |request| route.begin_append(request, class));
+                return Ok(Box::pin(sent.then(Sending::finish)) as BoxStream<'s, _>);
+            }
             // Requests wait for connection and room in order, and each is queued on the connection in its turn, so they
             // arrive in order. A failure is an item too: the library pauses before it makes a request, and would never do so
             // if none was polled.
-            let requests = Coalesced::<_, R>::new(input, route.network.seams.spawner);
+            let requests = Coalesced::<_, R>::new(input, route.network.seams.clone());
             let sent = requests.then(move |request| route.begin_append(request, class)).map(Sending::finish);
             let answers = sent.buffered(PIPELINE_MAX).scan(false, |over, answer| {
                 let this_one = (!*over).then_some(answer);
