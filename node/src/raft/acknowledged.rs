@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use berth_shared::ids::{ReplicaId, Term};
@@ -68,7 +69,7 @@ impl Acknowledged {
             _ => None,
         };
         let majority = |voters: &BTreeSet<u64>| {
-            let mut times: Vec<Option<BootInstant>> = voters.iter().map(sent).collect();
+            let mut times: SmallVec<[Option<BootInstant>; 5]> = voters.iter().map(sent).collect();
             times.sort_unstable();
             // No answer sorts first, so a majority is at or above the one in the middle, the lower of two.
             *times.get((times.len().checked_sub(1)?) / 2)?

@@ -30,7 +30,10 @@ use super::leadership::Leadership;
 use super::membership::meet;
 use super::message::Vote;
 use super::needed::Needed;
-use super::{Callback, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on, node_of, nodes_of};
+use super::{
+    Callback, ELECTION_TIMEOUT_MIN, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on, node_of,
+    nodes_of,
+};
 use crate::journal::Journal;
 use crate::record::Batch;
 use crate::shard::Shard;
@@ -244,6 +247,11 @@ impl<R: Runtime> RaftGroup<R> {
 
 impl<R: Runtime> Paced for RaftGroup<R> {
     fn pulse(&self, now: BootInstant, heartbeat: bool, connected: &[NodeId]) {
+        // Between heartbeats nothing is due for a leader, or for a follower that has just heard one.
+        let is_led = || self.heard.at().is_some_and(|at| now < at + ELECTION_TIMEOUT_MIN) || self.term().is_some();
+        if !self.leadership.take_news() && !heartbeat && is_led() {
+            return;
+        }
         let (vote, leads) = {
             let metrics = self.metrics.borrow_watched();
             (Vote::from_raft::<R>(&metrics.vote), metrics.state.is_leader())
@@ -315,15 +323,25 @@ impl<R: Runtime> Group for RaftGroup<R> {
     }
 
     fn status(&self) -> Status {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let membership = metrics.membership_config.membership();
-        let nodes = |ids: Vec<u64>| nodes_of(membership, &ids).into_iter().collect();
+        let (term, leader, members) = {
+            let metrics = self.leadership.metrics.borrow_watched();
+            (metrics.current_term, metrics.current_leader, metrics.membership_config.clone())
+        };
+        let membership = members.membership();
+        let is_voter = |id: &u64| membership.get_joint_config().iter().any(|voters| voters.contains(id));
+        let nodes = |votes: bool| {
+            let members = membership.nodes().filter(|(id, _)| is_voter(id) == votes);
+            let mut nodes: Vec<NodeId> = members.map(|(_, member)| member.node).collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            nodes
+        };
         Status {
             replica: self.replica,
-            term: metrics.current_term,
-            leader: metrics.current_leader.and_then(|leader| self.node_of_leader(ReplicaId(leader))),
-            voters: nodes(membership.voter_ids().collect()),
-            learners: nodes(membership.learner_ids().collect()),
+            term,
+            leader: leader.and_then(|leader| self.node_of_leader(ReplicaId(leader))),
+            voters: nodes(true),
+            learners: nodes(false),
             is_joint: membership.get_joint_config().len() > 1,
             last: self.raft.data_metrics().borrow_watched().last_log.as_ref().map(from_raft),
             sees_quorum: self.sees_quorum(),

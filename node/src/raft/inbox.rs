@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -19,7 +21,7 @@ use berth_shared::seam::{BootInstant, Seams};
 use super::check::{self, Ours};
 use super::message::{Answer, Append, Appended, Request, Transferred, Vote};
 use super::staleness::StalenessBounds;
-use super::{RaftOf, Runtime, from_raft, snapshot};
+use super::{RaftOf, Runtime, Types, from_raft, snapshot};
 use crate::shard::incarnation::is_of_earlier_incarnation;
 
 /// Capacity of a group's inbox. Further messages are dropped without an answer.
@@ -39,6 +41,7 @@ pub(super) struct Arrived {
 pub(super) struct Inbox<R: Runtime> {
     pub(super) shard: ShardId,
     pub(super) raft: RaftOf<R>,
+    pub(super) metrics: WatchReceiverOf<Types<R>, RaftMetrics<Types<R>>>,
     /// Rule R2: until then this node may have promised a leader, before it was restarted, not to help elect another one.
     pub(super) votes_from: BootInstant,
     /// Vote floor: last log id of a replica deleted here that had the same id. That one would have given no vote to a
@@ -144,7 +147,7 @@ impl<R: Runtime> Inbox<R> {
                 return None;
             }
         };
-        let ours = ours::<R>(&self.raft);
+        let ours = ours::<R>(&self.metrics.borrow_watched());
         let known = ours.vote.term.max(self.known);
         if is_of_earlier_incarnation(request.term(), known) {
             // Any answer would tell the sender our term, with which it could depose our leader.
@@ -175,7 +178,7 @@ impl<R: Runtime> Inbox<R> {
         }
         let raft = self.raft.clone();
         let mut handing_over: Answering = match request {
-            Request::Append(append) => return self.append(&append, from, &message, reply),
+            Request::Append(append) => return self.append(raft, &append, from, &message, reply),
             Request::Vote(campaign) | Request::PreVote(campaign) if self.is_silent() => {
                 tracing::debug!(shard = %self.shard, ?campaign, "no vote: started too recently");
                 return None;
@@ -204,7 +207,14 @@ impl<R: Runtime> Inbox<R> {
         begin(&mut handing_over).then_some(handing_over)
     }
 
-    fn append(&self, append: &Append<'_>, from: Option<NodeId>, message: &Bytes, reply: Reply) -> Option<Answering> {
+    fn append(
+        &self,
+        raft: RaftOf<R>,
+        append: &Append<'_>,
+        from: Option<NodeId>,
+        message: &Bytes,
+        reply: Reply,
+    ) -> Option<Answering> {
         let request = match append.to_raft::<R>(message) {
             Ok(request) => request,
             Err(error) => {
@@ -213,7 +223,7 @@ impl<R: Runtime> Inbox<R> {
                 return None;
             }
         };
-        let (raft, heard, arrived_at) = (self.raft.clone(), self.heard.clone(), self.seams.clock.now());
+        let (heard, arrived_at) = (self.heard.clone(), self.seams.clock.now());
         let (leader, term) = ((append.vote.replica, from), append.vote.term);
         let (committed, staleness) = (append.committed, append.staleness);
         let mut handing_over: Answering = Box::pin(async move {
@@ -238,10 +248,8 @@ impl<R: Runtime> Inbox<R> {
 }
 
 /// State that messages are checked against. It may be behind the library, which has not processed its queue yet.
-pub(super) fn ours<R: Runtime>(raft: &RaftOf<R>) -> Ours {
-    let committed = raft.data_metrics().borrow_watched().local_committed.as_ref().map(from_raft);
-    let metrics = raft.server_metrics();
-    let metrics = metrics.borrow_watched();
+pub(super) fn ours<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> Ours {
+    let committed = metrics.local_committed.as_ref().map(from_raft);
     Ours { replica: ReplicaId(metrics.id), vote: Vote::from_raft::<R>(&metrics.vote), committed }
 }
 
@@ -251,9 +259,7 @@ fn begin(handing_over: &mut Answering) -> bool {
     tokio::task::unconstrained(handing_over).now_or_never().is_none()
 }
 
-fn voted<R: Runtime, E: std::fmt::Display>(
-    response: Result<openraft::raft::VoteResponse<super::Types<R>>, E>,
-) -> Answer {
+fn voted<R: Runtime, E: std::fmt::Display>(response: Result<openraft::raft::VoteResponse<Types<R>>, E>) -> Answer {
     response.map_or_else(failed, |response| Answer::Vote {
         vote: Vote::from_raft::<R>(&response.vote),
         granted: response.vote_granted,

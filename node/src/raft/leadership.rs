@@ -25,7 +25,9 @@ pub(super) struct Leadership<R: Runtime> {
     leading: watch::Sender<Option<Term>>,
     /// This term and earlier ones are given up (rule R3).
     revoked: AtomicU64,
-    metrics: Metrics<R>,
+    pub(super) metrics: Metrics<R>,
+    /// Set when vote, role or members have changed.
+    has_news: AtomicBool,
     acknowledged: Arc<Acknowledged>,
     clock: Arc<dyn Clock>,
     /// True if this replica is the only voter in the applied membership. It turns false with the joint configuration that
@@ -42,7 +44,8 @@ impl<R: Runtime> Leadership<R> {
         seams: &Seams,
     ) -> Self {
         let (leading, metrics, clock) = (watch::Sender::new(None), raft.metrics(), seams.clock.clone());
-        Self { replica, leading, revoked: AtomicU64::new(0), metrics, acknowledged, clock, sole_voter }
+        let (revoked, has_news) = (AtomicU64::new(0), AtomicBool::new(true));
+        Self { replica, leading, revoked, metrics, has_news, acknowledged, clock, sole_voter }
     }
 
     /// The term in which this node leads and has applied its own blank entry (rule W3).
@@ -52,6 +55,11 @@ impl<R: Runtime> Leadership<R> {
 
     pub(super) fn term(&self) -> Option<Term> {
         *self.leading.borrow()
+    }
+
+    /// True if vote, role or members have changed since the last call.
+    pub(super) fn take_news(&self) -> bool {
+        self.has_news.swap(false, Ordering::AcqRel)
     }
 
     /// Rule R1. A lease starts when this node *sent* what a quorum has acknowledged; a follower's promise,
@@ -151,6 +159,7 @@ impl<R: Runtime> Leadership<R> {
                     (metrics.state.is_leader() && ours && *blank.borrow_and_update() == term).then_some(term)
                 };
                 self.say(leading);
+                self.has_news.store(true, Ordering::Release);
                 let alive = tokio::select! {
                     biased;
                     changed = metrics.changed() => changed.is_ok(),

@@ -43,21 +43,17 @@ impl<R: Runtime> RaftGroup<R> {
 
     /// Uses one metrics report for everything, so that it is consistent.
     fn observed_in(&self, term: Term) -> Option<(Metrics<R>, Observed)> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
+        let metrics = self.leadership.metrics.borrow_watched().clone();
         if !metrics.state.is_leader() || metrics.current_term != term || self.leadership.term() != Some(term) {
             return None;
         }
         let answered = self.leadership.acknowledged().answered(term);
-        let matched = metrics.replication.clone().unwrap_or_default();
+        let matched = |replica: u64| metrics.replication.as_ref()?.get(&replica)?.as_ref();
         let membership = metrics.membership_config.membership();
         // A member that lacks purged entries gets a snapshot next, and has nothing until then.
         let purged = self.purged();
         let follower = |replica: u64| Follower {
-            matched: matched
-                .get(&replica)
-                .and_then(|m| m.as_ref())
-                .map(openraft::LogId::index)
-                .filter(|m| *m >= purged),
+            matched: matched(replica).map(openraft::LogId::index).filter(|m| *m >= purged),
             answered: answered.get(&ReplicaId(replica)).copied(),
         };
         let others = membership.nodes().filter(|(replica, _)| **replica != self.replica.0);

@@ -200,7 +200,8 @@ async fn receive<R: Runtime>(shard: Arc<Shard>, raft: RaftOf<R>, mut parts: mpsc
             None => return answer(reply, &Answer::Failed("the snapshot has no head".to_owned())),
         };
         let (last, members) = (meta.last_log_id.as_ref(), meta.last_membership.log_id().as_ref());
-        if let Err(why) = check::snapshot(&ours::<R>(&raft), vote, last.map(from_raft), members.map(from_raft)) {
+        let ours = ours::<R>(&raft.metrics().borrow_watched());
+        if let Err(why) = check::snapshot(&ours, vote, last.map(from_raft), members.map(from_raft)) {
             tracing::error!(shard = %id, why, "refusing an invalid snapshot");
             return answer(reply, &Answer::Failed(why.to_owned()));
         }

@@ -94,6 +94,7 @@ impl<R: Runtime> RaftGroup<R> {
         let (vote_floor, seams_of) = (journal.vote_floor(id), seams.clone());
         let arrivals = Inbox {
             shard: id,
+            metrics: of.metrics(),
             raft: of,
             votes_from,
             vote_floor,
