@@ -11,9 +11,10 @@ use crate::cluster::plan::Plan;
 use crate::cluster::plans::Plans;
 use crate::entity::Entity;
 use crate::shard::Shard;
+use crate::shard::waiting::Awaited;
 
-/// Interval between checks whether the replica has applied more. Each takes a lock.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause after the plan could not be read.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Passes every plan that the local replica applies to `plans`, until `shutdown`. That is cancelled with the node, or earlier
 /// if the replica is removed.
@@ -23,20 +24,20 @@ pub fn follow(shard: Arc<Shard>, plans: Plans, seams: &Seams, shutdown: Cancella
 }
 
 async fn run(shard: Arc<Shard>, plans: Plans, seams: Seams) {
-    // Applied index at the last successful read.
-    let mut looked_at = None;
+    // Registered before the first read, so that no plan is missed. There is none for a replica that is about to go.
+    let waiter = plan_key().ok().and_then(|key| shard.waiting().begin(Awaited::Entity(key)));
+    let Some(mut waiter) = waiter else { return };
     loop {
-        let applied = shard.seen().index;
-        if looked_at != Some(applied) {
-            match applied_plan(&shard).await {
-                Ok(plan) => {
-                    looked_at = Some(applied);
-                    plan.map(|plan| plans.offer(plan));
-                }
-                Err(error) => tracing::error!("{error}"),
+        match applied_plan(&shard).await {
+            Ok(plan) => {
+                plan.map(|plan| plans.offer(plan));
+                waiter.woken().await;
+            }
+            Err(error) => {
+                tracing::error!("{error}");
+                seams.spawner.sleep(RETRY_PAUSE).await;
             }
         }
-        seams.spawner.sleep(LOOK_INTERVAL).await;
     }
 }
 
