@@ -187,6 +187,13 @@ impl plain::Storage for File {
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self) {
+        if let Err(error) = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed) {
+            tracing::debug!(%error, "a file stays in the page cache");
+        }
+    }
 }
 
 /// A file gets its name only when it is complete, so an empty one has lost its content. The engine would take it for a new

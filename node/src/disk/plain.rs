@@ -20,6 +20,8 @@ pub(super) trait Storage: Send + Sync + Debug {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     fn sync(&self) -> io::Result<()>;
+
+    fn uncache(&self) {}
 }
 
 impl PlainFile {
@@ -48,5 +50,11 @@ impl PlainFile {
             return Ok(());
         }
         self.0.sync()
+    }
+
+    /// Advises the system to drop what is synced of the file from its cache. Linux caches what is read or written in bulk in
+    /// pieces of up to 2 MiB (large folios), and goes through all blocks of such a piece for each small write and sync.
+    pub fn uncache(&self) {
+        self.0.uncache();
     }
 }

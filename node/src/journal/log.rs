@@ -75,6 +75,7 @@ impl Log {
 
     pub(super) fn open(parts: Parts) -> Self {
         let Parts { disk, name, files, segments, id, states, last } = parts;
+        files.iter().for_each(PlainFile::uncache);
         Self { disk, name, files, segments, id, states, last }
     }
 
@@ -185,6 +186,7 @@ impl Log {
             let file = &self.files[next.file as usize];
             file.write_at(next.filled, &vec![0; (upto - next.filled) as usize])?;
             file.sync()?;
+            file.uncache();
             next.filled = upto;
         }
         Ok(next.is_whole())

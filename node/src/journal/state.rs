@@ -4,11 +4,12 @@
 mod deletion;
 mod queue;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
 use berth_shared::ids::{LogId, LogIndex, ShardId, Term};
+use hashbrown::HashMap;
 
 use super::entry::{Entry, LogState, ShardSize, Vote};
 use super::layout::{self, Deletion, ShardState};

@@ -29,6 +29,9 @@ type Outcome = Option<Writer>;
 pub(super) async fn run(shared: Arc<Shared>, log: Log) {
     let mut writer = Some(Writer { shared: shared.clone(), log, copier: Copier::default() });
     while let Some(current) = writer.take() {
+        // The runtime runs a woken task next, so the first append of a round would get a sync of its own, and all others would wait
+        // for it. This lets the tasks that are ready queue theirs first.
+        tokio::task::yield_now().await;
         let (next, is_closing) = {
             let mut state = shared.state.lock();
             (state.take(), state.is_closing())

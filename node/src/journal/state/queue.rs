@@ -1,6 +1,6 @@
 //! Queue of pending writes, split into batches.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::mem::take;
 
@@ -23,7 +23,7 @@ pub(super) struct Queue {
     /// Shards of which only the committed entry changed, which does not cause a write.
     pub(super) committed: BTreeSet<ShardId>,
     /// Shards whose log was truncated or purged in this batch, and has had no entry since.
-    cut: HashSet<ShardId>,
+    cut: BTreeSet<ShardId>,
     permits: usize,
     bytes: usize,
     /// True if a caller waits for the batch.
@@ -118,9 +118,12 @@ impl State {
     /// Takes everything queued. The state in memory is exactly what the batch leaves, because nothing is queued behind it
     /// yet. So are the live rows, which determine the batches still needed.
     fn take_queue(&mut self) -> Transaction {
-        let committed = take(&mut self.queue.committed);
+        let mut committed = take(&mut self.queue.committed);
         let queue = take(&mut self.queue);
-        self.queue.committed = &committed - &queue.changed;
+        for shard in &queue.changed {
+            committed.remove(shard);
+        }
+        self.queue.committed = committed;
         Transaction {
             operations: queue.operations,
             states: queue.changed.iter().map(|shard| (*shard, self.shard_state(*shard))).collect(),
