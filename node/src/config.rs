@@ -276,7 +276,7 @@ impl Default for StoreConfig {
             cache_size: ByteSize(32 << 20),
             queue_size: ByteSize(32 << 20),
             reserve: ByteSize(512 << 20),
-            flush_interval: HumanDuration(Duration::from_millis(200)),
+            flush_interval: HumanDuration(Duration::from_secs(1)),
             checkpoint_interval: HumanDuration(Duration::from_secs(5)),
         }
     }
