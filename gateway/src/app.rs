@@ -134,11 +134,12 @@ async fn begin(
     let grpc = Arc::new(Grpc::new(operations, readiness.clone())?);
     let answer = move |request: Request<Incoming>| {
         let (edge, api, grpc) = (edge.clone(), api.clone(), grpc.clone());
+        // The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
         async move {
             if grpc::is_asked(&request) {
-                grpc.answer(request).await.map(Either::Right)
+                Box::pin(grpc.answer(request)).await.map(Either::Right)
             } else {
-                edge.answer(request, |request| api.answer(request)).await.map(Either::Left)
+                edge.answer(request, |request| Box::pin(api.answer(request))).await.map(Either::Left)
             }
         }
     };

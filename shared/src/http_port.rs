@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::request::Parts;
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
@@ -249,8 +250,8 @@ where
             move |mut request: Request<Incoming>| {
                 let (running, is_watched) = (activity.begin(), request.version() == Version::HTTP_2);
                 request.extensions_mut().insert(connection.clone());
-                let answered = answer(request);
-                async move { Ok::<_, Infallible>(answered.await.map(|body| running.answer(body, is_watched))) }
+                let watch = move |body| running.answer(body, is_watched);
+                answer(request).map(|response| Ok::<_, Infallible>(response.map(watch)))
             }
         });
         let (config, spawner, stop) = (self.config.clone(), self.seams.spawner, self.stop.clone());

@@ -21,6 +21,7 @@ mod problem;
 mod query;
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,13 +89,14 @@ impl<N: Nodes> Api<N> {
             && reads(&parts.method)
             && accept::prefers_stream(&parts.headers).unwrap_or(false);
         let mut quota = None;
-        let served = async {
+        let served = pin!(async {
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
             quota = spent;
             let principal = principal?;
             self.serve(resource?, &parts, &mut body, &principal, &passed_on).await
-        };
-        let served = served.instrument(trace.span.clone()).await;
+        })
+        .instrument(trace.span.clone())
+        .await;
         let mut refused_with = None;
         let mut response = match served {
             Ok(response) => response,
@@ -185,7 +187,8 @@ impl<N: Nodes> Api<N> {
             }
             resource if reads(method) && !resource.has_version() => {
                 let conditions = Untagged::parse(&parts.headers)?;
-                conditions.judge(self.serve_untagged(resource, parts, principal, traceparent).await?)
+                // Boxed, or the future of every request would be as large as that of the rarest.
+                conditions.judge(Box::pin(self.serve_untagged(resource, parts, principal, traceparent)).await?)
             }
             Resource::Command(key, command) if method == Method::POST && command == EVENTS => {
                 self.stream_token(&key, parts, principal)
@@ -198,7 +201,7 @@ impl<N: Nodes> Api<N> {
                 self.command(&key, action, parts, body, principal, traceparent).await
             }
             Resource::Entity(key) if reads(method) && past::is_asked_for(parts.uri.query()) => {
-                self.past(&key, parts, traceparent).await
+                Box::pin(self.past(&key, parts, traceparent)).await
             }
             Resource::Entity(key) if reads(method) => self.state(&key, parts, traceparent).await,
             resource => Err(not_allowed(&resource)),

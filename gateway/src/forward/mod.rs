@@ -7,6 +7,7 @@ pub(crate) mod listing;
 mod target;
 mod verdict;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use tokio::sync::Semaphore;
 use crate::admission::{Admission, NodePermit};
 use crate::metrics::{CallResult, Metrics};
 use crate::nodes::{CallError, Nodes};
+use crate::router::Table;
 use latency::AttemptTraits;
 use target::{Target, Time, at_owner_too, busy, is_at_replica, of_attempt};
 use verdict::{Attempt, AttemptHistory, Operation, Verdict};
@@ -284,8 +286,9 @@ impl<N: Nodes> Forward<N> {
             if let Some(at) = &permit {
                 self.observe(at, traits, attempt, began, until);
             }
-            let owner = self.owner(target);
-            let moved = owner.as_ref().is_some_and(|owner| Some(&owner.address) != asked.as_ref());
+            let table = self.nodes.table();
+            let owner = owner(&table, target);
+            let moved = owner.is_some_and(|owner| Some(&owner.address) != asked.as_ref());
             let verdict = history.judge(attempt, moved);
             // A request that a node may still be working on keeps its permit, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.
@@ -299,7 +302,7 @@ impl<N: Nodes> Forward<N> {
                     let pause = pause(pauses, self.seams.random.next_u64());
                     pauses += 1;
                     let left = time.deadline.since(self.now());
-                    self.pause(target, attempt, owner.as_ref(), pause.min(left)).await;
+                    self.pause(target, attempt, owner, pause.min(left)).await;
                 }
             }
         }
@@ -387,12 +390,12 @@ impl<N: Nodes> Forward<N> {
         waits: bool,
     ) -> Result<Bytes, Attempt> {
         let has_moved = |owner: Option<&ShardOwner>| owner.is_some_and(|owner| owner.address != address);
-        let given_up = async {
+        let given_up = pin!(async {
             match target {
                 Target::Owner(key) => self.nodes.until(key, has_moved).await,
                 Target::Replica { .. } | Target::Anyone => std::future::pending().await,
             }
-        };
+        });
         let sent = match waits {
             false => self.nodes.call(address, payload, until, given_up).await,
             true => self.nodes.poll(address, payload, until, given_up).await,
@@ -445,11 +448,11 @@ impl<N: Nodes> Forward<N> {
         let news = self.nodes.until(key, |owner| owner != known);
         self.seams.spawner.timeout(pause, news).await;
     }
+}
 
-    fn owner(&self, target: Target<'_>) -> Option<ShardOwner> {
-        let (Target::Owner(key) | Target::Replica { key, .. }) = target else { return None };
-        self.nodes.table().place(key).and_then(|(_, owner)| owner.cloned())
-    }
+fn owner<'a>(table: &'a Table, target: Target<'_>) -> Option<&'a ShardOwner> {
+    let (Target::Owner(key) | Target::Replica { key, .. }) = target else { return None };
+    table.place(key).and_then(|(_, owner)| owner)
 }
 
 /// Result of one call.

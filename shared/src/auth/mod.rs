@@ -165,7 +165,8 @@ impl Guard {
         let principal = match (credential(headers), &credentials.anonymous) {
             (Err(Refusal::Missing), Some(anonymous)) => return Ok(anonymous.clone()),
             (Err(refusal), _) => Err(refusal),
-            (Ok(credential), _) => credentials.find(credential).await,
+            // Boxed, because it may fetch keys, which would make the future of every request large.
+            (Ok(credential), _) => Box::pin(credentials.find(credential)).await,
         };
         principal.inspect_err(|refusal| self.refusals.note(*refusal, "", &refusal.to_string(), about))
     }
