@@ -59,7 +59,7 @@ struct Options {
     /// Folder for data, scripts and the report. Its disk is the one that is measured.
     #[arg(long, default_value = "loadtests/bench/out")]
     out: PathBuf,
-    /// Folder with the programs of node and gateway. They are built first if it is not given.
+    /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
     #[arg(long)]
     programs: Option<PathBuf>,
     /// Measure only these cases.

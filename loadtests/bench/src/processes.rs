@@ -30,7 +30,7 @@ pub(crate) struct Service {
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Programs {
-    /// Finds the programs in `folder`, or builds them in release mode if it is `None`.
+    /// Finds the programs in `folder`, or builds them if it is `None`.
     pub(crate) fn find(folder: Option<&Path>) -> Result<Self> {
         let folder = match folder {
             Some(folder) => folder.to_owned(),
@@ -40,16 +40,20 @@ impl Programs {
     }
 }
 
+/// Builds with the profile of this program, which has the services to compare with, so that neither side is optimised more.
 fn build() -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
+    let folder = own.parent().context("this program lies in no folder")?;
+    let Some(profile @ ("dist" | "release")) = folder.file_name().and_then(|name| name.to_str()) else {
+        bail!("run `cargo run --profile dist -p berth-bench`, or name a folder with node and gateway by --programs");
+    };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo).args(["build", "--release", "-p", "berth-node", "-p", "berth-gateway"]).status();
+    let packages = ["-p", "berth-node", "-p", "berth-gateway"];
+    let status = Command::new(cargo).args(["build", "--profile", profile]).args(packages).status();
     if !status.context("cannot run cargo")?.success() {
         bail!("cargo could not build berth-node and berth-gateway");
     }
-    // The release folder is a sibling if this program was built without --release.
-    let own = std::env::current_exe()?;
-    let target = own.parent().and_then(Path::parent).context("this program lies in no target folder")?;
-    Ok(target.join("release"))
+    Ok(folder.to_owned())
 }
 
 impl Berth {

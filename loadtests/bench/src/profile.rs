@@ -121,8 +121,9 @@ fn row(line: &str) -> Option<(f64, &str, &str)> {
 /// library, even if instantiated for one of our types, and one of the standard library, such as `drop_in_place`, for its type.
 fn part_of(object: &str, symbol: &str) -> &'static str {
     /// Ordered: the first match wins.
-    const PARTS: [(&str, &str); 31] = [
+    const PARTS: [(&str, &str); 32] = [
         ("berth_node::journal", "journal (ours)"),
+        ("berth_node::raft", "consensus adapter (ours)"),
         ("berth_node::store", "store (ours)"),
         ("berth_node::entity", "entities (ours)"),
         ("berth_node::shard", "shard (ours)"),
