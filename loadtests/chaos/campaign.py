@@ -212,7 +212,7 @@ class Segment:
             await transfers.start(TRANSFER_RATE)
             await asyncio.sleep(CALM_SECONDS)
             await self.make_faults()
-            well = await self.until_well()
+            well = await self.until_well_despite_damage()
             await asyncio.sleep(CALM_SECONDS)
             transfers.stop()
             await self.load.stop()
@@ -266,6 +266,16 @@ class Segment:
         if self.takeover is None and self.outlives:
             begin = time.monotonic()
             self.takeover = asyncio.create_task(self.trial.until_recovered(self.load, self.shards, begin))
+
+    async def until_well_despite_damage(self) -> float:
+        """Like `until_well`, but a node may end over the damage that the fault has done to its disk."""
+        while True:
+            try:
+                return await self.until_well()
+            except Stuck:
+                if not any([await scene.replace_damaged() for scene in self.scenes]):
+                    raise
+                self.result.effects = [effect for scene in self.scenes for effect in scene.effects]
 
     async def until_well(self):
         """Waits until every shard takes writes and the cluster has settled. Returns when that was."""
@@ -418,7 +428,7 @@ async def one_cluster(options, network, library, number, deck, report, results):
             may_pair = deck.chance.random() < options.pairs and not options.row
             segment = Segment(trial, deck.draw(trial.cluster.shape, may_pair), results.faults + 1)
             is_of_use = await conclude(segment, report, results)
-            if not is_of_use or any(scene.leaves_damage for scene in segment.scenes) or not is_wanted(options, results):
+            if not is_of_use or any(scene.damaged for scene in segment.scenes) or not is_wanted(options, results):
                 break
         if not trial.cluster.keeps_disks:
             await trial.check_remembered()

@@ -59,7 +59,7 @@ class Scene:
         self.busy, self.when_begun = busy, when_begun
         self.began = self.ended = None
         self.effects, self.has_acted = [], True
-        self.leaves_damage = False  # whether a node runs on a disk that may be damaged
+        self.damaged = None  # a node that runs on a disk that may be damaged
 
     # ---- Timing
 
@@ -180,7 +180,18 @@ class Scene:
         node.is_doomed = False
         if may_refuse:
             self.found("took its disk")
-            self.leaves_damage = True
+            self.damaged = node
+
+    async def replace_damaged(self) -> bool:
+        """Gives a node an empty disk if it has taken a damaged one, and has ended over the damage since. A start reads only what
+        it needs, so that may come after the node is ready. Returns whether it was so."""
+        node = self.damaged
+        if node is None or not node.ended_by_itself() or "is damaged" not in last_word(node):
+            return False
+        self.found(f"ended over its disk: {last_word(node)}")
+        self.damaged = None
+        await self.come_back_empty(node)
+        return True
 
     async def come_back_empty(self, node):
         await asyncio.to_thread(node.wipe)

@@ -5,6 +5,7 @@ order of the faults, the tools that make them, and the report.
     python3 loadtests/chaos/test_catalogue.py
 """
 
+import asyncio
 import copy
 import errno
 import json
@@ -23,12 +24,42 @@ sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 # pylint: disable=wrong-import-position
 from chaos import campaign, catalogue, clients, disks, histories, linear, planted, report, shim, wires  # noqa: E402
-from chaos.cluster import Shape  # noqa: E402
+from chaos.cluster import Shape, Stuck  # noqa: E402
 from chaos.histories import OK, REJECTED, UNKNOWN, Operation  # noqa: E402
-from chaos.scene import ALL, ROWS  # noqa: E402
+from chaos.scene import ALL, ROWS, Scene  # noqa: E402
 from chaos.test_histories import ACCOUNT, COUNTER, DOCUMENT, World, plant  # noqa: E402
 
 SEEDS = range(30)
+
+
+class LateDamage(unittest.TestCase):
+    """A node that has taken a damaged disk may end over that damage while the cluster settles, and over nothing else."""
+
+    DAMAGED = "berth: the store's file: page 81 is damaged: its checksum is wrong"
+
+    def settle(self, last_line, took_damage=True):
+        started = []
+        node = types.SimpleNamespace(ended_by_itself=lambda: -6, log_tail=lambda lines: last_line, wipe=lambda: None)
+        trial = types.SimpleNamespace(cluster=types.SimpleNamespace(start_anew=started.append), chance=None)
+        scene = Scene(trial, None, set(), None)
+        scene.damaged = node if took_damage else None
+
+        async def until_well():
+            if not started:
+                raise Stuck("the node ended by itself")
+            return 7
+
+        segment = types.SimpleNamespace(scenes=[scene], until_well=until_well, result=types.SimpleNamespace())
+        return asyncio.run(campaign.Segment.until_well_despite_damage(segment)), segment.result.effects
+
+    def test_the_node_gets_an_empty_disk(self):
+        self.assertEqual(self.settle(self.DAMAGED), (7, [f"ended over its disk: {self.DAMAGED}"]))
+
+    def test_another_cause_is_a_violation(self):
+        self.assertRaises(Stuck, self.settle, "berth: the group of shard 3 has failed")
+
+    def test_damage_that_nobody_did_is_a_violation(self):
+        self.assertRaises(Stuck, self.settle, self.DAMAGED, took_damage=False)
 
 
 class SecondChecker(unittest.TestCase):
