@@ -45,23 +45,23 @@ pub async fn initialise(
     seams: Seams,
     shutdown: CancellationToken,
 ) {
-    let (made, spawner) = (async { drop(plan.wait_for(Option::is_some).await) }, seams.spawner);
     let mut leading = group.leading();
     let try_again_and_again = async {
         loop {
-            if leading.wait_for(Option::is_some).await.is_err() {
+            let is_to_ask = tokio::select! {
+                biased;
+                _ = plan.wait_for(Option::is_some) => false,
+                leads = leading.wait_for(Option::is_some) => leads.is_ok(),
+            };
+            if !is_to_ask {
                 return;
             }
+            // Runs to its end: the plan is known before its command is answered, and only the answer says who has made it.
             begin(&record, &mailbox, &registry, &seams).await;
-            spawner.sleep(RETRY_PAUSE).await;
+            seams.spawner.sleep(RETRY_PAUSE).await;
         }
     };
-    tokio::select! {
-        biased;
-        () = shutdown.cancelled() => {}
-        () = made => {}
-        () = try_again_and_again => {}
-    }
+    shutdown.run_until_cancelled(try_again_and_again).await;
 }
 
 pub(super) async fn begin(record: &InitRecord, mailbox: &Mailbox, registry: &Registry, seams: &Seams) {
