@@ -47,13 +47,24 @@ fn build() -> Result<PathBuf> {
     let Some(profile @ ("dist" | "release")) = folder.file_name().and_then(|name| name.to_str()) else {
         bail!("run `cargo run --profile dist -p berth-bench`, or name a folder with node and gateway by --programs");
     };
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let packages = ["-p", "berth-node", "-p", "berth-gateway"];
-    let status = Command::new(cargo).args(["build", "--profile", profile]).args(packages).status();
+    let status = cargo().args(["build", "--profile", profile]).args(packages).status();
     if !status.context("cannot run cargo")?.success() {
         bail!("cargo could not build berth-node and berth-gateway");
     }
     Ok(folder.to_owned())
+}
+
+/// Cargo, without the variables by which `cargo run` describes this package. The build script of `ring` watches them, so
+/// that it and all that depends on it would be built again after every `cargo build` from a shell, and the other way round.
+fn cargo() -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            cargo.env_remove(name);
+        }
+    }
+    cargo
 }
 
 impl Berth {
@@ -161,5 +172,19 @@ fn wait_until_answering(child: &mut Child, port: u16, path: &str) -> Result<()> 
             Err(error) if start.elapsed() > START_TIMEOUT => return Err(error),
             _ => crate::pause(Duration::from_millis(50)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `cargo test` sets the same variables as `cargo run`.
+    #[test]
+    fn cargo_is_not_told_of_this_package() {
+        let cargo = cargo();
+        let is_removed = |name: &str| cargo.get_envs().any(|(changed, value)| changed == name && value.is_none());
+        assert!(is_removed("CARGO_MANIFEST_DIR") && is_removed("CARGO_PKG_NAME"));
+        assert!(!is_removed("CARGO_HOME") && !is_removed("CARGO"));
     }
 }
