@@ -227,6 +227,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_channels_pass_the_librarys_own_tests() {
+        // Not `timeout`, which polls once more when the time is up, and would hide the lost wake-up.
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep(Duration::from_mins(1)) => panic!("a receiver or sender was not woken"),
+            () = channel_suite() => {}
+        }
+    }
+
+    async fn channel_suite() {
         type Suite = openraft_rt::testing::Suite<SimulatedRuntime>;
         Suite::test_mpsc_recv_empty().await;
         Suite::test_mpsc_recv_channel_closed().await;

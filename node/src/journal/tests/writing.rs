@@ -35,6 +35,19 @@ async fn a_batch_is_one_write_and_one_sync_and_takes_all_that_waits() {
     assert_eq!(seams.clock.now(), begin, "it waits for nothing");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_task_that_is_ready_behind_the_writer_gets_into_its_batch() {
+    let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
+    let journal = filled(&disk, &seams).await;
+    let before = disk.operations();
+    let round = tokio::spawn(async move {
+        journal.append(SHARD, vec![batch(1, 0)], Box::new(Result::unwrap)).await.unwrap();
+        tokio::spawn(async move { append(&journal, OTHER, vec![batch(1, 0)]).await.map(|()| journal) }).await
+    });
+    let _open = round.await.unwrap().unwrap().unwrap();
+    assert_eq!(disk.operations() - before, ONE_BATCH);
+}
+
 /// Nobody waits for the mark that a vote was granted. It is on disk with the first entry of its term, or before.
 #[tokio::test(start_paused = true)]
 async fn a_granted_vote_is_on_disk_with_what_is_written_next() {
