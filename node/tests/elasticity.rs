@@ -2,6 +2,7 @@
 
 mod support;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,6 +125,30 @@ async fn a_node_takes_no_more_replicas_at_a_time_than_it_is_told_to() {
     assert!(seams.spawner.timeout(MOVING_MAX, moving).await.is_some(), "{:?}", third.report());
     assert_eq!(most, 1);
     for node in [first, second, third] {
+        node.shutdown().await.unwrap();
+    }
+}
+
+/// Other replicas wait for its place, so every wait adds to the time in which shards lack a copy.
+#[tokio::test(start_paused = true)]
+async fn a_learner_that_has_caught_up_does_not_wait_for_the_next_regular_inspection() {
+    let seams = Seams::simulated(4);
+    let first = start(config(ADDRESS), Arc::new(SimulatedDisk::new()), &seams).await;
+    let mut one_at_a_time = config("second:7400");
+    one_at_a_time.cluster.moves_per_node = 1;
+    let second = come_as(one_at_a_time, &seams).await;
+    let mut learning_millis = BTreeMap::new();
+    let moving = async {
+        while !is_settled(&[&first, &second], SHARDS) {
+            for replica in first.report().unwrap().replicas.iter().filter(|replica| !replica.learners.is_empty()) {
+                *learning_millis.entry(replica.shard).or_insert(0) += 1;
+            }
+            seams.spawner.sleep(Duration::from_millis(1)).await;
+        }
+    };
+    assert!(seams.spawner.timeout(MOVING_MAX, moving).await.is_some(), "{:?}", second.report());
+    assert!(matches!(learning_millis.values().max(), Some(..100)), "{learning_millis:?}");
+    for node in [first, second] {
         node.shutdown().await.unwrap();
     }
 }

@@ -87,7 +87,7 @@ struct Memory {
     available: BTreeSet<NodeId>,
     since: Since,
     turns: Turns,
-    /// True if any shard waits for a learner, as of the last inspection of all.
+    /// True if any shard has waited for a learner at the last inspection of all, or since.
     catching_up: bool,
 }
 
@@ -124,11 +124,12 @@ impl Reconciler {
                         // The end of a hand-off makes room for another one.
                         None => next_look = self.seams.clock.now(),
                     }
+                    // The shard may have begun to wait for a learner, which holds up the moves that wait for its place.
+                    next_look = next_look.min(self.seams.clock.now() + memory.interval());
                 }
                 () = self.seams.spawner.sleep(wait) => {
                     self.look(&mut memory, &mut steps);
-                    let interval = if memory.catching_up { CATCHING_UP_INTERVAL } else { LOOK_INTERVAL };
-                    next_look = self.seams.clock.now() + interval;
+                    next_look = self.seams.clock.now() + memory.interval();
                 }
             }
         }
@@ -260,6 +261,11 @@ impl Memory {
             turns: Turns { copies_wait: false, owners_wait: false },
             catching_up: false,
         }
+    }
+
+    /// Longest time until the next inspection of all shards.
+    fn interval(&self) -> Duration {
+        if self.catching_up { CATCHING_UP_INTERVAL } else { LOOK_INTERVAL }
     }
 }
 
