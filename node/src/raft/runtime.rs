@@ -227,10 +227,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_channels_pass_the_librarys_own_tests() {
+        let spawner = berth_shared::seam::Seams::simulated(1).spawner;
         // Not `timeout`, which polls once more when the time is up, and would hide the lost wake-up.
         tokio::select! {
             biased;
-            () = tokio::time::sleep(Duration::from_mins(1)) => panic!("a receiver or sender was not woken"),
+            () = spawner.sleep(Duration::from_mins(1)) => panic!("a receiver or sender was not woken"),
             () = channel_suite() => {}
         }
     }

@@ -40,11 +40,15 @@ async fn a_task_that_is_ready_behind_the_writer_gets_into_its_batch() {
     let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
     let journal = filled(&disk, &seams).await;
     let before = disk.operations();
-    let round = tokio::spawn(async move {
+    let (spawner, (done, written)) = (seams.spawner, oneshot::channel());
+    spawner.spawn(async move {
         journal.append(SHARD, vec![batch(1, 0)], Box::new(Result::unwrap)).await.unwrap();
-        tokio::spawn(async move { append(&journal, OTHER, vec![batch(1, 0)]).await.map(|()| journal) }).await
+        spawner.spawn(async move {
+            append(&journal, OTHER, vec![batch(1, 0)]).await.unwrap();
+            assert!(done.send(journal).is_ok());
+        });
     });
-    let _open = round.await.unwrap().unwrap().unwrap();
+    let _open = written.await.unwrap();
     assert_eq!(disk.operations() - before, ONE_BATCH);
 }
 
