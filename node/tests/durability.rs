@@ -1,5 +1,6 @@
 //! Nothing is visible before it is durable: while an fsync of the journal hangs, no read, refusal, no-op or failed precondition
-//! (412) shows pending changes. Commands of a hot entity share commits and keep their order.
+//! (412) shows pending changes. With three copies, a command waits for two disks. Commands of a hot entity share commits and
+//! keep their order.
 
 mod support;
 
@@ -7,13 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node::disk::SimulatedDisk;
+use berth_node::threads::Threads;
+use berth_shared::ids::ShardId;
 use berth_shared::message::{KeyOrigin, Precondition, Response};
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::MemoryNetwork;
 use futures_util::future::join_all;
 use futures_util::poll;
-use support::{Call, Caller, config, decode, start};
+use support::{Call, Caller, MOVING_MAX, config, decode, settle, start};
 
 /// Blocking work runs on threads, because a held fsync blocks its thread.
 fn seams() -> Seams {
@@ -125,4 +128,50 @@ async fn commands_of_a_hot_entity_share_commits_and_keep_their_order() {
     let operations = disk.operations() - operations;
     assert!(operations < COMMANDS as u64, "{operations} disk operations");
     node.shutdown().await.unwrap();
+}
+
+#[test]
+fn a_command_waits_for_two_of_three_disks() {
+    for consensus_threads in [0, 1] {
+        let threads = Threads::start(consensus_threads).unwrap();
+        let seams = threads.seams(seams());
+        threads.run(execute_while_two_disks_hang(seams));
+    }
+}
+
+async fn execute_while_two_disks_hang(seams: Seams) {
+    let addresses = ["a:7400", "b:7400", "c:7400"].map(str::to_owned);
+    let disks = [(); 3].map(|()| SimulatedDisk::new());
+    let nodes = join_all(addresses.iter().zip(&disks).map(|(address, disk)| {
+        let mut config = berth_node::config::Config { listen: address.clone(), ..one_shard() };
+        (config.cluster.seeds, config.cluster.expect) = (addresses.to_vec(), Some(3));
+        start(config, Arc::new(disk.clone()), &seams)
+    }))
+    .await;
+    settle(&nodes.iter().collect::<Vec<_>>(), 1, &seams).await;
+    let callers = addresses.each_ref().map(|address| Caller::at(&seams, address, 1));
+    let add = Call::new("counter", "a", "add", r#"{"by":1}"#, "key");
+    // Asks all nodes, because a busy machine may cause an election.
+    let executed = || async {
+        loop {
+            for caller in &callers {
+                if let Ok(answer) = caller.execute(&add).await
+                    && let Response::Executed(executed) = decode(&answer)
+                {
+                    return executed.version;
+                }
+            }
+            seams.spawner.sleep(Duration::from_millis(20)).await;
+        }
+    };
+
+    let owner = nodes.iter().position(|node| node.owned().contains(&ShardId(0))).unwrap_or(0);
+    let [first, second] = [1, 2].map(|after| disks[(owner + after) % 3].hold_syncs());
+    assert_eq!(seams.spawner.timeout(Duration::from_secs(1), executed()).await, None, "one disk has it at most");
+    drop(first);
+    assert_eq!(seams.spawner.timeout(MOVING_MAX, executed()).await, Some(1), "the third disk is not needed");
+    drop(second);
+    for ended in join_all(nodes.into_iter().map(berth_node::app::Handle::shutdown)).await {
+        ended.unwrap();
+    }
 }
