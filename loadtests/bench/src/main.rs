@@ -136,6 +136,7 @@ fn measure(options: &Options) -> Result<bool> {
     let idle = idle_share(&berth)?;
     println!("idle: {:.1} % of one core per node", idle * 100.0);
     report.idle(idle);
+    let terms_before = berth.terms_led()?;
     for round in 1..=options.rounds {
         for connections in options.connections.iter().copied() {
             for case in cases.iter().copied() {
@@ -150,6 +151,7 @@ fn measure(options: &Options) -> Result<bool> {
             }
         }
     }
+    report.owner_changes(berth.terms_led()? - terms_before);
     let after = machine::fdatasync_latency(&out)?;
     report.flush_after(after);
     if options.profile {

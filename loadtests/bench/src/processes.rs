@@ -11,6 +11,7 @@ use crate::client::Connection;
 /// A cluster as in production: each node and the gateway is a process of its own.
 pub(crate) struct Berth {
     nodes: Vec<Child>,
+    admin_ports: Vec<u16>,
     gateway: Option<Child>,
     data: PathBuf,
 }
@@ -79,14 +80,15 @@ impl Berth {
         let addresses: Vec<String> = (0..nodes).map(|number| format!("127.0.0.1:{}", port + 10 + number)).collect();
         let seeds = addresses.join(",");
         // Dropped if a process does not start, which kills those that did.
-        let mut berth = Self { nodes: Vec::with_capacity(nodes.into()), gateway: None, data };
+        let mut berth = Self { nodes: Vec::new(), admin_ports: Vec::new(), gateway: None, data };
         for (number, address) in (0..nodes).zip(&addresses) {
-            let admin = format!("127.0.0.1:{}", port + 50 + number);
+            let admin_port = port + 50 + number;
+            berth.admin_ports.push(admin_port);
             let folder = berth.data.join(format!("node-{}", number + 1));
             let settings = [
                 ("BERTH_DATA_DIR", folder.to_string_lossy().into_owned()),
                 ("BERTH_LISTEN", address.clone()),
-                ("BERTH_ADMIN_LISTEN", admin),
+                ("BERTH_ADMIN_LISTEN", format!("127.0.0.1:{admin_port}")),
                 ("BERTH_CLUSTER__SEEDS", seeds.clone()),
                 ("BERTH_CLUSTER__SHARDS", shards.to_string()),
             ];
@@ -111,6 +113,16 @@ impl Berth {
 
     pub(crate) fn nodes(&self) -> Vec<u32> {
         self.nodes.iter().map(Child::id).collect()
+    }
+
+    /// How often a shard has got an owner since the start. The gateway's retries hide elections from clients.
+    pub(crate) fn terms_led(&self) -> Result<u64> {
+        let of_node = |port: &u16| {
+            let (_, page) = Connection::open(*port)?.send("GET", "/metrics", "")?;
+            let value = page.lines().find_map(|line| line.strip_prefix("berth_node_terms_led")?.rsplit(' ').next());
+            value.and_then(|value| value.parse::<u64>().ok()).context("a node has no metric berth_node_terms_led")
+        };
+        self.admin_ports.iter().map(of_node).sum()
     }
 }
 

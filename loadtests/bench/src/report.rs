@@ -45,6 +45,7 @@ pub(crate) struct Report {
     load: String,
     /// Share of one core per idle node.
     idle: Option<f64>,
+    owner_changes: Option<u64>,
     runs: Vec<Run>,
     profiles: Vec<(Case, u32, Profile)>,
 }
@@ -122,6 +123,7 @@ impl Report {
             flush_after: None,
             load,
             idle: None,
+            owner_changes: None,
             runs: Vec::new(),
             profiles: Vec::new(),
         }
@@ -133,6 +135,10 @@ impl Report {
 
     pub(crate) fn idle(&mut self, share: f64) {
         self.idle = Some(share);
+    }
+
+    pub(crate) fn owner_changes(&mut self, count: u64) {
+        self.owner_changes = Some(count);
     }
 
     pub(crate) fn flush_after(&mut self, flush: FlushLatency) {
@@ -155,6 +161,9 @@ impl Report {
         }
         if let Some(idle) = self.idle {
             let _ = write!(text, "\nAn idle node takes {:.1} % of one core.", idle * 100.0);
+        }
+        if let Some(count) = self.owner_changes {
+            let _ = write!(text, "\nElections and hand-offs during the runs: {count}.");
         }
         text.push_str("\n\n| connections | case | requests/s | min – max | × PostgreSQL | × constant | p50 µs | × PostgreSQL | p99 µs | server CPU µs (user + kernel) | errors |\n");
         text.push_str("| ---: | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n");
