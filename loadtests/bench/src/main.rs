@@ -151,7 +151,11 @@ fn measure(options: &Options) -> Result<bool> {
             }
         }
     }
-    report.owner_changes(berth.terms_led()? - terms_before);
+    match berth.terms_led() {
+        Ok(terms) => report.owner_changes(terms - terms_before),
+        // A node that has ended must not cost the figures.
+        Err(error) => eprintln!("berth-bench: elections are not counted, because a node does not answer: {error:#}"),
+    }
     let after = machine::fdatasync_latency(&out)?;
     report.flush_after(after);
     if options.profile {
