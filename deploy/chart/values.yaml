@@ -1,14 +1,19 @@
 # The values of the chart. Each is shown with its default. `helm install berth deploy/chart` needs none of them.
+#
+# A value or table that is left empty (null) has its default. The exceptions are those where null means "none": resources, security
+# contexts, annotations, labels and timeouts, with their entries; single settings; disruptionBudget, networkPolicy.enabled,
+# archive.restore, gateways.replicas and serviceMonitor.interval.
+# Put texts that look like numbers in quotes: YAML reads 1.10 as 1.1 and 0123 as 83.
 
 # The image with the programs berth, berth-node and berth-gateway. deploy/image makes it. Nodes and gateways both run it.
 image:
   repository: berth
-  # Without a tag, the version of Berth that the chart was made for.
+  # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 0.1.0@sha256:….
   tag: ""
   # sha256:…, in place of the tag.
   digest: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets for a private registry.
+  # Secrets for a private registry, as names or as {name: …}.
   pullSecrets: []
 
 # What tells the pods of this cluster from those of others, 1 to 63 visible characters. Pods with another id are strangers.
@@ -20,8 +25,8 @@ clusterId: ""
 # makes nothing at random. deploy/manifests/berth.yaml shows the commands. Its entries:
 #   cluster-id       as clusterId above, which overrides it
 #   peer-secret      where peer.security is "secret": a random text of 16 bytes or more
-#   keys.toml        where auth.mode is "api-keys": the keys of the public port, as `keys_file` in config/gateway.toml
-#   admin-keys.toml  where adminAuth.mode is "api-keys": the same for the admin ports
+#   keys.toml        where auth.mode is "auto" or "api-keys": the keys of the public port, as `keys_file` in config/gateway.toml
+#   admin-keys.toml  where adminAuth.mode is "auto" or "api-keys": the same for the admin ports
 # `helm test` reads `admin-key`, the plain key for the admin ports, from another Secret that you create: …-keys.
 existingSecret: ""
 
@@ -52,19 +57,21 @@ peer:
 
 # Who may use the public port.
 auth:
-  # "api-keys", "jwt", or "off", which lets in everybody who reaches the port.
-  mode: api-keys
+  # "auto" accepts API keys, and tokens too if `jwt` is set. "api-keys" and "jwt" accept only one of them. "off" lets in everybody who
+  # reaches the port.
+  mode: auto
   # One key with the role "write", named "default". Without a value it is made at random at the first install, and kept. It is in
   # the Secret …-keys as `api-key`; pods get its hash only.
   key: ""
-  # More keys: {name: shop, hash: "sha256:…", roles: [read, "write:cart"]}. A change holds within about a minute, without a restart.
+  # More keys: {name: shop, hash: "sha256:…", roles: [read, "write:cart"]}. The roles are read, write, erase, audit and admin.
+  # A change holds within about a minute, without a restart.
   keys: []
-  # For "jwt": the keys of [auth.jwt] in config/gateway.toml, such as {issuer: …, audience: …, jwks_url: …}.
+  # For tokens: the keys of [auth.jwt] in config/gateway.toml, such as {issuer: …, audience: …, jwks_url: …}.
   jwt: {}
 
 # Who may use the admin ports of nodes and gateways. /livez and /readyz need no credential.
 adminAuth:
-  mode: api-keys
+  mode: auto
   # As auth.key, with the role "admin"; `admin-key` in the Secret …-keys. `berth status` and `helm test` show it.
   key: ""
   keys: []
@@ -76,6 +83,10 @@ adminAuth:
 # A copy of all shards in object storage, written within seconds. It outlives the release: see "Back up" in deploy/README.md.
 archive:
   # Such as s3://bucket/folder, gs://… or az://…. Without a value there is no archive.
+  # Or a folder, such as /backups/berth, on a volume that all nodes share and that podSecurityContext.runAsUser may write to:
+  #   nodes:
+  #     extraVolumes: [{name: backups, persistentVolumeClaim: {claimName: berth-backups}}]  # ReadWriteMany
+  #     extraVolumeMounts: [{name: backups, mountPath: /backups}]
   url: ""
   # A Secret whose entries become variables of the nodes, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. Not needed where
   # nodes.serviceAccountName has access.
@@ -257,7 +268,15 @@ containerSecurityContext:
   capabilities:
     drop: [ALL]
 
+# Objects are named RELEASE-berth-…. nameOverride replaces "berth", and fullnameOverride both parts. A name that has more than 40
+# characters, a dot, or a digit at its start is made valid and gets a hash. Never change these for a running cluster: it would lose its data.
 nameOverride: ""
 fullnameOverride: ""
-# Labels for every object.
+# Labels and annotations for every object and pod. The chart keeps its own app.kubernetes.io/name, instance and component.
 commonLabels: {}
+commonAnnotations: {}
+
+# For a parent chart that lists this one with `condition: berth.enabled`.
+enabled: true
+# Of a parent's global values the chart reads imageRegistry, for repositories that name no registry, and imagePullSecrets.
+global: {}

@@ -5,12 +5,12 @@
 {{- $values := .root.Values -}}
 {{- $items := list -}}
 {{- if eq $values.peer.security "secret" }}{{ $items = append $items "peer-secret" }}{{ end -}}
-{{- if eq $values.adminAuth.mode "api-keys" }}{{ $items = append $items "admin-keys.toml" }}{{ end -}}
-{{- if and (eq .component "gateways") (eq $values.auth.mode "api-keys") }}{{ $items = append $items "keys.toml" }}{{ end -}}
+{{- if include "berth.takesKeys" $values.adminAuth }}{{ $items = append $items "admin-keys.toml" }}{{ end -}}
+{{- if and (eq .component "gateways") (include "berth.takesKeys" $values.auth) }}{{ $items = append $items "keys.toml" }}{{ end -}}
 {{- if $items }}
 - name: secrets
   secret:
-    secretName: {{ include "berth.secret" .root }}
+    secretName: {{ include "berth.secret" .root | toYaml }}
     # 0440
     defaultMode: 288
     items:
@@ -22,13 +22,13 @@
 {{- $own := ternary $values.peer.mtls.gatewaysExistingSecret "" (eq .component "gateways") }}
 - name: peer
   secret:
-    secretName: {{ $own | default $values.peer.mtls.existingSecret | required "peer.mtls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt, because peer.security is mtls" }}
+    secretName: {{ $own | default $values.peer.mtls.existingSecret | required "peer.mtls.existingSecret: name the Secret with tls.crt, tls.key and ca.crt, because peer.security is mtls" | toYaml }}
     defaultMode: 288
 {{- end }}
 {{- if and (eq .component "nodes") $values.archive.keySecret }}
 - name: archive
   secret:
-    secretName: {{ $values.archive.keySecret }}
+    secretName: {{ toYaml $values.archive.keySecret }}
     defaultMode: 288
 {{- end }}
 {{- end -}}
@@ -67,11 +67,8 @@ automountServiceAccountToken: false
 terminationGracePeriodSeconds: {{ .of.terminationGracePeriodSeconds }}
 securityContext:
   {{- toYaml .root.Values.podSecurityContext | nindent 2 }}
-{{- with .root.Values.image.pullSecrets }}
-imagePullSecrets:
-{{- range . }}
-  - name: {{ . }}
-{{- end }}
+{{- with include "berth.pullSecrets" .root }}
+{{ . }}
 {{- end }}
 topologySpreadConstraints:
 {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
@@ -95,6 +92,15 @@ tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .of.priorityClassName }}
-priorityClassName: {{ . }}
+priorityClassName: {{ toYaml . }}
 {{- end }}
+{{- end -}}
+
+{{/* Takes the resources of a container. Leaves out empty quantities, which Kubernetes refuses. */}}
+{{- define "berth.resources" -}}
+{{- $resources := deepCopy (. | default dict) -}}
+{{- range $quantities := pick $resources "requests" "limits" -}}
+{{- range $name, $quantity := $quantities }}{{ if eq (toString $quantity) "" }}{{ $_ := unset $quantities $name }}{{ end }}{{ end -}}
+{{- end -}}
+{{- toYaml $resources -}}
 {{- end -}}

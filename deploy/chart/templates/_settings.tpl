@@ -1,27 +1,34 @@
 {{/* Settings of the programs as BERTH_ variables. */}}
 
-{{/* Takes {prefix, settings}. Values of YAML are floating-point numbers to templates: whole ones are written without a fraction. */}}
+{{/* Takes {where, prefix, settings}. */}}
 {{- define "berth.variables" -}}
-{{- $prefix := .prefix -}}
 {{- range $key, $value := .settings }}
-{{- $name := printf "%s%s" $prefix (upper $key) }}
+{{- $name := printf "%s%s" $.prefix (upper $key) }}
+{{- $where := printf "%s.%s" $.where $key }}
 {{- if kindIs "map" $value }}
-{{- include "berth.variables" (dict "prefix" (printf "%s__" $name) "settings" $value) }}
+{{- include "berth.variables" (dict "where" $where "prefix" (printf "%s__" $name) "settings" $value) }}
 {{- else if kindIs "invalid" $value }}
 {{- else }}
 - name: {{ $name }}
-  value: {{ include "berth.text" $value | quote }}
+  value: {{ include "berth.text" (dict "where" $where "value" $value) | quote }}
 {{- end }}
 {{- end }}
 {{- end -}}
 
+{{/* Takes {where, value}. Writes whole numbers without a fraction or an exponent, and refuses those that have lost digits. */}}
 {{- define "berth.text" -}}
-{{- if kindIs "slice" . -}}
-{{ toJson . }}
-{{- else if and (kindIs "float64" .) (eq (floor .) .) -}}
-{{ int64 . }}
+{{- if kindIs "slice" .value -}}
+{{- $items := list -}}
+{{- range .value }}{{ if not (kindIs "invalid" .) }}{{ $_ := include "berth.text" (dict "where" $.where "value" .) }}{{ $items = append $items . }}{{ end }}{{ end -}}
+{{ toJson $items }}
+{{- else if include "berth.isWhole" .value -}}
+{{ int64 .value }}
+{{- else if not (kindIs "float64" .value) -}}
+{{ .value }}
+{{- else if eq (floor .value) .value -}}
+{{ include "berth.refuseNumber" .where }}
 {{- else -}}
-{{ . }}
+{{ toJson .value }}
 {{- end -}}
 {{- end -}}
 
@@ -36,22 +43,20 @@
 {{- $inner := get $table . -}}
 {{- $table = ternary $inner dict (kindIs "map" $inner) -}}
 {{- end -}}
-{{- if hasKey $table (last $parts) -}}
+{{- if not (kindIs "invalid" (index $table (last $parts))) -}}
 {{- fail (printf "%s.%s: the chart sets this itself; %s" $where $path $instead) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{/* A size such as 256MiB or 1Gi in bytes; 0 where its unit is not known here. */}}
+{{/* A size such as 256MiB, 1Gi or 1e9 in bytes; empty where its form is not known here. */}}
 {{- define "berth.bytes" -}}
-{{- $text := toString . | trimSuffix "B" -}}
-{{- $number := regexFind "^[0-9]+(\\.[0-9]+)?" $text -}}
+{{- $text := toString . | nospace | trimSuffix "B" -}}
+{{- $number := regexFind "^[0-9]*\\.?[0-9]+([eE][-+]?[0-9]+)?" $text -}}
 {{- $unit := trimPrefix $number $text -}}
-{{- $units := dict "" 1.0 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 -}}
+{{- $units := dict "m" 1e-3 "" 1.0 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 -}}
 {{- if and $number (hasKey $units $unit) -}}
-{{ mulf (float64 $number) (get $units $unit) | int64 }}
-{{- else -}}
-0
+{{ mulf (float64 $number) (get $units $unit) | ceil | int64 }}
 {{- end -}}
 {{- end -}}
 
@@ -63,6 +68,7 @@
 {{- range $path, $default := $sizes -}}
 {{- $parts := splitList "." $path -}}
 {{- $table := get $settings (first $parts) | default dict -}}
+{{- if not (kindIs "map" $table) }}{{ fail (printf "nodes.settings.%s: this must be a table of settings, as in config/node.toml" (first $parts)) }}{{ end -}}
 {{- $sum = add $sum (include "berth.bytes" (get $table (last $parts) | default $default) | int64) -}}
 {{- end -}}
 {{- $limit := dig "limits" "memory" "" (.Values.nodes.resources | default dict) -}}
@@ -82,7 +88,7 @@
 {{- if and $values.existingSecret $values.clusterId }}
   value: {{ $values.clusterId | quote }}
 {{- else }}
-  valueFrom: {secretKeyRef: {name: {{ include "berth.secret" .root }}, key: cluster-id}}
+  valueFrom: {secretKeyRef: {name: {{ include "berth.secret" .root | toYaml }}, key: cluster-id}}
 {{- end }}
 - name: BERTH_ZONE
 {{- if .zone }}
@@ -97,7 +103,7 @@
   value: {{ printf "%s:%s" $any (ternary "7490" "8090" (eq .component "nodes")) | quote }}
 - name: BERTH_ADMIN_METRICS_OPEN
   value: {{ $values.adminAuth.metricsOpen | quote }}
-{{- include "berth.authVariables" (dict "table" "BERTH_ADMIN_AUTH" "auth" $values.adminAuth "file" "admin-keys.toml") }}
+{{- include "berth.authVariables" (dict "table" "BERTH_ADMIN_AUTH" "where" "adminAuth" "auth" $values.adminAuth "extraEnv" (get $values .component).extraEnv "file" "admin-keys.toml") }}
 - name: BERTH_PEER__SECURITY
   value: {{ $values.peer.security | quote }}
 {{- if eq $values.peer.security "secret" }}
@@ -120,6 +126,30 @@
 {{- end }}
 {{- end -}}
 
+{{/* Refuses an archive folder that the nodes do not share: each would write a part of the archive, and lose it with its pod. */}}
+{{- define "berth.checkArchiveFolders" -}}
+{{- $nodes := .Values.nodes -}}
+{{- range $key, $url := pick .Values.archive "url" "restoreFrom" -}}
+{{- if regexMatch "^(file://)?/" $url -}}
+{{- $folder := trimPrefix "file://" $url | clean -}}
+{{- $mount := dict "mountPath" "" -}}
+{{- range $nodes.extraVolumeMounts -}}
+{{- $path := toString .mountPath | clean -}}
+{{- if and (hasPrefix (print $path "/") (print $folder "/")) (gt (len $path) (len $mount.mountPath)) }}{{ $mount = . }}{{ end -}}
+{{- end -}}
+{{- $volume := dict -}}
+{{- range $nodes.extraVolumes }}{{ if eq (toString .name) (toString $mount.name) }}{{ $volume = . }}{{ end }}{{ end -}}
+{{- /* A volume without a source is an emptyDir. */ -}}
+{{- if or (not (omit $volume "name" "emptyDir" "ephemeral")) $mount.subPathExpr -}}
+{{- fail (printf "archive.%s: the folder %s is not on a volume that all nodes share. Add one, such as nodes.extraVolumes: [{name: backups, persistentVolumeClaim: {claimName: NAME}}] with a ReadWriteMany claim, and nodes.extraVolumeMounts: [{name: backups, mountPath: %s}]" $key $folder $folder) -}}
+{{- end -}}
+{{- if and (eq $key "url") $mount.readOnly -}}
+{{- fail (printf "archive.url: nodes write to %s, but nodes.extraVolumeMounts mounts it with readOnly. Remove that, or use archive.restoreFrom to only read it" $folder) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "berth.archiveVariables" -}}
 {{- $archive := .Values.archive -}}
 {{- with $archive.url }}
@@ -140,17 +170,44 @@
 {{- end }}
 {{- end -}}
 
-{{/* Takes {table, auth, file}. */}}
+{{/* Both take `auth` or `adminAuth`, and are not empty if the port accepts that kind of credential. */}}
+{{- define "berth.takesKeys" -}}
+{{- if has .mode (list "auto" "api-keys") }}true{{ end -}}
+{{- end -}}
+
+{{- define "berth.takesTokens" -}}
+{{- if or (eq .mode "jwt") (and (eq .mode "auto") (values .jwt | compact)) }}true{{ end -}}
+{{- end -}}
+
+{{/* Takes {table, where, auth, extraEnv, file}. */}}
 {{- define "berth.authVariables" }}
+{{- $tokens := include "berth.takesTokens" .auth }}
 - name: {{ .table }}__MODE
-  value: {{ .auth.mode | quote }}
-{{- if eq .auth.mode "api-keys" }}
+  value: {{ ternary "api-keys" .auth.mode (and (eq .auth.mode "auto") (not $tokens)) | quote }}
+{{- if include "berth.takesKeys" .auth }}
 - name: {{ .table }}__KEYS_FILE
   value: /etc/berth/secrets/{{ .file }}
-{{- else if eq .auth.mode "jwt" }}
-{{- include "berth.variables" (dict "prefix" (printf "%s__JWT__" .table) "settings" .auth.jwt) }}
-{{- else }}
+{{- end }}
+{{- if $tokens }}
+{{- include "berth.checkJwt" . }}
+{{- include "berth.variables" (dict "where" (print .where ".jwt") "prefix" (printf "%s__JWT__" .table) "settings" .auth.jwt) }}
+{{- end }}
+{{- if eq .auth.mode "off" }}
 - name: {{ .table }}__ALLOW_ANONYMOUS
   value: "true"
 {{- end }}
+{{- end -}}
+
+{{/* Takes the same. Without issuer or audience a program would not start, or would ignore the rest of `jwt`. */}}
+{{- define "berth.checkJwt" -}}
+{{- $given := list -}}
+{{- range .extraEnv }}{{ $given = append $given .name }}{{ end -}}
+{{- range list "issuer" "audience" -}}
+{{- $value := get $.auth.jwt . -}}
+{{- $where := printf "%s.jwt.%s" $.where . -}}
+{{- if kindIs "float64" $value }}{{ include "berth.refuseNumber" $where }}{{ end -}}
+{{- if not (or $value (has (printf "%s__JWT__%s" $.table (upper .)) $given)) -}}
+{{- fail (printf "%s is missing. Tokens need both an issuer and an audience: set them, or remove %s.jwt and the mode \"jwt\"" $where $.where) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}

@@ -1,3 +1,4 @@
+{{- include "berth.prepare" . }}
 {{- $gateways := .Values.gateways }}
 {{- $component := dict "root" . "component" "gateways" }}
 {{- $full := include "berth.fullname" . }}
@@ -8,14 +9,7 @@
 # Where clients go.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $full }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-  {{- with $gateways.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $full "annotations" $gateways.service.annotations) }}
 spec:
   type: {{ $gateways.service.type }}
   {{- with $gateways.service.loadBalancerSourceRanges }}
@@ -31,10 +25,7 @@ spec:
 # The admin ports of gateways, apart from the public one, because that may be open to the world.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $full }}-admin
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" (print $full "-admin")) }}
 spec:
   selector:
     {{- include "berth.selector" $component | nindent 4 }}
@@ -43,12 +34,9 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $name) }}
 spec:
-  {{- if not $gateways.autoscaling.enabled }}
+  {{- if and (hasKey $gateways "replicas") (not $gateways.autoscaling.enabled) }}
   replicas: {{ $gateways.replicas }}
   {{- end }}
   selector:
@@ -58,17 +46,7 @@ spec:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
-    metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
-      labels:
-        {{- include "berth.selector" $component | nindent 8 }}
-        {{- with $gateways.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with $gateways.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+    {{- include "berth.podMetadata" $component | nindent 4 }}
     spec:
       {{- include "berth.podSettings" (merge (dict "of" $gateways) $component) | nindent 6 }}
       containers:
@@ -80,14 +58,14 @@ spec:
             {{- include "berth.commonVariables" (merge (dict "zone" $gateways.zone "idVariable" "BERTH_CLUSTER_ID") $component) | nindent 12 }}
             - name: BERTH_NODES
               value: {{ include "berth.seeds" . }}
-            {{- include "berth.authVariables" (dict "table" "BERTH_AUTH" "auth" .Values.auth "file" "keys.toml") | trim | nindent 12 }}
+            {{- include "berth.authVariables" (dict "table" "BERTH_AUTH" "where" "auth" "auth" .Values.auth "extraEnv" $gateways.extraEnv "file" "keys.toml") | trim | nindent 12 }}
             {{- if $gateways.tls.existingSecret }}
             - name: BERTH_TLS__CERTIFICATE_FILE
               value: /etc/berth/public/tls.crt
             - name: BERTH_TLS__KEY_FILE
               value: /etc/berth/public/tls.key
             {{- end }}
-            {{- with include "berth.variables" (dict "prefix" "BERTH_" "settings" $settings) | trim }}
+            {{- with include "berth.variables" (dict "where" "gateways.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
             {{- . | nindent 12 }}
             {{- end }}
             {{- with $gateways.extraEnv }}
@@ -98,7 +76,7 @@ spec:
             - {name: admin, containerPort: 8090}
           {{- include "berth.probes" . | nindent 10 }}
           resources:
-            {{- toYaml $gateways.resources | nindent 12 }}
+            {{- include "berth.resources" $gateways.resources | nindent 12 }}
           securityContext:
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           volumeMounts:
@@ -118,7 +96,7 @@ spec:
         {{- with $gateways.tls.existingSecret }}
         - name: public
           secret:
-            secretName: {{ . }}
+            secretName: {{ toYaml . }}
             defaultMode: 288
         {{- end }}
         {{- with $gateways.extraVolumes }}
@@ -128,10 +106,7 @@ spec:
 ---
 apiVersion: {{ ternary "policy/v1" "policy/v1beta1" (semverCompare ">=1.21-0" .Capabilities.KubeVersion.Version) }}
 kind: PodDisruptionBudget
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $name) }}
 spec:
   maxUnavailable: 1
   selector:
@@ -142,10 +117,7 @@ spec:
 ---
 apiVersion: {{ ternary "autoscaling/v2" "autoscaling/v2beta2" (semverCompare ">=1.23-0" .Capabilities.KubeVersion.Version) }}
 kind: HorizontalPodAutoscaler
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $name) }}
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: {{ $name }}}
   minReplicas: {{ $gateways.autoscaling.minReplicas }}

@@ -1,25 +1,21 @@
-{{- $component := dict "root" . "component" "monitoring" }}
+{{- include "berth.prepare" . }}
 {{- $full := include "berth.fullname" . }}
 {{- if .Values.serviceMonitor.enabled }}
 # Finds the port http-admin of both Services that have one.
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  name: {{ $full }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-    {{- with .Values.serviceMonitor.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "monitoring" "name" $full "labels" .Values.serviceMonitor.labels) }}
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: {{ include "berth.name" . }}
-      app.kubernetes.io/instance: {{ .Release.Name }}
+      app.kubernetes.io/name: {{ include "berth.name" . | toYaml }}
+      app.kubernetes.io/instance: {{ toYaml .Release.Name }}
   endpoints:
     - port: http-admin
       path: /metrics
-      interval: {{ .Values.serviceMonitor.interval }}
+      {{- with .Values.serviceMonitor.interval }}
+      interval: {{ toYaml . }}
+      {{- end }}
 {{- end }}
 {{- if .Values.prometheusRule.enabled }}
 {{- /* The file is written for a release "berth" with default values, in the namespace "default", and can be used by itself. */}}
@@ -33,13 +29,7 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  name: {{ $full }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-    {{- with .Values.prometheusRule.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "monitoring" "name" $full "labels" .Values.prometheusRule.labels) }}
 spec:
   {{- $rules | nindent 2 }}
 {{- end }}
@@ -47,17 +37,7 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $full }}-dashboard
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-    {{- with .Values.dashboard.labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  {{- with .Values.dashboard.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "monitoring" "name" (print $full "-dashboard") "labels" .Values.dashboard.labels "annotations" .Values.dashboard.annotations) }}
 data:
   berth.json: |
     {{- .Files.Get "files/dashboard.json" | replace "\"64\"" (printf "\"%d\"" (int .Values.cluster.shards)) | nindent 4 }}

@@ -1,3 +1,4 @@
+{{- include "berth.prepare" . }}
 {{- if .Values.networkPolicy.enabled }}
 {{- $nodes := dict "root" . "component" "nodes" }}
 {{- $gateways := dict "root" . "component" "gateways" }}
@@ -5,10 +6,7 @@
 {{- $full := include "berth.fullname" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ $full }}-nodes
-  labels:
-    {{- include "berth.labels" $nodes | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" (print $full "-nodes")) }}
 spec:
   podSelector:
     matchLabels:
@@ -30,10 +28,7 @@ spec:
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ $full }}-gateways
-  labels:
-    {{- include "berth.labels" $gateways | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" (print $full "-gateways")) }}
 spec:
   podSelector:
     matchLabels:

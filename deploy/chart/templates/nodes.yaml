@@ -1,3 +1,4 @@
+{{- include "berth.prepare" . }}
 {{- $nodes := .Values.nodes }}
 {{- $component := dict "root" . "component" "nodes" }}
 {{- $name := printf "%s-nodes" (include "berth.fullname" .) }}
@@ -7,16 +8,14 @@
 {{- $owned = merge $owned (dict "cluster.id" "use clusterId" "cluster.seeds" "it is the nodes' Service" "cluster.expect" "use cluster.expect" "cluster.shards" "use cluster.shards" "cluster.replicas" "use cluster.replicas" "cluster.replace_after" "use cluster.replaceAfter" "cluster.successor_wait" "use nodes.successorWait" "cluster.leave_on_sigterm" "it follows nodes.persistence.enabled") }}
 {{- include "berth.checkOwned" (dict "where" "nodes.settings" "settings" $settings "owned" $owned) }}
 {{- include "berth.checkMemory" . }}
+{{- include "berth.checkArchiveFolders" . }}
 {{- if lookup "apps/v1" (ternary "Deployment" "StatefulSet" $persistent) .Release.Namespace $name }}
 {{- fail "nodes.persistence.enabled: a running cluster cannot change it, because all its nodes would be replaced at once and its data lost. Install a second release" }}
 {{- end }}
 # Where nodes and gateways find the nodes. It lists pods that are not ready too, because they are ready only once there is a cluster.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name) }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -29,19 +28,13 @@ spec:
 # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name) }}
 data:
   expect: {{ .Values.cluster.expect | default $nodes.replicas | int | quote }}
 ---
 apiVersion: apps/v1
 kind: {{ ternary "StatefulSet" "Deployment" $persistent }}
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name) }}
 spec:
   replicas: {{ $nodes.replicas }}
   selector:
@@ -59,7 +52,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with $nodes.persistence.storageClassName }}
-        storageClassName: {{ . }}
+        storageClassName: {{ toYaml . }}
         {{- end }}
         resources:
           requests:
@@ -73,21 +66,11 @@ spec:
   progressDeadlineSeconds: {{ add $nodes.terminationGracePeriodSeconds 600 }}
   {{- end }}
   template:
-    metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
-      labels:
-        {{- include "berth.selector" $component | nindent 8 }}
-        {{- with $nodes.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      {{- with $nodes.podAnnotations }}
-      annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+    {{- include "berth.podMetadata" $component | nindent 4 }}
     spec:
       {{- include "berth.podSettings" (merge (dict "of" $nodes) $component) | nindent 6 }}
       {{- with $nodes.serviceAccountName }}
-      serviceAccountName: {{ . }}
+      serviceAccountName: {{ toYaml . }}
       {{- end }}
       containers:
         - name: node
@@ -131,7 +114,7 @@ spec:
               value: {{ $nodes.successorWait | quote }}
             {{- end }}
             {{- include "berth.archiveVariables" . | trim | nindent 12 }}
-            {{- with include "berth.variables" (dict "prefix" "BERTH_" "settings" $settings) | trim }}
+            {{- with include "berth.variables" (dict "where" "nodes.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
             {{- . | nindent 12 }}
             {{- end }}
             {{- with $nodes.extraEnv }}
@@ -139,14 +122,14 @@ spec:
             {{- end }}
           {{- with .Values.archive.credentialsSecret }}
           envFrom:
-            - secretRef: {name: {{ . }}}
+            - secretRef: {name: {{ toYaml . }}}
           {{- end }}
           ports:
             - {name: peer, containerPort: 7400}
             - {name: admin, containerPort: 7490}
           {{- include "berth.probes" . | nindent 10 }}
           resources:
-            {{- toYaml $nodes.resources | nindent 12 }}
+            {{- include "berth.resources" $nodes.resources | nindent 12 }}
           securityContext:
             {{- toYaml .Values.containerSecurityContext | nindent 12 }}
           volumeMounts:
@@ -178,10 +161,7 @@ spec:
 # One at a time: a second node that goes could take the majority of a shard's copies with it.
 apiVersion: {{ ternary "policy/v1" "policy/v1beta1" (semverCompare ">=1.21-0" .Capabilities.KubeVersion.Version) }}
 kind: PodDisruptionBudget
-metadata:
-  name: {{ $name }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name) }}
 spec:
   maxUnavailable: 1
   selector:

@@ -1,4 +1,4 @@
-{{- $component := dict "root" . "component" "gateways" }}
+{{- include "berth.prepare" . }}
 {{- $full := include "berth.fullname" . }}
 {{- $port := .Values.gateways.service.port }}
 {{- $tls := not (empty .Values.gateways.tls.existingSecret) }}
@@ -6,21 +6,14 @@
 {{- if .enabled }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
-metadata:
-  name: {{ $full }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-  {{- $annotations := .annotations | default dict }}
-  {{- if $tls }}
-  {{- $annotations = merge (deepCopy $annotations) (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
-  {{- end }}
-  {{- with $annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{- $annotations := .annotations | default dict }}
+{{- if $tls }}
+{{- $annotations = merge (deepCopy $annotations) (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+{{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $full "annotations" $annotations) }}
 spec:
   {{- with .className }}
-  ingressClassName: {{ . }}
+  ingressClassName: {{ toYaml . }}
   {{- end }}
   {{- with .tls }}
   tls:
@@ -34,23 +27,19 @@ spec:
           - path: /
             pathType: Prefix
             backend:
-              service: {name: {{ $full }}, port: {number: {{ $port }}}}
+              service: {name: {{ toYaml $full }}, port: {number: {{ $port }}}}
   {{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.httpRoute }}
 {{- if .enabled }}
+{{- if not .parentRefs }}
+{{- fail "httpRoute.parentRefs: name at least one Gateway that takes the route, such as [{name: public}]" }}
+{{- end }}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
-metadata:
-  name: {{ $full }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-  {{- with .annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{ include "berth.metadata" (dict "root" $ "component" "gateways" "name" $full "annotations" .annotations) }}
 spec:
   parentRefs:
     {{- toYaml .parentRefs | nindent 4 }}
@@ -61,7 +50,7 @@ spec:
     - matches:
         - path: {type: PathPrefix, value: /}
       backendRefs:
-        - {name: {{ $full }}, port: {{ $port }}}
+        - {name: {{ toYaml $full }}, port: {{ $port }}}
       {{- with .timeouts }}
       timeouts:
         {{- toYaml . | nindent 8 }}

@@ -1,6 +1,6 @@
+{{- include "berth.prepare" . }}
 {{- /* What is random is made once: a later release finds it in the Secrets of the one before. */}}
 {{- if not .Values.existingSecret }}
-{{- $component := dict "root" . "component" "secrets" }}
 {{- $people := printf "%s-keys" (include "berth.fullname" .) }}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace (include "berth.secret" .)).data | default dict }}
 {{- $keptKeys := (lookup "v1" "Secret" .Release.Namespace $people).data | default dict }}
@@ -13,10 +13,10 @@
 {{- fail "peer.secret: this cluster has another secret, and new pods could not join it: set that or none" }}
 {{- end }}
 {{- $ports := list }}
-{{- if eq .Values.auth.mode "api-keys" }}
+{{- if include "berth.takesKeys" .Values.auth }}
 {{- $ports = append $ports (dict "file" "keys.toml" "plain" "api-key" "role" "write" "auth" .Values.auth) }}
 {{- end }}
-{{- if eq .Values.adminAuth.mode "api-keys" }}
+{{- if include "berth.takesKeys" .Values.adminAuth }}
 {{- $ports = append $ports (dict "file" "admin-keys.toml" "plain" "admin-key" "role" "admin" "auth" .Values.adminAuth) }}
 {{- end }}
 {{- range $ports }}
@@ -25,10 +25,7 @@
 # For nodes and gateways. Of API keys it holds hashes only.
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ include "berth.secret" . }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "secrets" "name" (include "berth.secret" .)) }}
 type: Opaque
 stringData:
   cluster-id: {{ .Values.clusterId | default $id | default (randAlphaNum 16 | lower) | quote }}
@@ -52,10 +49,7 @@ stringData:
 # For people and `helm test`. No node or gateway reads it.
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ $people }}
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
+{{ include "berth.metadata" (dict "root" $ "component" "secrets" "name" $people) }}
 type: Opaque
 stringData:
 {{- range $ports }}

@@ -2,26 +2,26 @@
 """Checks what the chart renders, without a cluster. deploy/check runs it with the tools that it needs.
 
 Each file in `values` is rendered for an old and a new Kubernetes. Every object is validated against the schemas of all supported
-versions and compared with the file in `golden`. Bad values must be refused, with a text that helps.
+versions and compared with the file in `golden`. Bad values must be refused, with a text that helps. inputs.py has the checks
+of names and values as people write them.
 """
 
 import argparse
 import base64
 import difflib
-import http.server
+import functools
 import json
 import re
-import subprocess
 import sys
-import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import inputs
 import kubernetes_validate
 import yaml
+from support import CHART, TESTS, cluster, documents, render
 
-TESTS = Path(__file__).resolve().parent
-CHART = TESTS.parent
 MANIFESTS = CHART.parent / "manifests"
 # The oldest version that the chart supports, and the newest one that has been looked at.
 OLDEST, NEWEST = "1.20", "1.37"
@@ -61,18 +61,14 @@ REFUSED = {
     "a secret among settings": (["--set", "gateways.settings.peer.secret=abc"], "use peer"),
     "entities that do not fit": (["--set", "nodes.settings.shard.resident_bytes_max=4GiB"], "add up to 4496 MiB"),
     "mtls without certificates": (["--set", "peer.security=mtls"], "peer.mtls.existingSecret"),
-    "an archive that pods cannot reach": (["--set", "archive.url=/backups"], "archive"),
+    "an archive that pods cannot reach": (["--set", "archive.url=/backups"], "not on a volume that all nodes share"),
     "a route to nowhere": (["--set", "httpRoute.enabled=true"], "parentRefs"),
 }
 
 
-def render(helm: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([helm, "template", "berth", str(CHART), *arguments], capture_output=True, text=True, check=False)
-
-
 def validate(text: str, versions: list[str]) -> Iterator[str]:
-    for document in yaml.safe_load_all(text):
-        if document is None or document["apiVersion"].startswith(CUSTOM):
+    for document in documents(text):
+        if document["apiVersion"].startswith(CUSTOM):
             continue
         for version in versions:
             try:
@@ -84,9 +80,7 @@ def validate(text: str, versions: list[str]) -> Iterator[str]:
 def unique(text: str) -> Iterator[str]:
     """Objects that another one of the same name would replace, and variables that are set twice."""
     seen = set()
-    for document in yaml.safe_load_all(text):
-        if document is None:
-            continue
+    for document in documents(text):
         name = (document["kind"], document["metadata"]["name"])
         if name in seen:
             yield f"there are two {name[0]} {name[1]}"
@@ -108,9 +102,15 @@ def compare(file: Path, text: str, write: bool) -> Iterator[str]:
         print(f"wrote {file.relative_to(CHART.parent)}")
         return
     lines = difflib.unified_diff(stored.splitlines(), text.splitlines(), "stored", "rendered", n=1, lineterm="")
-    yield f"{file.relative_to(CHART.parent)} is not what the chart renders; if that is meant, run deploy/check --write\n" + "\n".join(
+    yield f"{file.relative_to(CHART.parent)} is not what the chart gives now; if that is meant, run deploy/check --write\n" + "\n".join(
         list(lines)[:40]
     )
+
+
+def check_defaults(write: bool) -> Iterator[str]:
+    """Templates read the defaults from a copy; templates/_values.tpl says why."""
+    defaults = yaml.safe_load((CHART / "values.yaml").read_text())
+    yield from compare(CHART / "files" / "defaults.json", json.dumps(defaults, indent=2) + "\n", write)
 
 
 def check_values(helm: str, write: bool) -> Iterator[str]:
@@ -131,8 +131,8 @@ def check_values(helm: str, write: bool) -> Iterator[str]:
 def check_manifests(helm: str, write: bool) -> Iterator[str]:
     values = str(MANIFESTS / "values.yaml")
     rendered = render(helm, "--values", values, "--kube-version", NEWEST, "--skip-tests")
-    # Labels that say who manages the objects: here that is not Helm.
-    text = re.sub(r"^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n|^# Source: .*\n", "", rendered.stdout, flags=re.MULTILINE)
+    # Helm does not manage these objects, and they are applied to any namespace.
+    text = re.sub(r"(?m)^( +app\.kubernetes\.io/managed-by| +helm\.sh/chart|  namespace|# Source): .*\n", "", rendered.stdout)
     if rendered.returncode or "kind: Secret\n" in text:
         yield f"the manifests are not rendered, or hold a secret: {rendered.stderr}"
         return
@@ -142,7 +142,7 @@ def check_manifests(helm: str, write: bool) -> Iterator[str]:
 
 def check_random(helm: str) -> Iterator[str]:
     """Two installs share no secret, and nothing is made at random where secrets are given."""
-    first, second = (list(yaml.safe_load_all(render(helm).stdout)) for _ in range(2))
+    first, second = (documents(render(helm).stdout) for _ in range(2))
     secrets = [[document["stringData"] for document in install if document["kind"] == "Secret"] for install in (first, second)]
     if len(secrets[0]) != 2:
         yield "a plain install has no secrets of its own"
@@ -153,91 +153,39 @@ def check_random(helm: str) -> Iterator[str]:
         yield "with existingSecret, two renders differ"
 
 
-def plural(kind: str) -> str:
-    return kind.lower().replace("policy", "policie") + "s"
-
-
-class Cluster(http.server.BaseHTTPRequestHandler):
-    """As much of an API server as `lookup` asks for, with `objects` by their paths."""
-
-    objects: dict[str, object] = {}
-
-    def do_GET(self) -> None:
-        kinds = {
-            "v1": ["Secret", "ConfigMap", "Service", "Pod"],
-            "apps/v1": ["Deployment", "StatefulSet"],
-            "policy/v1": ["PodDisruptionBudget"],
-            "networking.k8s.io/v1": ["NetworkPolicy"],
-        }
-        known: dict[str, object] = {
-            "/version": {"major": "1", "minor": "37", "gitVersion": "v1.37.0"},
-            "/api": {"kind": "APIVersions", "versions": ["v1"]},
-            "/apis": {
-                "kind": "APIGroupList",
-                "groups": [
-                    {"name": group.partition("/")[0], "versions": [{"groupVersion": group, "version": "v1"}]}
-                    for group in kinds
-                    if "/" in group
-                ],
-            },
-            **{
-                f"/{'apis' if '/' in group else 'api'}/{group}": {
-                    "kind": "APIResourceList",
-                    "groupVersion": group,
-                    "resources": [{"name": plural(kind), "kind": kind, "namespaced": True, "verbs": ["get"]} for kind in members],
-                }
-                for group, members in kinds.items()
-            },
-            **self.objects,
-        }
-        found = known.get(self.path.partition("?")[0])
-        absent = {"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound", "code": 404}
-        body = json.dumps(found or absent).encode()
-        self.send_response(200 if found else 404)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, format: str, *arguments: object) -> None:
-        pass
-
-
 def check_upgrade(helm: str) -> Iterator[str]:
     """What was made at random stays over an upgrade, and what would split the cluster is refused."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Cluster)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    online = ["--dry-run=server", "--disable-openapi-validation", "--kube-apiserver", f"http://127.0.0.1:{server.server_port}"]
-    first = render(helm, *online)
-    if first.returncode:
-        yield f"the chart is not rendered with a cluster: {first.stderr}"
-        return
-    paths = {"Secret": "/api/v1/namespaces/default/secrets", "Deployment": "/apis/apps/v1/namespaces/default/deployments"}
-    for document in yaml.safe_load_all(first.stdout):
-        if document["kind"] in paths:
-            document["metadata"]["annotations"] = {"meta.helm.sh/release-name": "berth", "meta.helm.sh/release-namespace": "default"}
-            texts = document.pop("stringData", {})
-            document["data"] = {name: base64.b64encode(text.encode()).decode() for name, text in texts.items()}
-            Cluster.objects[f"{paths[document['kind']]}/{document['metadata']['name']}"] = document
-    again = render(helm, *online)
-    if again.stdout != first.stdout:
-        changed = difflib.unified_diff(first.stdout.splitlines(), again.stdout.splitlines(), n=0, lineterm="")
-        yield "\n".join([f"an upgrade changes what was made at random: {again.stderr}", *list(changed)[:20]])
-    for arguments, said in (
-        ("clusterId=another", "strangers"),
-        ("peer.secret=another-peer-secret", "could not join"),
-        ("nodes.persistence.enabled=true", "a running cluster cannot change it"),
-    ):
-        refused = render(helm, *online, "--set", arguments)
-        if refused.returncode == 0 or said not in refused.stderr:
-            yield f"an upgrade with {arguments} is not refused: {refused.stderr}"
-    server.shutdown()
+    objects: dict[str, object] = {}
+    with cluster(objects) as online:
+        first = render(helm, *online)
+        if first.returncode:
+            yield f"the chart is not rendered with a cluster: {first.stderr}"
+            return
+        paths = {"Secret": "/api/v1/namespaces/default/secrets", "Deployment": "/apis/apps/v1/namespaces/default/deployments"}
+        for document in documents(first.stdout):
+            if document["kind"] in paths:
+                document["metadata"]["annotations"] = {"meta.helm.sh/release-name": "berth", "meta.helm.sh/release-namespace": "default"}
+                texts = document.pop("stringData", {})
+                document["data"] = {name: base64.b64encode(text.encode()).decode() for name, text in texts.items()}
+                objects[f"{paths[document['kind']]}/{document['metadata']['name']}"] = document
+        again = render(helm, *online)
+        if again.stdout != first.stdout:
+            changed = difflib.unified_diff(first.stdout.splitlines(), again.stdout.splitlines(), n=0, lineterm="")
+            yield "\n".join([f"an upgrade changes what was made at random: {again.stderr}", *list(changed)[:20]])
+        for arguments, said in (
+            ("clusterId=another", "strangers"),
+            ("peer.secret=another-peer-secret", "could not join"),
+            ("nodes.persistence.enabled=true", "a running cluster cannot change it"),
+        ):
+            refused = render(helm, *online, "--set", arguments)
+            if refused.returncode == 0 or said not in refused.stderr:
+                yield f"an upgrade with {arguments} is not refused: {refused.stderr}"
 
 
 def check_dashboard(helm: str) -> Iterator[str]:
     """The dashboard asks for metrics that the programs have."""
     rendered = render(helm, "--set", "dashboard.enabled=true", "--show-only", "templates/monitoring.yaml")
-    maps = [document for document in yaml.safe_load_all(rendered.stdout) if document]
+    maps = documents(rendered.stdout)
     json.loads(maps[0]["data"]["berth.json"])
     source = "".join(file.read_text() for part in ("node", "gateway") for file in (CHART.parents[1] / part / "src").rglob("*.rs"))
     for file in ("dashboard.json", "alerts.yaml"):
@@ -258,16 +206,23 @@ def check_refusals(helm: str) -> Iterator[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--helm", default="helm")
-    parser.add_argument("--write", action="store_true", help="store what is rendered, in golden and in deploy/manifests")
+    parser.add_argument("--write", action="store_true", help="store what is generated: files/defaults.json, golden and deploy/manifests")
     options = parser.parse_args()
-    faults = [
-        *check_values(options.helm, options.write),
-        *check_manifests(options.helm, options.write),
-        *check_random(options.helm),
-        *check_upgrade(options.helm),
-        *check_dashboard(options.helm),
-        *check_refusals(options.helm),
+    # The library would list and read the same large files again for every object.
+    kubernetes_validate.utils.all_versions = functools.cache(kubernetes_validate.utils.all_versions)
+    kubernetes_validate.utils.schema_contents = functools.cache(kubernetes_validate.utils.schema_contents)
+    faults = list(check_defaults(options.write))
+    checks = [
+        check_values(options.helm, options.write),
+        check_manifests(options.helm, options.write),
+        check_random(options.helm),
+        check_upgrade(options.helm),
+        check_dashboard(options.helm),
+        check_refusals(options.helm),
+        *(inputs.faults(check, options.helm) for check in inputs.CHECKS),
     ]
+    with ThreadPoolExecutor(4) as pool:
+        faults += [fault for found in pool.map(lambda check: list(check), checks) for fault in found]
     for fault in dict.fromkeys(faults):
         print(f"- {fault}", file=sys.stderr)
     sys.exit(1 if faults else 0)

@@ -1,29 +1,21 @@
+{{- include "berth.prepare" . }}
 {{- /* Asks the cluster through a gateway, which answers once it knows an owner of every shard. */}}
-{{- $component := dict "root" . "component" "test" }}
 {{- $full := include "berth.fullname" . }}
-{{- $key := eq .Values.adminAuth.mode "api-keys" }}
+{{- $key := include "berth.takesKeys" .Values.adminAuth }}
 {{- if ne .Values.adminAuth.mode "jwt" }}
 apiVersion: v1
 kind: Pod
-metadata:
-  name: {{ $full }}-test
-  labels:
-    {{- include "berth.labels" $component | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    # It stays until the next one, so that `helm test --logs` finds its log.
-    helm.sh/hook-delete-policy: before-hook-creation
+{{- /* It stays until the next one, so that `helm test --logs` finds its log. */}}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+{{ include "berth.metadata" (dict "root" $ "component" "test" "name" (print $full "-test") "annotations" $hook) }}
 spec:
   restartPolicy: Never
   enableServiceLinks: false
   automountServiceAccountToken: false
   securityContext:
     {{- toYaml .Values.podSecurityContext | nindent 4 }}
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets:
-  {{- range . }}
-    - name: {{ . }}
-  {{- end }}
+  {{- with include "berth.pullSecrets" . }}
+  {{- . | nindent 2 }}
   {{- end }}
   containers:
     - name: status

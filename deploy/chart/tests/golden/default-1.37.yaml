@@ -4,12 +4,13 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
@@ -38,12 +39,13 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
@@ -61,12 +63,13 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
@@ -82,12 +85,13 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
@@ -103,12 +107,13 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: berth-secrets
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 type: Opaque
 stringData:
@@ -131,12 +136,13 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: berth-keys
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 type: Opaque
 stringData:
@@ -149,12 +155,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 data:
   expect: "3"
@@ -165,12 +172,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   type: ClusterIP
@@ -189,12 +197,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-admin
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   selector:
@@ -210,12 +219,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   clusterIP: None
@@ -233,12 +243,13 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   replicas: 2
@@ -252,7 +263,6 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
@@ -369,12 +379,13 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   replicas: 3
@@ -391,7 +402,6 @@ spec:
   progressDeadlineSeconds: 1200
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
@@ -524,16 +534,16 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: berth-test
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
   annotations:
     helm.sh/hook: test
-    # It stays until the next one, so that `helm test --logs` finds its log.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   restartPolicy: Never

@@ -4,14 +4,15 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
     matchLabels:
@@ -43,14 +44,15 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
     matchLabels:
@@ -76,14 +78,15 @@ apiVersion: policy/v1beta1
 kind: PodDisruptionBudget
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
   selector:
@@ -98,14 +101,15 @@ apiVersion: policy/v1beta1
 kind: PodDisruptionBudget
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
   selector:
@@ -120,14 +124,15 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: berth-secrets
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 type: Opaque
 stringData:
   cluster-id: "example"
@@ -154,14 +159,15 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: berth-keys
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 type: Opaque
 stringData:
   api-key: "example-of-an-api-key-01"
@@ -173,14 +179,15 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 data:
   expect: "5"
 ---
@@ -190,14 +197,15 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   type: LoadBalancer
   loadBalancerSourceRanges: ["203.0.113.0/24"]
@@ -216,14 +224,15 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-admin
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -238,14 +247,15 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -262,14 +272,15 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   selector:
     matchLabels:
@@ -281,11 +292,11 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
         app.kubernetes.io/component: gateways
+        example.com/cost: shop
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -419,14 +430,15 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   replicas: 5
   selector:
@@ -442,11 +454,11 @@ spec:
   progressDeadlineSeconds: 1200
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
         app.kubernetes.io/component: nodes
+        example.com/cost: shop
       annotations:
         example.com/team: shop
     spec:
@@ -607,14 +619,15 @@ apiVersion: autoscaling/v2beta2
 kind: HorizontalPodAutoscaler
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: berth-gateways}
   minReplicas: 2
@@ -630,14 +643,15 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: HTTPS
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
@@ -665,14 +679,15 @@ apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   parentRefs:
     - name: public
@@ -691,14 +706,15 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
 spec:
   groups:
     - name: berth
@@ -843,14 +859,15 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
     release: prometheus
 spec:
   selector:
@@ -867,17 +884,17 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: berth-test
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.0
     example.com/cost: shop
+    helm.sh/chart: berth-0.1.0
   annotations:
     helm.sh/hook: test
-    # It stays until the next one, so that `helm test --logs` finds its log.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   restartPolicy: Never

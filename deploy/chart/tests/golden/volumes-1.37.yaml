@@ -4,12 +4,13 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
@@ -38,12 +39,13 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   podSelector:
@@ -61,12 +63,13 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
@@ -82,12 +85,13 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   maxUnavailable: 1
@@ -103,12 +107,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 data:
   expect: "3"
@@ -119,12 +124,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   type: ClusterIP
@@ -143,12 +149,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-admin
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   selector:
@@ -164,12 +171,13 @@ apiVersion: v1
 kind: Service
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   clusterIP: None
@@ -187,12 +195,13 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: berth-gateways
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   replicas: 2
@@ -206,7 +215,6 @@ spec:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
@@ -336,12 +344,13 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: berth-nodes
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
 spec:
   replicas: 3
@@ -366,7 +375,6 @@ spec:
             storage: 50Gi
   template:
     metadata:
-      # Without the chart's version, which would replace all pods when nothing else has changed.
       labels:
         app.kubernetes.io/name: berth
         app.kubernetes.io/instance: berth
@@ -507,16 +515,16 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: berth-test
+  namespace: default
   labels:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: berth-0.1.0
   annotations:
     helm.sh/hook: test
-    # It stays until the next one, so that `helm test --logs` finds its log.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   restartPolicy: Never
