@@ -62,6 +62,8 @@ async fn main() -> anyhow::Result<()> {
     let applied = store.close().await?.applied;
     // The documents are in no log. Without its entries, other nodes are sent the whole shard.
     let journal = Journal::open(&disk, journal::Config::default(), Seams::system()).await?;
+    let durable = applied.clone();
+    journal.set_checkpoints(Arc::new(move |shard| durable.get(&shard).copied()));
     for (shard, last) in &*applied {
         journal.purge(*shard, *last).await?;
     }

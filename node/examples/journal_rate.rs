@@ -27,6 +27,8 @@ async fn main() -> anyhow::Result<()> {
     let seams = Seams::system();
     let disk = DirectoryDisk::open(&directory)?;
     let journal = Journal::open(&disk, Config::default(), seams.clone()).await?;
+    // There is no store whose checkpoints could limit the purges.
+    journal.set_checkpoints(std::sync::Arc::new(|_| Some(LogId { term: u64::MAX, index: u64::MAX })));
     let appended = Arc::new(AtomicU64::new(0));
     let slowest_nanos = Arc::new(AtomicU64::new(0));
     let start = seams.clock.now();

@@ -121,7 +121,9 @@ pub async fn begin_restored(
     only_voter: (ReplicaId, NodeId, &str),
     last: LogId,
 ) -> Result<Recovered, Error> {
-    journal.purge(shard, last).await.map_err(|source| Error::Journal { shard, source })?;
+    let failed = |source: io::Error| Error::Journal { shard, source };
+    store.checkpoint_shard(shard).await.map_err(|error| failed(error.into()))?;
+    journal.purge(shard, last).await.map_err(failed)?;
     let survivor = survivor(journal, store, shard).await?;
     begin_incarnation(journal, shard, survivor, only_voter).await
 }

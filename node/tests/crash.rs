@@ -287,6 +287,10 @@ impl Node {
         };
         let flushed = barrier(&journal, bug);
         let store = Store::open(disk, flushed, config, seams.clone()).await.map_err(|error| error.to_string())?;
+        journal.set_checkpoints(match bug {
+            Bug::EagerPurge => Arc::new(|_| Some(LogId { term: u64::MAX, index: u64::MAX })),
+            _ => store.checkpoints(),
+        });
         Ok(Self { journal, store, seams })
     }
 

@@ -194,6 +194,7 @@ impl Node {
             ..store::Config::default()
         };
         let store = Store::open(disk, flushed, config, seams.clone()).await.map_err(|error| error.to_string())?;
+        journal.set_checkpoints(store.checkpoints());
         if bug != Bug::Forgetful {
             replica_files::finish_deletions(&journal, &store).await.map_err(|error| error.to_string())?;
         }

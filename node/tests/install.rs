@@ -267,6 +267,7 @@ impl Node {
             ..store::Config::default()
         };
         let store = Store::open(disk, flushed, config, seams.clone()).await.map_err(|error| error.to_string())?;
+        journal.set_checkpoints(store.checkpoints());
         let shard = open_shard(&store, &seams);
         Ok(Self { journal, store, shard })
     }
@@ -322,6 +323,7 @@ impl Node {
             staging.add(chunk).await.ok()?;
         }
         if bug == Bug::EagerPurge {
+            self.journal.set_checkpoints(Arc::new(move |_| Some(last)));
             self.journal.purge(SHARD, last).await.ok()?;
         }
         self.shard.install(staging).await.ok()?;

@@ -61,10 +61,13 @@ pub enum Bug {
     RingAtOnce,
     /// A timer that gets another time loses its row, and gets no new one.
     LoseMovedTimer,
+    /// A replica reports what it has replayed at its start as a durable snapshot, and the journal purges whatever it is asked
+    /// to. A crash between the first compaction and the first checkpoint then loses entries.
+    PurgeBeforeCheckpoint,
 }
 
 impl Bug {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -90,6 +93,7 @@ impl Bug {
         Self::IgnoreMessageTime,
         Self::RingAtOnce,
         Self::LoseMovedTimer,
+        Self::PurgeBeforeCheckpoint,
     ];
 
     /// Name on a command line.
@@ -120,6 +124,7 @@ impl Bug {
             Self::IgnoreMessageTime => "ignore-message-time",
             Self::RingAtOnce => "ring-at-once",
             Self::LoseMovedTimer => "lose-moved-timer",
+            Self::PurgeBeforeCheckpoint => "purge-before-checkpoint",
         }
     }
 }

@@ -207,6 +207,7 @@ impl Node {
         let (config, seams) = (&self.config, &self.seams);
         let journal = Journal::open(&*self.disk, journal_config(config), seams.for_consensus()).await?;
         let store = Store::open(&*self.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
+        journal.set_checkpoints(store.checkpoints());
         replica_files::finish_deletions(&journal, &store).await?;
         Ok((journal, store))
     }

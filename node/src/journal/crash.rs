@@ -316,7 +316,7 @@ async fn crash(seed: u64, lives: usize, faults: Faults) -> Result<(), String> {
     for life in 0..lives {
         disk.set_faults(faults);
         disk.cut_power_after(random.next_u64() % 300);
-        if let Ok(journal) = Journal::open(&disk, config(), Seams::simulated(seed)).await {
+        if let Ok(journal) = Journal::open_alone(&disk, config(), Seams::simulated(seed)).await {
             let found = read_all(&journal).await;
             if let Ok(found) = found {
                 history.check(&found).map_err(|wrong| format!("life {life}: {wrong}"))?;
@@ -329,7 +329,8 @@ async fn crash(seed: u64, lives: usize, faults: Faults) -> Result<(), String> {
             _ => disk.power_cut(random.next_u64()),
         };
     }
-    let journal = Journal::open(&disk, config(), Seams::simulated(seed)).await.map_err(|error| error.to_string())?;
+    let journal =
+        Journal::open_alone(&disk, config(), Seams::simulated(seed)).await.map_err(|error| error.to_string())?;
     history.check(&read_all(&journal).await.map_err(|error| error.to_string())?)
 }
 

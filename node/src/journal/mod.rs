@@ -81,6 +81,7 @@ mod import;
 mod layout;
 mod log;
 mod open;
+mod purge;
 mod reader;
 mod recover;
 pub mod rows;
@@ -110,6 +111,7 @@ use state::State;
 
 pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;
+pub use purge::Checkpoints;
 
 /// Concurrent disk reads, per journal.
 const READERS_MAX: u32 = 8;
@@ -158,6 +160,8 @@ struct Shared {
     file: String,
     file_bytes: AtomicU64,
     state: Mutex<State>,
+    /// Limits purges. Nothing is purged until it is set.
+    checkpoints: Mutex<Option<Checkpoints>>,
     /// Wakes the writer when something is queued, or the journal closes.
     wake: Notify,
     /// One permit per byte of room in the queue.
@@ -187,6 +191,7 @@ impl Journal {
             file,
             file_bytes: AtomicU64::new(log.file_bytes()),
             state: Mutex::new(state),
+            checkpoints: Mutex::default(),
             wake: Notify::new(),
             readers: Semaphore::new(READERS_MAX as usize),
             files: Mutex::new(log.files().to_vec()),
@@ -294,15 +299,6 @@ impl Journal {
     #[expect(clippy::unused_async, reason = "a change of the log is awaited, whether or not it must wait today")]
     pub async fn truncate_after(&self, shard: ShardId, last: Option<LogId>) -> io::Result<()> {
         self.shared.state.lock().truncate_after(shard, last)?;
-        self.shared.wake.notify_one();
-        Ok(())
-    }
-
-    /// Removes all entries up to and including `last`, which may lie beyond the last entry. Queued like an append; readers
-    /// see the effect at once. The caller ensures that the store has the purged entries on disk.
-    #[expect(clippy::unused_async, reason = "a change of the log is awaited, whether or not it must wait today")]
-    pub async fn purge(&self, shard: ShardId, last: LogId) -> io::Result<()> {
-        self.shared.state.lock().purge(shard, last)?;
         self.shared.wake.notify_one();
         Ok(())
     }

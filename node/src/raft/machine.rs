@@ -117,11 +117,17 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
         Ok(())
     }
 
+    /// The library requires every snapshot to be persistent if `apply` is not. It asks for this one at its start, after it has
+    /// applied the committed entries again, and may purge the log up to it without asking for another.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types<R>, SnapshotHandle>>> {
         if self.shard.machine().head().applied.is_none() {
             return Ok(None);
         }
-        current::<R>(&self.shard).map(Some)
+        let snapshot = current::<R>(&self.shard)?;
+        if !planted::is(Bug::PurgeBeforeCheckpoint) {
+            self.shard.checkpoint().await?;
+        }
+        Ok(Some(snapshot))
     }
 }
 

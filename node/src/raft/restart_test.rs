@@ -81,6 +81,7 @@ impl Replica {
         };
         let config = store::Config { fatal: Arc::new(|line| panic!("{line}")), ..Default::default() };
         let store = Store::open(disk, flushed, config, seams.clone()).await.unwrap();
+        journal.set_checkpoints(store.checkpoints());
         let registry = Arc::new(Registry::built_in());
         let shard = Shard::open(SHARD, registry, store.clone(), Residency::new(1 << 20), seams.clone()).unwrap();
         let groups = Groups::new(US, Peers::new(seams.clone(), identity(US)), seams);

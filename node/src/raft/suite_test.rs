@@ -83,7 +83,7 @@ struct Builder;
 impl StoreBuilder<Tested, ShardLog<SimulatedRuntime>, MemoryMachine, SimulatedDisk> for Builder {
     async fn build(&self) -> Result<(SimulatedDisk, ShardLog<SimulatedRuntime>, MemoryMachine), StorageError<Tested>> {
         let disk = SimulatedDisk::new();
-        let journal = Journal::open(&disk, Config::default(), Seams::simulated(1)).await.unwrap();
+        let journal = Journal::open_alone(&disk, Config::default(), Seams::simulated(1)).await.unwrap();
         Ok((disk, ShardLog::new(ShardId(3), journal), MemoryMachine::default()))
     }
 }

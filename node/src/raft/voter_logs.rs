@@ -80,7 +80,7 @@ mod tests {
     /// Votes for a replica whose log has entries 1 to 4 of term 1, and 5 and 6 of term 2. The first two are purged.
     async fn voter_logs() -> VoterLogs {
         let config = journal::Config { fatal: Arc::new(|line| panic!("{line}")), ..Default::default() };
-        let journal = Journal::open(&SimulatedDisk::new(), config, Seams::simulated(1)).await.unwrap();
+        let journal = Journal::open_alone(&SimulatedDisk::new(), config, Seams::simulated(1)).await.unwrap();
         let entry = |index| Entry { log_id: id(1 + u64::from(index > 4), index), payload: Payload::Blank };
         journal.append(SHARD, (1..=6).map(entry).collect(), Box::new(|_| {})).await.unwrap();
         journal.purge(SHARD, id(1, 2)).await.unwrap();

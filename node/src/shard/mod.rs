@@ -379,7 +379,7 @@ impl Shard {
 
     /// Makes everything applied durable in the store.
     pub async fn checkpoint(&self) -> io::Result<()> {
-        self.store.checkpoint().await.map(drop).map_err(io::Error::other)
+        self.store.checkpoint_shard(self.id).await.map_err(io::Error::other)
     }
 
     /// Runs a read of the store on a thread that may block.

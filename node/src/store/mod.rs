@@ -163,7 +163,7 @@ use parking_lot::{Mutex, RwLock};
 use redb::Database;
 use tokio::sync::{Notify, watch};
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{LogId, ShardId};
 use berth_shared::seam::Seams;
 
 use crate::disk::{Disk, FileSize};
@@ -326,6 +326,22 @@ impl Store {
     /// State that the last checkpoint made durable, whoever asked for it. The journal may be purged up to there.
     pub fn checkpointed(&self) -> Checkpointed {
         self.shared.queue.lock().checkpointed().clone()
+    }
+
+    /// Makes the entries that were applied to `shard` until now durable. Returns at once if they are.
+    pub async fn checkpoint_shard(&self, shard: ShardId) -> Result<(), Error> {
+        let applied = self.shard_head(shard).and_then(|head| head.applied);
+        if self.checkpointed().applied.get(&shard).copied() < applied {
+            self.checkpoint().await?;
+        }
+        Ok(())
+    }
+
+    /// Looks up a shard's last durable entry, for the journal. It does not keep the store open, because the store keeps the
+    /// journal open.
+    pub fn checkpoints(&self) -> Arc<dyn Fn(ShardId) -> Option<LogId> + Send + Sync> {
+        let shared = Arc::downgrade(&self.shared);
+        Arc::new(move |shard| shared.upgrade()?.queue.lock().checkpointed().applied.get(&shard).copied())
     }
 
     /// Deletes a shard's content. On return that is on disk, and the shard may start anew at once; the old rows are cleared

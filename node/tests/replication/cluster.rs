@@ -62,7 +62,7 @@ pub(crate) struct Process {
     pub(crate) journal: Journal,
     pub(crate) mailbox: Mailbox,
     pub(crate) pause: Pause,
-    store: Store,
+    pub(crate) store: Store,
     groups: Groups,
     shutdown: CancellationToken,
 }
@@ -397,6 +397,7 @@ pub(crate) async fn open_files(disk: &SimulatedDisk, seams: &Seams) -> Result<(J
         })
     };
     let store = Store::open(disk, flushed, store_config, seams.clone()).await.map_err(|error| error.to_string())?;
+    journal.set_checkpoints(store.checkpoints());
     Ok((journal, store))
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Answered, Ask, Cluster};
+use berth_shared::ids::LogId;
+
+use crate::cluster::{Answered, Ask, Cluster, SHARD};
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_was_away_shortly_catches_up_from_the_log() {
@@ -86,4 +88,40 @@ async fn a_member_started_anew_helps_nobody_to_lead_while_its_promise_may_last()
     assert!(still_held, "the lease outlived the second node");
     let successor = cluster.leader_but(Some(0));
     assert!(successor.is_some(), "in the end the two that hear each other elect one of them");
+}
+
+/// After the first kill, the entries are in the journal only. The restart applies them again, in the store's memory.
+#[tokio::test(start_paused = true)]
+async fn nothing_is_lost_by_a_kill_right_after_the_first_compaction_of_a_restart() {
+    let mut cluster = Cluster::led_by_the_first(1).await;
+    cluster.increment("a", 40).await;
+    cluster.kill(0);
+    cluster.run(0).await;
+    let (journal, group) = (cluster.node(0).journal.clone(), cluster.node(0).group.clone());
+    let durable = cluster.node(0).store.checkpointed().applied.get(&SHARD).map(|applied| applied.index);
+    assert!(durable >= Some(40), "the library takes the replayed entries for a snapshot, but {durable:?} are durable");
+    group.compact().await;
+    cluster.until("the log is purged", |cluster| cluster.log_begins(0) > 0).await;
+    journal.flushed().await.unwrap();
+    cluster.kill(0);
+    cluster.run(0).await;
+    assert_eq!(cluster.read(cluster.leader().await, "a").await.unwrap().0, 40);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_journal_refuses_to_purge_beyond_the_checkpoint() {
+    let cluster = Cluster::led_by_the_first(1).await;
+    cluster.increment("a", 5).await;
+    let node = cluster.node(0);
+    let applied = || node.shard.machine().head().applied.unwrap();
+    node.journal.purge(SHARD, applied()).await.expect_err("there was no checkpoint");
+    node.shard.checkpoint().await.unwrap();
+    let durable = applied();
+    cluster.increment("a", 1).await;
+    let error = node.journal.purge(SHARD, applied()).await.unwrap_err().to_string();
+    assert!(error.contains("the store's last checkpoint"), "{error}");
+    node.journal.purge(SHARD, LogId { term: durable.term + 1, ..durable }).await.expect_err("that is another entry");
+    assert_eq!(cluster.log_begins(0), 0);
+    node.journal.purge(SHARD, durable).await.unwrap();
+    assert_eq!(cluster.log_begins(0), durable.index + 1);
 }

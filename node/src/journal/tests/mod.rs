@@ -73,7 +73,7 @@ fn watched_config() -> (Config, Arc<Mutex<Vec<String>>>) {
 }
 
 async fn open(disk: &SimulatedDisk) -> Journal {
-    Journal::open(disk, config(), Seams::simulated(1)).await.unwrap()
+    Journal::open_alone(disk, config(), Seams::simulated(1)).await.unwrap()
 }
 
 fn ignore() -> Box<dyn FnOnce(io::Result<()>) + Send> {
@@ -267,7 +267,7 @@ async fn reads_span_disk_and_memory_and_keep_to_their_limit() {
     let disk = SimulatedDisk::new();
     // Room for about three entries in memory.
     let config = Config { tail_bytes_max: 2_000, ..config() };
-    let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     let all: Vec<Entry> = (1..=50).map(|index| batch(1, index)).collect();
     append(&journal, SHARD, all.clone()).await.unwrap();
     let kept = journal.shared.state.lock().plan_read(SHARD, 0..100, u64::MAX);
@@ -289,7 +289,7 @@ async fn reads_span_disk_and_memory_and_keep_to_their_limit() {
 async fn memory_of_recent_entries_is_bounded_also_when_they_are_purged_around_a_quiet_shard() {
     let disk = SimulatedDisk::new();
     let config = Config { tail_bytes_max: 100_000, ..config() };
-    let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     append(&journal, OTHER, vec![batch(1, 1)]).await.unwrap();
     for round in 0..300 {
         append(&journal, SHARD, (0..10).map(|i| batch(1, round * 10 + i)).collect()).await.unwrap();
@@ -318,7 +318,7 @@ async fn sync_has_begun(disk: &SimulatedDisk) {
 #[tokio::test]
 async fn an_fsync_that_never_finishes_leaves_entries_readable_and_callbacks_uncalled() {
     let disk = SimulatedDisk::new();
-    let journal = Journal::open(&disk, config(), threaded()).await.unwrap();
+    let journal = Journal::open_alone(&disk, config(), threaded()).await.unwrap();
     append(&journal, SHARD, vec![batch(1, 1)]).await.unwrap();
     let gate = disk.hold_syncs();
     let called = Arc::new(AtomicUsize::new(0));
@@ -352,7 +352,7 @@ async fn an_fsync_that_never_finishes_leaves_entries_readable_and_callbacks_unca
 async fn a_full_queue_makes_append_wait() {
     let disk = SimulatedDisk::new();
     let config = Config { queue_bytes_max: 1_000, ..config() };
-    let journal = Journal::open(&disk, config, threaded()).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, threaded()).await.unwrap();
     let gate = disk.hold_syncs();
     journal.append(SHARD, vec![membership(1, 1, 600)], ignore()).await.unwrap();
     sync_has_begun(&disk).await;
@@ -372,7 +372,7 @@ async fn a_failed_write_or_sync_is_told_once_and_fails_everything_waiting() {
     ] {
         let disk = SimulatedDisk::new();
         let (config, said) = watched_config();
-        let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+        let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
         append(&journal, SHARD, vec![batch(1, 1)]).await.unwrap();
         disk.set_faults(faults);
         let failures = Arc::new(AtomicUsize::new(0));
@@ -405,7 +405,7 @@ async fn a_failed_write_or_sync_is_told_once_and_fails_everything_waiting() {
 async fn a_read_error_is_the_readers_alone() {
     let disk = SimulatedDisk::new();
     let config = Config { tail_bytes_max: 0, ..config() };
-    let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     append(&journal, SHARD, vec![batch(1, 1)]).await.unwrap();
     disk.set_faults(Faults { read: Some(io::ErrorKind::Other), ..Faults::default() });
     journal.entries(SHARD, 0..5).await.unwrap_err();
@@ -440,7 +440,7 @@ async fn a_closed_journal_answers_with_errors() {
 async fn sizes_tell_whose_snapshot_makes_most_room() {
     let disk = SimulatedDisk::new();
     let config = Config { size_bytes_max: 20_000, ..config() };
-    let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     append(&journal, SHARD, vec![batch(1, 1), batch(1, 2)]).await.unwrap();
     append(&journal, OTHER, vec![membership(1, 1, 10_000)]).await.unwrap();
     let sizes = journal.shard_sizes();
@@ -461,7 +461,7 @@ async fn sizes_tell_whose_snapshot_makes_most_room() {
 async fn reads_purges_and_copies_at_the_same_time_never_disagree() {
     let disk = SimulatedDisk::new();
     let config = Config { tail_bytes_max: 0, ..config() };
-    let journal = Journal::open(&disk, config, threaded()).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, threaded()).await.unwrap();
     let pinned: Vec<Entry> = (1..=30).map(|index| batch(1, index)).collect();
     append(&journal, SHARD, pinned.clone()).await.unwrap();
     let stop = Arc::new(AtomicBool::new(false));
@@ -492,7 +492,7 @@ async fn a_real_directory_keeps_the_journal() {
     let entries: Vec<Entry> = (1..=100).map(|index| batch(1, index)).collect();
     for reopened in [false, true] {
         let disk = DirectoryDisk::open(directory.path()).unwrap();
-        let journal = Journal::open(&disk, config(), Seams::system()).await.unwrap();
+        let journal = Journal::open_alone(&disk, config(), Seams::system()).await.unwrap();
         if !reopened {
             append(&journal, SHARD, entries.clone()).await.unwrap();
             journal.save_vote(SHARD, vote(4)).await.unwrap();

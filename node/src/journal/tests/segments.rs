@@ -17,7 +17,7 @@ async fn churn(journal: &Journal, shard: ShardId, entries: u64) {
 async fn segments_are_used_again_and_a_shard_that_is_not_purged_moves_along() {
     let disk = SimulatedDisk::new();
     let config = Config { tail_bytes_max: 0, ..config() };
-    let journal = Journal::open(&disk, config, Seams::simulated(1)).await.unwrap();
+    let journal = Journal::open_alone(&disk, config, Seams::simulated(1)).await.unwrap();
     let pinned: Vec<Entry> = (0..100).map(|index| batch(1, index)).collect();
     for entry in &pinned {
         // Scattered between entries of another shard.

@@ -12,7 +12,7 @@ const ONE_BATCH: u64 = 2;
 
 /// A journal with preallocated segments, so that only batches are written.
 async fn filled(disk: &SimulatedDisk, seams: &Seams) -> Journal {
-    let journal = Journal::open(disk, config(), seams.clone()).await.unwrap();
+    let journal = Journal::open_alone(disk, config(), seams.clone()).await.unwrap();
     for index in 0..300 {
         append(&journal, ShardId(0), vec![membership(1, index, 1000)]).await.unwrap();
     }
