@@ -18,6 +18,7 @@ from html import escape
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
+from chaos.places import check_replaceable  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.trial import percentile  # noqa: E402  pylint: disable=wrong-import-position
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
@@ -259,6 +260,8 @@ def main():
             simulations.append((os.path.basename(path), json.load(file)))
     figures = Figures(runs)
     picture = f"{os.path.splitext(options.out)[0]}.svg"
+    check_replaceable(options.out, "# What the faults showed")
+    check_replaceable(picture, f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" ')
     with open(picture, "w", encoding="utf-8") as file:
         file.write(plot(figures))
     with open(options.out, "w", encoding="utf-8") as file:

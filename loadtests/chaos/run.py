@@ -20,7 +20,6 @@ import os
 import random
 import shutil
 import sys
-import tempfile
 
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
@@ -28,6 +27,7 @@ sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 from chaos import archive, bootstraps, campaign, elastic, failover, flap, handoffs, isolation, kill9, large, large_join, live, message_failover, message_rate, messages, recover, restarts, returning, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import ROOT, START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
+from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
 
 # Name → (function, default number of repetitions, whether it needs links that can be cut).
 SCENARIOS = {
@@ -150,7 +150,7 @@ def main():
         if not os.access(os.path.join(options.programs, program), os.X_OK):
             sys.exit(f"there is no program {program} in {options.programs}: build it, or name the folder with --programs")
     made = options.place is None
-    options.place = options.place or tempfile.mkdtemp(prefix=f"berth-{options.scenario}-")
+    options.place = empty_folder(options.place, f"berth-{options.scenario}-")
     settings = {"node": pairs(options.env + options.node_env), "gateway": pairs(options.env + options.gateway_env)}
 
     def shape(nodes=None, gateways=None, shards=None, replicas=None, node_settings=None, gateway_settings=None, **more):

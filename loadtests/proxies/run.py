@@ -18,7 +18,6 @@ import asyncio
 import os
 import shutil
 import sys
-import tempfile
 import time
 
 # Imports the packages `proxies` and `chaos` from their parent folder: modules of this folder could shadow the standard library.
@@ -27,6 +26,7 @@ sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 from chaos import wire  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import ROOT, Cluster, Shape, Stuck  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback  # noqa: E402  pylint: disable=wrong-import-position
+from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
 from proxies.checks import CHECKS, Site, Wrong  # noqa: E402  pylint: disable=wrong-import-position
 from proxies.programs import HERE, PROXIES, SETTINGS, Running, Tools, free_port  # noqa: E402  pylint: disable=wrong-import-position
 from proxies.relay import Losses, Relay  # noqa: E402  pylint: disable=wrong-import-position
@@ -214,7 +214,7 @@ async def run_all(options):
 def main():
     options = arguments()
     made = options.place is None
-    options.place = options.place or tempfile.mkdtemp(prefix="berth-proxies-")
+    options.place = empty_folder(options.place, "berth-proxies-")
     begin = time.monotonic()
     try:
         result = asyncio.run(run_all(options))

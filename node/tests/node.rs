@@ -369,3 +369,16 @@ fn a_node_that_ended_or_was_ended_keeps_nothing() {
         assert_eq!((Arc::strong_count(&disk), disk.is_free()), (1, true), "asked to end: {is_asked}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_node_overwrites_no_file_in_its_directory() {
+    for name in ["log.1", "log.0.new", "store.redb.sums", "next.store.redb", "restored.redb", "state-versions.json"] {
+        let disk = Arc::new(SimulatedDisk::new());
+        disk.create_plain(name, b"mine").unwrap();
+        let (kinds, seams) = (Registry::shipped(), Seams::simulated(1));
+        let started = app::start(config(), kinds, disk.clone(), Arc::new(Chitchat), seams, Tracing::OFF).await;
+        let error = started.unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("start with an empty data directory"), "{error}");
+        assert_eq!(disk.file_bytes(name), 4);
+    }
+}

@@ -1,7 +1,6 @@
 //! The commands `restore`, which begins a cluster with what an archive has, and `verify`, which tries that out in a temporary folder.
 
 use std::fmt::Write as _;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,7 +11,6 @@ use berth_node::disk::DirectoryDisk;
 use berth_node::entity::{EntityKey, Registry, Timestamp};
 use berth_node::store::{Store, StoredEvent};
 use berth_shared::ids::ShardId;
-use berth_shared::private;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
 use clap::Args;
@@ -23,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::NODES_MAX;
 use crate::cluster::{self, Cluster};
 use crate::say;
+use crate::staging::Staging;
 
 /// Events read at once.
 const PAGE_EVENTS: usize = 1000;
@@ -47,7 +46,7 @@ pub(crate) struct Archive {
 pub(crate) struct RestoreArguments {
     #[command(flatten)]
     archive: Archive,
-    /// Folder for the cluster's data. It must not have any yet.
+    /// Folder for the cluster's data. It must not have any yet. Other files in it stay as they are.
     #[arg(long, value_name = "DIR", default_value = "data")]
     data: PathBuf,
     /// Number of nodes, 1 to 64.
@@ -76,11 +75,6 @@ fn entity(text: &str) -> Result<EntityKey, String> {
 
 pub(crate) async fn restore(arguments: &RestoreArguments, seams: &Seams, tracing: Tracing) -> anyhow::Result<()> {
     let RestoreArguments { archive, data, nodes, accept_loss } = arguments;
-    ensure!(
-        !cluster::has_data(data),
-        "{} has the data of a cluster already; name another folder with --data",
-        data.display()
-    );
     let config = ArchiveConfig {
         key_file: archive.key_file.clone(),
         restore: Some(archive.at.map_or(Restore::Latest, Restore::Time)),
@@ -90,15 +84,18 @@ pub(crate) async fn restore(arguments: &RestoreArguments, seams: &Seams, tracing
     };
     ensure!(source(archive, seams).await?.is_some(), "there is no archive at {}", archive.from);
     let options = cluster::Options { nodes: *nodes, archive: config, ..cluster::Options::default() };
-    // Under another name until it is whole, so that whatever interrupts this leaves no half of a cluster.
-    let unfinished = data.with_extension("restoring");
-    remove(&unfinished)?;
-    let started = Cluster::start(&options, &unfinished, seams, tracing, &CancellationToken::new()).await;
+    let staging = Staging::begin(data)?;
+    let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await;
     match started.and_then(|started| started.context("the cluster did not start")) {
         Ok(cluster) => cluster.shutdown().await,
-        Err(error) => return remove(&unfinished).and(Err(error)),
+        Err(error) => {
+            if let Err(left) = staging.abandon() {
+                eprintln!("berth: {left:#}");
+            }
+            return Err(error);
+        }
     }
-    rename(&unfinished, data).with_context(|| format!("{} cannot become {}", unfinished.display(), data.display()))?;
+    staging.commit()?;
     say(&format!("Restored. Run it with: berth --data {} --nodes {nodes}", data.display()));
     Ok(())
 }
@@ -120,27 +117,6 @@ pub(crate) async fn verify(arguments: &VerifyArguments, seams: &Seams) -> anyhow
     }
     store.close().await?;
     Ok(check_whole(&restored)?)
-}
-
-#[expect(clippy::disallowed_methods, reason = "folders of whole nodes, which do not run")]
-fn remove(folder: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("{} cannot be removed", folder.display()))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Moves a cluster's folders into `to`, which may be there already.
-#[expect(clippy::disallowed_methods, reason = "folders of whole nodes, which do not run")]
-fn rename(from: &Path, to: &Path) -> std::io::Result<()> {
-    private::make_folder(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        std::fs::rename(entry.path(), to.join(entry.file_name()))?;
-    }
-    std::fs::remove_dir(from)
 }
 
 async fn source(archive: &Archive, seams: &Seams) -> anyhow::Result<Option<Source>> {

@@ -177,6 +177,11 @@ pub(crate) fn has_data(data: &Path) -> bool {
     nodes_in(data).is_some()
 }
 
+/// True if a cluster has a folder of this name for one of its nodes.
+pub(crate) fn is_node_folder(name: &str) -> bool {
+    (1..=NODES_MAX).any(|number| name == format!("node-{number}"))
+}
+
 /// Number of nodes whose folders are there.
 fn nodes_in(data: &Path) -> Option<u16> {
     (1..=NODES_MAX).rev().find(|number| data.join(format!("node-{number}")).exists())

@@ -8,6 +8,7 @@ mod cluster;
 mod names;
 mod recover;
 mod secure;
+mod staging;
 mod status;
 
 use std::future::Future;
@@ -63,6 +64,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
     let temporary = arguments.ephemeral.then(tempfile::tempdir).transpose().context("no temporary folder")?;
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
+    staging::check_before_start(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
     let served = runtime.block_on(serve(arguments, data));
     runtime.shutdown_timeout(LEFT_OVER_MAX);

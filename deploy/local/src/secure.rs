@@ -2,10 +2,11 @@
 //! with one folder for each machine. Only this file touches the disk.
 
 mod certificates;
+mod existing;
 mod files;
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use berth_shared::config;
@@ -14,11 +15,13 @@ use berth_shared::seam::Seams;
 use clap::Args;
 
 use certificates::Authority;
+use existing::Existing;
 use files::{File, Keys};
 
 /// Makes certificates, keys and configuration files for a cluster on several machines, closed to everybody else.
 ///
 /// To add machines later, run it again with the same folder and all addresses, old and new: authority and keys stay the same.
+/// Files that you have created or edited are never replaced.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// Folder to write to. Only you can read the secrets in it.
@@ -58,7 +61,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         _ => anyhow::bail!("one of the two API keys is missing in {}", folder.display()),
     };
     let files = files::all(&authority, &keys, nodes, gateways)?;
-    for file in &files {
+    for file in to_write(folder, &files)? {
         write(folder, file).with_context(|| format!("cannot write {}", folder.join(&file.path).display()))?;
     }
     // A closed pipe is not an error.
@@ -66,9 +69,30 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The files that are missing or out of date. Fails if one of them would replace a file of the user.
+fn to_write<'a>(folder: &Path, files: &'a [File]) -> anyhow::Result<Vec<&'a File>> {
+    let (mut wanted, mut foreign) = (Vec::new(), Vec::new());
+    for file in files {
+        let path = folder.join(&file.path);
+        let certificate = read(&path.with_file_name(files::POD_CERTIFICATE))?;
+        match read(&path)?.map(|found| existing::judge(file, &found, certificate.as_deref())) {
+            Some(Existing::Same) => {}
+            None | Some(Existing::Earlier) if !path.is_symlink() => wanted.push(file),
+            _ => foreign.push(path.display().to_string()),
+        }
+    }
+    anyhow::ensure!(
+        foreign.is_empty(),
+        "nothing is written, because these files are not as `berth secure` writes them and would be replaced: {}; move them away, \
+         run the command again, and repeat your changes in the new files",
+        foreign.join(", ")
+    );
+    Ok(wanted)
+}
+
 /// Reads and trims a small text file; `None` if it does not exist.
 #[expect(clippy::disallowed_methods, reason = "a tool beside the cluster, which no simulation runs")]
-fn read(path: &std::path::Path) -> anyhow::Result<Option<String>> {
+fn read(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -76,12 +100,15 @@ fn read(path: &std::path::Path) -> anyhow::Result<Option<String>> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a tool beside the cluster, which no simulation runs")]
-fn write(folder: &std::path::Path, file: &File) -> std::io::Result<()> {
-    use std::os::unix::fs::OpenOptionsExt;
+/// Creates or replaces a file atomically. Only its owner can read it, like every file that `tempfile` creates.
+fn write(folder: &Path, file: &File) -> std::io::Result<()> {
     let path = folder.join(&file.path);
+    let parent = path.parent().unwrap_or(folder);
     private::make_folder(folder)?;
-    private::make_folder(path.parent().unwrap_or(folder))?;
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(private::FILE_MODE).open(path)?.write_all(file.text.as_bytes())
+    private::make_folder(parent)?;
+    let mut new = tempfile::NamedTempFile::new_in(parent)?;
+    new.write_all(file.text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(&path)?;
+    Ok(())
 }

@@ -7,6 +7,7 @@ mod client;
 mod constant;
 mod machine;
 mod messages;
+mod output;
 mod postgres;
 mod processes;
 mod profile;
@@ -20,6 +21,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 
 use machine::CpuTime;
+use output::Output;
 use postgres::Database;
 use processes::{Berth, Programs, Service};
 use report::{Case, Report, Server};
@@ -56,7 +58,7 @@ struct Options {
     /// Port of the gateway. Its admin port and the services to compare with take the next ones; nodes start 10 above.
     #[arg(long, default_value_t = 18_480)]
     port: u16,
-    /// Folder for data, scripts and the report. Its disk is the one that is measured.
+    /// Folder for the report, and for a new subfolder with the data, scripts and logs of each run. Its disk is the one that is measured.
     #[arg(long, default_value = "loadtests/bench/out")]
     out: PathBuf,
     /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
@@ -105,7 +107,7 @@ fn measure(options: &Options) -> Result<bool> {
     }
     let database_programs = Database::programs();
     let cases = cases(options, database_programs.is_some())?;
-    let out = prepare(&options.out)?;
+    let Output { work: out, report: report_file } = Output::prepare(&options.out)?;
     let programs = Programs::find(options.programs.as_deref())?;
     let machine = machine::describe(&out)?;
     println!("{machine}");
@@ -168,8 +170,8 @@ fn measure(options: &Options) -> Result<bool> {
     }
     let text = report.render();
     println!("\n{text}");
-    write(&out.join("report.md"), &text)?;
-    println!("written to {}", out.join("report.md").display());
+    write(&report_file, &text)?;
+    println!("written to {}; logs are in {}", report_file.display(), out.display());
     Ok(report.is_clean())
 }
 
@@ -222,12 +224,6 @@ fn idle_share(berth: &Berth) -> Result<f64> {
     pause(IDLE);
     let spent = CpuTime::of_processes(&nodes)?.since(before);
     Ok(spent.total_seconds() / IDLE.as_secs_f64() / nodes.len() as f64)
-}
-
-/// Creates the output folder and returns its absolute path.
-fn prepare(out: &Path) -> Result<PathBuf> {
-    std::fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
-    out.canonicalize().with_context(|| format!("cannot find {}", out.display()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "a tool beside the cluster, which no simulation runs")]

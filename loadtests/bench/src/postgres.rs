@@ -52,9 +52,6 @@ impl Database {
 
     pub(crate) fn start(programs: &Path, port: u16, out: &Path) -> Result<Self> {
         let data = out.join("postgres");
-        if data.exists() {
-            std::fs::remove_dir_all(&data).with_context(|| format!("cannot empty {}", data.display()))?;
-        }
         std::fs::create_dir(&data)?;
         let user = user()?;
         std::os::unix::fs::chown(&data, user, user)?;

@@ -74,9 +74,6 @@ impl Berth {
     pub(crate) fn start(programs: &Programs, nodes: u16, shards: u16, port: u16, out: &Path) -> Result<Self> {
         // On the disk whose flush latency is measured.
         let data = out.join("data");
-        if data.exists() {
-            std::fs::remove_dir_all(&data).with_context(|| format!("cannot empty {}", data.display()))?;
-        }
         let addresses: Vec<String> = (0..nodes).map(|number| format!("127.0.0.1:{}", port + 10 + number)).collect();
         let seeds = addresses.join(",");
         // Dropped if a process does not start, which kills those that did.
@@ -137,7 +134,6 @@ fn start(program: &Path, settings: &[(&str, String)], log: &Path) -> Result<Chil
 impl Drop for Berth {
     fn drop(&mut self) {
         self.nodes.iter_mut().chain(&mut self.gateway).for_each(end);
-        // The next run empties a folder that is left behind.
         let _ = std::fs::remove_dir_all(&self.data);
     }
 }

@@ -18,7 +18,7 @@ use crate::replica_files;
 use crate::store;
 
 /// File of an archive's shards while they are divided among another number of them.
-const WHOLE: &str = "restored.redb";
+pub(super) const WHOLE: &str = "restored.redb";
 
 /// Where the node archives, and what it restores if it founds a cluster.
 #[derive(Debug, Default)]

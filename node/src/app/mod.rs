@@ -11,6 +11,7 @@ mod context;
 mod disk_space;
 mod disk_trend;
 mod drain;
+mod foreign_files;
 mod gather;
 pub(crate) mod notices;
 mod observe;
@@ -309,6 +310,7 @@ impl admin::recovery::Recovery for Recovery {
 }
 
 fn open_identity(config: &Config, disk: &dyn Disk, seams: &Seams) -> Result<Identity, Error> {
+    foreign_files::check(disk)?;
     let files = [journal::data_file(disk).map_err(identity::Error::from)?, store::Config::default().file_name];
     let files = [files[0].as_str(), files[1].as_str()];
     Ok(Identity::open(disk, &*seams.random, config.address(), &files)?)

@@ -16,7 +16,7 @@ use crate::shard::table::ShardTable;
 use crate::store;
 
 /// State versions by kind, as JSON: null while there may be several. A kind that is not in it has version 0.
-const FILE: &str = "state-versions.json";
+pub(super) const FILE: &str = "state-versions.json";
 /// Pause after each step, which leaves most of the disk and the processor to requests.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Interval at which replicas are looked through.

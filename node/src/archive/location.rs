@@ -14,6 +14,7 @@ use berth_shared::private;
 use berth_shared::seam::Seams;
 use berth_shared::watched;
 
+use super::names;
 use super::pack::{self, Key};
 use super::storage::{self, Storage};
 
@@ -91,7 +92,7 @@ impl Location {
         Ok(names.filter(|name| name.len() == 32).filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Names of all objects in `folder`, sorted.
+    /// Names of the archive's objects in `folder`, sorted. Other files are left out, so that they are never read or deleted.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
         let prefix = self.storage.folder.clone().join(folder);
         let found: Vec<_> = self
@@ -107,7 +108,7 @@ impl Location {
                 path.prefix_match(&self.storage.folder)?.map(|part| part.as_ref().to_owned()).collect();
             Some(inside.join("/"))
         };
-        let mut names: Vec<String> = found.into_iter().filter_map(own).collect();
+        let mut names: Vec<String> = found.into_iter().filter_map(own).filter(|name| names::is_ours(name)).collect();
         names.sort_unstable();
         Ok(names)
     }

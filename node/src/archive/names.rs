@@ -78,6 +78,17 @@ pub(super) fn marker(micros: u64, random: u64) -> String {
     format!("{ERASURES}/{micros:016x}-{random:016x}")
 }
 
+/// True if a node writes objects of this name into one of a cluster's subfolders.
+pub(super) fn is_ours(name: &str) -> bool {
+    let hex = |text| u64::from_str_radix(text, 16).ok();
+    let written = || match name.split_once('/')? {
+        (POSITIONS, node) => Some(positions(node.parse().ok()?)),
+        (ERASURES, rest) => rest.split_once('-').and_then(|(micros, random)| Some(marker(hex(micros)?, hex(random)?))),
+        _ => None,
+    };
+    Base::parse(name).is_some() || Log::parse(name).is_some() || written().is_some_and(|written| written == name)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -187,6 +187,30 @@ async fn the_folder_of_a_lost_ancestor_is_erased_in_and_pruned() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn foreign_files_in_an_archive_are_never_deleted() {
+    let (seams, folder) = (Seams::simulated(14), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let nodes = found(&config("first", 1, SHARDS, archive), &seams).await;
+    Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
+    end(nodes).await;
+    let first = archive.join(clusters(archive)[0].to_string());
+    let (second, _) = erase_in_successor(archive, &seams).await;
+    let mut foreign = Vec::new();
+    for cluster in [first.clone(), archive.join(second.to_string())] {
+        for objects in ["bases", "log", "erasures", "positions"] {
+            std::fs::create_dir_all(cluster.join(objects)).unwrap();
+            foreign.push(cluster.join(objects).join("0-notes.txt"));
+        }
+    }
+    foreign.iter().for_each(|file| std::fs::write(file, "mine").unwrap());
+    for hours in [2, 27, KEEP_HOURS + 1] {
+        maintain_after(hours, archive, second, &seams).await;
+    }
+    assert_eq!(files_in(&first).len(), 4, "the ancestor's own objects are deleted");
+    assert!(foreign.iter().all(|file| file.exists()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_folder_of_an_ancestor_that_lives_on_is_left_alone() {
     let (seams, folder) = (Seams::simulated(11), tempfile::tempdir().unwrap());
     let archive = folder.path();

@@ -7,6 +7,9 @@ use rcgen::{
 /// DNS name in the certificate of every pod, beside the name or address of its machine. Pods expect it of each other.
 pub(super) const POD_NAME: &str = "berth-pod";
 
+/// Beginning of an authority's common name, which ends with 16 hexadecimal digits.
+pub(super) const AUTHORITY_NAME: &str = "Berth ";
+
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// PEM
@@ -36,7 +39,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         // Two authorities with the same name would be taken for one that has changed its key.
         let id = blake3::hash(key.public_key_raw()).to_hex();
-        params.distinguished_name.push(DnType::CommonName, format!("Berth {}", &id[..16]));
+        params.distinguished_name.push(DnType::CommonName, format!("{AUTHORITY_NAME}{}", &id[..16]));
         let (certificate, pem) = (params.self_signed(&key)?.pem(), key.serialize_pem());
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: pem })
     }

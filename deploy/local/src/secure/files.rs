@@ -12,6 +12,8 @@ pub(super) const AUTHORITY_KEY: &str = "authority.key";
 const AUTHORITY: &str = "authority.crt";
 pub(super) const APPLICATION_KEY: &str = "application.key";
 pub(super) const OPERATOR_KEY: &str = "operator.key";
+pub(super) const POD_CERTIFICATE: &str = "pod.crt";
+pub(super) const POD_KEY: &str = "pod.key";
 /// Offsets from the port of a node and of a gateway to its admin port.
 pub(super) const NODE_ADMIN_OFFSET: u16 = 90;
 const GATEWAY_ADMIN_OFFSET: u16 = 10;
@@ -70,8 +72,8 @@ pub(super) fn all(
     for host in hosts {
         let own = authority.issue(host.trim_matches(['[', ']']))?;
         let texts = [
-            ("pod.crt", &own.certificate),
-            ("pod.key", &own.key),
+            (POD_CERTIFICATE, &own.certificate),
+            (POD_KEY, &own.key),
             ("authority.crt", &authority.certificate),
             ("keys.toml", &keys.hashed()),
         ];

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::program::{Local, printed, refused};
+use crate::program::{Local, Process, printed, refused};
 use crate::released::unpack;
 
 fn sample(name: &str) -> TempDir {
@@ -74,4 +74,37 @@ async fn verify_fails_for_a_damaged_archive_and_restore_leaves_nothing() {
 async fn an_archive_with_markers_and_redacted_records_is_restored() {
     let diary = restores("redacted").await;
     assert!(diary.contains(r#"{"erased":true}"#) && !diary.contains("secret"), "{diary}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_keeps_the_files_in_and_beside_its_folder() {
+    let folder = sample("a866063");
+    let own = ["notes.txt", "data/notes.txt", "data.restoring/notes.txt"].map(|name| folder.path().join(name));
+    for file in &own {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "mine").unwrap();
+    }
+    // Like `.`, the second path has no file name.
+    for data in ["data", "a/.."] {
+        let [archive, data] = ["a", data].map(|name| folder.path().join(name).display().to_string());
+        assert!(
+            printed(&["restore", "--nodes", "1", "--from", &archive, "--data", &data]).await.starts_with("Restored.")
+        );
+        assert!(Path::new(&data).join("node-1/identity.json").exists());
+        assert!(own.iter().all(|file| fs::read_to_string(file).is_ok_and(|text| text == "mine")), "{data}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_restore_is_not_taken_for_a_cluster() {
+    let folder = sample("a866063");
+    let [archive, data] = ["a", "data"].map(|name| folder.path().join(name).display().to_string());
+    // Three nodes need an election, so the restore is far from its end when the first folder appears.
+    let process = Process::start(&["restore", "--from", &archive, "--data", &data]);
+    process.makes(&folder.path().join("data/.berth-restoring/node-3")).await;
+    drop(process);
+    let (code, errors) = refused(&["--data", &data]).await;
+    assert!(code == Some(1) && errors.contains("was interrupted"), "{errors}");
+    assert!(printed(&["restore", "--nodes", "1", "--from", &archive, "--data", &data]).await.starts_with("Restored."));
+    assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
 }

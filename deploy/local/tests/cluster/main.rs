@@ -10,6 +10,7 @@ mod messages;
 mod openapi;
 mod program;
 mod released;
+mod secure;
 mod telemetry;
 mod turns;
 mod writers;

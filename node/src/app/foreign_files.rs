@@ -1,0 +1,33 @@
+//! Refuses a new data directory that has files under names that a node uses, because the node would overwrite or remove them.
+//! Files under other names may stay there.
+
+use crate::cluster::identity::{self, Error};
+use crate::disk::Disk;
+use crate::{journal, store};
+
+/// Segments of the journal that are looked for. They add up to 16 GiB.
+const SEGMENTS: u32 = 1024;
+
+/// Fails if the directory has no identity yet, and holds a file under a reserved name.
+pub(super) fn check(disk: &dyn Disk) -> Result<(), Error> {
+    if disk.read_small(identity::FILE)?.is_some() {
+        return Ok(());
+    }
+    for name in reserved_names() {
+        if disk.holds(&name)? {
+            return Err(Error::Missing { file: disk.describe(&name) });
+        }
+    }
+    Ok(())
+}
+
+/// Names that a node uses once it has stored its identity.
+fn reserved_names() -> impl Iterator<Item = String> {
+    let (log, store) = (journal::Config::default().name, store::Config::default().file_name);
+    let databases = [format!("next.{store}"), store, super::archive::WHOLE.to_owned()];
+    let databases = databases.into_iter().flat_map(|name| [store::name_of_sums(&name), name]);
+    let segments = (0..SEGMENTS).map(move |number| format!("{log}.{number}"));
+    let files = segments.chain(databases).chain([super::renewal::FILE.to_owned()]);
+    // Each file is written under a temporary name first.
+    files.flat_map(|name| [format!("{name}.new"), name])
+}
