@@ -81,6 +81,10 @@ fn main() -> ExitCode {
         eprintln!("released programs cannot be simulated: build this one with --profile simulation");
         return ExitCode::FAILURE;
     }
+    if let Some(path) = arguments.summary.as_deref().filter(|path| is_foreign(path)) {
+        eprintln!("{}: {FOREIGN}", path.display());
+        return ExitCode::FAILURE;
+    }
     if let Some(filter) = arguments.log.clone() {
         let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
         let simulated_time: fn(&mut Writer<'_>) -> std::fmt::Result =
@@ -202,7 +206,25 @@ fn described(seed: u64, report: &Result<Report, String>) -> Vec<String> {
     lines
 }
 
+const FOREIGN: &str =
+    "this file is not a summary or a trace, so it is not replaced; move it away, or choose another path";
+
+/// True for a file with content that this program did not write.
+#[expect(clippy::disallowed_methods, reason = "a tool's output, on a real disk")]
+fn is_foreign(path: &Path) -> bool {
+    let is_ours = |text: String| {
+        let is_summary =
+            |json: serde_json::Value| ["secondsPerSeed", "planted"].iter().any(|key| json.get(key).is_some());
+        text.lines().next().is_none_or(|line| line.contains(" bytes] "))
+            || serde_json::from_str(&text).is_ok_and(is_summary)
+    };
+    path.is_file() && !std::fs::read_to_string(path).is_ok_and(is_ours)
+}
+
 fn write(path: &Path, text: &str) {
+    if is_foreign(path) {
+        return eprintln!("{}: {FOREIGN}", path.display());
+    }
     #[expect(clippy::disallowed_methods, reason = "a tool's output, on a real disk")]
     if let Err(error) = std::fs::write(path, text) {
         eprintln!("{}: {error}", path.display());
