@@ -6,12 +6,14 @@ mod warnings;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
 use berth_node::disk::{DirectoryDisk, Disk, SimulatedDisk};
-use berth_node::entity::Registry;
+use berth_node::entity::kinds::{Account, Transfer, account};
+use berth_node::entity::{Context, Decision, Entity, Registry};
 use berth_node::journal::{self, Journal};
 use berth_shared::config::ByteSize;
 use berth_shared::ids::ShardId;
@@ -380,5 +382,111 @@ async fn a_new_node_overwrites_no_file_in_its_directory() {
         let error = started.unwrap_err().to_string();
         assert!(error.contains(name) && error.contains("start with an empty data directory"), "{error}");
         assert_eq!(disk.file_bytes(name), 4);
+    }
+}
+
+/// The kind `account`, except that messages to the account `nobody` are parked while the flag is set.
+struct HeldAccount(Arc<AtomicBool>);
+
+impl Entity for HeldAccount {
+    const KIND: &'static str = Account::KIND;
+    type State = account::State;
+    type Command = account::Command;
+    type Event = account::Event;
+    type Reply = account::Reply;
+    type Rejection = account::Refusal;
+
+    fn decide(
+        &self,
+        state: &Self::State,
+        command: &Self::Command,
+        context: &Context<'_>,
+    ) -> Result<Decision<Self::Event, Self::Reply>, Self::Rejection> {
+        assert!(context.key.id() != "nobody" || !self.0.load(Ordering::Relaxed), "the message is held");
+        Account.decide(state, command, context)
+    }
+
+    fn evolve(state: &mut Self::State, event: &Self::Event) {
+        Account::evolve(state, event);
+    }
+}
+
+/// One node with the kind `transfer`, and commands that must succeed.
+struct Bank {
+    node: app::Handle,
+    caller: Caller,
+    is_held: Arc<AtomicBool>,
+    seams: Seams,
+}
+
+impl Bank {
+    /// Starts the transfer `t` of all the money of account `a` to an account that does not exist, and returns once it is withdrawn.
+    async fn with_doomed_transfer() -> Self {
+        let (seams, mut config) = (Seams::simulated(1), config());
+        config.cluster.shards = 4;
+        let is_held = Arc::new(AtomicBool::new(true));
+        let kinds = Registry::new().add(HeldAccount(is_held.clone())).unwrap().add(Transfer).unwrap();
+        let node = support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), &seams).await;
+        let bank = Self { node, caller: Caller::new(&seams, 4), is_held, seams };
+        bank.run(Call::new("account", "a", "open", "{}", "open")).await;
+        bank.run(Call::new("account", "a", "deposit", r#"{"amountCents":100}"#, "deposit")).await;
+        bank.run(Call::new("transfer", "t", "start", r#"{"from":"a","to":"nobody","amountCents":100}"#, "start")).await;
+        bank.seams.spawner.sleep(Duration::from_millis(500)).await;
+        assert_eq!(bank.state("transfer", "t").await["phase"], "depositing");
+        bank
+    }
+
+    /// Lets the deposit fail, and waits for the first attempt to pay back.
+    async fn refuse_deposit(&self) {
+        self.is_held.store(false, Ordering::Relaxed);
+        self.seams.spawner.sleep(Duration::from_secs(5)).await;
+    }
+
+    async fn run(&self, call: Call<'_>) {
+        let answer = match call.command {
+            "erase" => self.caller.erase(&call).await.unwrap(),
+            _ => self.caller.execute(&call).await.unwrap(),
+        };
+        assert!(matches!(decode(&answer), Response::Executed(_)), "{call:?}: {:?}", decode(&answer));
+    }
+
+    async fn state(&self, kind: &str, id: &str) -> serde_json::Value {
+        let answer = self.caller.read(kind, id).await.unwrap();
+        let Response::State { state, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
+        serde_json::from_slice(state).unwrap()
+    }
+
+    /// Waits for several attempts to pay back. Returns the reason of the refused transfer, and the balance of `a`.
+    async fn end(self) -> (String, u64) {
+        self.seams.spawner.sleep(Duration::from_secs(25)).await;
+        let (transfer, account) = (self.state("transfer", "t").await, self.state("account", "a").await);
+        assert_eq!(transfer["phase"], "refused");
+        self.run(Call::new("transfer", "t", "erase", "", "erase")).await;
+        self.node.shutdown().await.unwrap();
+        (transfer["reason"].as_str().unwrap().to_owned(), account["balanceCents"].as_u64().unwrap())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_ends_when_its_sender_is_erased() {
+    let bank = Bank::with_doomed_transfer().await;
+    bank.run(Call::new("account", "a", "erase", "", "erase")).await;
+    bank.refuse_deposit().await;
+    bank.run(Call::new("account", "a", "open", "{}", "stranger")).await;
+    assert_eq!(bank.end().await, ("amount-still-owed".to_owned(), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delayed_repayment_reaches_a_reopened_account_but_no_successor() {
+    for (is_erased, reason, balance_cents) in [(false, "not-open", 100), (true, "amount-still-owed", 0)] {
+        let bank = Bank::with_doomed_transfer().await;
+        bank.run(Call::new("account", "a", "close", "{}", "close")).await;
+        bank.refuse_deposit().await;
+        assert_eq!(bank.state("transfer", "t").await["phase"], "returning");
+        if is_erased {
+            bank.run(Call::new("account", "a", "erase", "", "erase")).await;
+        }
+        bank.run(Call::new("account", "a", "open", "{}", "again")).await;
+        assert_eq!(bank.end().await, (reason.to_owned(), balance_cents));
     }
 }

@@ -13,6 +13,9 @@ use crate::entity::{Context, Decision, Entity, EntityKey, Message, Outcome, Reje
 /// Pause before money is offered again to a sender whose account takes none at the moment.
 const RETURN_PAUSE: Duration = Duration::from_secs(10);
 
+/// Reason of a refused transfer whose money could not be paid back. Somebody has to settle it by hand.
+const STILL_OWED: &str = "amount-still-owed";
+
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer;
 
@@ -25,7 +28,7 @@ pub struct State {
     /// Account that is paid.
     pub to: String,
     pub amount_cents: u64,
-    /// Why the transfer was refused: the account's code.
+    /// Why the transfer was refused: the account's code, or `amount-still-owed` if the money could not be paid back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -40,7 +43,7 @@ pub enum Phase {
     /// The money goes back, because the other account did not take it.
     Returning,
     Completed,
-    /// Both accounts are as before.
+    /// Both accounts are as before, unless the reason is `amount-still-owed`.
     Refused,
 }
 
@@ -113,6 +116,7 @@ impl Entity for Transfer {
             let body = json!({ "amountCents": state.amount_cents });
             Message::new("account", account, "deposit", body).answer(answer)
         };
+        let pay_back = || deposit(&state.from, "returned").if_exists();
         match (state.phase, command) {
             (Phase::New, Command::Start { from, to, amount_cents }) => {
                 for (account, field) in [(from, "from"), (to, "to")] {
@@ -138,17 +142,22 @@ impl Entity for Transfer {
                 Outcome::Accepted(_) => Decision::event(Event::Completed),
                 Outcome::Rejected(reason) => {
                     let returning = Event::Returning { reason: reason.clone() };
-                    Decision::event(returning).send(deposit(&state.from, "returned"))
+                    Decision::event(returning).send(pay_back())
                 }
             }),
             (Phase::Returning, Command::Returned { outcome }) => Ok(match outcome {
                 Outcome::Accepted(_) => {
                     Decision::event(Event::Refused { reason: state.reason.clone().unwrap_or_default() })
                 }
+                // The account is gone, or the message was dropped by its erasure or by an operator. Another attempt could pay
+                // whoever opens an account with that id next.
+                Outcome::Rejected(reason) if matches!(reason.as_str(), "not-found" | "failed") => {
+                    Decision::event(Event::Refused { reason: STILL_OWED.to_owned() })
+                }
                 Outcome::Rejected(reason) => {
                     let later = Timestamp::from_micros(context.now.as_micros() + RETURN_PAUSE.as_micros() as u64);
                     let delayed = Event::ReturnDelayed { reason: reason.clone() };
-                    Decision::event(delayed).send(deposit(&state.from, "returned").at(later))
+                    Decision::event(delayed).send(pay_back().at(later))
                 }
             }),
             _ => Err(Refusal::Unexpected),
