@@ -1,6 +1,6 @@
 //! Works on JSON text outside of the parser: checks its depth and the form of command bodies, and normalizes integers.
 
-use super::DEPTH_MAX;
+use super::{DEPTH_MAX, numbers};
 
 /// Reasons why bytes are not the body of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -92,14 +92,14 @@ pub(super) fn with_whole_numbers(json: &str) -> Option<String> {
 /// 2⁵³; every integer up to here is exact as a double.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// Returns a number with a fraction or an exponent as an integer, if its value is whole.
+/// Returns a number with a fraction or an exponent as an integer, if its value is whole. The digits decide, because the double
+/// may be rounded.
 fn whole_number(number: &str) -> Option<String> {
     let value: f64 = serde_json::from_str(number).ok()?;
     if number.contains(['e', 'E']) {
-        let is_whole = value.fract() == 0.0 && value.abs() <= EXACT_MAX;
-        return is_whole.then(|| format!("{}", value as i64));
+        let whole = (value.abs() <= EXACT_MAX).then(|| (value as i64).to_string());
+        return whole.filter(|whole| numbers::is_same_magnitude(number, whole));
     }
-    // Decided by the digits, because the double may be rounded.
     let (whole, fraction) = number.split_once('.')?;
     let is_whole = fraction.bytes().all(|digit| digit == b'0');
     is_whole.then(|| if whole == "-0" { "0" } else { whole }.to_owned())

@@ -93,6 +93,11 @@ fn is_kept(number: &str) -> bool {
     written == Decimal::parse(&shortest) || written == Decimal::parse(&format!("{stored:.16e}"))
 }
 
+/// True if two JSON numbers have exactly the same magnitude, whatever their notation.
+pub(super) fn is_same_magnitude(one: &str, other: &str) -> bool {
+    Decimal::parse(one) == Decimal::parse(other)
+}
+
 /// The value of a number: `digits` × 10^`exponent`, without zeros at either end of the digits. It has no sign, because storing
 /// never changes that.
 #[derive(Debug, PartialEq, Eq)]

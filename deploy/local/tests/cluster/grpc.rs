@@ -188,3 +188,35 @@ async fn tools_find_the_services_and_their_health() {
     }
     local.stop("INT").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_numbers_are_kept_or_refused_by_both_protocols() {
+    let local = Local::start(&["--ephemeral", "--nodes", "1"]).await;
+    let (mut rest, mut grpc) = (local.gateway().await, connect(&local).await);
+    let publish = |data: &str| ExecuteRequest {
+        kind: "topic".to_owned(),
+        id: "t".to_owned(),
+        command: "publish".to_owned(),
+        arguments: format!(r#"{{"data":{data}}}"#),
+        ..Default::default()
+    };
+    let long = publish("12345678901234567890123");
+    assert_eq!(rest.post("/v1/entities/topic/t/publish", &[JSON], &long.arguments).await.status, 400);
+    assert_eq!(grpc.execute(long).await.unwrap_err().code(), Code::InvalidArgument);
+    let exact = publish("[18446744073709551615,0.30000000000000004]");
+    grpc.execute(exact.clone()).await.unwrap();
+    let watch = WatchRequest { kind: "topic".to_owned(), id: "t".to_owned(), ..Default::default() };
+    let event = grpc.watch(watch).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!(event.data, exact.arguments);
+
+    // The amount reaches the other account in messages. A double does not hold it.
+    for account in ["a", "b"] {
+        rest.post(&format!("/v1/entities/account/{account}/open"), &[JSON], "").await;
+    }
+    rest.post("/v1/entities/account/a/deposit", &[JSON], r#"{"amountCents":9007199254740993}"#).await;
+    let start = r#"{"from":"a","to":"b","amountCents":9007199254740993.0}"#;
+    assert_eq!(rest.post("/v1/entities/transfer/t/start", &[JSON], start).await.status, 200);
+    let paid = rest.get("/v1/entities/account/b/events?after=1&wait=10").await.json();
+    assert_eq!(paid["events"][0]["data"]["amountCents"], 9_007_199_254_740_993_u64);
+    local.kill();
+}

@@ -284,6 +284,38 @@ fn a_number_that_cannot_be_kept_is_refused_where_it_stands() {
 }
 
 #[test]
+fn no_shipped_kind_rounds_a_number() {
+    let registry = crate::entity::Registry::all_examples();
+    for (kind, command, body) in [
+        ("account", "deposit", r#"{"amountCents":N}"#),
+        ("account", "withdraw", r#"{"amountCents":N}"#),
+        ("cart", "add-item", r#"{"sku":"a","quantity":N,"unitPriceCents":1}"#),
+        ("cart", "add-item", r#"{"sku":"a","quantity":1,"unitPriceCents":N}"#),
+        ("cart", "remove-item", r#"{"sku":"a","quantity":N}"#),
+        ("counter", "add", r#"{"by":N}"#),
+        ("document", "put", r#"{"value":N}"#),
+        ("topic", "publish", r#"{"data":{"a":[N]}}"#),
+        ("topic", "forward", r#"{"data":N,"after":""}"#),
+        ("transfer", "start", r#"{"from":"a","to":"b","amountCents":N}"#),
+    ] {
+        let decode = |number| registry.get(kind).unwrap().decode(command, body.replace('N', number).as_bytes());
+        for exact in ["3", "3.0", "0.3e1"] {
+            assert!(decode(exact).is_ok(), "{kind} {command} {exact}");
+        }
+        for long in [
+            "12345678901234567890123",
+            "1234567890123456.78",
+            "1.00000000000000000001",
+            "1.00000000000000000001e0",
+            "9007199254740993e0",
+            "1e-400",
+        ] {
+            assert!(matches!(decode(long), Err(CommandError::Invalid { .. })), "{kind} {command} {long}");
+        }
+    }
+}
+
+#[test]
 fn a_patch_cannot_blow_a_document_up() {
     let mut subject = Subject::built_in("document");
     let text = "x".repeat(1000);
