@@ -1,5 +1,5 @@
 //! Whole nodes that have lost their majority: survey and recovery on the admin port of the survivor, and former members that
-//! come back.
+//! come back. Also other mistakes of operators that cost copies: an older copy of a disk, and a drain of too many nodes.
 
 mod support;
 
@@ -127,6 +127,59 @@ impl Cluster {
     async fn recover(&self, place: usize, shard: &str, confirm: &str) -> (u16, Value) {
         let body = json!({ "confirm": confirm }).to_string();
         self.admin(place, "POST", &format!("/v1/recovery/{shard}"), &body).await
+    }
+
+    async fn sleep(&self, seconds: u64) {
+        self.seams.spawner.sleep(Duration::from_secs(seconds)).await;
+    }
+
+    /// Waits until every running node is a voter of every shard.
+    async fn settle(&self) {
+        support::settle(&self.nodes.iter().flatten().collect::<Vec<_>>(), SHARDS, &self.seams).await;
+    }
+
+    /// The notices of all nodes, one to a line.
+    async fn notices(&self, place: usize) -> String {
+        let view = self.admin(place, "GET", "/v1/cluster", "").await.1;
+        view["notices"].as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Adds 1 to counters in all shards, and checks their new value.
+    async fn count_to(&self, value: u64) {
+        for id in ["p", "q", "r", "s", "t", "u", "v", "w"] {
+            assert_eq!(self.add(id, &value.to_string()).await, json!({ "value": value }));
+        }
+    }
+
+    async fn drain(&mut self, place: usize) {
+        self.node(place).drain();
+        self.seams.spawner.timeout(support::MOVING_MAX, self.node(place).left()).await.expect("it is drained");
+        self.stop(place).await;
+    }
+
+    /// Starts the stopped third node from a copy, and checks that it is named, and that its replicas become full members.
+    async fn heals_from(mut self, copy: SimulatedDisk, value: u64) {
+        assert_eq!(self.notices(0).await, "");
+        self.disks[2] = copy;
+        self.run(2).await;
+        self.sleep(1).await;
+        self.until("it is ready", |cluster| cluster.node(2).is_ready()).await;
+        let (report, node) = (self.report(2), self.node(2).node);
+        let votes = report.replicas.iter().filter(|replica| replica.voters.contains(&node) && replica.leader.is_some());
+        assert_eq!(votes.count(), usize::from(SHARDS) + 1, "it is ready only once its replicas are rebuilt");
+        self.sleep(5).await;
+        self.settle().await;
+        let notices = self.notices(0).await;
+        assert!(notices.contains(&format!("node {} lacked", self.node(2).node)), "{notices}");
+        let content = |place| -> Vec<_> {
+            self.report(place).replicas.iter().map(|replica| (replica.applied, replica.content_hash)).collect()
+        };
+        assert_eq!(content(2), content(0));
+        self.stop(1).await;
+        self.count_to(value + 1).await;
+        for place in [0, 2] {
+            self.stop(place).await;
+        }
     }
 
     async fn recover_all(&self, place: usize) {
@@ -283,5 +336,38 @@ async fn the_replica_that_has_most_is_the_one_to_be_recovered() {
     cluster.until("what was behind has begun anew", of_both).await;
     for place in 0..2 {
         cluster.stop(place).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_copy_is_named_and_gets_its_entries_again() {
+    let mut cluster = Cluster::start(13, 3).await;
+    cluster.count_to(1).await;
+    let copy = cluster.disks[2].process_killed();
+    cluster.count_to(2).await;
+    // The third node's votes tell the next owners that it has these entries.
+    cluster.stop(1).await;
+    cluster.count_to(3).await;
+    cluster.run(1).await;
+    cluster.sleep(5).await;
+    cluster.settle().await;
+    cluster.stop(2).await;
+    cluster.heals_from(copy, 3).await;
+}
+
+/// The copy has replicas under ids that their groups have forgotten, or none at all.
+#[tokio::test(start_paused = true)]
+async fn an_older_copy_without_the_current_replicas_gets_new_ones() {
+    for has_replicas in [true, false] {
+        let mut cluster = Cluster::start(14, 3).await;
+        cluster.count_to(1).await;
+        let before = cluster.disks[2].process_killed();
+        cluster.drain(2).await;
+        let copy = if has_replicas { before } else { cluster.disks[2].process_killed() };
+        cluster.run(2).await;
+        cluster.settle().await;
+        cluster.count_to(2).await;
+        cluster.stop(2).await;
+        cluster.heals_from(copy, 2).await;
     }
 }

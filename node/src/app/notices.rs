@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::disk_trend::Trend;
 use super::{agendas, clocks, disk_space};
 use crate::archive::Lag;
+use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
 use crate::shard::table::ShardTable;
@@ -55,6 +56,14 @@ impl Notices {
         let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
         self.0.lock().push(Box::new(move || agendas::notice(&table, &config, clock.wall_micros())));
+    }
+
+    /// Returns the record from which the notice is made.
+    pub(super) fn of_older_copies(&self, seams: &Seams) -> Arc<OlderCopies> {
+        let older_copies = Arc::new(OlderCopies::default());
+        let (found, clock) = (older_copies.clone(), seams.clock.clone());
+        self.0.lock().push(Box::new(move || found.notice(clock.now())));
+        older_copies
     }
 
     pub(super) fn of_archive(&self, lag: &Arc<Lag>) {

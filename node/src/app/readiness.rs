@@ -20,7 +20,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const SAY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// True if every planned replica that has a vote serves. One that is still on its way here has no vote yet, and one that is
-/// planned elsewhere may have lost its vote without knowing.
+/// planned elsewhere may have lost its vote without knowing. But a node that lacks a replica on which its group counts, as after a
+/// start from an older copy of its disk, is not ready until the new one serves.
 pub(super) fn serves(context: &NodeContext) -> bool {
     let (node, plan) = (context.identity.node, context.plans.newest());
     let is_planned =
@@ -28,7 +29,9 @@ pub(super) fn serves(context: &NodeContext) -> bool {
     let serves = |hosted: &Arc<Hosted>| {
         hosted.group.is_serving() || !is_planned(hosted.shard.id()) || !hosted.group.status().voters.contains(&node)
     };
-    context.shard_table.all().iter().chain(&context.shard_table.system()).all(serves)
+    let is_rebuilt = |shard| context.shard_table.any(shard).is_some_and(|hosted| hosted.group.is_serving());
+    !context.groups.is_any_missed(|shard| is_planned(shard) && !is_rebuilt(shard))
+        && context.shard_table.all().iter().chain(&context.shard_table.system()).all(serves)
 }
 
 /// Waits until a new node is ready.

@@ -146,9 +146,14 @@ impl Replicas {
     /// Opens a replica at the request of an owner that leads in `term` and wants to move its shard here.
     pub(crate) async fn admit(&self, shard: ShardId, term: Term, plan: Option<&Plan>) -> Admission {
         if let Some(status) = self.hosted(shard).map(|hosted| hosted.group.status()) {
-            // A replica of an earlier incarnation accepts nothing from this one, and is deleted first.
+            // A replica of an earlier incarnation accepts nothing from this one, and is deleted first. So is one
+            // from an older copy of the disk.
             let is_outlived = status.last.is_some() && is_of_earlier_incarnation(status.term, term);
-            return if is_outlived { Admission::Busy } else { Admission::Admitted(status.replica) };
+            return if is_outlived || status.superseded_by.is_some() {
+                Admission::Busy
+            } else {
+                Admission::Admitted(status.replica)
+            };
         }
         let is_ours = plan.is_some_and(|plan| plan.replicas_of(shard).any(|member| member.node == self.parts.node));
         if !is_ours {

@@ -357,7 +357,10 @@ impl Node {
         };
         self.while_running(departing.run());
         let (members, moves, metrics) = (context.gossip.members(), context.moves.clone(), self.metrics.clone());
-        self.while_running(Reconciler { node, shard_table, plan, members, peers, moves, metrics, seams }.run());
+        let older_copies = context.notices.of_older_copies(&seams);
+        self.while_running(
+            Reconciler { node, shard_table, plan, members, peers, moves, older_copies, metrics, seams }.run(),
+        );
     }
 
     /// Waits until this node is ready for the first time, and persists that.

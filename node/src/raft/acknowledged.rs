@@ -13,11 +13,14 @@ use tokio::sync::watch;
 use berth_shared::ids::{ReplicaId, Term};
 use berth_shared::seam::BootInstant;
 
+use super::losses::Losses;
+
 /// Answers of the members of one group.
 #[derive(Debug)]
 pub(super) struct Acknowledged {
     newest: Mutex<Newest>,
     changed: watch::Sender<()>,
+    pub(super) losses: Losses,
 }
 
 /// Answers in one term only, because a leader needs no others. Bounded by the members asked in that term.
@@ -30,7 +33,7 @@ struct Newest {
 
 impl Acknowledged {
     pub(super) fn new() -> Self {
-        Self { newest: Mutex::default(), changed: watch::Sender::new(()) }
+        Self { newest: Mutex::default(), changed: watch::Sender::new(()), losses: Losses::default() }
     }
 
     /// Records that the member follows the leader of `term`: it answered an append that was sent at `sent` or later.

@@ -8,10 +8,10 @@
 //! | a log is older than the snapshot beside it | [`check`], and a purge up to the snapshot | `tests/install.rs` |
 //! | a group is founded a second time | [`Journal::knows`], which outlives deletion | `journal/tests/deleting.rs` |
 //! | members return after a recovery without them | incarnations ([`crate::recovery`]) | `tests/replication/recovering.rs` |
-//! | a data directory is restored from an old copy | nothing, because software cannot detect it: the replicas have forgotten what they acknowledged | |
+//! | a data directory is restored from an old copy | the owner, as soon as it reaches the node ([`super::losses`]) | `tests/recovery.rs` |
 //!
-//! In the last case, the owner sends again what the copy lacks, but until then a majority may rest on it. After the loss of a
-//! node's disk, start with an empty one, and never with an old copy.
+//! In the last case, the owner sends again what the copy lacks, and replaces replicas whose ids are outdated. Until then a
+//! majority may rest on the copy. After the loss of a node's disk, start with an empty one, and never with an old copy.
 
 use std::collections::BTreeMap;
 

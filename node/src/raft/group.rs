@@ -346,6 +346,7 @@ impl<R: Runtime> Group for RaftGroup<R> {
             last: self.raft.data_metrics().borrow_watched().last_log.as_ref().map(from_raft),
             sees_quorum: self.sees_quorum(),
             outlived_by: self.heard.outlived_by(),
+            superseded_by: self.heard.superseded_by(),
         }
     }
 

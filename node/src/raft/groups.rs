@@ -1,12 +1,12 @@
 //! All groups of a node: starts them, routes messages to them, and drives them with one task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -39,6 +39,8 @@ struct Shared {
     snapshot_turns: Arc<Semaphore>,
     /// Bounded by the shards of the cluster.
     hosted: RwLock<BTreeMap<ShardId, Hosted>>,
+    /// Shards whose members have written to a replica that is not here.
+    missed: Mutex<BTreeSet<ShardId>>,
 }
 
 struct Hosted {
@@ -51,7 +53,14 @@ impl Groups {
     /// Starts the task that drives the groups; it ends with the last clone.
     pub fn new(node: NodeId, peers: Peers, seams: &Seams) -> Self {
         let snapshot_turns = Arc::new(Semaphore::new(snapshot::SENDS_MAX));
-        let shared = Arc::new(Shared { node, peers, seams: seams.clone(), snapshot_turns, hosted: RwLock::default() });
+        let shared = Arc::new(Shared {
+            node,
+            peers,
+            seams: seams.clone(),
+            snapshot_turns,
+            hosted: RwLock::default(),
+            missed: Mutex::default(),
+        });
         seams.spawner.spawn(pulse(Arc::downgrade(&shared), seams.clone()));
         Self { shared }
     }
@@ -97,9 +106,15 @@ impl Groups {
     /// Queues a message from the node `from` to the replica `to` of `shard`. Returns at once. The answer follows, except
     /// where the sender must learn nothing (rule R2) or the queue is full.
     pub fn handle(&self, from: Option<NodeId>, to: ReplicaId, shard: ShardId, message: Bytes, reply: Reply) {
-        let refused = match self.shared.hosted.read().get(&shard).filter(|hosted| hosted.replica == to) {
+        let hosted = self.shared.hosted.read();
+        let hosted = hosted.get(&shard);
+        let is_for_other = hosted.is_none_or(|hosted| hosted.replica != to);
+        if is_for_other {
+            self.shared.missed.lock().insert(shard);
+        }
+        let refused = match hosted {
             None => Some(reply),
-            Some(hosted) => match hosted.inbox.try_send(Arrived { from, message, reply }) {
+            Some(hosted) => match hosted.inbox.try_send(Arrived { from, is_for_other, message, reply }) {
                 Ok(()) => None,
                 Err(TrySendError::Closed(arrived)) => Some(arrived.reply),
                 Err(TrySendError::Full(_)) => {
@@ -111,6 +126,13 @@ impl Groups {
         if let Some(reply) = refused {
             inbox::answer(reply, &Answer::NotHosted);
         }
+    }
+
+    /// True if a group has counted on a replica that is not here, and `is_still_missed`. Other such shards are forgotten.
+    pub fn is_any_missed(&self, is_still_missed: impl Fn(ShardId) -> bool) -> bool {
+        let mut missed = self.shared.missed.lock();
+        missed.retain(|shard| is_still_missed(*shard));
+        !missed.is_empty()
     }
 
     /// Refuses messages to the group of `shard` from now on, and ends it with [`Group::stop`].

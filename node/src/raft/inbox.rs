@@ -33,6 +33,8 @@ const ANSWERING_MAX: usize = 512;
 pub(super) struct Arrived {
     /// The node that sent it.
     pub(super) from: Option<NodeId>,
+    /// True if it is addressed to another replica of the shard on this node.
+    pub(super) is_for_other: bool,
     pub(super) message: Bytes,
     pub(super) reply: Reply,
 }
@@ -51,6 +53,8 @@ pub(super) struct Inbox<R: Runtime> {
     pub(super) known: Term,
     /// True if this replica has no data yet, so that it may join any incarnation.
     pub(super) is_blank: bool,
+    /// True if this replica was started with data, and no leader has written to it since.
+    pub(super) is_as_started: bool,
     pub(super) heard: Arc<Heard>,
     pub(super) snapshots: snapshot::Receiver<R>,
     pub(super) seams: Seams,
@@ -70,6 +74,8 @@ pub(super) struct Heard {
     leader: Mutex<Option<(ReplicaId, NodeId)>>,
     /// Node that last wrote as a member of a later incarnation.
     outlived_by: Mutex<Option<NodeId>>,
+    /// Node of a leader that writes to a later replica of the shard on this node.
+    superseded_by: Mutex<Option<NodeId>>,
     /// Staleness bounds that leaders have sent.
     pub(super) bounds: StalenessBounds,
 }
@@ -77,6 +83,10 @@ pub(super) struct Heard {
 impl Heard {
     pub(super) fn outlived_by(&self) -> Option<NodeId> {
         *self.outlived_by.lock()
+    }
+
+    pub(super) fn superseded_by(&self) -> Option<NodeId> {
+        *self.superseded_by.lock()
     }
 
     /// Node of `leader`, if that is the last leader heard.
@@ -139,7 +149,12 @@ impl<R: Runtime> Inbox<R> {
 
     /// Hands a message over to the library. The returned future sends the answer.
     fn take(&mut self, arrived: Arrived) -> Option<Answering> {
-        let Arrived { from, message, reply } = arrived;
+        let Arrived { from, is_for_other, message, reply } = arrived;
+        if is_for_other {
+            self.note_successor(from, &message);
+            answer(reply, &Answer::NotHosted);
+            return None;
+        }
         let request = match peer::decode::<Request<'_>>(&message) {
             Ok(request) => request,
             Err(error) => {
@@ -176,6 +191,9 @@ impl<R: Runtime> Inbox<R> {
             self.known = known.max(request.term());
             self.is_blank &= matches!(request, Request::Vote(_));
         }
+        if matches!(request, Request::Append(_) | Request::Snapshot(_)) && std::mem::take(&mut self.is_as_started) {
+            *self.heard.superseded_by.lock() = None;
+        }
         let raft = self.raft.clone();
         let mut handing_over: Answering = match request {
             Request::Append(append) => return self.append(raft, &append, from, &message, reply),
@@ -205,6 +223,18 @@ impl<R: Runtime> Inbox<R> {
             }
         };
         begin(&mut handing_over).then_some(handing_over)
+    }
+
+    /// Checks whether a message for another replica shows that this one is outdated. A group adds a replica only after the removal
+    /// of the one before it on that node is committed. So once this replica has data, no leader of its term or a later one writes
+    /// to an earlier replica, apart from messages that were under way, and those do not outlast a restart.
+    fn note_successor(&self, from: Option<NodeId>, message: &[u8]) {
+        if self.is_as_started
+            && let Ok(Request::Append(append)) = peer::decode::<Request<'_>>(message)
+            && append.vote.term >= self.known
+        {
+            *self.heard.superseded_by.lock() = from;
+        }
     }
 
     fn append(

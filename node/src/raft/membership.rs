@@ -52,9 +52,14 @@ impl<R: Runtime> RaftGroup<R> {
         let membership = metrics.membership_config.membership();
         // A member that lacks purged entries gets a snapshot next, and has nothing until then.
         let purged = self.purged();
-        let follower = |replica: u64| Follower {
-            matched: matched(replica).map(openraft::LogId::index).filter(|m| *m >= purged),
-            answered: answered.get(&ReplicaId(replica)).copied(),
+        let follower = |replica: u64| {
+            let losses = self.leadership.acknowledged().losses.of(ReplicaId(replica), term);
+            Follower {
+                matched: matched(replica).map(openraft::LogId::index).filter(|m| *m >= purged),
+                answered: answered.get(&ReplicaId(replica)).copied(),
+                absent: losses.is_absent.then_some(ReplicaId(replica)),
+                reverted: losses.reverted,
+            }
         };
         let others = membership.nodes().filter(|(replica, _)| **replica != self.replica.0);
         let learners: Vec<u64> = membership.learner_ids().collect();
@@ -321,7 +326,8 @@ mod tests {
 
     /// A group of nodes 1 to 3, led by the first, with learners 4 to 6. All of them are up to date.
     fn observed() -> Observed {
-        let follower = Follower { matched: Some(LAST), answered: Some(BootInstant(NOW.0 - 100_000_000)) };
+        let follower =
+            Follower { matched: Some(LAST), answered: Some(BootInstant(NOW.0 - 100_000_000)), ..Follower::default() };
         Observed {
             term: 7,
             configurations: vec![set(&[1, 2, 3])],

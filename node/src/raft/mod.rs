@@ -20,6 +20,7 @@ mod hostile_test;
 mod inbox;
 mod leadership;
 mod log;
+mod losses;
 mod machine;
 mod membership;
 mod message;

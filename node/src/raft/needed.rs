@@ -79,7 +79,11 @@ mod tests {
     const NOW: BootInstant = BootInstant(60_000_000_000);
 
     fn follower(matched: Option<LogIndex>, answered_before: Duration) -> Follower {
-        Follower { matched, answered: Some(BootInstant(NOW.0 - answered_before.as_nanos() as u64)) }
+        Follower {
+            matched,
+            answered: Some(BootInstant(NOW.0 - answered_before.as_nanos() as u64)),
+            ..Follower::default()
+        }
     }
 
     #[test]

@@ -223,7 +223,8 @@ impl<R: Runtime> Sending<R> {
         if self.is_known {
             return Ok(Ok(self.last));
         }
-        let answer = self.route.call(self.class, self.payload?, APPEND_MAX).await?;
+        let answer = self.route.call(self.class, self.payload.clone()?, APPEND_MAX).await?;
+        self.note_losses(&answer);
         // A member whose log conflicts follows this leader too.
         if let Answer::Append(Appended::Success | Appended::Conflict) = &answer {
             self.route.network.acknowledged.note(self.route.replica, self.term, self.begun_at);
@@ -237,6 +238,30 @@ impl<R: Runtime> Sending<R> {
             },
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Records what the answer says about data that the member has lost.
+    fn note_losses(&self, answer: &Answer) {
+        let Route { replica, network, .. } = &*self.route;
+        let now = network.seams.clock.now();
+        network.acknowledged.losses.note(*replica, self.term, |member| {
+            member.is_absent = matches!(answer, Answer::NotHosted);
+            match (answer, self.previous, self.last) {
+                (Answer::Append(Appended::Success), previous, Some(last)) if previous != Some(last) => {
+                    member.store(last.index(), now);
+                }
+                // A heartbeat names the last entry that the member is known to have.
+                (Answer::Append(Appended::Conflict), Some(previous), _)
+                    if self.class == Class::Control
+                        || member.had(previous.index(), self.begun_at)
+                        || network.voter_logs.has(*replica, self.term, from_raft(&previous)) =>
+                {
+                    member.revert(now);
+                    network.voter_logs.forget(*replica);
+                }
+                _ => {}
+            }
+        });
     }
 }
 

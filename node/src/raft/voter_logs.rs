@@ -49,6 +49,11 @@ impl VoterLogs {
         }
     }
 
+    /// Forgets the log of a member that has lost entries since its vote, so that the leader asks it again.
+    pub(super) fn forget(&self, member: ReplicaId) {
+        self.newest.lock().last.remove(&member);
+    }
+
     /// True if `member` is known to have all entries up to `upto` of this replica's log. This replica leads in `term`.
     pub(super) fn has(&self, member: ReplicaId, term: Term, upto: LogId) -> bool {
         // With reused ids this proves nothing. Tests would notice that before the fault that the bug is planted for.

@@ -42,6 +42,9 @@ pub struct Status {
     /// A node that has written to this member from a later incarnation of the shard, which was recovered without it. The data
     /// of this member is then void.
     pub outlived_by: Option<NodeId>,
+    /// A leader that writes to a later replica of the shard on this node. This member was deleted once, and has come back with
+    /// an older copy of the data directory.
+    pub superseded_by: Option<NodeId>,
 }
 
 /// The leader's view of its group.
@@ -70,6 +73,10 @@ pub struct Follower {
     pub matched: Option<LogIndex>,
     /// When the newest message that it has answered was sent. It was alive at that time or later.
     pub answered: Option<BootInstant>,
+    /// Set while its node answers that it does not host the replica with this id, as it also does during its start.
+    pub absent: Option<ReplicaId>,
+    /// When it was last found to lack entries that it had acknowledged.
+    pub reverted: Option<BootInstant>,
 }
 
 /// Bounds how stale a replica is. Only a replica with a known bound may answer reads that do not need the newest state.

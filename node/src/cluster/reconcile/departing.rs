@@ -6,6 +6,9 @@
 //! whatever the plan says. Otherwise returning members would elect one of themselves and continue beside the recovered shard.
 //! There are two hints: gossip reports who leads in which term, and a leader of a later incarnation may write to this node as a
 //! member. A quorum of the later incarnation confirms either before anything is deleted.
+//!
+//! Finally, it deletes replicas that have come back with an older copy of the data directory, although their group has since had
+//! a later one on this node. The owner then replaces the lost member with a new replica.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,6 +65,7 @@ impl Departing {
         loop {
             self.seams.spawner.sleep(INTERVAL).await;
             self.let_outlived_go().await;
+            self.let_superseded_go().await;
             let Some(plan) = self.plan.borrow().clone() else { continue };
             let unwanted = self.hosted().filter(|hosted| self.is_unwanted(hosted, &plan));
             let dealing = unwanted.map(|hosted| self.deal_with(hosted, &plan));
@@ -95,6 +99,20 @@ impl Departing {
             tracing::warn!(%shard, term, %by, now = ?confirmed.last, "the shard was recovered without this replica, which ends");
             (self.let_go)(shard, confirmed.last).await;
         }
+    }
+
+    /// Deletes replicas whose leader writes to a later replica on this node, once a quorum confirms that leader.
+    async fn let_superseded_go(&self) {
+        let superseded =
+            self.hosted().filter_map(|hosted| Some((hosted.shard.id(), hosted.group.status().superseded_by?)));
+        let deleting = superseded.map(|(shard, by)| async move {
+            let Some(confirmed) = self.ask(by, shard).await else { return };
+            if self.shard_table.any(shard).is_some_and(|hosted| hosted.group.status().superseded_by == Some(by)) {
+                tracing::warn!(%shard, %by, "this replica comes from an older copy of the data directory, and is rebuilt");
+                (self.let_go)(shard, confirmed.last).await;
+            }
+        });
+        futures_util::stream::iter(deleting).buffer_unordered(TOGETHER).collect::<Vec<()>>().await;
     }
 
     /// True if the plan places the shard elsewhere, and no owner is known that relies on this replica.

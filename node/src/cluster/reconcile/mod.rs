@@ -8,6 +8,7 @@
 //!                                                   │ silent, or no longer planned: removed
 //! plan names another owner → hand-off: pause decisions → drain → target has everything and answers → transfer
 //! node is no longer a member → a quorum confirms it → its replica is deleted
+//! node runs without a voter that it had → it opens a new replica → the voter is removed → learner, as above
 //! ```
 //!
 //! If possible, leaving nodes first hand over the shards that they own, then replicas are copied, and finally shards go to
@@ -16,6 +17,7 @@
 
 mod departing;
 mod moves;
+mod older_copies;
 mod owner;
 mod step;
 mod turns;
@@ -25,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 pub use departing::{Departing, LetGo};
 pub use moves::{Current, Last, Moves};
+pub use older_copies::OlderCopies;
 pub use owner::Reconciler;
 
 /// Answer of a node that was asked to open a replica.

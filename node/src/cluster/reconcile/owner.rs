@@ -10,14 +10,14 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
-use berth_shared::ids::{NodeId, ShardId, Term};
+use berth_shared::ids::{NodeId, ReplicaId, ShardId, Term};
 use berth_shared::peer::{self, Class};
 use berth_shared::report::{Member, NodeState};
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::step::{self, Next, Step, View};
 use super::turns::{Since, Turns};
-use super::{Admission, Moves};
+use super::{Admission, Moves, OlderCopies};
 use crate::cluster::membership::Members;
 use crate::cluster::plan::Plan;
 use crate::metrics::Metrics;
@@ -63,6 +63,7 @@ pub struct Reconciler {
     pub members: watch::Receiver<Arc<Members>>,
     pub peers: Peers,
     pub moves: Arc<Moves>,
+    pub older_copies: Arc<OlderCopies>,
     pub metrics: Metrics,
     pub seams: Seams,
 }
@@ -161,13 +162,14 @@ impl Reconciler {
     fn look_at(&self, memory: &mut Memory, hosted: &Arc<Hosted>, steps: &mut Steps) {
         let shard = hosted.shard.id();
         let Some(plan) = self.plan.borrow().clone() else { return };
-        let Some(observed) = hosted.group.observe() else {
+        let Some(mut observed) = hosted.group.observe() else {
             // A step that is under way ends by itself.
             if memory.tracks.get(&shard).is_some_and(|track| track.running.is_none()) {
                 memory.tracks.remove(&shard);
             }
             return;
         };
+        self.review_losses(&mut observed);
         let now = self.seams.clock.now();
         let fresh = |term| Track { term, members: BTreeMap::new(), running: None, not_before: now, failures: 0 };
         let track = memory.tracks.entry(shard).or_insert_with(|| fresh(observed.term));
@@ -199,6 +201,22 @@ impl Reconciler {
         }
         track.running = Some(step.name());
         steps.push(self.take(hosted.clone(), observed.term, &plan, step));
+    }
+
+    /// Reports members whose log has gone back. A replica that is absent while its node starts does not count as lost.
+    fn review_losses(&self, observed: &mut Observed) {
+        let is_hosting = |node| {
+            let members = self.members.borrow();
+            members
+                .get(node)
+                .is_some_and(|member| matches!(member.facts.state, NodeState::Ready | NodeState::Recovering))
+        };
+        for (node, follower) in &mut observed.followers {
+            follower.absent = follower.absent.filter(|_| is_hosting(*node));
+            if let Some(at) = follower.reverted {
+                self.older_copies.note(*node, at);
+            }
+        }
     }
 
     fn note(&self, memory: &mut Memory, shard: ShardId, kind: &'static str, ended: Ended) {
@@ -233,6 +251,7 @@ impl Reconciler {
         let address =
             step.target().and_then(|node| plan.replicas_of(shard).find(|member| member.node == node).cloned());
         let (peers, seams, metrics, epoch) = (self.peers.clone(), self.seams.clone(), self.metrics.clone(), plan.epoch);
+        let older_copies = self.older_copies.clone();
         let taking = async move {
             let taken = seams.spawner.timeout(STEP_MAX, async {
                 match step {
@@ -240,6 +259,15 @@ impl Reconciler {
                     Step::HandOff(node) => hand_over(&hosted, node, &peers, &seams, &metrics).await,
                     Step::CatchUp(_) => Ended::Done,
                     Step::RemoveLearner(node) => change(&hosted, term, Change::RemoveLearner(node)).await,
+                    Step::RemoveLost { node, voters } => {
+                        match confirm_loss(&hosted, term, node, epoch, &peers, &seams).await {
+                            Ended::Done => {
+                                older_copies.note(node, seams.clock.now());
+                                change(&hosted, term, Change::Voters(voters)).await
+                            }
+                            ended => ended,
+                        }
+                    }
                     Step::FinishChange(voters) | Step::Promote { voters, .. } | Step::RemoveVoter { voters, .. } => {
                         change(&hosted, term, Change::Voters(voters)).await
                     }
@@ -311,6 +339,7 @@ impl Track {
                     behind: observed.behind(*node).filter(|_| stays).unwrap_or(u64::MAX),
                     silent: now.since(heard),
                     age: now.since(since),
+                    is_absent: follower.absent.is_some(),
                 },
             )
         });
@@ -337,12 +366,37 @@ async fn add_learner(
     seams: &Seams,
 ) -> Ended {
     let Some(Member { node, address }) = member else { return Ended::Failed("the plan has changed".to_owned()) };
+    match host(hosted, term, node, epoch, peers, seams).await {
+        Ok(replica) => change(hosted, term, Change::AddLearner { node, replica, address }).await,
+        Err(ended) => ended,
+    }
+}
+
+/// Done if the node has another replica of the shard than its member. A node has at most one, so the member is gone for good.
+async fn confirm_loss(hosted: &Hosted, term: Term, node: NodeId, epoch: u64, peers: &Peers, seams: &Seams) -> Ended {
+    let member = || hosted.group.observe()?.followers.get(&node)?.absent;
+    match host(hosted, term, node, epoch, peers, seams).await {
+        Ok(replica) if member().is_some_and(|member| member != replica) => Ended::Done,
+        Ok(_) => Ended::Busy,
+        Err(ended) => ended,
+    }
+}
+
+/// Has the node open a replica of the shard, unless it has one, and returns its id.
+async fn host(
+    hosted: &Hosted,
+    term: Term,
+    node: NodeId,
+    epoch: u64,
+    peers: &Peers,
+    seams: &Seams,
+) -> Result<ReplicaId, Ended> {
     let request = NodeRequest::Host { shard: hosted.shard.id(), epoch, term };
     match ask(peers, node, &request, HOST_MAX, seams).await {
-        Ok(Admission::Admitted(replica)) => change(hosted, term, Change::AddLearner { node, replica, address }).await,
-        Ok(Admission::Busy | Admission::NotPlanned) => Ended::Busy,
-        Ok(Admission::Failed) => Ended::Failed("the node cannot open a replica".to_owned()),
-        Err(why) => Ended::Failed(why),
+        Ok(Admission::Admitted(replica)) => Ok(replica),
+        Ok(Admission::Busy | Admission::NotPlanned) => Err(Ended::Busy),
+        Ok(Admission::Failed) => Err(Ended::Failed("the node cannot open a replica".to_owned())),
+        Err(why) => Err(Ended::Failed(why)),
     }
 }
 
@@ -399,7 +453,7 @@ mod tests {
         let now = BootInstant(0);
         let planned @ [owner, voter, learner] = [1, 2, 3].map(NodeId);
         let next_at = |matched| {
-            let follower = |matched| Follower { matched: Some(matched), answered: Some(now) };
+            let follower = |matched| Follower { matched: Some(matched), answered: Some(now), ..Follower::default() };
             let observed = Observed {
                 term: 2,
                 configurations: vec![[owner, voter].into()],

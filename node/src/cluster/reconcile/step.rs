@@ -6,10 +6,11 @@
 //! 1. End a change of members that is under way, or hand the shard to a node that can.
 //! 2. Remove learners that are not planned, or silent.
 //! 3. Hand the shard to a node that stays, if this one does not.
-//! 4. Bring in one missing replica at a time: as a learner that catches up, then as a voter in place of a silent or unplanned
+//! 4. Remove a voter whose node runs without it, so that it is brought in again.
+//! 5. Bring in one missing replica at a time: as a learner that catches up, then as a voter in place of a silent or unplanned
 //!    one.
-//! 5. Remove voters that are not planned.
-//! 6. Hand the shard to its planned owner.
+//! 6. Remove voters that are not planned.
+//! 7. Hand the shard to its planned owner.
 //!
 //! No live voter is removed while another one is silent: the silent one is replaced first.
 
@@ -58,6 +59,8 @@ pub(super) struct Member {
     pub(super) silent: Duration,
     /// Time for which it is known to be a member.
     pub(super) age: Duration,
+    /// True if its node has opened all its replicas, and answers that this is none of them.
+    pub(super) is_absent: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +92,11 @@ pub(super) enum Step {
         voters: BTreeSet<NodeId>,
     },
     RemoveLearner(NodeId),
+    /// Has the node open a replica, and removes the voter if that is another one. `voters` is the new configuration.
+    RemoveLost {
+        node: NodeId,
+        voters: BTreeSet<NodeId>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +124,7 @@ impl Step {
             Self::CatchUp(_) => "catch-up",
             Self::Promote { .. } => "promote",
             Self::HandOff(_) => "hand-off",
-            Self::RemoveVoter { .. } => "remove-voter",
+            Self::RemoveVoter { .. } | Self::RemoveLost { .. } => "remove-voter",
             Self::RemoveLearner(_) => "remove-learner",
         }
     }
@@ -130,6 +138,7 @@ impl Step {
             | Self::Promote { node, .. }
             | Self::HandOff(node)
             | Self::RemoveVoter { node, .. }
+            | Self::RemoveLost { node, .. }
             | Self::RemoveLearner(node) => Some(*node),
         }
     }
@@ -158,6 +167,9 @@ pub(super) fn next(view: &View<'_>) -> Next {
     let handed_to = view.planned.iter().find(|node| voters.contains(node) && view.may_take(**node));
     if let (true, Some(node)) = (surplus.contains(&view.this), handed_to) {
         return Next::Do(Step::HandOff(*node));
+    }
+    if let Some(step) = view.remove_lost(voters) {
+        return Next::Do(step);
     }
     let missing: Vec<NodeId> = view.planned.iter().filter(|node| !voters.contains(node)).copied().collect();
     if !missing.is_empty() {
@@ -221,6 +233,15 @@ impl View<'_> {
             None if self.has_quorum(before) => Next::Do(Step::FinishChange(before.clone())),
             None => Next::Wait(self.silent_one(before).map_or(Obstacle::Committing, Obstacle::Silent)),
         }
+    }
+
+    /// Finds a planned voter that its node has lost, and that the others can do without.
+    fn remove_lost(&self, voters: &BTreeSet<NodeId>) -> Option<Step> {
+        let is_absent = |node: &NodeId| self.members.get(node).is_some_and(|member| member.is_absent);
+        let is_lost = |node: &&NodeId| is_absent(node) && !self.is_live(**node) && self.available.contains(node);
+        let node = *self.planned.iter().filter(|node| voters.contains(node)).find(is_lost)?;
+        let voters = voters.iter().copied().filter(|voter| *voter != node).collect();
+        self.has_quorum(&voters).then_some(Step::RemoveLost { node, voters })
     }
 
     fn bring_in(&self, voters: &BTreeSet<NodeId>, surplus: &BTreeSet<NodeId>, missing: &[NodeId]) -> Next {

@@ -100,6 +100,7 @@ impl<R: Runtime> RaftGroup<R> {
             vote_floor,
             known,
             is_blank,
+            is_as_started: !is_blank,
             heard: heard_by,
             snapshots,
             seams: seams_of,

@@ -50,7 +50,7 @@ impl World {
         let member = |node: &NodeId| {
             let silent = if self.alive.contains(node) { Duration::ZERO } else { Duration::from_secs(60) };
             let age = if self.new.contains(node) { Duration::ZERO } else { NEW_FOR };
-            (*node, Member { behind: self.behind.get(node).copied().unwrap_or(0), silent, age })
+            (*node, Member { behind: self.behind.get(node).copied().unwrap_or(0), silent, age, is_absent: false })
         };
         let members = members.filter(|node| **node != this).map(member).collect();
         let configurations: Vec<_> = std::iter::once(self.voters.clone()).chain(self.joint.clone()).collect();
@@ -79,7 +79,7 @@ impl World {
                 self.voters = voters;
             }
             Step::HandOff(node) => self.owner = node.0,
-            Step::RemoveVoter { voters, .. } => self.voters = voters,
+            Step::RemoveVoter { voters, .. } | Step::RemoveLost { voters, .. } => self.voters = voters,
             Step::RemoveLearner(node) => drop(self.learners.remove(&node)),
         }
     }
