@@ -371,3 +371,34 @@ async fn an_older_copy_without_the_current_replicas_gets_new_ones() {
         cluster.heals_from(copy, 2).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_below_the_majority_names_remedies_that_work() {
+    for is_node_added in [true, false] {
+        let mut cluster = Cluster::start(15, 3).await;
+        cluster.drain(2).await;
+        assert_eq!(cluster.notices(0).await, "");
+        cluster.node(1).drain();
+        cluster.sleep(10).await;
+        cluster.count_to(1).await;
+        let notices = cluster.notices(0).await;
+        let why = format!("node {} cannot finish its drain: the cluster keeps 2 nodes", cluster.node(1).node);
+        assert!([&why, "Start another node", "berth recover"].iter().all(|part| notices.contains(part)), "{notices}");
+        if is_node_added {
+            cluster.run(2).await;
+            cluster.drain(1).await;
+        } else {
+            cluster.stop(1).await;
+            cluster.sleep(3).await;
+            cluster.recover_all(0).await;
+            // The plan drops the stopped node after `replace_after`.
+            cluster.sleep(30).await;
+        }
+        cluster.count_to(2).await;
+        cluster.settle().await;
+        assert_eq!(cluster.notices(0).await, "");
+        for node in cluster.nodes.into_iter().flatten() {
+            node.shutdown().await.unwrap();
+        }
+    }
+}

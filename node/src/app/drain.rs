@@ -21,11 +21,28 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const SAY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Marks the node as leaving.
-pub(super) fn begin(context: &NodeContext, stage: &watch::Sender<Stage>) {
+pub(super) fn begin(context: &Arc<NodeContext>, stage: &watch::Sender<Stage>) {
     context.leaves.store(true, Ordering::Relaxed);
+    context.notices.of_drain(Arc::downgrade(context));
     tracing::info!(node = %context.identity.node, replicas = context.replica_count(), "draining the node");
     // Wakes those who watch the stage; they announce the new state.
     stage.send_modify(|_| {});
+}
+
+/// Says why this node cannot leave and what to do, if the planner keeps it because too few others would remain.
+pub(super) fn obstacle(context: &NodeContext) -> Option<String> {
+    let (node, plan) = (context.identity.node, context.plans.newest()?);
+    let members = context.gossip.members().borrow().clone();
+    let others = members.iter().filter(|member| member.node != node && member.suspected.is_none());
+    let staying = others.filter(|member| member.facts.state != NodeState::Leaving).count();
+    let (copies, needed) = (plan.replicas, plan.majority());
+    (staying < needed && !plan.hosted_by(node).is_empty()).then(|| {
+        format!(
+            "node {node} cannot finish its drain: the cluster keeps {needed} nodes, a majority of its {copies} copies \
+             (cluster.replicas), and only {staying} would remain. Start another node. Or, to go on with fewer, stop all writes, end \
+             this node with a second SIGTERM, and run `berth recover` on a node that remains"
+        )
+    })
 }
 
 /// Returns when the node may exit: it hosts nothing any more, or no other node can take over.
@@ -92,7 +109,7 @@ async fn until_empty(mut stage: watch::Receiver<Stage>, has_data: bool, deadline
             );
         } else if now.since(said) >= SAY_INTERVAL {
             said = now;
-            tracing::info!(node = %context.identity.node, left, "drain not finished");
+            tracing::info!(node = %context.identity.node, left, why = obstacle(&context), "drain not finished");
         }
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }

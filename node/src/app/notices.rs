@@ -8,8 +8,9 @@ use berth_shared::auth::Guard;
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 
+use super::context::NodeContext;
 use super::disk_trend::Trend;
-use super::{agendas, clocks, disk_space};
+use super::{agendas, clocks, disk_space, drain};
 use crate::archive::Lag;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
@@ -64,6 +65,10 @@ impl Notices {
         let (found, clock) = (older_copies.clone(), seams.clock.clone());
         self.0.lock().push(Box::new(move || found.notice(clock.now())));
         older_copies
+    }
+
+    pub(super) fn of_drain(&self, context: Weak<NodeContext>) {
+        self.0.lock().push(Box::new(move || drain::obstacle(&*context.upgrade()?)));
     }
 
     pub(super) fn of_archive(&self, lag: &Arc<Lag>) {

@@ -88,6 +88,9 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
     }
     match (member.state?, held) {
         (NodeState::Leaving, 0) => Some(format!("node {node} to end: it leaves, and holds nothing any more")),
+        (NodeState::Leaving, held) if planned == Some(held) => {
+            Some(format!("node {node} to leave: no plan moves its {} away yet", counted(held, "replica")))
+        }
         (NodeState::Leaving, held) => {
             Some(format!("node {node} to leave: {} to move away from it", counted(held, "replica")))
         }

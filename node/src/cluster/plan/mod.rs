@@ -177,6 +177,11 @@ impl Plan {
         self.epoch > 0 && is_table && self.shards.iter().chain([&self.system]).all(sound)
     }
 
+    /// A majority of a shard's copies. Leaving nodes stay in the plan while fewer others remain.
+    pub fn majority(&self) -> usize {
+        usize::from(self.replicas) / 2 + 1
+    }
+
     /// Number of shards, without the system shard.
     pub fn shards(&self) -> u16 {
         self.shards.len() as u16

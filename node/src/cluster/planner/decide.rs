@@ -214,7 +214,7 @@ impl Decider {
         let mut sorted = Sorted::default();
         self.sort_planned(seen, &mut sorted);
         self.sort_others(seen, &mut sorted);
-        let majority = usize::from(seen.plan.replicas) / 2 + 1;
+        let majority = seen.plan.majority();
         if sorted.live < majority {
             let planned = std::mem::take(&mut sorted.leaving);
             sorted.keep(planned);
