@@ -16,6 +16,7 @@
 //! earlier one. So they cannot depose a leader of the new incarnation, and they lose wherever terms are compared. They must not
 //! serve either: their replicas are stopped and deleted as soon as they see a later incarnation.
 
+pub mod messages;
 pub mod survey;
 
 use std::io;

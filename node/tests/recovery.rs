@@ -11,6 +11,9 @@ use berth_node::cluster::membership::Chitchat;
 use berth_node::config::Config;
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::Registry;
+use berth_node::journal::{self, Journal};
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 use berth_shared::message::Response;
 use berth_shared::recovery_view::{LostShard, RecoveredView, RecoveryView};
 use berth_shared::report::{NodeReport, ReplicaReport};
@@ -53,7 +56,7 @@ impl Cluster {
         config.cluster.seeds = HOSTS[..size].iter().map(|host| format!("{host}:7400")).collect();
         config.cluster.expect = Some(size as u16);
         config.cluster.replicas = size as _;
-        let (disk, kinds) = (Arc::new(self.disks[place].clone()), Registry::built_in());
+        let (disk, kinds) = (Arc::new(self.disks[place].clone()), Registry::shipped());
         let started = app::start(config, kinds, disk, Arc::new(Chitchat), self.seams.clone(), Tracing::OFF).await;
         self.nodes[place] = Some(started.unwrap());
     }
@@ -81,10 +84,15 @@ impl Cluster {
 
     /// Increments a counter through whichever node owns its shard.
     async fn add(&self, id: &str, key: &str) -> Value {
+        self.execute(&Call::new("counter", id, "add", "{}", key)).await
+    }
+
+    /// Runs a command through whichever node owns its shard, and returns the new state.
+    async fn execute(&self, call: &Call<'_>) -> Value {
         for _ in 0..2000 {
             for place in (0..self.nodes.len()).filter(|place| self.nodes[*place].is_some()) {
                 let caller = Caller::at(&self.seams, &format!("{}:7400", HOSTS[place]), SHARDS);
-                let answer = caller.execute(&Call::new("counter", id, "add", "{}", key)).await;
+                let answer = caller.execute(call).await;
                 if let Ok(answer) = answer
                     && let Response::Executed(executed) = decode(&answer)
                 {
@@ -401,4 +409,62 @@ async fn a_drain_below_the_majority_names_remedies_that_work() {
             node.shutdown().await.unwrap();
         }
     }
+}
+
+/// An id whose entity of this kind is in `shard`.
+fn id_in(kind: &str, shard: u16) -> String {
+    let mut ids = (0..).map(|number| format!("id-{number}"));
+    ids.find(|id| EntityKey::new(kind, id).unwrap().shard(SHARDS) == ShardId(shard)).unwrap()
+}
+
+/// A transfer in shard 0 moves money from an account in shard 1 to one in shard 2. The survivor has all of it in its log, apart
+/// from one shard, whose log ends before the transfer.
+#[tokio::test(start_paused = true)]
+async fn a_survey_lists_the_pairs_whose_messages_are_lost_or_repeated() {
+    let mut cluster = Cluster::start(16, 3).await;
+    let (transfer, from, to) = (id_in("transfer", 0), id_in("account", 1), id_in("account", 2));
+    for account in [&from, &to] {
+        cluster.execute(&Call::new("account", account, "open", "{}", "open")).await;
+    }
+    cluster.execute(&Call::new("account", &from, "deposit", r#"{"amountCents":5}"#, "deposit")).await;
+    cluster.sleep(2).await;
+    let before = cluster.disks[0].process_killed();
+    let body = json!({ "from": from, "to": to, "amountCents": 5 }).to_string();
+    cluster.execute(&Call::new("transfer", &transfer, "start", &body, "start")).await;
+    cluster.sleep(4).await;
+    let after = cluster.disks[0].process_killed();
+    for place in 0..3 {
+        cluster.stop(place).await;
+    }
+    for (behind, expected) in [
+        (3, vec![]),
+        (2, vec![(0, 2, "lost"), (2, 0, "repeated")]),
+        (0, vec![(0, 1, "repeated"), (0, 2, "repeated"), (1, 0, "lost"), (2, 0, "lost")]),
+    ] {
+        cluster.disks[0] = before.process_killed();
+        let others = (0..SHARDS).filter(|shard| *shard != behind).map(ShardId);
+        copy_logs(&after.process_killed(), &cluster.disks[0], others, &cluster.seams).await;
+        cluster.run(0).await;
+        cluster.sleep(3).await;
+        let view = cluster.admin(0, "GET", "/v1/recovery", "").await.1;
+        let pairs = view["messages"]["pairs"].as_array().unwrap().iter();
+        let pairs: Vec<Value> = pairs.map(|pair| json!([pair["from"], pair["to"], pair["risk"]])).collect();
+        assert_eq!((json!(pairs), &view["messages"]["unchecked"]), (json!(expected), &json!([])), "shard {behind}");
+        cluster.stop(0).await;
+    }
+}
+
+/// Appends the later entries of these shards to the journal of an earlier state of the same disk.
+async fn copy_logs(from: &SimulatedDisk, to: &SimulatedDisk, shards: impl Iterator<Item = ShardId>, seams: &Seams) {
+    let from = Journal::open(from, journal::Config::default(), seams.clone()).await.unwrap();
+    let to = Journal::open(to, journal::Config::default(), seams.clone()).await.unwrap();
+    for shard in shards {
+        let entries = from.entries(shard, to.log_state(shard).last.unwrap().index + 1..u64::MAX).await.unwrap();
+        if !entries.is_empty() {
+            to.append(shard, entries, Box::new(|_| {})).await.unwrap();
+        }
+    }
+    to.flushed().await.unwrap();
+    from.close().await;
+    to.close().await;
 }

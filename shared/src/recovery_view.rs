@@ -17,6 +17,43 @@ pub struct RecoveryView {
     pub shards: Vec<LostShard>,
     /// Nodes that did not answer, by peer address, or by id if that is unknown.
     pub silent: Vec<String>,
+    /// What a recovery of these shards does to messages between entities. Earlier releases do not report it.
+    #[serde(default)]
+    pub messages: Option<MessageRisks>,
+}
+
+/// Messages that a recovery may lose or repeat, because each shard continues from another point in time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MessageRisks {
+    /// Ordered by sender.
+    pub pairs: Vec<PairAtRisk>,
+    /// Number of further pairs, which are left out to bound the answer.
+    pub omitted: u64,
+    /// Shards whose surviving copy is not on this node. Their messages to and from recovered shards may be lost or repeated too.
+    pub unchecked: Vec<u16>,
+}
+
+/// The messages of one shard to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PairAtRisk {
+    pub from: u16,
+    pub to: u16,
+    pub risk: Risk,
+    /// Only messages that were sent at this time or later are affected, as RFC 3339; null if all of them may be.
+    pub since: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Risk {
+    /// The sender has removed messages as delivered that the receiver's copy does not have.
+    Lost,
+    /// The same is possible, but the part of the sender's log that would tell is purged.
+    MaybeLost,
+    /// The receiver has messages that the sender's copy has not sent. Their effect stays, and they may be sent again.
+    Repeated,
 }
 
 /// A replica whose group has no quorum.

@@ -1,6 +1,8 @@
 //! The command `recover`: lists the shards of a node that have lost their quorum for good, with what a recovery would lose, and recovers
 //! them once the operator confirms that loss word for word. It asks the node's admin port. Pure functions write the output.
 
+mod messages;
+
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -64,6 +66,8 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
             None => anyhow::bail!("nothing is done, because there is nothing to recover on this node"),
         },
     };
+    // Once the shards go on, the node can no longer tell.
+    say(&messages::warning(&view, shard.as_deref()));
     let (mut failed, count) = (0, chosen.len());
     for (shard, words) in chosen {
         match recover(&seams, node, access, &shard, words).await {
@@ -112,7 +116,7 @@ const FNV_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 
 /// Lists what is lost and how to recover. `command` is the command line without `--shard` and `--confirm`.
 fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
-    let RecoveryView { node, address, shards, silent } = view;
+    let RecoveryView { node, address, shards, silent, .. } = view;
     let mut out = String::new();
     if shards.is_empty() {
         let what = only.map_or_else(|| "No shard".to_owned(), |shard| format!("No shard {shard}"));
@@ -149,6 +153,7 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
     );
     line(&mut out, "entries above is lost for good, and what the missing nodes have is deleted when they come back.");
     line(&mut out, "");
+    out.push_str(&messages::warning(view, only));
     line(&mut out, "To recover:");
     let chosen = only.map_or_else(String::new, |shard| format!(" --shard {shard}"));
     line(&mut out, &format!("  {command}{chosen} --confirm \"{words}\""));
@@ -187,7 +192,7 @@ fn say(text: &str) {
 #[cfg(test)]
 mod tests {
     use berth_shared::ids::NodeId;
-    use berth_shared::recovery_view::{Entry, OtherReplica};
+    use berth_shared::recovery_view::{Entry, MessageRisks, OtherReplica, PairAtRisk, Risk};
 
     use super::*;
 
@@ -207,7 +212,13 @@ mod tests {
     }
 
     fn view(shards: Vec<LostShard>) -> RecoveryView {
-        RecoveryView { node: NodeId(1), address: "a:7400".to_owned(), shards, silent: vec!["b:7400".to_owned()] }
+        RecoveryView {
+            node: NodeId(1),
+            address: "a:7400".to_owned(),
+            shards,
+            silent: vec!["b:7400".to_owned()],
+            messages: None,
+        }
     }
 
     #[test]
@@ -251,6 +262,24 @@ mod tests {
             listed(&none, "", Some("8")),
             "No shard 8 on node 0000000000000001 at a:7400 has lost its quorum.\n"
         );
+    }
+
+    #[test]
+    fn the_pairs_whose_messages_are_at_risk_are_listed() {
+        let mut view = view(vec![lost("1", 5), lost("2", 5)]);
+        let text = listed(&view, "", None);
+        assert!(text.contains("may be lost or repeated") && text.contains("earlier release"), "{text}");
+        let pair = |from, to, risk, since: &str| PairAtRisk { from, to, risk, since: Some(since.to_owned()) };
+        let pairs =
+            vec![pair(0, 1, Risk::Lost, "09:00"), pair(0, 2, Risk::Lost, "08:00"), pair(2, 0, Risk::Repeated, "07:00")];
+        view.messages = Some(MessageRisks { pairs, omitted: 0, unchecked: vec![3, 4] });
+        let squeezed = |only| listed(&view, "", only).split_whitespace().collect::<Vec<_>>().join(" ");
+        let (all, one) = (squeezed(None), squeezed(Some("1")));
+        assert!(
+            all.contains("0 are lost 08:00 1 2 2 may be repeated 07:00 0 Messages") && all.contains("node: 3 4"),
+            "{all}"
+        );
+        assert!(one.contains("to shards 0 are lost 09:00 1 Messages"), "{one}");
     }
 
     #[test]

@@ -10,12 +10,13 @@ use futures_util::future::join_all;
 use berth_shared::cluster_view::time_of;
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::peer::{self, Class};
-use berth_shared::recovery_view::{LostShard, OtherReplica, RecoveredView, RecoveryView};
+use berth_shared::recovery_view::{LostShard, MessageRisks, OtherReplica, RecoveredView, RecoveryView};
 use berth_shared::seam::Seams;
 
 use super::context::NodeContext;
 use super::replicas::sees_quorum;
 use crate::admin::recovery::{Refusal, path_name};
+use crate::recovery::messages::{self, Positions};
 use crate::recovery::survey::{Holding, Obstacle, obstacle, phrase};
 use crate::recovery::{self, Survivor};
 use crate::shard::SYSTEM_SHARD;
@@ -43,18 +44,41 @@ pub(super) async fn survey(context: &NodeContext, seams: &Seams) -> RecoveryView
     let hosted = context.shard_table.system().into_iter().chain(context.shard_table.all());
     let lost: Vec<Arc<Hosted>> = hosted.filter(|hosted| !sees_quorum(hosted)).collect();
     let asked = ask_all(context, seams, &lost).await;
-    let mut shards = Vec::new();
+    let (mut shards, mut recoverable) = (Vec::new(), BTreeSet::new());
     for hosted in &lost {
         let (shard, status) = (hosted.shard.id(), hosted.group.status());
         match find(context, hosted, &asked).await {
-            Ok(found) => shards.push(shown(context, shard, &status, &found, &asked)),
+            Ok(found) => {
+                recoverable.extend(found.obstacle.is_none().then_some(shard));
+                shards.push(shown(context, shard, &status, &found, &asked));
+            }
             // An empty replica is waiting for an owner.
             Err(recovery::Error::Absent(_)) => {}
             Err(error) => tracing::error!(%shard, "cannot read the local state of a shard: {error}"),
         }
     }
     let silent = asked.silent.iter().map(|node| address(context, *node).unwrap_or_else(|| node.to_string())).collect();
-    RecoveryView { node: context.identity.node, address: context.identity.address.clone(), shards, silent }
+    let messages = Some(message_risks(context, &recoverable).await);
+    RecoveryView { node: context.identity.node, address: context.identity.address.clone(), shards, silent, messages }
+}
+
+/// Compares the local replicas that survive: those that can be recovered here, and those of shards that serve.
+async fn message_risks(context: &NodeContext, recoverable: &BTreeSet<ShardId>) -> MessageRisks {
+    if recoverable.iter().all(|shard| *shard == SYSTEM_SHARD) {
+        return MessageRisks::default();
+    }
+    let mut replicas = BTreeMap::new();
+    for hosted in context.shard_table.all() {
+        let shard = hosted.shard.id();
+        let is_recovered = recoverable.contains(&shard);
+        if is_recovered || hosted.group.is_serving() {
+            match Positions::read(&hosted.shard, &context.journal, is_recovered).await {
+                Ok(positions) => drop(replicas.insert(shard, positions)),
+                Err(error) => tracing::error!(%shard, "cannot read how far the messages of a shard have come: {error}"),
+            }
+        }
+    }
+    messages::risks(&replicas, context.shard_table.shards())
 }
 
 /// Recovers one shard, if it has lost its quorum, no other replica has more of it, and `confirm` names what is lost.

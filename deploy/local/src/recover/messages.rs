@@ -1,0 +1,60 @@
+//! Writes the warning of `recover` about messages between entities, with the pairs of shards that are affected. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_shared::recovery_view::{MessageRisks, PairAtRisk, RecoveryView, Risk};
+
+use super::{line, recoverable};
+
+const WARNING: &str = "\
+Each shard continues from another point in time, so messages between entities may be lost or repeated.
+Then a transfer may never end, or book its amount on one side only, or twice. Check such entities afterwards.";
+
+/// Empty if no shard with entities can be recovered. With `only`, it lists the pairs of that shard.
+pub(super) fn warning(view: &RecoveryView, only: Option<&str>) -> String {
+    let mut out = String::new();
+    if recoverable(view).all(|(lost, _)| lost.shard == "system") {
+        return out;
+    }
+    line(&mut out, WARNING);
+    let Some(MessageRisks { pairs, omitted, unchecked }) = &view.messages else {
+        line(&mut out, "This node runs an earlier release, which cannot tell which shards are affected.\n");
+        return out;
+    };
+    let only = only.and_then(|shard| shard.parse::<u16>().ok());
+    let mut rows: BTreeMap<(u16, Risk), Vec<&PairAtRisk>> = BTreeMap::new();
+    for pair in pairs.iter().filter(|pair| only.is_none_or(|shard| [pair.from, pair.to].contains(&shard))) {
+        rows.entry((pair.from, pair.risk)).or_default().push(pair);
+    }
+    if rows.is_empty() && *omitted == 0 {
+        line(&mut out, "The replicas on this node agree about their messages: no pair of them is affected.");
+    } else {
+        line(&mut out, &format!("\n  {:<10}  {:<15}  {:<24}  to shards", "from shard", "messages", "sent since"));
+    }
+    for ((from, risk), pairs) in rows {
+        let risk = match risk {
+            Risk::Lost => "are lost",
+            Risk::MaybeLost => "may be lost",
+            Risk::Repeated => "may be repeated",
+        };
+        let since = pairs.iter().map(|pair| pair.since.as_deref()).min().flatten().unwrap_or("the beginning");
+        line(&mut out, &format!("  {from:<10}  {risk:<15}  {since:<24}  {}", list(pairs.iter().map(|pair| pair.to))));
+    }
+    if *omitted > 0 {
+        line(&mut out, &format!("  and {omitted} more pairs"));
+    }
+    if !unchecked.is_empty() {
+        let shards = list(unchecked.iter().copied());
+        line(
+            &mut out,
+            "Messages to and from these shards may be affected too; their surviving copies are not on this node:",
+        );
+        line(&mut out, &format!("  {shards}"));
+    }
+    line(&mut out, "");
+    out
+}
+
+fn list(shards: impl Iterator<Item = u16>) -> String {
+    shards.map(|shard| shard.to_string()).collect::<Vec<_>>().join(" ")
+}
