@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
 
-use super::layout::{Header, Rows, ShardState};
+use super::layout::{Header, Rows, SECTOR_BYTES, ShardState};
 use super::segments::{Place, Segment, Segments, batch_bytes, round_up};
 use crate::disk::{Disk, PlainFile};
 
@@ -36,8 +36,8 @@ pub(super) struct Last {
     pub(super) needed: u64,
     /// Count and total bytes of the preallocated segments.
     pub(super) whole: (u32, u64),
-    /// True if it has no rows.
-    pub(super) is_empty: bool,
+    /// True if it has no rows, and either starts a page or has its witness.
+    pub(super) is_closing: bool,
 }
 
 /// Fields of an opened log.
@@ -64,7 +64,7 @@ impl Log {
         states.iter().for_each(|(shard, state)| rows.push_state(*shard, state));
         let (len, is_empty) = (rows.len(), rows.is_empty());
         let bytes = disk.segment_bytes().max(batch_bytes(len));
-        let last = Last { needed: 1, whole: (1, bytes), is_empty };
+        let last = Last { needed: 1, whole: (1, bytes), is_closing: is_empty };
         let mut content = rows.seal(Header { is_first: true, log: id, number: 1, needed: 1, whole: last.whole });
         content.resize(bytes as usize, 0);
         let files = vec![disk.create_plain(&file_name(name, 0), &content)?];
@@ -92,9 +92,10 @@ impl Log {
         self.segments.whole().1
     }
 
-    /// True if the last batch is empty. Damage to any batch with rows is then detectable, because another batch follows it.
-    pub(super) fn ends_empty(&self) -> bool {
-        self.last.is_empty
+    /// True if the log ends with a closing batch. Damage to any page with rows is then detectable, because a later page proves
+    /// that they were written.
+    pub(super) fn is_closed(&self) -> bool {
+        self.last.is_closing
     }
 
     /// See [`Segments::to_copy_from`].
@@ -109,25 +110,35 @@ impl Log {
         for (shard, state) in states {
             rows.push_state(*shard, state);
         }
-        if !self.segments.has_room(rows.len()) {
+        // An empty batch needs room for its witness in the next page.
+        let witness_bytes = if rows.is_empty() { PAGE_BYTES as usize } else { 0 };
+        if !self.segments.has_room(rows.len() + witness_bytes) {
             // The first batch of a segment has the states of all shards, so that recovery can start there.
             for (shard, state) in &self.states {
                 if states.binary_search_by_key(shard, |(shard, _)| *shard).is_err() {
                     rows.push_state(*shard, state);
                 }
             }
-            self.begin_segment(rows.len())?;
+            // The empty batch follows that one.
+            self.begin_segment(rows.len() + 2 * witness_bytes)?;
         }
         self.write_rows(rows, needed)
     }
 
     fn write_rows(&mut self, rows: Rows, needed: u64) -> io::Result<Place> {
         let place = self.segments.place();
-        let last = Last { needed, whole: self.segments.whole(), is_empty: rows.is_empty() };
-        let is_first = place.offset == 0;
-        let mut bytes = rows.seal(Header { is_first, log: self.id, number: place.number, needed, whole: last.whole });
+        let next_page = witness_offset(place.offset);
+        let is_closing = rows.is_empty() && next_page + SECTOR_BYTES as u64 <= self.segments.end();
+        let last = Last { needed, whole: self.segments.whole(), is_closing };
+        let header =
+            Header { is_first: place.offset == 0, log: self.id, number: place.number, needed, whole: last.whole };
+        let mut bytes = rows.seal(header);
         let len = bytes.len();
-        let padded = (place.offset + len as u64).next_multiple_of(PAGE_BYTES).min(self.segments.end());
+        if is_closing && next_page > place.offset {
+            bytes.resize((next_page - place.offset) as usize, 0);
+            bytes.extend(witness(header));
+        }
+        let padded = (place.offset + bytes.len() as u64).next_multiple_of(PAGE_BYTES).min(self.segments.end());
         bytes.resize((padded - place.offset) as usize, 0);
         let file = &self.files[place.file as usize];
         file.write_at(place.offset, &bytes)?;
@@ -191,6 +202,17 @@ impl Log {
         }
         Ok(next.is_whole())
     }
+}
+
+/// Offset of the witness of a closing batch at `offset`. The two are equal if the batch starts a page, and so needs none.
+pub(super) fn witness_offset(offset: u64) -> u64 {
+    offset.next_multiple_of(PAGE_BYTES)
+}
+
+/// The witness of a closing batch. It has the number of the batch before that one, which is on disk already. So whatever part
+/// of the write survives a power cut, the witness claims nothing false.
+pub(super) fn witness(closing: Header) -> Vec<u8> {
+    Rows::new().seal(Header { is_first: false, number: closing.number.saturating_sub(1), needed: 0, ..closing })
 }
 
 pub(super) fn file_name(name: &str, number: u32) -> String {

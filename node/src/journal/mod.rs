@@ -52,9 +52,13 @@
 //!
 //! The segment whose first batch has the highest number contains the last batch, which says where replay starts. Batches are
 //! synced one at a time. So an invalid batch with a valid later one anywhere is corruption, and the journal refuses to open.
-//! An invalid batch with nothing after it is a torn write that was never acknowledged. An idle or closed log ends with an
-//! empty batch, which makes damage to the batch before it detectable. One case remains: damage to the last batch of a node
-//! that was killed while writing.
+//! An invalid batch with nothing after it is a torn write that was never acknowledged.
+//!
+//! An idle or closed log ends with an empty *closing batch*, which makes damage to the batch before it detectable. Disks lose
+//! whole pages of 4 KiB, and the two may share one. So the same write puts a *witness* at the start of the next page: an empty
+//! batch that repeats the number of the batch before the closing one, and has 0 as the oldest batch needed. It is not part of
+//! the sequence, and later batches overwrite it. But if the page before it is lost, it is a valid later batch. One case
+//! remains: damage to the last page of a node that was killed while writing.
 //!
 //! The `journal.redb` of an earlier release is converted into a log once (`import`).
 //!

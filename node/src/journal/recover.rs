@@ -12,7 +12,7 @@ use berth_shared::ids::{LogIndex, ShardId};
 
 use super::Error;
 use super::layout::{self, Batch, HEADER_BYTES, Header, RowKind, SECTOR_BYTES, ShardState};
-use super::log::{Last, Log, Parts, file_name};
+use super::log::{Last, Log, Parts, file_name, witness, witness_offset};
 use super::segments::{Segment, Segments, round_up};
 use super::state::{Recovered, Row, State};
 use crate::disk::{Disk, PlainFile};
@@ -50,6 +50,7 @@ pub(super) fn recover(disk: &dyn Disk, name: &str, batch_bytes_max: usize) -> Re
     files[newest].write_at(last_offset, &last_bytes).map_err(|e| reader.failed(e))?;
     files[newest].sync().map_err(|e| reader.failed(e))?;
 
+    let is_closing = last_bytes.len() == HEADER_BYTES && reader.is_witnessed(&files[newest], last, last_offset)?;
     let position = round_up(last_offset + last_bytes.len() as u64);
     let segments = reader.segments(&files, &first_batches, &last, position, disk.segment_bytes())?;
     let (logs, next_sequence) = reader.check(replayed)?;
@@ -63,7 +64,7 @@ pub(super) fn recover(disk: &dyn Disk, name: &str, batch_bytes_max: usize) -> Re
         segments,
         id: last.log,
         states,
-        last: Last { needed: last.needed, whole: last.whole, is_empty: last_bytes.len() == HEADER_BYTES },
+        last: Last { needed: last.needed, whole: last.whole, is_closing },
     };
     Ok(Some(Found { log: Log::open(parts), state }))
 }
@@ -172,6 +173,16 @@ impl Reader {
             Ok(())
         })?;
         Ok((last, begin as u64, bytes[begin..begin + len].to_vec()))
+    }
+
+    /// True if the empty batch at `offset` starts a page or has its witness. Release 0.1.0 wrote no witnesses.
+    fn is_witnessed(&self, file: &PlainFile, closing: Header, offset: u64) -> Result<bool, Error> {
+        let (at, mut found) = (witness_offset(offset), [0; HEADER_BYTES]);
+        if at == offset || at + HEADER_BYTES as u64 > file.length().map_err(|e| self.failed(e))? {
+            return Ok(at == offset);
+        }
+        file.read_at(at, &mut found).map_err(|e| self.failed(e))?;
+        Ok(found[..] == witness(closing))
     }
 
     /// Replays all batches from the oldest needed to the last one, and checks that no valid one comes after it.

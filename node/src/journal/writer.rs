@@ -42,7 +42,7 @@ pub(super) async fn run(shared: Arc<Shared>, log: Log) {
                 current.rest().await;
                 break;
             }
-            None if current.log.ends_empty() => {
+            None if current.log.is_closed() => {
                 shared.wake.notified().await;
                 Some(current)
             }
@@ -71,7 +71,7 @@ impl Writer {
         loop {
             let rest = self.shared.state.lock().take_deferred();
             match rest {
-                Some(rest) if !rest.states.is_empty() || !self.log.ends_empty() => {
+                Some(rest) if !rest.states.is_empty() || !self.log.is_closed() => {
                     self = self.write_batch(rest).await?;
                 }
                 _ => return Some(self),

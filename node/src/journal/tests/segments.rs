@@ -192,3 +192,60 @@ async fn a_segment_that_is_cut_or_missing_is_missed() {
     }
     assert!(refused > 20, "{refused}");
 }
+
+/// Overwrites each page of 4 KiB in turn. The log must be refused, or have the same content. Returns how often it was refused.
+async fn lose_pages(at_rest: &SimulatedDisk, expected: &Seen) -> usize {
+    let mut refused = 0;
+    for file in files(at_rest) {
+        for (offset, byte) in (0..at_rest.file_bytes(&file) as u64).step_by(4096).zip([0, 0xa5].into_iter().cycle()) {
+            let damaged = at_rest.process_killed();
+            damaged.open_plain(&file).unwrap().unwrap().write_at(offset, &[byte; 4096]).unwrap();
+            match Journal::open(&damaged, config(), Seams::simulated(1)).await {
+                Ok(journal) => assert_eq!(&seen(&journal, SHARD).await, expected, "page at {offset} of {file}"),
+                Err(error) => {
+                    assert!(matches!(error, Error::Damaged { .. }), "{error}");
+                    refused += 1;
+                }
+            }
+        }
+    }
+    refused
+}
+
+/// The log ends at every sector of a page, and in the last page of a segment.
+#[tokio::test(start_paused = true)]
+async fn a_lost_page_of_an_idle_log_never_passes_for_a_crash() {
+    for entries in 1..=34 {
+        let (disk, seams) = (SimulatedDisk::with_segments(16 << 10), Seams::simulated(1));
+        let journal = open(&disk).await;
+        for index in 0..entries {
+            append(&journal, SHARD, vec![blank(1, index)]).await.unwrap();
+        }
+        seams.spawner.sleep(Duration::from_secs(2)).await;
+        assert!(lose_pages(&disk, &seen(&journal, SHARD).await).await > 0, "{entries} entries");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_that_was_closed_without_a_witness_gets_one() {
+    let (disk, seams) = (SimulatedDisk::with_segments(16 << 10), Seams::simulated(1));
+    let journal = open(&disk).await;
+    for index in 0..10 {
+        append(&journal, SHARD, vec![blank(1, index)]).await.unwrap();
+    }
+    let expected = seen(&journal, SHARD).await;
+    journal.close().await;
+    let (file, mut header) = (disk.open_plain("log.0").unwrap().unwrap(), [0; layout::HEADER_BYTES]);
+    file.read_at(8192, &mut header).unwrap();
+    assert_eq!(layout::read_batch(&header).unwrap().header.needed, 0, "the witness is here");
+    file.write_at(8192, &[0; 4096]).unwrap();
+
+    let journal = open(&disk).await;
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    lose_pages(&disk, &expected).await;
+    journal.close().await;
+    let _journal = open(&disk).await;
+    let before = disk.operations();
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    assert_eq!(disk.operations(), before, "a log with a witness is left alone");
+}
