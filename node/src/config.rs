@@ -152,6 +152,8 @@ pub struct StoreConfig {
     pub flush_interval: HumanDuration,
     /// Maximum age of changes before a checkpoint makes them durable.
     pub checkpoint_interval: HumanDuration,
+    /// Starts even if a replica has lost entries between its store and its journal. It then drops its journal.
+    pub accept_loss: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -278,6 +280,7 @@ impl Default for StoreConfig {
             reserve: ByteSize(512 << 20),
             flush_interval: HumanDuration(Duration::from_secs(1)),
             checkpoint_interval: HumanDuration(Duration::from_secs(5)),
+            accept_loss: false,
         }
     }
 }

@@ -16,7 +16,7 @@ use berth_node::entity::kinds::{Account, Transfer, account};
 use berth_node::entity::{Context, Decision, Entity, Registry};
 use berth_node::journal::{self, Journal};
 use berth_shared::config::ByteSize;
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, List, Moment, Precondition, Request, Response};
 use berth_shared::peer::{CallError, NotSent, PROTOCOL_VERSION, security};
@@ -313,6 +313,65 @@ async fn a_node_is_not_started_on_a_part_of_its_data() {
     let node = start(config(), open(), &seams).await;
     let caller = Caller::new(&seams, 64);
     assert!(matches!(decode(&caller.read("counter", "a").await.unwrap()), Response::State { version: 1, .. }));
+    node.shutdown().await.unwrap();
+}
+
+/// The disk of a killed node whose counter is 3 in the store and 9 in the journal, and whose journal was then purged too far.
+async fn purged_too_far(seams: &Seams) -> (SimulatedDisk, Journal) {
+    let disk = SimulatedDisk::new();
+    let node = start(config(), Arc::new(disk.clone()), seams).await;
+    let caller = Caller::new(seams, 64);
+    for number in 1..=9 {
+        caller.execute(&Call::new("counter", "a", "add", r#"{"by":1}"#, &format!("k{number}"))).await.unwrap();
+        if number == 3 {
+            seams.spawner.sleep(Duration::from_secs(6)).await;
+        }
+    }
+    let killed = disk.process_killed();
+    node.shutdown().await.unwrap();
+    let journal = Journal::open(&killed, journal::Config::default(), seams.clone()).await.unwrap();
+    journal.set_checkpoints(Arc::new(|_| Some(LogId { term: u64::MAX, index: u64::MAX })));
+    let shard = EntityKey::new("counter", "a").unwrap().shard(64);
+    journal.purge(shard, journal.log_state(shard).last.unwrap()).await.unwrap();
+    (killed, journal)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_journal_was_purged_too_far_repairs_itself() {
+    let seams = Seams::simulated(6);
+    let (disk, journal) = purged_too_far(&seams).await;
+    journal.close().await;
+    let node = start(config(), Arc::new(disk), &seams).await;
+    let caller = Caller::new(&seams, 64);
+    assert!(matches!(decode(&caller.read("counter", "a").await.unwrap()), Response::State { version: 9, .. }));
+    let answer = caller.execute(&Call::new("counter", "a", "add", r#"{"by":1}"#, "k7")).await.unwrap();
+    assert!(matches!(decode(&answer), Response::Executed(executed) if executed.replayed && executed.version == 7));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn overwritten_entries_are_given_up_only_when_the_operator_says_so() {
+    let seams = Seams::simulated(6);
+    let (disk, journal) = purged_too_far(&seams).await;
+    let other = ShardId(999);
+    for index in 0..2_000 {
+        let entry = journal::Entry { log_id: LogId { term: 1, index }, payload: journal::Payload::Blank };
+        journal.append(other, vec![entry], Box::new(|_| {})).await.unwrap();
+        journal.purge(other, LogId { term: 1, index }).await.unwrap();
+        journal.flushed().await.unwrap();
+    }
+    journal.delete(other).await.unwrap();
+    journal.close().await;
+    let error = refusal(Arc::new(disk.clone()), &seams).await;
+    assert!(error.contains("has lost its entries") && error.contains("store.accept_loss = true"), "{error}");
+
+    let mut accepting = config();
+    accepting.store.accept_loss = true;
+    let (kinds, gossip) = (Registry::built_in(), Arc::new(Chitchat));
+    let node = app::start(accepting, kinds, Arc::new(disk), gossip, seams.clone(), Tracing::OFF).await.unwrap();
+    seams.spawner.sleep(Duration::from_secs(3)).await;
+    let (shard, owned) = (EntityKey::new("counter", "a").unwrap().shard(64), node.owned());
+    assert!(owned.len() == 63 && !owned.contains(&shard), "the shard waits for a recovery: {owned:?}");
     node.shutdown().await.unwrap();
 }
 

@@ -202,13 +202,14 @@ impl Node {
         }))
     }
 
-    /// Opens journal and store, and completes deletions that a crash has interrupted.
+    /// Opens journal and store, completes deletions that a crash has interrupted, and repairs gaps between the two.
     pub(super) async fn open_files(&self) -> Result<(Journal, Store), Error> {
         let (config, seams) = (&self.config, &self.seams);
         let journal = Journal::open(&*self.disk, journal_config(config), seams.for_consensus()).await?;
         let store = Store::open(&*self.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
         journal.set_checkpoints(store.checkpoints());
         replica_files::finish_deletions(&journal, &store).await?;
+        self.repair(&journal, &store).await?;
         Ok((journal, store))
     }
 

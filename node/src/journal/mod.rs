@@ -89,6 +89,7 @@ mod purge;
 mod reader;
 mod recover;
 pub mod rows;
+mod salvage;
 mod segments;
 mod state;
 mod writer;
@@ -116,6 +117,7 @@ use state::State;
 pub use entry::{Entry, LogState, Payload, ShardSize, Vote};
 pub use open::data_file;
 pub use purge::Checkpoints;
+pub use salvage::{Gap, Salvaged};
 
 /// Concurrent disk reads, per journal.
 const READERS_MAX: u32 = 8;
@@ -163,6 +165,8 @@ struct Shared {
     /// Description of the log's location, for messages.
     file: String,
     file_bytes: AtomicU64,
+    /// Random id of the log.
+    log_id: u64,
     state: Mutex<State>,
     /// Limits purges. Nothing is purged until it is set.
     checkpoints: Mutex<Option<Checkpoints>>,
@@ -194,6 +198,7 @@ impl Journal {
             seams: seams.clone(),
             file,
             file_bytes: AtomicU64::new(log.file_bytes()),
+            log_id: log.id(),
             state: Mutex::new(state),
             checkpoints: Mutex::default(),
             wake: Notify::new(),
@@ -334,6 +339,13 @@ impl Journal {
         self.queue_and_wait(|state, done| state.end_delete(shard, done)).await
     }
 
+    /// Drops the shard's log, so that it continues after `applied`, the last entry in its store. Returns when that is on
+    /// disk. The replica keeps its id and its vote, and the end of its log becomes its vote floor. So it helps to elect
+    /// nobody who lacks an entry that it has acknowledged. The group must not be running.
+    pub async fn rewind(&self, shard: ShardId, applied: Option<LogId>) -> io::Result<()> {
+        self.queue_and_wait(|state, done| state.rewind(shard, applied, done)).await
+    }
+
     /// True if the shard has a replica here, or ever had one.
     pub fn knows(&self, shard: ShardId) -> bool {
         self.shared.state.lock().shard_state(shard) != layout::ShardState::default()
@@ -349,8 +361,8 @@ impl Journal {
         self.queue_and_wait(|state, done| state.create_replica(shard, replica, done)).await
     }
 
-    /// The vote floor: last log id of a replica deleted here that had the same id as this one. See the section on deletion in
-    /// the module documentation.
+    /// The vote floor: last log id of a replica deleted here that had the same id as this one, or of this one before
+    /// [`Self::rewind`]. See the section on deletion in the module documentation.
     pub fn vote_floor(&self, shard: ShardId) -> Option<LogId> {
         self.shared.state.lock().shard_state(shard).floor
     }

@@ -43,7 +43,7 @@ impl Journal {
     }
 
     /// `None` if a row is no longer at its position.
-    async fn read(&self, shard: ShardId, places: Vec<RowPlace>) -> io::Result<Option<Vec<Entry>>> {
+    pub(super) async fn read(&self, shard: ShardId, places: Vec<RowPlace>) -> io::Result<Option<Vec<Entry>>> {
         let closed = || io::Error::other("the journal is closed");
         let _permit = self.shared.readers.acquire().await.map_err(|_| closed())?;
         let files = self.shared.files.lock().clone();

@@ -219,7 +219,11 @@ impl<R: Runtime> RaftGroup<R> {
     /// True if this replica may stand for election. With a vote floor, its log must have reached that first: until then its
     /// membership may be of a time when the deleted replica with the same id was a member, or the only one.
     fn may_stand(&self) -> bool {
-        self.is_voter() && self.vote_floor.is_none_or(|floor| self.journal.log_state(self.shard).last >= Some(floor))
+        self.is_voter() && self.has_reached_floor()
+    }
+
+    fn has_reached_floor(&self) -> bool {
+        self.vote_floor.is_none_or(|floor| self.journal.log_state(self.shard).last >= Some(floor))
     }
 
     /// Nodes of the voters in the newest membership of the log.
@@ -344,7 +348,8 @@ impl<R: Runtime> Group for RaftGroup<R> {
             learners: nodes(false),
             is_joint: membership.get_joint_config().len() > 1,
             last: self.raft.data_metrics().borrow_watched().last_log.as_ref().map(from_raft),
-            sees_quorum: self.sees_quorum(),
+            // Replicas below their vote floors elect none of themselves, however many are connected.
+            sees_quorum: self.sees_quorum() && self.has_reached_floor(),
             outlived_by: self.heard.outlived_by(),
             superseded_by: self.heard.superseded_by(),
         }

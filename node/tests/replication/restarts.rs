@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_shared::ids::LogId;
 
-use crate::cluster::{Answered, Ask, Cluster, SHARD};
+use crate::cluster::{Answered, Ask, Cluster, SHARD, open_files};
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_was_away_shortly_catches_up_from_the_log() {
@@ -124,4 +124,32 @@ async fn the_journal_refuses_to_purge_beyond_the_checkpoint() {
     assert_eq!(cluster.log_begins(0), 0);
     node.journal.purge(SHARD, durable).await.unwrap();
     assert_eq!(cluster.log_begins(0), durable.index + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rewound_replicas_elect_only_one_that_has_their_entries_and_catch_up_from_it() {
+    let mut cluster = Cluster::led_by_the_first(3).await;
+    cluster.increment("a", 3).await;
+    cluster.sleep(Duration::from_secs(6)).await;
+    cluster.increment("a", 4).await;
+    cluster.agree().await;
+    for place in 0..3 {
+        cluster.kill(place);
+    }
+    for place in 0..2 {
+        let seams = cluster.seams.clone();
+        let (journal, store) = open_files(cluster.disk(place), &seams).await.unwrap();
+        journal.rewind(SHARD, store.shard_head(SHARD).unwrap().applied).await.unwrap();
+        store.close().await.unwrap();
+        journal.close().await;
+        cluster.run(place).await;
+    }
+    cluster.sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.applied(0, "a").await, Some(3));
+    assert_eq!(cluster.leader_but(None), None, "two of three are a majority, but they know that they lack entries");
+    assert!(!cluster.node(0).group.status().sees_quorum, "an operator may recover the shard");
+    cluster.run(2).await;
+    assert_eq!(cluster.leader().await, 2);
+    cluster.agree().await;
+    assert_eq!(cluster.applied(0, "a").await, Some(7));
 }

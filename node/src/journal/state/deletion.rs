@@ -40,6 +40,24 @@ impl State {
         Ok(())
     }
 
+    /// Drops the log of `shard`, which then continues after `applied`. `done` is called when that is on disk.
+    pub(in super::super) fn rewind(
+        &mut self,
+        shard: ShardId,
+        applied: Option<LogId>,
+        done: Callback,
+    ) -> io::Result<()> {
+        self.check_writable()?;
+        self.begin_replica(shard)?;
+        let last = self.log_state(shard).last;
+        self.remove_first(shard, usize::MAX);
+        let log = self.shards.entry(shard).or_default();
+        log.first = applied.map_or(0, |applied| applied.index + 1);
+        (log.state.purged, log.state.committed, log.state.floor) = (applied, applied, log.state.floor.max(last));
+        self.cut(shard);
+        self.when_flushed(done)
+    }
+
     /// Completes a deletion that has begun. `done` is called when that is on disk.
     pub(in super::super) fn end_delete(&mut self, shard: ShardId, done: Callback) -> io::Result<()> {
         self.when_flushed(done)?;

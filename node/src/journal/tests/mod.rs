@@ -1,6 +1,7 @@
 //! Guarantees of the journal on healthy, slow, failing and damaged disks.
 
 mod deleting;
+mod salvage;
 mod segments;
 mod writing;
 

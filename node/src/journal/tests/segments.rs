@@ -3,7 +3,7 @@
 use super::*;
 
 /// Appends `entries` entries of 1,000 bytes to a shard, one by one, and purges all but the last of them.
-async fn churn(journal: &Journal, shard: ShardId, entries: u64) {
+pub(super) async fn churn(journal: &Journal, shard: ShardId, entries: u64) {
     let next = journal.log_state(shard).last.map_or(0, |last| last.index + 1);
     for index in next..next + entries {
         append(journal, shard, vec![membership(1, index, 1_000)]).await.unwrap();
