@@ -320,6 +320,7 @@ fn store_config(config: &Config) -> store::Config {
         queue_bytes_max: store.queue_size.as_usize(),
         flush_interval: store.flush_interval.0,
         checkpoint_interval: store.checkpoint_interval.0,
+        reserve_bytes: store.reserve.0,
         ..store::Config::default()
     }
 }

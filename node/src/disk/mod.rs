@@ -72,6 +72,13 @@ pub struct Space {
     pub total: u64,
 }
 
+impl Space {
+    /// Bytes to keep free: the setting `store.reserve`, but at most a twentieth of the disk, so that small disks can be used.
+    pub fn reserve(self, configured: u64) -> u64 {
+        configured.min(self.total / 20)
+    }
+}
+
 /// A database file on any disk: a storage backend for redb that tracks its size.
 #[derive(Debug)]
 pub struct Backend {

@@ -28,12 +28,14 @@ pub struct Config {
     pub checkpoint_interval: Duration,
     /// Approximate number of bytes, written since the last checkpoint, at which the next one begins.
     pub checkpoint_bytes: usize,
-    /// Interval at which the free space of the file is estimated.
+    /// Interval at which the free space of the file is looked at.
     pub vacuum_interval: Duration,
     /// A shorter file is left as it is.
     pub vacuum_bytes_min: u64,
     /// Times by which the file must exceed its content before free space is given back.
     pub vacuum_factor: u64,
+    /// Space on the disk that a copy of the file leaves free; see [`crate::disk::Space::reserve`].
+    pub reserve_bytes: u64,
     /// Called with the reason when the store can no longer be written, or a page is damaged. The default ends the process.
     pub fatal: FatalHandler,
 }
@@ -51,6 +53,7 @@ impl Default for Config {
             vacuum_interval: Duration::from_secs(60),
             vacuum_bytes_min: 256 << 20,
             vacuum_factor: 3,
+            reserve_bytes: 512 << 20,
             fatal: Arc::new(crate::fatal::abort),
         }
     }

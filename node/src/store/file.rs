@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::{ControlFlow, Deref};
+use std::ops::{ControlFlow, Deref, RangeBounds};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -253,6 +253,8 @@ pub(super) fn visit_outcomes(
 pub(super) struct Written {
     pub(super) rows: u64,
     pub(super) bytes: u64,
+    /// Bytes of rows that were removed or replaced.
+    pub(super) removed: u64,
 }
 
 /// Writes the `wanted` shards of `layer` in one transaction, without an fsync.
@@ -302,7 +304,7 @@ impl Writer<'_> {
             let key = layout::agenda_key(shard, generation, key);
             match row {
                 Some(row) => insert(&mut self.agenda, self.written, &key, &layout::encode_agenda(&key, row))?,
-                None => drop(self.agenda.remove(key.as_slice())?),
+                None => remove(&mut self.agenda, self.written, &key)?,
             }
         }
         let key = layout::shard_key(shard);
@@ -339,7 +341,7 @@ impl Writer<'_> {
             self.begin_history(entity_key, beginning)?;
         }
         if stored != before.snapshot_version {
-            self.tables.snapshots.remove(entity_key)?;
+            remove(&mut self.tables.snapshots, self.written, entity_key)?;
         }
         if let Some(snapshot) = snapshot {
             let row = layout::encode_snapshot(entity_key, snapshot);
@@ -363,7 +365,7 @@ impl Writer<'_> {
             // By now, the history begins later.
             None => return Ok(()),
         }
-        self.tables.events.retain_in::<&[u8], _>(first.as_slice()..=last.as_slice(), |_, _| false)?;
+        remove_range(&mut self.tables.events, self.written, first.as_slice()..=last.as_slice())?;
         insert(&mut self.tables.events, self.written, &last, &layout::encode_events(&last, &kept))
     }
 
@@ -373,7 +375,7 @@ impl Writer<'_> {
             let lowest = layout::outcome_key(shard, generation, lane, 0);
             let kept = layout::outcome_key(shard, generation, lane, changes.expired.of(lane));
             if lowest != kept {
-                self.outcomes.retain_in::<&[u8], _>(lowest.as_slice()..kept.as_slice(), |_, _| false)?;
+                remove_range(&mut self.outcomes, self.written, lowest.as_slice()..kept.as_slice())?;
             }
         }
         for ((lane, row), outcome) in &changes.outcomes {
@@ -390,8 +392,25 @@ pub(super) fn insert(
     key: &[u8],
     row: &[u8],
 ) -> Result<(), Error> {
-    table.insert(key, row)?;
+    written.removed += table.insert(key, row)?.map_or(0, |old| key.len() + old.value().len()) as u64;
     written.rows += 1;
     written.bytes += (key.len() + row.len()) as u64;
     Ok(())
+}
+
+fn remove(table: &mut Table<'_, Bytes, Bytes>, written: &mut Written, key: &[u8]) -> Result<(), Error> {
+    written.removed += table.remove(key)?.map_or(0, |old| key.len() + old.value().len()) as u64;
+    Ok(())
+}
+
+fn remove_range<'k>(
+    table: &mut Table<'_, Bytes, Bytes>,
+    written: &mut Written,
+    keys: impl RangeBounds<&'k [u8]> + 'k,
+) -> Result<(), Error> {
+    let count = |key: &[u8], row: &[u8]| {
+        written.removed += (key.len() + row.len()) as u64;
+        false
+    };
+    Ok(table.retain_in::<&[u8], _>(keys, count)?)
 }

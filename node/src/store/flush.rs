@@ -122,6 +122,7 @@ async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<
     let clear = Change::Clear(shard, generation);
     let work = move || blocking.change(clear, |database| generation::clear(database, shard, generation));
     let cleared = shared.seams.spawner.blocking(work).await?;
+    shared.counters.count_growth(0, cleared.bytes as u64);
     let now = shared.seams.clock.now();
     shared.queue.lock().cleared(shard, generation, cleared.bytes as u64, cleared.is_all, now);
     shared.progress.notify_waiters();

@@ -109,7 +109,7 @@
 //! # Free space
 //!
 //! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`vacuum`] copies the content of a
-//! mostly free file to a new one.
+//! mostly free file to a new one. [`usage`] tells how much of the file is in use.
 //!
 //! # Deletion
 //!
@@ -151,12 +151,13 @@ mod scrub;
 mod snapshot;
 mod staging;
 mod sums;
+mod usage;
 mod vacuum;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -194,6 +195,10 @@ pub struct Statistics {
     pub file_bytes: u64,
     /// Memory held by changes that are not in the file yet.
     pub queued_bytes: usize,
+    /// Bytes of changes that may not have taken their space on the disk yet: they are queued, or in the engine's cache.
+    pub pending_bytes: u64,
+    /// Bytes of all changes that were queued.
+    pub bytes_queued: u64,
     pub flushes: u64,
     pub rows_written: u64,
     pub bytes_written: u64,
@@ -243,6 +248,8 @@ struct Counters {
     checkpoints: AtomicU64,
     checkpoint_last_nanos: AtomicU64,
     vacuums: AtomicU64,
+    /// Bytes of rows that were added to the file, less those that were removed.
+    growth: AtomicI64,
 }
 
 /// Stops the store when the last handle is dropped.
@@ -358,9 +365,15 @@ impl Store {
 
     pub fn statistics(&self) -> Statistics {
         let counters = &self.shared.counters;
+        let (queued_bytes, pending_bytes, bytes_queued) = {
+            let queue = self.shared.queue.lock();
+            (queue.bytes(), queue.pending_bytes(&self.shared.config), queue.bytes_queued())
+        };
         Statistics {
             file_bytes: self.shared.file_size.lock().bytes(),
-            queued_bytes: self.shared.queue.lock().bytes(),
+            queued_bytes,
+            pending_bytes,
+            bytes_queued,
             flushes: counters.flushes.load(Ordering::Relaxed),
             rows_written: counters.rows_written.load(Ordering::Relaxed),
             bytes_written: counters.bytes_written.load(Ordering::Relaxed),
@@ -468,6 +481,11 @@ impl Counters {
         self.flushes.fetch_add(1, Ordering::Relaxed);
         self.rows_written.fetch_add(written.rows, Ordering::Relaxed);
         self.bytes_written.fetch_add(written.bytes, Ordering::Relaxed);
+        self.count_growth(written.bytes, written.removed);
+    }
+
+    fn count_growth(&self, added: u64, removed: u64) {
+        self.growth.fetch_add(added.cast_signed() - removed.cast_signed(), Ordering::Relaxed);
     }
 
     fn count_checkpoint(&self, duration: Duration) {

@@ -34,6 +34,8 @@ pub(super) struct Queue {
     dirty_since: Option<BootInstant>,
     /// Bytes written to the file since the last checkpoint.
     dirty_bytes: u64,
+    /// Bytes of all layers before `filling`.
+    taken_bytes: u64,
     /// At most one per waiting task; they share the next checkpoint.
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
@@ -78,6 +80,7 @@ impl Queue {
             filling_since: None,
             dirty_since: None,
             dirty_bytes: 0,
+            taken_bytes: 0,
             waiters: Vec::new(),
             checkpointed,
             generations,
@@ -110,6 +113,16 @@ impl Queue {
     /// Memory held by changes that are not in the file yet.
     pub(super) fn bytes(&self) -> usize {
         self.filling.bytes + self.writing.as_ref().map_or(0, |layer| layer.bytes)
+    }
+
+    /// Bytes of changes that are queued, or may be in the engine's cache only.
+    pub(super) fn pending_bytes(&self, config: &Config) -> u64 {
+        self.bytes() as u64 + self.dirty_bytes.min(config.cache_bytes as u64)
+    }
+
+    /// Bytes of all changes so far.
+    pub(super) fn bytes_queued(&self) -> u64 {
+        self.taken_bytes + self.filling.bytes as u64
     }
 
     pub(super) fn has_room(&self, config: &Config) -> bool {
@@ -188,6 +201,7 @@ impl Queue {
             return None;
         }
         let layer = Arc::new(std::mem::take(&mut self.filling));
+        self.taken_bytes += layer.bytes as u64;
         self.filling_since = None;
         self.filling_number += 1;
         self.writing = Some(layer.clone());

@@ -100,6 +100,7 @@ impl Staging {
             let change = Change::Stage(reservation.shard, rows.clone());
             let stage = || shared.change(change, |database| generation::stage(database, &rows));
             let bytes = shared.write_beside(stage)?.bytes;
+            shared.counters.count_growth(bytes, 0);
             let now = shared.seams.clock.now();
             shared.queue.lock().wrote(bytes, now);
             shared.work.notify_one();

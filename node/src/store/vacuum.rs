@@ -6,13 +6,17 @@
 //! shards are in both, the next checkpoint makes the new file durable instead of the old one, and renames it. Until then the old
 //! file is the store, whatever happens. A power cut between the renaming of the file and that of its checksums leaves checksums
 //! of another file, which are void.
+//!
+//! A copy never takes the disk's reserve: it begins only if it fits, and is given up as soon as it comes near. After each
+//! failure the pause before the next attempt doubles.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use redb::{Durability, ReadTransaction, ReadableTableMetadata, TableHandle};
+use redb::{Durability, ReadTransaction, TableHandle};
 
 use berth_shared::ids::ShardId;
 
@@ -20,6 +24,7 @@ use super::chunk::FileRow;
 use super::file::{self, File, Reading, TABLES, Written};
 use super::layer::Layer;
 use super::sums::Sums;
+use super::usage::Usage;
 use super::{Config, Error, Shared, generation, layout, name_of_sums};
 use crate::disk::Disk;
 
@@ -30,11 +35,10 @@ const SLICE_BYTES_MAX: usize = 1 << 20;
 const SYNCED_SLICES: usize = 64;
 /// Limit on the changes that one shard may have while it is copied. Beyond it, the copy is given up.
 const LATER_BYTES_MAX: usize = 64 << 20;
-/// Shards of which rows are looked at to estimate the size of all, and rows of each.
-const SAMPLED_SHARDS: usize = 32;
-const SAMPLED_ROWS: usize = 16;
-/// File bytes per byte of content in a file without free space: pages are not full, and long rows have pages of their own.
-const BYTES_PER_BYTE: u64 = 2;
+/// Doublings of the pause after failed copies: from a minute to about four hours.
+const BACKOFF_DOUBLINGS_MAX: u32 = 8;
+/// A count of pages that leads to no copy is followed by a pause of this many times its duration.
+const PAUSE_PER_COUNT: u32 = 100;
 
 /// A change of the file by one transaction, which can be repeated on a copy.
 #[derive(Clone, Debug)]
@@ -69,29 +73,73 @@ fn name_of_next(name: &str) -> String {
 
 /// Looks every now and then whether most of the file is free, and then copies it.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let spawner = shared.seams.spawner;
-    let mut last_bytes = 0;
+    let (spawner, interval) = (shared.seams.spawner, shared.config.vacuum_interval);
+    let (mut usage, mut last_bytes, mut failures) = (None, 0, 0);
     loop {
-        spawner.sleep(shared.config.vacuum_interval).await;
+        spawner.sleep(interval).await;
         let looking = shared.clone();
-        let copied = match spawner.blocking(move || looking.begin_copy(last_bytes)).await {
-            Ok(false) => continue,
-            Ok(true) => copy(&shared).await,
-            Err(error) => Err(error),
-        };
-        match copied {
-            Ok(bytes) => last_bytes = bytes,
+        // An idle store has no checkpoint that would close a replaced file, and so free its space.
+        spawner.blocking(move || looking.retired.lock().retain(File::is_read)).await;
+        match attempt(&shared, &mut usage, last_bytes).await {
+            Ok(false) => {}
+            Ok(true) => (last_bytes, failures) = (shared.file_size.lock().bytes(), 0),
             Err(error) => {
-                tracing::warn!(%error, "cannot give the free space of the store's file back; it is tried again");
                 let giving_up = shared.clone();
                 spawner.blocking(move || giving_up.copy.lock().give_up(&giving_up)).await;
+                failures = BACKOFF_DOUBLINGS_MAX.min(failures + 1);
+                let pause = interval.saturating_mul(1 << failures);
+                tracing::warn!(%error, ?pause, "cannot give the free space of the store's file back; it is tried again");
+                spawner.sleep(pause).await;
             }
         }
     }
 }
 
-/// Copies everything. Returns the size of the new file, which the next checkpoint puts in place.
-async fn copy(shared: &Arc<Shared>) -> Result<u64, Error> {
+/// Copies the file if most of it is free, it is much longer than after the last copy, and the disk has room. Returns whether
+/// the copy has taken its place. `usage` is the last count of pages.
+async fn attempt(shared: &Arc<Shared>, usage: &mut Option<Usage>, last_bytes: u64) -> Result<bool, Error> {
+    let Config { vacuum_bytes_min, vacuum_factor, vacuum_interval, .. } = shared.config;
+    let (spawner, clock) = (shared.seams.spawner, &shared.seams.clock);
+    let bytes = shared.file_size.lock().bytes();
+    if bytes < vacuum_bytes_min || bytes < last_bytes * vacuum_factor.min(2) {
+        return Ok(false);
+    }
+    let is_due = async |content: u64| {
+        let looking = shared.clone();
+        Ok::<_, Error>(bytes >= content * vacuum_factor && spawner.blocking(move || looking.fits(content)).await?)
+    };
+    if let Some(estimate) = usage.map(|usage| usage.page_bytes_now(shared))
+        && !is_due(estimate).await?
+    {
+        return Ok(false);
+    }
+    let (began, counting) = (clock.now(), shared.clone());
+    let content = usage.insert(spawner.blocking(move || Usage::count(&counting)).await?).page_bytes;
+    if !is_due(content).await? {
+        spawner.sleep(clock.now().since(began) * PAUSE_PER_COUNT).await;
+        return Ok(false);
+    }
+    tracing::info!(bytes, content, "most of the store's file is free; its content is copied to a new one");
+    let (vacuums, beginning) = (shared.counters.vacuums.load(Ordering::Relaxed), shared.clone());
+    spawner.blocking(move || beginning.begin_copy()).await?;
+    copy(shared).await?;
+    // The next checkpoint puts the copy in place, unless it is given up before.
+    loop {
+        spawner.sleep(vacuum_interval.min(shared.config.checkpoint_interval)).await;
+        let looking = shared.clone();
+        if spawner.blocking(move || looking.copy.lock().0.is_none()).await {
+            let is_replaced = shared.counters.vacuums.load(Ordering::Relaxed) > vacuums;
+            return if is_replaced { Ok(true) } else { Err(given_up()) };
+        }
+    }
+}
+
+fn given_up() -> Error {
+    Error::Stopped("the copy was given up".into())
+}
+
+/// Copies everything.
+async fn copy(shared: &Arc<Shared>) -> Result<(), Error> {
     let spawner = shared.seams.spawner;
     loop {
         let looking = shared.clone();
@@ -119,31 +167,43 @@ async fn copy(shared: &Arc<Shared>) -> Result<u64, Error> {
     let now = shared.seams.clock.now();
     shared.queue.lock().wrote(0, now);
     shared.work.notify_one();
-    Ok(shared.copy.lock().0.as_ref().map_or(0, |copy| copy.file.size.bytes()))
+    Ok(())
 }
 
 impl Shared {
-    /// Begins a new file if most of this one is free, it is much longer than after the last time, and the disk has room.
-    fn begin_copy(&self, last_bytes: u64) -> Result<bool, Error> {
-        let Config { vacuum_bytes_min, vacuum_factor, .. } = self.config;
-        let bytes = self.file_size.lock().bytes();
-        if bytes < vacuum_bytes_min || bytes < last_bytes * vacuum_factor.min(2) || self.copy.lock().0.is_some() {
-            return Ok(false);
+    /// True if a copy of `content` bytes fits on the disk. Its pages may be less full than these.
+    fn fits(&self, content: u64) -> Result<bool, Error> {
+        Ok(self.spare_bytes()? >= content + content / 2)
+    }
+
+    /// Free bytes that a copy may take. It leaves half as much again as the reserve, so that it never makes the node refuse
+    /// commands, and room for the changes that are on their way into the file.
+    fn spare_bytes(&self) -> Result<u64, Error> {
+        let space = self.disk()?.space().map_err(|error| Error::Disk(Arc::new(error)))?;
+        let (reserve, pending) =
+            (space.reserve(self.config.reserve_bytes), self.queue.lock().pending_bytes(&self.config));
+        Ok(space.free.saturating_sub(reserve + reserve / 2 + 2 * pending))
+    }
+
+    /// Fails unless the disk has room for the pages of `copy` that may be in the engine's cache only, and for `bytes` more.
+    fn check_room(&self, copy: &Copy, bytes: usize) -> Result<(), Error> {
+        let cached = copy.file.size.bytes().min(self.config.cache_bytes as u64);
+        if self.spare_bytes()? >= cached + 2 * bytes as u64 {
+            return Ok(());
         }
+        let message = "a copy would take the space that store.reserve keeps free";
+        Err(Error::Disk(Arc::new(io::Error::new(io::ErrorKind::StorageFull, message))))
+    }
+
+    fn begin_copy(&self) -> Result<(), Error> {
         let disk = self.disk()?;
-        let content = estimate(&*self.begin_read()?)?;
-        let failed = |error| Error::Disk(Arc::new(error));
-        if bytes < content * vacuum_factor || disk.space().map_err(failed)?.free < 2 * content {
-            return Ok(false);
-        }
-        tracing::info!(bytes, content, "most of the store's file is free; its content is copied to a new one");
         let name = name_of_next(&self.config.file_name);
         self.remove_copy()?;
         let (file, sums) = File::open(&*disk, &name, &self.config, self.gate.clone())?;
         let copy =
             Copy { file, sums, copied: BTreeSet::new(), copying: None, later_bytes: 0, slices: 0, is_whole: false };
         self.copy.lock().0 = Some(copy);
-        Ok(true)
+        Ok(())
     }
 
     fn disk(&self) -> Result<Arc<dyn Disk>, Error> {
@@ -165,10 +225,13 @@ impl Shared {
         work: impl FnOnce(&redb::Database) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut copy = self.copy.lock();
+        // First, so that the file itself gets the room that is left.
+        if let Some(Err(error)) = copy.0.as_ref().map(|copy| self.check_room(copy, 0)) {
+            copy.fail(self, &error);
+        }
         let done = self.with_database(work)?;
         if let Err(error) = copy.repeat(change) {
-            tracing::warn!(%error, "gives up the copy of the store's file");
-            copy.give_up(self);
+            copy.fail(self, &error);
         }
         Ok(done)
     }
@@ -199,6 +262,7 @@ impl Shared {
     ) -> Result<Option<(usize, Vec<u8>)>, Error> {
         let mut slot = self.copy.lock();
         let copy = slot.copy()?;
+        self.check_room(copy, SLICE_BYTES_MAX + copy.later_bytes)?;
         copy.slices += 1;
         let is_synced = copy.slices.is_multiple_of(SYNCED_SLICES);
         let durability = if is_synced { Durability::Immediate } else { Durability::None };
@@ -241,10 +305,7 @@ impl Shared {
         if slot.0.as_ref().is_some_and(|copy| copy.is_whole) {
             match self.sync_copy(&slot, heads) {
                 Ok(()) => return self.replace(&mut slot),
-                Err(error) => {
-                    tracing::warn!(%error, "gives up the copy of the store's file");
-                    slot.give_up(self);
-                }
+                Err(error) => slot.fail(self, &error),
             }
         }
         self.with_database(|database| generation::sync(database, heads))
@@ -278,7 +339,7 @@ impl Shared {
 
 impl Slot {
     fn copy(&mut self) -> Result<&mut Copy, Error> {
-        self.0.as_mut().ok_or_else(|| Error::Stopped("the copy was given up".into()))
+        self.0.as_mut().ok_or_else(given_up)
     }
 
     fn repeat(&mut self, change: Change) -> Result<(), Error> {
@@ -294,6 +355,11 @@ impl Slot {
             }
         }
         Ok(())
+    }
+
+    fn fail(&mut self, shared: &Shared, error: &Error) {
+        tracing::warn!(%error, "gives up the copy of the store's file");
+        self.give_up(shared);
     }
 
     pub(super) fn give_up(&mut self, shared: &Shared) {
@@ -352,24 +418,4 @@ fn shards_of(transaction: &ReadTransaction) -> Result<BTreeSet<ShardId>, Error> 
         }
     }
     Ok(shards)
-}
-
-/// Estimates the size of a file that has just this content. The number of rows is known, their sizes are sampled.
-fn estimate(transaction: &ReadTransaction) -> Result<u64, Error> {
-    let shards: Vec<ShardId> = shards_of(transaction)?.into_iter().collect();
-    let step = shards.len().div_ceil(SAMPLED_SHARDS).max(1);
-    let mut total = 0;
-    for definition in TABLES {
-        let table = transaction.open_table(definition).map_err(redb::Error::from)?;
-        let (mut rows, mut bytes) = (0, 0);
-        for shard in shards.iter().step_by(step) {
-            for row in table.range::<&[u8]>(layout::shard_key(*shard).as_slice()..)?.take(SAMPLED_ROWS) {
-                let (key, row) = row?;
-                rows += 1;
-                bytes += (key.value().len() + row.value().len()) as u64;
-            }
-        }
-        total += table.len()? * bytes / rows.max(1);
-    }
-    Ok(total * BYTES_PER_BYTE)
 }

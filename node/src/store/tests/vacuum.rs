@@ -99,3 +99,70 @@ async fn what_is_read_goes_on_when_the_file_is_replaced() {
     seams.spawner.sleep(Duration::from_secs(1)).await;
     assert_eq!(generations_in_file(&store), [(SHARD, 0)], "what was received in vain is gone");
 }
+
+/// A store whose file is mostly free, with content that takes several slices to copy.
+async fn mostly_free(disk: &SimulatedDisk) -> Store {
+    let store =
+        open_with(disk, Config { vacuum_bytes_min: 500_000, reserve_bytes: 100 << 20, ..Config::default() }).await;
+    for index in 1..=12 {
+        let shard = if index % 4 == 0 { SHARD } else { OTHER };
+        store
+            .write(Changes { shard, ..changes(index, vec![added(&index.to_string(), 1, 1, 1_000_000)]) })
+            .await
+            .unwrap();
+    }
+    store.checkpoint().await.unwrap();
+    store.delete(OTHER).await.unwrap();
+    store
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_file_is_not_copied_whatever_its_first_rows_are() {
+    let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
+    let store = open_with(&disk, Config { vacuum_bytes_min: 500_000, ..Config::default() }).await;
+    for index in 1..=50 {
+        let entities = vec![added(&format!("a{index}"), 1, 1, 10), added(&format!("z{index}"), 1, 1, 60_000)];
+        store.write(changes(index, entities)).await.unwrap();
+    }
+    store.checkpoint().await.unwrap();
+    let before = disk.operations();
+    seams.spawner.sleep(Duration::from_mins(3)).await;
+    assert_eq!((store.statistics().vacuums, disk.operations()), (0, before));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_copy_begins_that_would_take_the_reserve() {
+    let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
+    disk.set_free(Some(101 << 20));
+    let store = mostly_free(&disk).await;
+    seams.spawner.sleep(Duration::from_secs(30)).await;
+    let before = disk.operations();
+    seams.spawner.sleep(Duration::from_mins(3)).await;
+    assert_eq!(disk.operations(), before);
+    disk.set_free(Some(200 << 20));
+    seams.spawner.sleep(Duration::from_mins(2)).await;
+    assert_eq!(store.statistics().vacuums, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_stops_at_the_reserve_and_waits_longer_each_time() {
+    let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
+    let store = mostly_free(&disk).await;
+    let is_copying = || disk.holds("next.store.redb").unwrap();
+    let mut minutes = Vec::new();
+    for _ in 0..3 {
+        let since = seams.clock.now();
+        while !is_copying() {
+            assert!(seams.clock.now().since(since) < Duration::from_mins(6), "no copy begins");
+            seams.spawner.sleep(Duration::from_millis(1)).await;
+        }
+        minutes.push((seams.clock.now().since(since).as_secs() + 30) / 60);
+        disk.set_free(Some(101 << 20));
+        seams.spawner.sleep(Duration::from_millis(100)).await;
+        assert!(!is_copying() && store.statistics().vacuums == 0, "the copy is given up and removed");
+        disk.set_free(None);
+    }
+    assert_eq!(minutes, [1, 3, 5]);
+    seams.spawner.sleep(Duration::from_mins(10)).await;
+    assert_eq!(store.statistics().vacuums, 1);
+}

@@ -1,0 +1,48 @@
+//! Measures how much of the store's file is in use, by counting the pages of its tables. The engine has no cheaper way to tell,
+//! and a count reads every page. So between two counts, the last one is scaled by the bytes of rows that came and went.
+//! Blocking; changes nothing.
+
+use std::sync::atomic::Ordering;
+
+use redb::ReadableTableMetadata;
+
+use super::file::TABLES;
+use super::{Error, Shared};
+
+/// The result of a count.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage {
+    /// Bytes of all pages that the tables use.
+    pub(super) page_bytes: u64,
+    /// Bytes of the keys and rows in them.
+    row_bytes: u64,
+    /// The store's growth counter at the time of the count.
+    growth: i64,
+}
+
+impl Usage {
+    pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
+        let mut usage = Self { page_bytes: 0, row_bytes: 0, growth: shared.counters.growth.load(Ordering::Relaxed) };
+        let reading = shared.begin_read()?;
+        for table in TABLES {
+            let stats = reading.open_table(table).map_err(redb::Error::from)?.stats()?;
+            // Pages differ in size, so their number would not do. Every byte of a page is in one of these three.
+            usage.page_bytes += stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
+            usage.row_bytes += stats.stored_bytes();
+        }
+        Ok(usage)
+    }
+
+    /// Estimates what a count would find now. Removed rows are taken to free their share of the pages, and added ones to need
+    /// only their own bytes.
+    pub(super) fn page_bytes_now(&self, shared: &Shared) -> u64 {
+        let grown = shared.counters.growth.load(Ordering::Relaxed) - self.growth;
+        match u64::try_from(grown) {
+            Ok(grown) => self.page_bytes + grown,
+            Err(_) => {
+                let left = self.row_bytes.saturating_add_signed(grown);
+                (u128::from(self.page_bytes) * u128::from(left) / u128::from(self.row_bytes.max(1))) as u64
+            }
+        }
+    }
+}
