@@ -90,3 +90,23 @@ async fn a_nearly_full_disk_refuses_commands_and_serves_reads_until_there_is_roo
     assert_eq!(add("2").await, Ok(()));
     node.shutdown().await.unwrap();
 }
+
+/// The disk reports the same free space throughout, as it does while changes are in the store's memory.
+#[tokio::test(start_paused = true)]
+async fn writes_that_have_not_reached_the_disk_count_against_its_reserve() {
+    let (seams, disk) = (Seams::simulated(7), SimulatedDisk::new());
+    let mut config = config();
+    config.store.reserve.0 = 4 << 20;
+    disk.set_free(Some(6 << 20));
+    let node = start(config, Arc::new(disk.clone()), &seams).await;
+    let (caller, body) = (Caller::new(&seams, 64), format!(r#"{{"value":"{}"}}"#, "x".repeat(100_000)));
+    let mut executed = 0;
+    for number in 0..60 {
+        let id = format!("d{number}");
+        let answer = caller.execute(&Call::new("document", &id, "put", &body, &id)).await.unwrap();
+        executed += usize::from(matches!(decode(&answer), Response::Executed(_)));
+        seams.spawner.sleep(Duration::from_millis(10)).await;
+    }
+    assert!((5..=20).contains(&executed), "{executed} writes of 100 kB were taken with 2 MiB above the reserve");
+    node.shutdown().await.unwrap();
+}

@@ -184,7 +184,10 @@ impl Node {
         self.while_running(retention::run(self.registry.clone(), context.shard_table.clone(), self.seams.clone()));
         self.archive(&context, &archives);
         let (disk, reserve) = (Arc::downgrade(&self.disk), self.config.store.reserve.0);
-        self.while_running(disk_space::watch(context.clone(), disk, reserve, self.seams.clone()));
+        let stage = self.stage.clone();
+        // Wakes the announcer, which watches the stage.
+        let announce = move || stage.send_modify(|_| {});
+        self.while_running(disk_space::watch(context.clone(), disk, reserve, announce, self.seams.clone()));
         self.while_running(conflicts::watch(context.clone(), self.seams.clone()));
         self.reconcile(&context);
         self.while_running(self.become_ready(&context));
