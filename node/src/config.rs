@@ -656,7 +656,7 @@ mod tests {
             ("store.checkpoint_interval = \"1ms\"", ["store.checkpoint_interval", "1ms", "10ms to 1h"]),
             ("telemetry.format = \"xml\"", ["telemetry.format", "\"xml\"", "\"pretty\", \"json\""]),
             ("colour = 1", ["colour", "not a key", "known are"]),
-            ("store.colour = 1", ["store.colour", "not a key", "known are cache_size"]),
+            ("store.colour = 1", ["store.colour", "not a key", "known are accept_loss, cache_size"]),
         ] {
             let message = load(file, &[]).unwrap_err();
             assert!(parts.iter().all(|part| message.contains(part)), "{file}: {message}");
