@@ -21,12 +21,12 @@ pub mod survey;
 
 use std::io;
 
-use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId};
+use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
 
 use crate::journal::{Entry, Journal, LogState, Payload, Vote};
 use crate::raft;
 use crate::record::Batch;
-use crate::shard::incarnation::first_term_after;
+use crate::shard::incarnation::{first_term_after, recoveries_between};
 use crate::store::{ShardHead, Store};
 
 /// Limit on the log bytes read at once.
@@ -88,7 +88,8 @@ pub async fn survivor(journal: &Journal, store: &Store, shard: ShardId) -> Resul
 
 /// Makes this node's replica of `shard` the only member of a new incarnation. Its group must have stopped. `only_voter` is the
 /// replica's new id, with this node and its address. `confirmed` is the `last` of the [`Survivor`] that the operator has
-/// confirmed. On return everything is on disk, and the group can be started like any other that has a log.
+/// confirmed. `known` is the latest term of the shard that any node knows, which is later than the replica's if that has missed
+/// a recovery. On return everything is on disk, and the group can be started like any other that has a log.
 ///
 /// After an error or a crash, the replica is either unchanged or recovered. Repeating the recovery is safe: it begins one more
 /// incarnation.
@@ -98,6 +99,7 @@ pub async fn recover(
     shard: ShardId,
     only_voter: (ReplicaId, NodeId, &str),
     confirmed: LogId,
+    known: Term,
 ) -> Result<Recovered, Error> {
     let survivor = survivor(journal, store, shard).await?;
     if survivor.last != confirmed {
@@ -108,7 +110,7 @@ pub async fn recover(
         // A snapshot was installed, and the power failed before the log was purged up to it. The next start would do that.
         journal.purge(shard, survivor.last).await.map_err(failed)?;
     }
-    let recovered = begin_incarnation(journal, shard, survivor, only_voter).await?;
+    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known).await?;
     let incarnation = recovered.incarnation;
     tracing::warn!(%shard, incarnation, last = ?survivor.last, "a shard without its quorum is recovered from this replica alone");
     Ok(recovered)
@@ -126,7 +128,7 @@ pub async fn begin_restored(
     store.checkpoint_shard(shard).await.map_err(|error| failed(error.into()))?;
     journal.purge(shard, last).await.map_err(failed)?;
     let survivor = survivor(journal, store, shard).await?;
-    begin_incarnation(journal, shard, survivor, only_voter).await
+    begin_incarnation(journal, shard, survivor, only_voter, 0).await
 }
 
 async fn begin_incarnation(
@@ -134,12 +136,13 @@ async fn begin_incarnation(
     shard: ShardId,
     survivor: Survivor,
     only_voter: (ReplicaId, NodeId, &str),
+    known: Term,
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     let (replica, node, address) = only_voter;
-    let seen = journal.vote(shard).map_or(0, |vote| vote.term).max(survivor.last.term);
+    let seen = journal.vote(shard).map_or(0, |vote| vote.term).max(survivor.last.term).max(known);
     let term = first_term_after(seen);
-    let incarnation = survivor.incarnation.saturating_add(1);
+    let incarnation = survivor.incarnation.saturating_add(recoveries_between(survivor.last.term, term));
     let [members, begins] = [1, 2].map(|offset| LogId { term, index: survivor.last.index + offset });
     let membership = Payload::Membership(raft::sole_voter(replica, node, address).map_err(failed)?);
     let batch = Payload::Batch(Batch::of_incarnation(term, incarnation).into());

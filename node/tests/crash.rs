@@ -161,7 +161,7 @@ impl Machine {
 fn outcome(record: &Record, row: u64) -> OutcomeRow {
     let lane = match record.request.origin {
         KeyOrigin::Client | KeyOrigin::ClientFor { .. } => Lane::Client,
-        KeyOrigin::Gateway { .. } => Lane::Gateway,
+        KeyOrigin::Gateway { .. } | KeyOrigin::Internal => Lane::Gateway,
     };
     OutcomeRow {
         lane,

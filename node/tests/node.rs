@@ -19,7 +19,7 @@ use berth_shared::config::ByteSize;
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, List, Moment, Precondition, Request, Response};
-use berth_shared::peer::{CallError, NotSent, PROTOCOL_VERSION, security};
+use berth_shared::peer::{CallError, NotSent, security};
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::Tracing;
@@ -53,16 +53,6 @@ async fn a_command_is_answered_read_and_listed() {
     let Response::Events { events, next, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
     assert_eq!((events.len(), events[0].version, next), (1, 1, None));
     assert_eq!(events[0].principal, "key:test");
-
-    // As in a rolling update, where gateways of the release before are still there.
-    let answer = Caller::of_version(&seams, 64, PROTOCOL_VERSION - 1).events("counter", "a", 0).await.unwrap();
-    assert!(matches!(decode(&answer), Response::EventsOfVersion6 { .. }));
-    let Ok(Response::Events { events: converted, .. }) = Response::decode(&answer) else { panic!("no events") };
-    assert_eq!(converted, events);
-    let answer = Caller::of_version(&seams, 64, 5).events("counter", "a", 0).await.unwrap();
-    assert!(matches!(decode(&answer), Response::EventsOfVersion5 { .. }));
-    let Ok(Response::Events { events, .. }) = Response::decode(&answer) else { panic!("{:?}", decode(&answer)) };
-    assert_eq!((events.len(), events[0].version, events[0].principal), (1, 1, ""));
 
     assert_eq!(refused(&decode(&caller.read("counter", "none").await.unwrap())), Code::NotFound);
     node.shutdown().await.unwrap();

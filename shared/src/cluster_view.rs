@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_version::{VersionReport, VersionView};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use crate::key::EntityKey;
 use crate::report::{LastMovement, Load, Member, Movement, NodeReport, NodeState, Placement, ReplicaReport, Sighting};
@@ -24,6 +25,8 @@ pub struct Gathered {
     pub silent: Vec<String>,
     /// Notices of nodes about themselves, for people.
     pub notices: Vec<String>,
+    /// What nodes know about versions, each with its peer address.
+    pub versions: Vec<(String, VersionReport)>,
 }
 
 /// `/v1/cluster`
@@ -34,6 +37,9 @@ pub struct ClusterView {
     pub cluster: Option<ClusterId>,
     /// Highest epoch that any node knows.
     pub plan_epoch: u64,
+    /// The cluster version; null if no node has answered.
+    #[serde(default)]
+    pub version: Option<VersionView>,
     /// Sorted by id; members without a known id come last.
     pub members: Vec<MemberView>,
     /// The group that holds the plan, once some node has a replica of it.
@@ -201,6 +207,7 @@ impl Gathered {
         ClusterView {
             cluster: self.reports.iter().map(|report| report.cluster).min(),
             plan_epoch: self.reports.iter().map(|report| report.plan_epoch).max().unwrap_or(0),
+            version: VersionView::of(&self.versions),
             members: members.into_values().chain(unnamed).collect(),
             system: self.replicas().get(&SYSTEM).map(|replicas| group(replicas, self.planned().get(&SYSTEM).copied())),
             notices: self.notices.clone(),
@@ -521,6 +528,7 @@ mod tests {
     #[test]
     fn a_member_that_does_not_answer_is_shown_as_such() {
         let gathered = Gathered {
+            versions: Vec::new(),
             reports: vec![report(2, vec![replica(u16::MAX, true, 4, 9)]), report(1, vec![])],
             silent: vec!["n3:1".to_owned(), "seed:1".to_owned()],
             notices: vec![],

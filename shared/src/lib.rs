@@ -4,6 +4,7 @@
 
 pub mod auth;
 pub mod cause;
+pub mod cluster_version;
 pub mod cluster_view;
 pub mod config;
 pub mod entity_permits;

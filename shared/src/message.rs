@@ -1,13 +1,13 @@
 //! Requests and answers between gateways and nodes, encoded with postcard. Text and bodies are borrowed from the received
 //! frame, without copying.
 //!
-//! A change of any type here is a change of the wire: raise [`crate::peer::PROTOCOL_VERSION`].
+//! A change of any type here is a change of the wire: it needs a new [`crate::cluster_version::ClusterVersion`].
 #![allow(clippy::ref_option_ref, reason = "in the code that serde derives")]
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_version::VersionReport;
 use crate::ids::{LogIndex, RequestId, ShardId, Version};
-use crate::peer;
 use crate::problem::Code;
 use crate::report::{Member, NodeReport};
 use crate::shard_map::ShardOwner;
@@ -51,6 +51,8 @@ pub enum Request<'a> {
     Erase(Execute<'a>),
     /// Notices for operators about the node's disk and archive; answered with [`Response::Notices`].
     Notices,
+    /// Answered with [`Response::Version`]. Since version 8.
+    Version,
 }
 
 /// Selects one of an entity's past states.
@@ -108,13 +110,17 @@ pub struct Execute<'a> {
     pub key_origin: KeyOrigin,
     /// All attempts of one gateway at one client request carry the same id: a later attempt joins a running one.
     pub request_id: RequestId,
-    /// 1 for the first attempt under a key that nobody can have sent before; higher for any other.
+    /// 1 for the first attempt under a key that nobody can have sent before; higher for any other, and
+    /// [`ATTEMPT_OF_RETURNED_KEY`] for a gateway's key that a client has sent back.
     pub attempt: u32,
     /// True if the response should have the state.
     pub wants_state: bool,
     /// As in [`Request::Read`].
     pub traceparent: &'a str,
 }
+
+/// Marks a key that a gateway made for an earlier request. Unlike the attempts of one request, it may come at any later time.
+pub const ATTEMPT_OF_RETURNED_KEY: u32 = u32::MAX;
 
 /// Origin of an idempotency key, which decides how long its outcome is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +131,8 @@ pub enum KeyOrigin {
     Gateway { created_micros: u64 },
     /// Made by the client: kept for this time, which the nodes' configuration says.
     ClientFor { micros: u64 },
+    /// There is no key, because the node has made the command itself and nobody can repeat it. Gateways do not send this.
+    Internal,
 }
 
 /// `If-Match` and `If-None-Match` of a command.
@@ -155,12 +163,8 @@ pub enum Response<'a> {
         state: &'a [u8],
         seen: Seen,
     },
-    /// [`Response::Events`] for gateways of protocol version 5. [`Response::decode`] converts it.
-    EventsOfVersion5 {
-        events: Vec<EventOfVersion5<'a>>,
-        next: Option<Version>,
-        seen: Seen,
-    },
+    /// Never sent since release 0.1.0. It keeps the numbers of the later variants.
+    Retired5,
     /// JSON: an array of kind descriptions.
     Kinds {
         #[serde(serialize_with = "serde_bytes::serialize")]
@@ -186,12 +190,8 @@ pub enum Response<'a> {
         #[serde(serialize_with = "serde_bytes::serialize")]
         answer: &'a [u8],
     },
-    /// [`Response::Events`] for gateways of protocol version 6.
-    EventsOfVersion6 {
-        events: Vec<EventOfVersion6<'a>>,
-        next: Option<Version>,
-        seen: Seen,
-    },
+    /// Likewise never sent.
+    Retired6,
     /// Sentences for people.
     Notices(Vec<String>),
     Events {
@@ -200,48 +200,7 @@ pub enum Response<'a> {
         next: Option<Version>,
         seen: Seen,
     },
-}
-
-impl<'a> Response<'a> {
-    /// Decodes a response of any protocol version that this program speaks.
-    pub fn decode(payload: &'a [u8]) -> Result<Self, postcard::Error> {
-        Ok(match peer::decode(payload)? {
-            Self::EventsOfVersion5 { events, next, seen } => {
-                Self::Events { events: events.into_iter().map(Event::from).collect(), next, seen }
-            }
-            Self::EventsOfVersion6 { events, next, seen } => {
-                Self::Events { events: events.into_iter().map(Event::from).collect(), next, seen }
-            }
-            response => response,
-        })
-    }
-
-    /// Converts the response for a gateway that speaks this protocol version.
-    pub fn for_version(self, protocol: u16) -> Self {
-        match self {
-            Self::Events { events, next, seen } if protocol == 6 => {
-                let events = events.into_iter().map(|event| {
-                    let Event { version, event_type, time_micros, data, principal, causation, .. } = event;
-                    EventOfVersion6 {
-                        event: EventOfVersion5 { version, event_type, time_micros, data },
-                        principal,
-                        causation,
-                    }
-                });
-                Self::EventsOfVersion6 { events: events.collect(), next, seen }
-            }
-            Self::Events { events, next, seen } if protocol == 5 => {
-                let events = events.into_iter().map(|event| EventOfVersion5 {
-                    version: event.version,
-                    event_type: event.event_type,
-                    time_micros: event.time_micros,
-                    data: event.data,
-                });
-                Self::EventsOfVersion5 { events: events.collect(), next, seen }
-            }
-            response => response,
-        }
-    }
+    Version(VersionReport),
 }
 
 /// Response to [`List`].
@@ -317,37 +276,6 @@ pub const TRIMMED: &str = r#"{"earlierEventsRemoved":true}"#;
 pub fn is_beginning(event_type: &[u8], data: &[u8]) -> bool {
     let has_any = |texts: &[&str]| texts.iter().any(|text| text.as_bytes() == data);
     event_type == SUMMARY.as_bytes() || (event_type == TOMBSTONE.as_bytes() && has_any(&[ERASED, TRIMMED]))
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EventOfVersion5<'a> {
-    pub version: Version,
-    pub event_type: &'a str,
-    pub time_micros: u64,
-    #[serde(serialize_with = "serde_bytes::serialize")]
-    pub data: &'a [u8],
-}
-
-impl<'a> From<EventOfVersion5<'a>> for Event<'a> {
-    fn from(event: EventOfVersion5<'a>) -> Self {
-        let EventOfVersion5 { version, event_type, time_micros, data } = event;
-        Self { version, event_type, time_micros, data, principal: "", causation: "", traceparent: "" }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EventOfVersion6<'a> {
-    /// Nesting adds no bytes.
-    #[serde(borrow)]
-    pub event: EventOfVersion5<'a>,
-    pub principal: &'a str,
-    pub causation: &'a str,
-}
-
-impl<'a> From<EventOfVersion6<'a>> for Event<'a> {
-    fn from(EventOfVersion6 { event, principal, causation }: EventOfVersion6<'a>) -> Self {
-        Self { principal, causation, ..event.into() }
-    }
 }
 
 /// The request was not executed, or the entity rejected it. Every code but `UnknownOutcome` promises that no event was written.

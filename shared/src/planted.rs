@@ -64,10 +64,12 @@ pub enum Bug {
     /// A replica reports what it has replayed at its start as a durable snapshot, and the journal purges whatever it is asked
     /// to. A crash between the first compaction and the first checkpoint then loses entries.
     PurgeBeforeCheckpoint,
+    /// Owners from before a recovery deliver and confirm messages.
+    DeliverFromOutlivedIncarnation,
 }
 
 impl Bug {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -94,6 +96,7 @@ impl Bug {
         Self::RingAtOnce,
         Self::LoseMovedTimer,
         Self::PurgeBeforeCheckpoint,
+        Self::DeliverFromOutlivedIncarnation,
     ];
 
     /// Name on a command line.
@@ -125,6 +128,7 @@ impl Bug {
             Self::RingAtOnce => "ring-at-once",
             Self::LoseMovedTimer => "lose-moved-timer",
             Self::PurgeBeforeCheckpoint => "purge-before-checkpoint",
+            Self::DeliverFromOutlivedIncarnation => "deliver-from-outlived-incarnation",
         }
     }
 }

@@ -288,7 +288,9 @@ fn content(question: &Question<'_>, _n: usize) -> Result<Bytes, CallError> {
             owners: vec![],
             seen: vec![],
         })),
-        Question::Report | Question::Owners | Question::Notices => unreachable!("nobody asks for this here"),
+        Question::Report | Question::Owners | Question::Notices | Question::Version => {
+            unreachable!("nobody asks for this here")
+        }
     }
 }
 

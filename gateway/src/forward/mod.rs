@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use berth_shared::ids::{RequestId, ShardId, Version};
 use berth_shared::key::EntityKey;
-use berth_shared::message::{Consistency, Execute, Moment, Precondition, Request, Response};
+use berth_shared::message::{
+    ATTEMPT_OF_RETURNED_KEY, Consistency, Execute, KeyOrigin, Moment, Precondition, Request, Response,
+};
 use berth_shared::peer;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -106,7 +108,7 @@ impl Reply {
     /// The response, whose text and JSON borrow from this reply.
     pub(crate) fn response(&self) -> Response<'_> {
         // It was decoded before it was delivered. This placeholder fits no request.
-        Response::decode(&self.frame).unwrap_or(Response::WrongOwner { owner: None })
+        peer::decode(&self.frame).unwrap_or(Response::WrongOwner { owner: None })
     }
 
     /// Shares `slice`, which is a part of the response, without a copy.
@@ -172,7 +174,11 @@ impl<N: Nodes> Forward<N> {
             execute.shard = shard;
             // A key that the client has sent counts as used before, even if a gateway made it. Refusals are then stored, so that
             // a late earlier attempt cannot execute after them.
-            execute.attempt = attempt + u32::from(command.idempotency_key.is_some());
+            execute.attempt = match (&command.idempotency_key, execute.key_origin) {
+                (None, _) => attempt,
+                (Some(_), KeyOrigin::Gateway { .. }) => ATTEMPT_OF_RETURNED_KEY,
+                (Some(_), _) => attempt + 1,
+            };
             if let Some(other) = other.as_ref().filter(|_| attempt > 1) {
                 execute.idempotency_key = other.to_str().unwrap_or_default();
             }
@@ -279,7 +285,7 @@ impl<N: Nodes> Forward<N> {
             let Call { shard, asked, traits, until, result } =
                 self.call(operation, target, attempts, time, &mut permit, &mut encode).await;
             let attempt = match &result {
-                Ok(frame) => at_owner_too(self.classify(Response::decode(frame).ok(), &fits), target, attempts),
+                Ok(frame) => at_owner_too(self.classify(peer::decode(frame).ok(), &fits), target, attempts),
                 Err(attempt) => *attempt,
             };
             self.metrics.count_call(call_result(attempt));
@@ -427,7 +433,7 @@ impl<N: Nodes> Forward<N> {
                 }
                 Attempt::WrongOwner
             }
-            Some(Response::Stale { answer, .. }) => match Response::decode(answer) {
+            Some(Response::Stale { answer, .. }) => match peer::decode(answer) {
                 Ok(Response::Stale { .. } | Response::WrongOwner { .. }) | Err(_) => Attempt::MaybeExecuted,
                 Ok(inner) => self.classify(Some(inner), fits),
             },

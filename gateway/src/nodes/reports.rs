@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_shared::cluster_version::{ClusterVersion, VersionReport};
 use berth_shared::cluster_view::Gathered;
 use berth_shared::message::{Request, Response};
 use berth_shared::peer::{self, Client};
@@ -18,14 +19,16 @@ impl Connections {
     pub(crate) async fn gather(&self) -> Gathered {
         let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
         let asked = clients.iter().map(|client| async {
-            let (report, notices) = tokio::join!(self.report_of(client), self.notices_of(client));
-            (client.address(), report, notices)
+            (client.address(), tokio::join!(self.report_of(client), self.notices_of(client), self.version_of(client)))
         });
         let mut gathered = Gathered::default();
-        for (address, report, notices) in join_all(asked).await {
+        for (address, (report, notices, version)) in join_all(asked).await {
             gathered.notices.extend(notices.into_iter().map(|notice| format!("{address}: {notice}")));
             match report {
-                Some(report) => gathered.reports.push(report),
+                Some(report) => {
+                    gathered.versions.extend(version.map(|version| (report.address.clone(), version)));
+                    gathered.reports.push(report);
+                }
                 None => gathered.silent.push(address.to_owned()),
             }
         }
@@ -37,7 +40,7 @@ impl Connections {
         self.table().shards()
     }
 
-    /// Notices of the node about itself. Earlier releases refuse to.
+    /// Notices of the node about itself.
     async fn notices_of(&self, client: &Client) -> Vec<String> {
         let Ok(request) = peer::encode(&Request::Notices) else { return Vec::new() };
         let Ok(answer) = client.call(request, self.seams.clock.now() + GATHER_TIME).await else { return Vec::new() };
@@ -45,6 +48,16 @@ impl Connections {
             Ok(Response::Notices(notices)) => notices,
             _ => Vec::new(),
         }
+    }
+
+    async fn version_of(&self, client: &Client) -> Option<VersionReport> {
+        if client.peer()?.versions.supported() == ClusterVersion::FIRST {
+            return Some(VersionReport::of_first_release());
+        }
+        let request = peer::encode(&Request::Version).ok()?;
+        let answer = client.call(request, self.seams.clock.now() + GATHER_TIME).await.ok()?;
+        let Ok(Response::Version(report)) = peer::decode(&answer) else { return None };
+        Some(report)
     }
 
     async fn report_of(&self, client: &Client) -> Option<NodeReport> {

@@ -2,6 +2,7 @@
 
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Response as Reply};
+use berth_shared::peer;
 use berth_shared::session::Requirement;
 use http::HeaderValue;
 
@@ -51,6 +52,6 @@ pub(super) fn unwrapped(reply: Reply<'_>) -> (Reply<'_>, Option<Lag>) {
     let Reply::Stale { lag_micros, answer } = reply else { return (reply, None) };
     let lag = lag_micros.map_or(Lag::Unknown, |micros| Lag::Milliseconds(micros.div_ceil(1000)));
     // The forwarder has already decoded it. This placeholder fits no request.
-    let inner = Reply::decode(answer).unwrap_or(Reply::WrongOwner { owner: None });
+    let inner = peer::decode(answer).unwrap_or(Reply::WrongOwner { owner: None });
     (inner, Some(lag))
 }

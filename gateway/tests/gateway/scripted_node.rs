@@ -394,6 +394,7 @@ fn answer(incoming: Incoming) {
         Request::Events { .. } => Response::Events { events: vec![], next: None, seen },
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
+        Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
         Request::Report | Request::Owners => panic!("these are answered before"),
     };
     let response = peer::encode(&response).unwrap();

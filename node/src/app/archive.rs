@@ -51,7 +51,7 @@ impl Node {
         let Some(archive) = &archives.written else { return };
         let founded = archives.started.filter(|_| context.identity.record().is_some());
         // By a clock that is far ahead, history would be pruned early.
-        let seams = super::clocks::corrected(&self.seams, &context.clock_correction);
+        let seams = super::clocks::corrected(&self.seams, &context.clock);
         let lag = Arc::new(Lag::new(context.shard_table.clone(), founded, seams.clone()));
         super::observe::archive(&self.metrics, &lag);
         context.notices.of_archive(&lag);

@@ -18,11 +18,14 @@ use super::replicas::{Parts, Replicas};
 use super::stages::Node;
 use super::{Error, announce, clocks, disk_space, observe};
 use crate::cluster::bootstrap::Answerer;
+use crate::cluster::clock::NodeClock;
 use crate::cluster::identity::Identity;
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::{Facts, Gossip, Here};
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Moves;
 use crate::cluster::system;
+use crate::cluster::version::NodeVersions;
 use crate::config::{Config, SOFTWARE};
 use crate::disk::Disk;
 use crate::journal::{self, Journal};
@@ -57,7 +60,9 @@ pub(crate) struct NodeContext {
     /// True if this node's disk is nearly full.
     pub(crate) disk_is_low: Arc<AtomicBool>,
     pub(crate) notices: Arc<Notices>,
-    pub(super) clock_correction: clocks::Correction,
+    pub(super) clock: Arc<NodeClock>,
+    pub(super) versions: Arc<NodeVersions>,
+    pub(super) incarnations: Arc<Incarnations>,
     /// Set once the node is to drain, and never reset.
     pub(crate) leaves: AtomicBool,
     pub(super) store: Store,
@@ -121,7 +126,10 @@ impl Node {
         answerer: &Answerer,
     ) -> Result<Arc<NodeContext>, Error> {
         let (config, seams) = (&self.config, &self.seams);
-        let peers = Peers::new(seams.for_consensus(), self.speaker(cluster));
+        let versions = Arc::new(NodeVersions::new(identity.cluster_version(), config.peer.versions.supported()));
+        observe::version(&self.metrics, &versions.committed);
+        let peers =
+            Peers::refusing_older(seams.for_consensus(), self.speaker(cluster), Some(versions.committed.clone()));
         for member in identity.record().into_iter().flat_map(|record| &record.members) {
             peers.suggest(member.node, &member.address);
         }
@@ -146,9 +154,14 @@ impl Node {
         observe::moves(&self.metrics, &moves);
         let reporter = self.reporter(cluster, &owners, &shard_table, &plans, &moves, &gossip);
         let is_restoring = config.archive.restore.is_some() && identity.record().is_some() && !identity.founded;
-        let clock_correction = clocks::Correction::default();
-        notices.of_clock(&clock_correction);
+        let clock = Arc::new(NodeClock::new(seams.clock.clone()));
+        notices.of_clock(&clock, &shard_table);
+        observe::clock(&self.metrics, &clock, &shard_table);
+        notices.of_idempotency_keys(&shard_table, &config.shard);
+        let (disk, table) = (self.disk.clone(), shard_table.clone());
+        let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
         let outlet = Outlet {
+            incarnations: incarnations.clone(),
             gossip: gossip.clone(),
             owners: owners.clone(),
             plans: plans.clone(),
@@ -158,7 +171,7 @@ impl Node {
         };
         let parts = Parts {
             node: identity.node,
-            executor: executor_config(config),
+            executor: executor_config(config, &versions, &clock),
             registry: self.registry.clone(),
             system_registry: Arc::new(system::registry()?),
             journal: journal.clone(),
@@ -173,7 +186,7 @@ impl Node {
             batches: self.metrics.batches.clone(),
             moves_max: config.cluster.moves_per_node,
             disk_is_low: disk_is_low.clone(),
-            seams: clocks::corrected(seams, &clock_correction),
+            seams: clocks::corrected(seams, &clock),
         };
         let replicas = Replicas::new(parts, is_restoring);
         let marks = Marks { disk: Arc::downgrade(&self.disk), identity: Mutex::new(identity.clone()) };
@@ -181,7 +194,9 @@ impl Node {
             was_ready: AtomicBool::new(identity.was_ready),
             disk_is_low,
             notices,
-            clock_correction,
+            clock,
+            versions,
+            incarnations,
             leaves: AtomicBool::new(false),
             identity,
             cluster,
@@ -325,11 +340,13 @@ fn store_config(config: &Config) -> store::Config {
     }
 }
 
-fn executor_config(config: &Config) -> executor::Config {
+fn executor_config(config: &Config, versions: &NodeVersions, clock: &NodeClock) -> executor::Config {
     executor::Config {
         mailbox_max: config.shard.mailbox_max,
         batches_in_flight_max: config.shard.batches_in_flight_max,
         window_keys_max: config.shard.window_keys_max,
         shards: config.cluster.shards,
+        version: versions.committed.clone(),
+        clock_trust: clock.trust.clone(),
     }
 }

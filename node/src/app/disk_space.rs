@@ -17,9 +17,6 @@ use crate::cluster::membership::Members;
 use crate::disk::{Disk, Space};
 use crate::store::Statistics;
 
-/// Protocol version of the first release that reads records with an agenda. A replica of an earlier one would stop at them.
-const AGENDA_VERSION: u16 = 6;
-
 /// Bounds of the interval between looks.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -128,7 +125,6 @@ fn refuse_or_accept(context: &NodeContext, gauge: &Gauge) {
     for hosted in context.shard_table.all() {
         let voters = hosted.group.status().voters;
         hosted.shard.set_lacks_room(gauge.is_too_fast || lacks_majority(voters.iter().map(room)));
-        hosted.shard.set_may_send(voters.iter().all(|voter| context.peers.may_understand(*voter, AGENDA_VERSION)));
     }
 }
 

@@ -11,6 +11,7 @@ use berth_shared::report::{Member, NodeReport};
 use berth_shared::seam::Seams;
 
 use super::context::NodeContext;
+use crate::cluster::version;
 use crate::transport::wire::NodeRequest;
 
 /// Collects the reports of all nodes, and what they say of themselves. A node that does not answer within `time` is listed as
@@ -24,8 +25,16 @@ pub(super) async fn gather(context: &NodeContext, seams: &Seams, time: Duration)
         };
         notices.into_iter().map(|notice| format!("{}: {notice}", member.address)).collect::<Vec<_>>()
     });
-    let (gathered, said) = tokio::join!(gather_from(context, seams, time, |_| true), join_all(said));
-    Gathered { notices: said.concat(), ..gathered }
+    let versions = members.iter().map(|member| async move {
+        let report = match member.node == context.identity.node {
+            true => context.versions.report(),
+            false => version::ask(&context.peers, member.node, seams.clock.now() + time).await?,
+        };
+        Some((member.address.clone(), report))
+    });
+    let (gathered, said, versions) =
+        tokio::join!(gather_from(context, seams, time, |_| true), join_all(said), join_all(versions));
+    Gathered { notices: said.concat(), versions: versions.into_iter().flatten().collect(), ..gathered }
 }
 
 /// Collects the reports of the nodes selected by `is_asked`, and of this node.
@@ -50,7 +59,6 @@ pub(super) async fn gather_from(
     gathered
 }
 
-/// Earlier releases do not answer this.
 async fn ask_notices(context: &NodeContext, seams: &Seams, time: Duration, member: &Member) -> Vec<String> {
     let Ok(payload) = peer::encode(&NodeRequest::Notices) else { return Vec::new() };
     let answer = context.peers.call(member.node, Class::Control, payload, seams.clock.now() + time).await;

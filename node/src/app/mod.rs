@@ -13,6 +13,7 @@ mod disk_trend;
 mod drain;
 mod foreign_files;
 mod gather;
+mod incarnations;
 pub(crate) mod notices;
 mod observe;
 mod opening;
@@ -25,6 +26,7 @@ mod replicas;
 mod retention;
 mod stages;
 mod system_shard;
+mod version;
 
 use std::io;
 use std::sync::Arc;
@@ -324,7 +326,9 @@ fn open_identity(config: &Config, disk: &dyn Disk, seams: &Seams) -> Result<Iden
     foreign_files::check(disk)?;
     let files = [journal::data_file(disk).map_err(identity::Error::from)?, store::Config::default().file_name];
     let files = [files[0].as_str(), files[1].as_str()];
-    Ok(Identity::open(disk, &*seams.random, config.address(), &files)?)
+    let identity = Identity::open(disk, &*seams.random, config.address(), &files)?;
+    identity.check_program(config.peer.versions.supported())?;
+    Ok(identity)
 }
 
 /// Binds `address`. Also returns the actual address, with the port that was assigned.

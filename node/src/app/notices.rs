@@ -1,7 +1,6 @@
 //! Notices for operators about this node's disk, clock, keys, messages and archive, as `berth status` shows them.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use berth_shared::auth::Guard;
@@ -12,6 +11,7 @@ use super::context::NodeContext;
 use super::disk_trend::Trend;
 use super::{agendas, clocks, disk_space, drain};
 use crate::archive::Lag;
+use crate::cluster::clock::NodeClock;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
@@ -44,12 +44,28 @@ impl Notices {
         self.0.lock().push(Box::new(move || guard.faults().first().map(ToString::to_string)));
     }
 
-    pub(super) fn of_clock(&self, correction: &clocks::Correction) {
-        let correction = correction.clone();
+    pub(super) fn of_clock(&self, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
+        let of = clock.clone();
         self.0.lock().push(Box::new(move || {
-            let seconds = correction.ahead_micros.load(Ordering::Relaxed) / 1_000_000;
+            let seconds = of.correction_micros() / 1_000_000;
             let way = if seconds > 0 { "behind" } else { "ahead" };
             (seconds != 0).then(|| format!("its clock is {} s {way}; it goes by those of the others", seconds.abs()))
+        }));
+        let (clock, table) = (clock.clone(), shard_table.clone());
+        self.0.lock().push(Box::new(move || clocks::ahead_notice(&table, &clock)));
+    }
+
+    pub(super) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig) {
+        let (table, keys_max) = (shard_table.clone(), config.window_keys_max);
+        self.0.lock().push(Box::new(move || {
+            let setting = table.all().iter().find_map(|hosted| match hosted.shard.is_full_of_keys() {
+                true => Some("shard.keys_size"),
+                false => (hosted.shard.machine().window.len() >= keys_max).then_some("shard.window_keys_max"),
+            })?;
+            Some(format!(
+                "it remembers as many idempotency keys as it may, so commands get 429 until some expire: raise {setting}, or \
+                 shorten shard.key_lifetime for later keys"
+            ))
         }));
     }
 

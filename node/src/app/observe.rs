@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
 
 use super::agendas;
 use super::conflicts::Conflicts;
 use crate::archive::Lag;
+use crate::cluster::clock::NodeClock;
 use crate::cluster::reconcile::Moves;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -55,6 +57,18 @@ pub(super) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &
     let help = "Messages between entities that their receivers cannot handle. See /v1/agenda on the admin port.";
     let parked = move || agendas::figures(&of, clock.wall_micros()).1;
     metrics.page.observed_gauge("berth_node_parked_messages", help, &[], parked);
+}
+
+pub(super) fn clock(metrics: &Metrics, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
+    let (clock, table) = (clock.clone(), shard_table.clone());
+    let help = "How far the time of a shard that this node owns is ahead of its clock; 0 below 30 seconds.";
+    let lead = move || super::clocks::shards_ahead(&table, &clock).1.as_secs_f64();
+    metrics.page.observed_gauge("berth_node_shard_time_ahead_seconds", help, &[], lead);
+}
+
+pub(super) fn version(metrics: &Metrics, committed: &Committed) {
+    let (committed, help) = (committed.clone(), "The cluster version that this node knows to be committed.");
+    metrics.page.observed_gauge("berth_node_cluster_version", help, &[], move || f64::from(committed.get().0));
 }
 
 pub(super) fn backlog(metrics: &Metrics, backlog: &Backlog) {

@@ -4,14 +4,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
 
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::Gossip;
 use crate::cluster::plans::Plans;
 use crate::record::Delivery;
+use crate::service::deliveries;
 use crate::service::owners::Owners;
 use crate::shard::courier::{self, Arrived};
 use crate::shard::table::ShardTable;
@@ -27,6 +31,7 @@ pub(super) struct Outlet {
     pub(super) gossip: Arc<dyn Gossip>,
     pub(super) plans: Plans,
     pub(super) shard_table: Arc<ShardTable>,
+    pub(super) incarnations: Arc<Incarnations>,
     pub(super) peers: Peers,
     pub(super) seams: Seams,
 }
@@ -35,8 +40,10 @@ impl courier::Outlet for Outlet {
     fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
         let outlet = self.clone();
         Box::pin(async move {
+            let term = outlet.shard_table.get(delivery.from)?.group.term();
+            let term = term.filter(|term| outlet.incarnations.is_current(delivery.from, *term))?;
             for node in outlet.candidates(delivery.to) {
-                if let Some(last) = outlet.deliver_to(node, &delivery).await {
+                if let Some(last) = outlet.deliver_to(node, term, &delivery).await {
                     return Some(last);
                 }
             }
@@ -74,14 +81,23 @@ impl Outlet {
         candidates
     }
 
-    async fn deliver_to(&self, node: NodeId, delivery: &Delivery) -> Option<Arrived> {
-        if node == self.owners.node() {
-            let hosted = self.shard_table.get(delivery.to)?;
-            return courier::receive(&hosted, delivery.clone()).await;
-        }
-        let payload = peer::encode(&NodeRequest::Deliver(delivery.clone())).ok()?;
+    /// Delivers as the owner of the sending shard in `term`. A confirmation by an outlived owner counts as no answer.
+    async fn deliver_to(&self, node: NodeId, term: Term, delivery: &Delivery) -> Option<Arrived> {
+        let (to, delivery) = (delivery.to, delivery.clone());
+        let (receiver_term, arrived) = if node == self.owners.node() {
+            deliveries::receive(&self.shard_table, &self.incarnations, Some(term), delivery).await?
+        } else if self.peers.version(node) == Some(ClusterVersion::FIRST) {
+            return self.call(node, &NodeRequest::Deliver(delivery)).await;
+        } else {
+            self.call(node, &NodeRequest::DeliverInTerm { term, delivery }).await?
+        };
+        self.incarnations.is_current(to, receiver_term).then_some(arrived)
+    }
+
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest<'_>) -> Option<T> {
+        let payload = peer::encode(request).ok()?;
         let answer = self.peers.call(node, Class::Data, payload, self.seams.clock.now() + PATIENCE).await.ok()?;
-        peer::decode::<Option<Arrived>>(&answer).ok()?
+        peer::decode::<Option<T>>(&answer).ok()?
     }
 }
 

@@ -104,7 +104,8 @@ pub(super) async fn recover(
     if confirm != expected {
         return Err(Refusal::Confirm(expected));
     }
-    match context.replicas.recover(shard, &context.identity.address, last).await {
+    let known = super::incarnations::latest(context, shard, seams).await;
+    match context.replicas.recover(shard, &context.identity.address, last, known).await {
         Ok(Some(recovered)) => Ok(RecoveredView {
             shard: path_name(shard),
             node,

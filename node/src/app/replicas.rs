@@ -214,6 +214,7 @@ impl Replicas {
         shard: ShardId,
         address: &str,
         confirmed: LogId,
+        known: Term,
     ) -> Result<Option<Recovered>, Error> {
         let (Some(_claim), Some(hosted)) = (self.claim(shard), self.hosted(shard)) else { return Ok(None) };
         self.parts.owners.forget(shard);
@@ -223,7 +224,7 @@ impl Replicas {
         drop(hosted);
         let Parts { node, journal, store, seams, .. } = &self.parts;
         let only_voter = (ReplicaId(seams.random.next_u64()), *node, address);
-        let recovered = recovery::recover(journal, store, shard, only_voter, confirmed).await;
+        let recovered = recovery::recover(journal, store, shard, only_voter, confirmed, known).await;
         // The replica is opened again, whether or not it was recovered.
         self.open_claimed(shard, &[], false).await?;
         Ok(Some(recovered?))

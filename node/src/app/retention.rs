@@ -7,13 +7,14 @@ use berth_shared::seam::Seams;
 
 use crate::entity::{Registry, Retention};
 use crate::shard::table::ShardTable;
+use crate::shard::time::{SharedTrust, Trust};
 
 /// Interval between looks at all histories.
 const INTERVAL: Duration = Duration::from_secs(900);
 /// Pause after each step, which leaves most of the disk and the processor to requests.
 const PAUSE: Duration = Duration::from_millis(10);
 
-pub(super) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, seams: Seams) {
+pub(super) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, trust: Arc<SharedTrust>, seams: Seams) {
     let kinds = registry.iter().map(|kind| (kind.name(), kind.retention()));
     let kinds: Vec<_> = kinds.filter(|(_, retention)| *retention != Retention::Forever).collect();
     if kinds.is_empty() {
@@ -21,6 +22,10 @@ pub(super) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, s
     }
     loop {
         seams.spawner.sleep(INTERVAL).await;
+        // By a clock that is far ahead, events would be removed early.
+        if trust.get() != Trust::Checked {
+            continue;
+        }
         for hosted in shard_table.all() {
             for (kind, retention) in &kinds {
                 let mut after = Some(String::new());

@@ -22,7 +22,8 @@ use super::announce::{self, Announcer};
 use super::archive::Archives;
 use super::context::NodeContext;
 use super::{
-    Error, clocks, compaction, conflicts, disk_space, drain, observe, readiness, renewal, retention, system_shard,
+    Error, clocks, compaction, conflicts, disk_space, drain, incarnations, observe, readiness, renewal, retention,
+    system_shard, version,
 };
 use crate::cluster::bootstrap::{self, Answerer, Joined};
 use crate::cluster::identity::Identity;
@@ -172,6 +173,9 @@ impl Node {
             self.mark(&context, Identity::accept_address).await?;
         }
         self.while_running(clocks::watch(context.clone(), self.seams.clone()));
+        self.while_running(version::run(context.clone(), self.seams.clone()));
+        self.while_running(incarnations::follow(context.clone(), self.seams.clone()));
+        self.while_running(incarnations::store(context.clone(), Arc::downgrade(&self.disk), self.seams.clone()));
         self.take_up(&context).await?;
         let Some(()) = self.shutdown.run_until_cancelled(self.found(&context, &archives)).await.transpose()? else {
             return Ok(());
@@ -181,7 +185,8 @@ impl Node {
         tracing::info!(node = %context.identity.node, epoch, shards, "node hosts its shards");
         self.compact(&context);
         self.renew_states(&context);
-        self.while_running(retention::run(self.registry.clone(), context.shard_table.clone(), self.seams.clone()));
+        let (shard_table, trust) = (context.shard_table.clone(), context.clock.trust.clone());
+        self.while_running(retention::run(self.registry.clone(), shard_table, trust, self.seams.clone()));
         self.archive(&context, &archives);
         let (disk, reserve) = (Arc::downgrade(&self.disk), self.config.store.reserve.0);
         let stage = self.stage.clone();
@@ -258,8 +263,12 @@ impl Node {
             }),
             polls: Arc::new(Semaphore::new(self.config.shard.polls_max)),
             client_keys: self.config.shard.client_keys(),
+            versions: context.versions.clone(),
+            clock: context.clock.clone(),
+            incarnations: context.incarnations.clone(),
         };
-        let (config, speaker) = (peer::server::Config::default(), self.speaker(context.cluster));
+        let config = peer::server::Config { committed: Some(context.versions.committed.clone()), ..Default::default() };
+        let speaker = self.speaker(context.cluster);
         let (seams, closing) = (self.seams.clone(), self.closing.clone());
         self.seams.spawner.spawn(peer::serve(seams, config, listener, speaker, Arc::new(service), closing))
     }

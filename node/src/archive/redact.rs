@@ -59,7 +59,7 @@ impl<'a> Redactor<'a> {
                 }
             }
             if records != batch.records() {
-                *batch = Arc::new(Batch::new(batch.decision_term(), records));
+                *batch = Arc::new(Batch::after_gap(batch.decision_term(), batch.gap(), records));
                 has_changed = true;
             }
         }

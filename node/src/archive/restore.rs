@@ -356,7 +356,8 @@ fn up_to(batch: Arc<Batch>, until: Option<u64>) -> Wanted {
         return Wanted { batch, is_cut: false };
     }
     let records = batch.records().iter().filter(|record| !is_later(record.time_micros)).cloned();
-    Wanted { batch: Arc::new(Batch::new(batch.decision_term(), records.collect())), is_cut: true }
+    let gap = batch.gap().filter(|gap| !is_later(gap.to_micros));
+    Wanted { batch: Arc::new(Batch::after_gap(batch.decision_term(), gap, records.collect())), is_cut: true }
 }
 
 /// Fails if a shard lacks something that was archived, and belongs to the wanted time.

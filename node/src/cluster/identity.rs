@@ -6,6 +6,7 @@
 
 use std::io;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Random;
@@ -19,6 +20,8 @@ use crate::hex_ids;
 pub const FILE: &str = "identity.json";
 /// Version 1 was written by the release that kept one copy of every shard.
 const LAYOUT_VERSION: u32 = 2;
+/// Has a cluster version. Release 0.1.0 would ignore that field, but refuses this layout.
+const LAYOUT_VERSION_WITH_CLUSTER_VERSION: u32 = 3;
 
 /// Content of the identity file, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +59,9 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_opening: bool,
+    /// The highest version that the cluster is known to have committed, if it has committed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_version: Option<ClusterVersion>,
 }
 
 /// Role of a node in the cluster that it has joined.
@@ -90,8 +96,12 @@ pub enum Error {
          start with an empty data directory"
     )]
     OneCopy,
-    #[error("the data directory has layout version {0}, and this program knows only {LAYOUT_VERSION}")]
+    #[error(
+        "the data directory has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_CLUSTER_VERSION}: start a later release"
+    )]
     LayoutVersion(u32),
+    #[error("{}", committed.refusal(*supported))]
+    Outdated { committed: ClusterVersion, supported: ClusterVersion },
     #[error(
         "the data directory belongs to {what} {stored}, but the configuration says {configured}: this is fixed when a \
          cluster first starts; start with an empty data directory, or put the configuration back"
@@ -130,7 +140,7 @@ impl Identity {
             return Ok(identity);
         };
         match serde_json::from_slice::<Layout>(&bytes)?.layout_version {
-            LAYOUT_VERSION => {}
+            LAYOUT_VERSION | LAYOUT_VERSION_WITH_CLUSTER_VERSION => {}
             1 => return Err(Error::OneCopy),
             other => return Err(Error::LayoutVersion(other)),
         }
@@ -166,6 +176,7 @@ impl Identity {
             was_ready: false,
             is_restoring: false,
             is_opening: false,
+            cluster_version: None,
         }
     }
 
@@ -184,6 +195,24 @@ impl Identity {
     /// Accepts the new address for good.
     pub(crate) fn accept_address(&mut self) {
         self.moved_from = None;
+    }
+
+    /// The highest version that the cluster is known to have committed.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version.unwrap_or(ClusterVersion::FIRST)
+    }
+
+    /// Notes a committed version. Older programs refuse the directory from then on.
+    pub(crate) fn raise_cluster_version(&mut self, version: ClusterVersion) {
+        if version > self.cluster_version() {
+            (self.cluster_version, self.layout_version) = (Some(version), LAYOUT_VERSION_WITH_CLUSTER_VERSION);
+        }
+    }
+
+    /// Refuses a program that supports less than the committed version.
+    pub fn check_program(&self, supported: ClusterVersion) -> Result<(), Error> {
+        let committed = self.cluster_version();
+        if committed > supported { Err(Error::Outdated { committed, supported }) } else { Ok(()) }
     }
 
     /// Role in the cluster; `None` until the node has joined one.
@@ -303,8 +332,22 @@ mod tests {
         disk.write_small(FILE, one_copy).unwrap();
         let line = open(&disk, "a:1").unwrap_err().to_string();
         assert!(line.contains("one copy of every shard") && line.contains("empty data directory"), "{line}");
-        disk.write_small(FILE, br#"{"layout_version":3}"#).unwrap();
-        assert!(matches!(open(&disk, "a:1"), Err(Error::LayoutVersion(3))));
+        disk.write_small(FILE, br#"{"layout_version":4}"#).unwrap();
+        assert!(matches!(open(&disk, "a:1"), Err(Error::LayoutVersion(4))));
+    }
+
+    /// Stored sample of layout version 3.
+    #[test]
+    fn a_committed_cluster_version_changes_the_layout() {
+        let sample = r#"{"layout_version":3,"node":"00000000000000ab","address":"a:1","accepted":null,"cluster":null,"hosted":false,"founded":false,"was_ready":false,"cluster_version":8}"#;
+        let mut identity = Identity::fresh(NodeId(0xab), "a:1");
+        identity.raise_cluster_version(ClusterVersion::FIRST);
+        assert_eq!(identity, Identity::fresh(NodeId(0xab), "a:1"), "release 0.1.0 still opens it");
+        identity.raise_cluster_version(ClusterVersion(8));
+        assert_eq!(serde_json::to_string(&identity).unwrap(), sample);
+        let disk = SimulatedDisk::new();
+        disk.write_small(FILE, sample.as_bytes()).unwrap();
+        assert_eq!(open(&disk, "a:1").unwrap(), identity);
     }
 
     /// Stored sample: directories in use must stay readable.

@@ -4,13 +4,16 @@
 //! every node, and [`reconcile`] moves the shards. Safety rests on persisted state and consensus, never on gossip or timing.
 
 pub mod bootstrap;
+pub mod clock;
 pub mod identity;
+pub mod incarnations;
 pub mod membership;
 pub mod plan;
 pub mod planner;
 pub mod plans;
 pub mod reconcile;
 pub mod system;
+pub mod version;
 #[cfg(test)]
 #[path = "../../../loadtests/warnings.rs"]
 mod warnings_test;

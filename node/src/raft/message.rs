@@ -5,7 +5,7 @@
 //! as the bytes that the journal has: they are not encoded again, are verified on arrival, and share the memory of the
 //! received message.
 //!
-//! Any change of a type here changes the protocol: raise [`berth_shared::peer::PROTOCOL_VERSION`].
+//! Any change of a type here changes the protocol: it needs a new [`berth_shared::cluster_version::ClusterVersion`].
 
 use std::io;
 use std::sync::Arc;

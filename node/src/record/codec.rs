@@ -7,7 +7,7 @@ use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::{self, EntityKey};
 
 use super::{
-    Agenda, AgendaChange, EventBody, Fingerprint, KeyOrigin, MessageNumber, Outcome, Received, Record, RequestKey,
+    Agenda, AgendaChange, EventBody, Fingerprint, Gap, KeyOrigin, MessageNumber, Outcome, Received, Record, RequestKey,
     Scope, Status,
 };
 
@@ -18,6 +18,8 @@ const LAYOUT_VERSION_WITH_INCARNATION: u8 = 2;
 const LAYOUT_VERSION_WITH_METADATA: u8 = 3;
 /// Has metadata and an agenda in each record, and no incarnation.
 const LAYOUT_VERSION_WITH_AGENDA: u8 = 4;
+/// Like version 4, with a gap, and records may lack a key. Written only once the cluster version allows it.
+const LAYOUT_VERSION_WITH_GAP: u8 = 5;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
@@ -28,7 +30,7 @@ const PREFIX_BYTES: usize = 5;
 /// Reason why bytes are not a valid batch.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_AGENDA}")]
+    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_GAP}")]
     LayoutVersion(u8),
     #[error("the batch's checksum is wrong")]
     Checksum,
@@ -46,15 +48,19 @@ pub enum Error {
 pub(super) struct Fields {
     pub(super) decision_term: Term,
     pub(super) incarnation: Option<u32>,
+    pub(super) gap: Option<Gap>,
     pub(super) records: Vec<Record>,
 }
 
-pub(super) fn encode(decision_term: Term, incarnation: Option<u32>, records: &[Record]) -> Bytes {
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + 16 + records.iter().map(encoded_len).sum::<usize>());
-    let has_agenda = records.iter().any(|record| record.agenda.is_some());
+pub(super) fn encode(fields: &Fields) -> Bytes {
+    let &Fields { decision_term, incarnation, gap, ref records } = fields;
+    let mut out = BytesMut::with_capacity(PREFIX_BYTES + 32 + records.iter().map(encoded_len).sum::<usize>());
+    let has_gap = gap.is_some() || records.iter().any(|record| record.request.origin == KeyOrigin::Internal);
+    let has_agenda = has_gap || records.iter().any(|record| record.agenda.is_some());
     let has_metadata = has_agenda || records.iter().any(|record| !record.metadata.is_empty());
     out.put_u8(match incarnation {
         Some(_) => LAYOUT_VERSION_WITH_INCARNATION,
+        None if has_gap => LAYOUT_VERSION_WITH_GAP,
         None if has_agenda => LAYOUT_VERSION_WITH_AGENDA,
         None if has_metadata => LAYOUT_VERSION_WITH_METADATA,
         None => LAYOUT_VERSION,
@@ -63,6 +69,10 @@ pub(super) fn encode(decision_term: Term, incarnation: Option<u32>, records: &[R
     out.put_u64_le(decision_term);
     if let Some(incarnation) = incarnation {
         out.put_u32_le(incarnation);
+    }
+    if has_gap {
+        out.put_u64_le(gap.map_or(0, |gap| gap.from_micros));
+        out.put_u64_le(gap.map_or(0, |gap| gap.to_micros));
     }
     out.put_u32_le(records.len() as u32);
     for record in records {
@@ -93,6 +103,7 @@ fn encode_record(out: &mut BytesMut, record: &Record) {
         KeyOrigin::Client => (0, 0),
         KeyOrigin::ClientFor { micros } => (0, micros),
         KeyOrigin::Gateway { created_micros } => (1, created_micros),
+        KeyOrigin::Internal => (2, 0),
     };
     out.put_u8(origin);
     out.put_u64_le(created);
@@ -171,7 +182,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
 pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     let mut input = bytes.clone();
     let version = take(&mut input, 1, "its version")?.get_u8();
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_AGENDA).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_GAP).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let checksum = take(&mut input, 4, "its checksum")?.get_u32_le();
@@ -183,30 +194,45 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         LAYOUT_VERSION_WITH_INCARNATION => Some(take(&mut input, 4, "its incarnation")?.get_u32_le()),
         _ => None,
     };
+    let gap = if version >= LAYOUT_VERSION_WITH_GAP { decode_gap(&mut input)? } else { None };
     let count = take(&mut input, 4, "its record count")?.get_u32_le() as usize;
     // Capacity for no more records than the input can hold, whatever the count says.
     let mut records = Vec::with_capacity(count.min(input.len() / 68 + 1));
     for _ in 0..count {
-        let mut record = decode_record(&mut input)?;
+        let mut record = decode_record(&mut input, version)?;
         if version >= LAYOUT_VERSION_WITH_METADATA {
             let len = take(&mut input, 2, "metadata")?.get_u16_le() as usize;
             record.metadata = take(&mut input, len, "metadata")?;
         }
-        if version == LAYOUT_VERSION_WITH_AGENDA {
+        if version >= LAYOUT_VERSION_WITH_AGENDA {
             record.agenda = decode_agenda(&mut input)?;
         }
         records.push(record);
     }
-    if input.has_remaining() { Err(Error::TrailingBytes) } else { Ok(Fields { decision_term, incarnation, records }) }
+    if input.has_remaining() {
+        Err(Error::TrailingBytes)
+    } else {
+        Ok(Fields { decision_term, incarnation, gap, records })
+    }
 }
 
-fn decode_record(input: &mut Bytes) -> Result<Record, Error> {
+fn decode_gap(input: &mut Bytes) -> Result<Option<Gap>, Error> {
+    let mut fields = take(input, 16, "a gap")?;
+    match (fields.get_u64_le(), fields.get_u64_le()) {
+        (0, 0) => Ok(None),
+        (from_micros, to_micros) if from_micros < to_micros => Ok(Some(Gap { from_micros, to_micros })),
+        _ => Err(Error::Field("a gap")),
+    }
+}
+
+fn decode_record(input: &mut Bytes, version: u8) -> Result<Record, Error> {
     let origin = take(input, 1, "an origin")?.get_u8();
     let created_micros = take(input, 8, "an origin")?.get_u64_le();
     let origin = match origin {
         0 if created_micros == 0 => KeyOrigin::Client,
         0 => KeyOrigin::ClientFor { micros: created_micros },
         1 => KeyOrigin::Gateway { created_micros },
+        2 if version >= LAYOUT_VERSION_WITH_GAP => KeyOrigin::Internal,
         _ => return Err(Error::Field("an origin")),
     };
     let mut scope = [0; 16];
@@ -379,6 +405,19 @@ mod tests {
         assert_eq!(Batch::decode(from_hex(SAMPLE_V4)).unwrap().records(), sample_with_agenda());
     }
 
+    fn sample_after_gap() -> Batch {
+        let mut records = sample_with_agenda();
+        records[0].request.origin = KeyOrigin::Internal;
+        Batch::after_gap(7, Some(Gap { from_micros: 258, to_micros: 772 }), records)
+    }
+
+    #[test]
+    fn a_batch_with_a_gap_reads_the_same_and_is_still_written_the_same() {
+        let (written, stored) = (sample_after_gap(), from_hex(include_str!("samples/batch-v5.hex")));
+        assert_eq!(stored, *written.bytes(), "{}", hex(written.bytes()));
+        assert_eq!(Batch::decode(stored).unwrap(), written);
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
@@ -399,7 +438,7 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_noticed() {
         let of_records = [sample(), sample_with_metadata(), sample_with_agenda()].map(|records| Batch::new(7, records));
-        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258)]) {
+        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258), sample_after_gap()]) {
             let bytes = batch.bytes().to_vec();
             for bit in 0..bytes.len() * 8 {
                 let mut damaged = bytes.clone();
@@ -412,7 +451,7 @@ mod tests {
     #[test]
     fn every_cut_is_noticed() {
         let of_records = [sample(), sample_with_metadata(), sample_with_agenda()].map(|records| Batch::new(7, records));
-        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258)]) {
+        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258), sample_after_gap()]) {
             let bytes = batch.bytes();
             for len in 0..bytes.len() {
                 assert!(Batch::decode(bytes.slice(..len)).is_err(), "{len} bytes");
@@ -422,7 +461,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_bytes_never_panic(version in 1_u8..=4, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn hostile_bytes_never_panic(version in 1_u8..=5, body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = vec![version];
             bytes.extend(crc32c::crc32c(&body).to_le_bytes());
             bytes.extend(body);

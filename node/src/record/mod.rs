@@ -4,10 +4,11 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, else 1 |
+//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, else 1 |
 //! | 4 | CRC32C of everything after this field |
 //! | 8 | decision term: the Raft term in which the owner decided |
 //! | 4 | incarnation; only in version 2 |
+//! | 8 + 8 | start and end of a [`Gap`], both 0 without one; only in version 5 |
 //! | 4 | number of records |
 //! | … | the records |
 //!
@@ -15,7 +16,7 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | origin of the idempotency key: 0 client, 1 gateway |
+//! | 1 | origin of the idempotency key: 0 client, 1 gateway, 2 none (only in version 5) |
 //! | 8 | creation time of a gateway's key, microseconds since 1970; for a client's, how long it is kept, or 0 for 24 hours |
 //! | 16 | scope of the idempotency key: BLAKE3 of principal, kind, id and key, cut to 128 bits |
 //! | 16 | fingerprint of the request: BLAKE3 of command, body and preconditions, cut to 128 bits |
@@ -27,8 +28,8 @@
 //! | 4 + n | reply, JSON; for a refusal, its detail |
 //! | 1 + n | reason, the kind's own code of a rejection |
 //! | 2 | number of events; each: 1 + n type, 4 + n data, JSON |
-//! | 2 + n | metadata, JSON; only in versions 3 and 4 |
-//! | 1 | agenda, only in version 4: 0 none, 1 rows, 2 rows of a command that is a message |
+//! | 2 + n | metadata, JSON; from version 3 on |
+//! | 1 | agenda, from version 4 on: 0 none, 1 rows, 2 rows of a command that is a message |
 //! | 2 + 16 + 16 | the shard that sent the message, the number of the one before, its own number |
 //! | 4 | number of rows; each: 2 + n key, 1 if it is written and 0 if it is removed, 4 + n content if it is written |
 
@@ -55,8 +56,17 @@ pub struct Batch {
     bytes: Bytes,
     decision_term: Term,
     incarnation: Option<u32>,
+    gap: Option<Gap>,
     records: Vec<Record>,
     trace: Trace,
+}
+
+/// A stretch of a shard's time that no owner has measured on its steady clock: the wall clock has stepped forward, or the shard
+/// had no owner. Idempotency keys do not age in it. Both ends are in microseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub from_micros: u64,
+    pub to_micros: u64,
 }
 
 /// Tracing span of a batch, known only on the node that proposed it. Comparisons ignore it.
@@ -176,17 +186,25 @@ pub fn is_tombstone(event_type: &[u8]) -> bool {
 impl Batch {
     /// Encodes `records` once; the same bytes go to disk and to replicas.
     pub fn new(decision_term: Term, records: Vec<Record>) -> Self {
-        Self::encoded(decision_term, None, records)
+        Self::after_gap(decision_term, None, records)
+    }
+
+    /// Like [`Self::new`], for records that follow a gap in the shard's time.
+    pub fn after_gap(decision_term: Term, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, records })
     }
 
     /// Starts an incarnation of the shard; see [`crate::recovery`].
     pub fn of_incarnation(decision_term: Term, incarnation: u32) -> Self {
-        Self::encoded(decision_term, Some(incarnation), Vec::new())
+        Self::encoded(codec::Fields { decision_term, incarnation: Some(incarnation), gap: None, records: Vec::new() })
     }
 
-    fn encoded(decision_term: Term, incarnation: Option<u32>, records: Vec<Record>) -> Self {
-        let bytes = codec::encode(decision_term, incarnation, &records);
-        Self { bytes, decision_term, incarnation, records, trace: Trace::default() }
+    fn encoded(fields: codec::Fields) -> Self {
+        Self::of(codec::encode(&fields), fields)
+    }
+
+    fn of(bytes: Bytes, codec::Fields { decision_term, incarnation, gap, records }: codec::Fields) -> Self {
+        Self { bytes, decision_term, incarnation, gap, records, trace: Trace::default() }
     }
 
     /// The same batch, as part of this span.
@@ -200,8 +218,8 @@ impl Batch {
 
     /// Verifies and parses bytes from disk or from a peer. The records share `bytes`.
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
-        let codec::Fields { decision_term, incarnation, records } = codec::decode(&bytes)?;
-        Ok(Self { bytes, decision_term, incarnation, records, trace: Trace::default() })
+        let fields = codec::decode(&bytes)?;
+        Ok(Self::of(bytes, fields))
     }
 
     pub fn bytes(&self) -> &Bytes {
@@ -215,6 +233,11 @@ impl Batch {
     /// The incarnation of the shard that starts with this batch, if any.
     pub fn incarnation(&self) -> Option<u32> {
         self.incarnation
+    }
+
+    /// The gap in the shard's time before these records, if any.
+    pub fn gap(&self) -> Option<Gap> {
+        self.gap
     }
 
     pub fn records(&self) -> &[Record] {
@@ -231,6 +254,11 @@ impl Record {
     /// The message that the command is, if any.
     pub fn received(&self) -> Option<Received> {
         self.agenda.as_ref()?.received
+    }
+
+    /// True if the record's outcome is kept under its idempotency key. A message is known by its number instead.
+    pub fn has_key(&self) -> bool {
+        self.received().is_none() && self.request.origin != KeyOrigin::Internal
     }
 
     /// True if the entity is deleted by this record. A record without events changes nothing.

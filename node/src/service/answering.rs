@@ -58,7 +58,6 @@ impl Answering {
                     traceparent: &causes.traceparent,
                 });
                 let response = Response::Events { events: events.collect(), next: page.next, seen };
-                let response = response.for_version(reply.version());
                 self.send(reply, &response);
             }
             Err(error) => self.refuse(reply, &error),

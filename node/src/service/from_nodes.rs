@@ -8,8 +8,8 @@ use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::peer::{self, Incoming, Reply};
 
-use super::Service;
-use crate::shard::courier::{self, Arrived};
+use super::{Service, deliveries};
+use crate::record::Delivery;
 use crate::transport::wire::NodeRequest;
 
 /// Limit on entities preloaded per request.
@@ -37,16 +37,26 @@ impl Service {
                 let holdings = (self.holdings)(shards);
                 self.seams.spawner.spawn(async move { send(reply, &holdings.await) });
             }
-            Ok(NodeRequest::Deliver(delivery)) => {
-                let Some(hosted) = self.shard_table.get(delivery.to) else {
-                    return send(reply, &None::<Arrived>);
-                };
-                self.seams.spawner.spawn(async move { send(reply, &courier::receive(&hosted, delivery).await) });
-            }
+            Ok(NodeRequest::Deliver(delivery)) => self.deliver(None, delivery, reply),
+            Ok(NodeRequest::DeliverInTerm { term, delivery }) => self.deliver(Some(term), delivery, reply),
             Ok(NodeRequest::Clock) => send(reply, &self.seams.clock.wall_micros()),
+            Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),
+            Ok(NodeRequest::Version) => send(reply, &self.versions.report()),
+            Ok(NodeRequest::Incarnation { shard }) => send(reply, &self.incarnations.latest(shard)),
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }
+    }
+
+    fn deliver(&self, sender_term: Option<Term>, delivery: Delivery, reply: Reply) {
+        let (shard_table, incarnations) = (self.shard_table.clone(), self.incarnations.clone());
+        self.seams.spawner.spawn(async move {
+            let received = deliveries::receive(&shard_table, &incarnations, sender_term, delivery).await;
+            match sender_term {
+                Some(_) => send(reply, &received),
+                None => send(reply, &received.map(|(_, arrived)| arrived)),
+            }
+        });
     }
 
     fn host(&self, shard: ShardId, epoch: u64, term: Term, reply: Reply) {

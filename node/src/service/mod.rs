@@ -3,6 +3,7 @@
 
 mod answering;
 pub mod backlog;
+pub mod deliveries;
 mod from_nodes;
 mod listing;
 pub mod owners;
@@ -29,10 +30,13 @@ use tokio::sync::mpsc::error::TrySendError;
 use tracing::{Instrument, Span};
 
 use crate::cluster::bootstrap::Answerer;
+use crate::cluster::clock::NodeClock;
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::Gossip;
 use crate::cluster::plan::Plan;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Admission;
+use crate::cluster::version::NodeVersions;
 use crate::entity::Registry;
 use crate::entity::erased::CommandError;
 use crate::entity::violations::Violation;
@@ -89,6 +93,9 @@ pub struct Service {
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
     pub client_keys: KeyOrigin,
+    pub versions: Arc<NodeVersions>,
+    pub clock: Arc<NodeClock>,
+    pub incarnations: Arc<Incarnations>,
 }
 
 /// Sentences for operators.
@@ -144,6 +151,7 @@ impl Handler for Service {
             Ok(Request::Kinds) => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
             Ok(Request::Report) => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Ok(Request::Notices) => send(reply, &Response::Notices((self.notices)())),
+            Ok(Request::Version) => send(reply, &Response::Version(self.versions.report())),
             Ok(Request::Owners) => {
                 let (shards, owners) = (self.owners.shards(), self.owners.known());
                 send(reply, &Response::Owners { shards, owners });
@@ -157,6 +165,7 @@ impl Handler for Service {
 
     fn connected(&self, peer: &Arc<Identity>, class: Class, pushes: PushSender) {
         if peer.role == Role::Gateway && class == Class::Data {
+            self.versions.gateway_connected(&pushes, peer.versions.supported());
             self.owners.listen(pushes);
         }
     }
@@ -214,7 +223,7 @@ impl Service {
             scope: Scope::new(execute.principal, &key, execute.idempotency_key),
             fingerprint: Fingerprint::new(name, body, &encode_precondition(&execute.precondition)),
             origin: match execute.key_origin {
-                KeyOrigin::Client => self.client_keys,
+                KeyOrigin::Client | KeyOrigin::Internal => self.client_keys,
                 origin => origin,
             },
         };

@@ -104,7 +104,7 @@ impl Service {
                 // Longer than any key from outside, so that none equals it.
                 scope: Scope::new("", key, &format!("{:0>300x}", request_id.0)),
                 fingerprint: Fingerprint::new("", &time_micros.to_le_bytes(), b""),
-                origin: KeyOrigin::Gateway { created_micros: 0 },
+                origin: KeyOrigin::Internal,
             },
             other_scope: None,
             request_id,

@@ -4,6 +4,7 @@
 //! | lane | key | row |
 //! | --- | --- | --- |
 //! | 1 received | shard (2) | number of the last message received from it (16) |
+//! | | nothing | [`Extensions`] of idempotency keys |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
 //! | 3 sent | shard of the receiver (2), number (16) | an [`Envelope`] to deliver |
 //! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
@@ -24,6 +25,7 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
+use super::extensions::{self, Extensions};
 use super::front::Front;
 use super::pending::Pending;
 use crate::entity::{Message, Timestamp};
@@ -332,6 +334,8 @@ pub fn parked_between(to: &str, from: &str) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub struct Agenda {
     received: HashMap<ShardId, MessageNumber>,
+    /// As stored. The window works with a copy.
+    pub(super) extensions: Extensions,
     /// Keys of parked messages, with the bytes that each counts for.
     parked: BTreeMap<Bytes, usize>,
     /// Invariant: the sum of `parked`.
@@ -357,6 +361,7 @@ impl Agenda {
             front.apply(change);
         }
         match (key.first(), row) {
+            (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
             (Some(&RECEIVED_LANE), Some(row)) => self.received.extend(read_received(key, row)),
             (Some(&PARKED), _) => {
                 self.parked_bytes -= self.parked.remove(key).unwrap_or(0);

@@ -2,7 +2,8 @@
 //! again what could not be handled.
 //!
 //! A message is repeated until the receiver's shard says that it has it. That shard remembers the number of the last one, so a
-//! repetition has no effect. Only what is committed is sent, so an owner that was deposed does no harm either.
+//! repetition has no effect. Only what is committed is sent, so an owner that was deposed does no harm either. The outlet
+//! refuses owners from before a recovery.
 
 mod erasing;
 
@@ -47,7 +48,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Calls that are due, and messages that were set aside, at once.
 const CALLS_MAX: usize = 64;
 /// Longest time without a look at the clock while a timer is set: the wall clock may be set.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How far a shard has come with the messages of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -127,7 +127,7 @@ impl Errands {
             request: RequestKey {
                 scope: Scope(request_id.to_le_bytes()),
                 fingerprint: Fingerprint([0; 16]),
-                origin: KeyOrigin::Gateway { created_micros: self.seams.clock.wall_micros() },
+                origin: KeyOrigin::Internal,
             },
             other_scope: None,
             request_id: RequestId(request_id),

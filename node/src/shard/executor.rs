@@ -9,18 +9,17 @@ mod admission;
 mod deciding;
 mod errands;
 mod loading;
+mod timing;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use smallvec::SmallVec;
 use tokio::sync::{mpsc, watch};
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::Term;
-use berth_shared::key::EntityKey;
 use berth_shared::message::{Response, Seen};
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -28,7 +27,7 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Role, Tracing};
 
 use crate::metrics::Batches;
-use crate::record::{Batch, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Scope, Status};
+use crate::record::{Batch, KeyOrigin, Record};
 use crate::shard::Shard;
 use crate::shard::command::Command;
 use crate::shard::group::{Group, Proposed};
@@ -36,7 +35,7 @@ use crate::shard::in_flight::{Abandon, Decided, Finished, InFlight};
 use crate::shard::machine::{After, Applied};
 use crate::shard::pause::{self, Pause, Pausing};
 use crate::shard::speculation::{BatchNumber, Speculation};
-use crate::shard::time::ShardTime;
+use crate::shard::time::{ShardTime, SharedTrust, Trust};
 use admission::refuse_expired;
 use loading::Loaded;
 
@@ -50,8 +49,6 @@ const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const WAITING_MAX: usize = 4096;
 /// Time without commands after which an owner looks for expired keys.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Fewer expired keys than this are not worth a record.
-const EXPIRED_KEYS_MIN: usize = 1000;
 /// Interval at which an owner that must not decide checks its lease and refuses expired commands.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -65,6 +62,19 @@ pub struct Config {
     pub window_keys_max: usize,
     /// Number of shards in the cluster.
     pub shards: u16,
+    /// Decides which formats batches may have.
+    pub version: Committed,
+    /// Decides whether the shard's time may jump to the node's clock.
+    pub clock_trust: Arc<SharedTrust>,
+}
+
+impl Config {
+    /// The configuration of a shard outside a cluster, as in tests: all formats are on, and the clock is trusted.
+    pub fn standalone(mailbox_max: usize, window_keys_max: usize) -> Self {
+        let (version, clock_trust) =
+            (Committed::new(ClusterVersion::NEWEST), Arc::new(SharedTrust::new(Trust::Checked)));
+        Self { mailbox_max, batches_in_flight_max: 4, window_keys_max, shards: 1, version, clock_trust }
+    }
 }
 
 /// The queue of commands to an executor.
@@ -147,7 +157,7 @@ impl Executor {
             waiting: VecDeque::new(),
             in_flight: VecDeque::new(),
             last_batch: BatchNumber::default(),
-            time: ShardTime::default(),
+            time: ShardTime::new(seams.clock.now(), 0),
         };
         seams.spawner.spawn(executor.run());
         Handle { mailbox: mailbox_sender, errands: errands_sender, pause }
@@ -187,7 +197,7 @@ impl Executor {
                     self.take_errands();
                 }
                 () = spawner.sleep(SWEEP_INTERVAL), if !may_decide => self.sweep_queue(),
-                () = spawner.sleep(IDLE_INTERVAL), if may_decide => self.forget_expired_keys().await,
+                () = spawner.sleep(IDLE_INTERVAL), if may_decide => self.let_time_pass().await,
             }
         }
     }
@@ -204,7 +214,7 @@ impl Executor {
     /// the gateways could already learn the outcome from the next owner.
     fn leadership_changed(&mut self) {
         self.term = *self.leading.borrow_and_update();
-        self.time.restart();
+        self.time = ShardTime::new(self.seams.clock.now(), self.shard.time_micros());
         if !planted::is(Bug::DecideOnLeftovers) {
             self.discard_speculation();
         }
@@ -309,6 +319,10 @@ impl Executor {
             // Leadership changed while entities were read.
             return self.leadership_changed();
         }
+        if !self.read_clock() {
+            let detail = "the node has not compared its clock with those of the others yet";
+            return self.again.drain(..count).for_each(|command| command.answer.refuse(Code::Unavailable, detail));
+        }
         let batch = BatchNumber(self.last_batch.0 + 1);
         let mut draft = Draft::default();
         for _ in 0..count {
@@ -321,6 +335,9 @@ impl Executor {
         if !draft.records.is_empty() {
             self.last_batch = batch;
             self.propose(term, batch, draft).await;
+        } else if self.is_record_overdue() {
+            // Commands that write nothing keep the shard from being idle.
+            self.let_time_pass().await;
         }
     }
 
@@ -344,7 +361,7 @@ impl Executor {
         // The first traced command of a batch shows the commit in its trace.
         let traced = draft.decided.iter().find_map(|decided| decided.command.answer.trace());
         let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
-        let batch = Batch::new(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
+        let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
         let batch = Arc::new(batch);
         self.shard.machine().expect(batch.clone(), draft.after);
         self.speculation.proposed(number);
@@ -363,47 +380,16 @@ impl Executor {
         self.group.propose(term, batch, Box::new(done)).await;
     }
 
-    /// Lets the time of an idle shard pass, so that its replicas forget keys that have expired. Without it, their memory would be
-    /// taken until the next command.
-    async fn forget_expired_keys(&mut self) {
-        let Some(term) = self.term.filter(|term| self.group.holds_lease(*term)) else { return };
-        let time_micros = self.next_time();
-        let expired = {
-            let window = &self.shard.machine().window;
-            window.len() - window.len_at(time_micros)
-        };
-        let Ok(key) = EntityKey::new("berth", "time") else { return };
-        // While commands are refused for it, each key counts.
-        let least = if self.shard.is_full_of_keys() { 1 } else { EXPIRED_KEYS_MIN };
-        if expired < least {
-            return;
+    /// Encodes records in the newest format that the cluster has committed.
+    fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
+        if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
+            return Batch::after_gap(term, self.time.gap(), records);
         }
-        let number = self.seams.random.next_u128().to_le_bytes();
-        let origin = KeyOrigin::Gateway { created_micros: 0 };
-        let record = Record {
-            key,
-            request: RequestKey { scope: Scope(number), fingerprint: Fingerprint(number), origin },
-            base_version: 0,
-            time_micros,
-            outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
-            events: SmallVec::new(),
-            metadata: Bytes::new(),
-            agenda: None,
-        };
-        self.last_batch = BatchNumber(self.last_batch.0 + 1);
-        let draft = Draft { records: vec![record], after: vec![None], ..Draft::default() };
-        self.propose(term, self.last_batch, draft).await;
-    }
-
-    fn next_time(&mut self) -> u64 {
-        self.next_time_after(0)
-    }
-
-    /// The time of the next record, after `micros`.
-    fn next_time_after(&mut self, micros: u64) -> u64 {
-        let applied_micros = self.shard.machine().head().shard_time_micros.max(micros);
-        let clock = &self.seams.clock;
-        self.time.next(clock.now(), clock.wall_micros(), applied_micros)
+        for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
+            // Such a key is kept for the shortest time.
+            record.request.origin = KeyOrigin::Gateway { created_micros: 0 };
+        }
+        Batch::new(term, records)
     }
 }
 

@@ -81,7 +81,8 @@ const HASH_MARK_INTERVAL: u64 = 1024;
 const RECENT_HASHES: usize = 32;
 
 impl Machine {
-    pub fn new(shard: ShardId, registry: Arc<Registry>, head: ShardHead, window: Window, agenda: Agenda) -> Self {
+    pub fn new(shard: ShardId, registry: Arc<Registry>, head: ShardHead, mut window: Window, agenda: Agenda) -> Self {
+        window.extensions.clone_from(&agenda.extensions);
         let (recent, entities, expected) = (VecDeque::new(), Entities::default(), VecDeque::new());
         Self { shard, registry, head, recent, window, entities, agenda, expected }
     }
@@ -98,6 +99,7 @@ impl Machine {
     pub fn reset(&mut self, head: ShardHead, window: Window, agenda: Agenda) {
         self.head = head;
         self.window = window;
+        self.window.extensions.clone_from(&agenda.extensions);
         self.agenda = agenda;
         self.entities.clear();
         self.expected.clear();
@@ -148,7 +150,7 @@ impl Machine {
         let mut verdicts = SmallVec::new();
         let mut entities: Vec<EntityChange> = Vec::with_capacity(batch.records().len());
         let mut outcomes = Vec::with_capacity(batch.records().len());
-        let mut rows: Vec<AgendaChange> = Vec::new();
+        let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch));
         let mut time = self.head.shard_time_micros;
         for (position, record) in batch.records().iter().enumerate() {
             let verdict = self.check(log_id, batch, record);
@@ -163,8 +165,7 @@ impl Machine {
             if !record.events.is_empty() {
                 self.evolve(record, known, tick, &mut entities);
             }
-            // A message is known by its number, so it needs no key.
-            if record.received().is_none() {
+            if record.has_key() {
                 outcomes.push(self.remember(log_id, position, record));
             }
             if let Some(agenda) = &record.agenda {
@@ -186,6 +187,17 @@ impl Machine {
         (applied, Changes { agenda: rows, ..self.changes(entities, outcomes, expired) })
     }
 
+    /// Moves the shard's time over the batch's gap without ageing any key, and returns the row that stores this. An owner repeats
+    /// a gap until it is applied, so only the part that lies ahead counts.
+    fn pass_gap(&mut self, log_id: LogId, batch: &Batch) -> Option<AgendaChange> {
+        let time_micros = self.head.shard_time_micros;
+        let gap = batch.gap().filter(|gap| batch.decision_term() == log_id.term && gap.to_micros > time_micros)?;
+        self.head.shard_time_micros = gap.to_micros;
+        let row = self.window.extend(log_id.index, gap.to_micros - gap.from_micros.max(time_micros))?;
+        self.agenda.apply(&row);
+        Some(row)
+    }
+
     /// Starts an incarnation, after an operator has recovered the shard without its quorum. Incarnations never decrease. The
     /// content hash includes them, so that replicas from before and after a recovery differ.
     fn begin_incarnation(&mut self, log_id: LogId, decision_term: Term, incarnation: u32) {
@@ -205,7 +217,7 @@ impl Machine {
             Some(Received { from, previous, .. }) if self.agenda.received(from) != previous => {
                 return Verdict::OutOfOrder;
             }
-            None if self.window.get(&record.request.scope).is_some() => return Verdict::KnownKey,
+            None if record.has_key() && self.window.get(&record.request.scope).is_some() => return Verdict::KnownKey,
             _ => {}
         }
         let version = self.entities.peek(&record.key).map(|resident| resident.version);

@@ -10,6 +10,7 @@ pub mod decide;
 pub mod entities;
 pub mod errand;
 pub mod executor;
+pub mod extensions;
 mod front;
 pub mod group;
 pub mod hand_off;
@@ -84,8 +85,6 @@ pub struct Shard {
     oldest_use: AtomicU64,
     /// True if the disks of its nodes are too full for commands.
     lacks_room: AtomicBool,
-    /// True if all of its replicas can read records with an agenda.
-    may_send: AtomicBool,
     /// See [`refold`].
     outdated_kinds: Mutex<BTreeSet<String>>,
     refolding: tokio::sync::Mutex<()>,
@@ -130,7 +129,6 @@ impl Shard {
             reported_keys: AtomicUsize::new(0),
             oldest_use: AtomicU64::new(u64::MAX),
             lacks_room: AtomicBool::new(false),
-            may_send: AtomicBool::new(true),
             outdated_kinds: Mutex::default(),
             refolding: tokio::sync::Mutex::default(),
             agenda_changed: Notify::new(),
@@ -171,22 +169,13 @@ impl Shard {
     }
 
     /// True if the node remembers as many idempotency keys as it may.
-    pub(super) fn is_full_of_keys(&self) -> bool {
+    pub fn is_full_of_keys(&self) -> bool {
         self.residency.is_full_of_keys()
     }
 
     /// True if the disks of the shard's nodes are too full for commands.
     pub fn lacks_room(&self) -> bool {
         self.lacks_room.load(Ordering::Relaxed)
-    }
-
-    /// True if all of its replicas can read records with an agenda.
-    pub(super) fn may_send(&self) -> bool {
-        self.may_send.load(Ordering::Relaxed)
-    }
-
-    pub fn set_may_send(&self, may_send: bool) {
-        self.may_send.store(may_send, Ordering::Relaxed);
     }
 
     pub fn set_lacks_room(&self, lacks_room: bool) {

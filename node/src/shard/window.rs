@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 
-use crate::record::{KeyOrigin, Scope};
+use super::extensions::Extensions;
+use crate::record::{AgendaChange, KeyOrigin, Scope};
 use crate::store::{Lane, OutcomeIndexRow, RowBounds};
 
 /// Retention of outcomes under a client's key, in microseconds, unless the record says another one.
@@ -34,6 +35,7 @@ pub struct RowId {
 pub struct Window {
     rows: HashMap<Scope, RowId>,
     lanes: [VecDeque<Expiry>; 2],
+    pub(super) extensions: Extensions,
 }
 
 #[derive(Debug)]
@@ -46,7 +48,7 @@ struct Expiry {
 
 pub fn lane_of(origin: KeyOrigin) -> Lane {
     match origin {
-        KeyOrigin::Gateway { .. } => Lane::Gateway,
+        KeyOrigin::Gateway { .. } | KeyOrigin::Internal => Lane::Gateway,
         KeyOrigin::Client | KeyOrigin::ClientFor { .. } => Lane::Client,
     }
 }
@@ -58,6 +60,7 @@ pub fn expires_micros(origin: KeyOrigin, time_micros: u64) -> u64 {
         KeyOrigin::Gateway { created_micros } => time_micros.max(created_micros).saturating_add(GATEWAY_KEY_MICROS),
         KeyOrigin::Client => time_micros.saturating_add(CLIENT_KEY_MICROS),
         KeyOrigin::ClientFor { micros } => time_micros.saturating_add(micros),
+        KeyOrigin::Internal => time_micros,
     }
 }
 
@@ -93,8 +96,30 @@ impl Window {
 
     /// Number of keys that [`Self::expire`] would leave at this time.
     pub fn len_at(&self, time_micros: u64) -> usize {
-        let left = |lane: &VecDeque<Expiry>| lane.len() - lane.partition_point(|e| e.expires_micros <= time_micros);
-        self.lanes.iter().map(left).sum()
+        self.lanes.iter().map(|lane| lane.len() - self.expired(lane, time_micros)).sum()
+    }
+
+    /// Number of rows at the front of `lane` that have expired at this time.
+    fn expired(&self, lane: &VecDeque<Expiry>, time_micros: u64) -> usize {
+        let mut count = 0;
+        // Each turn takes the rows that have the same extension.
+        while let Some(first) = lane.get(count) {
+            let (extension, next_row) = self.extensions.of(first.row);
+            let has_expired = |expiry: &Expiry| expiry.expires_micros.saturating_add(extension) <= time_micros;
+            if !has_expired(first) {
+                break;
+            }
+            count = lane.partition_point(|expiry| expiry.row < next_row && has_expired(expiry));
+        }
+        count
+    }
+
+    /// Keeps all present keys longer by `micros`. `index` is that of the entry that says so. Returns the row that stores this,
+    /// unless there are no keys.
+    pub fn extend(&mut self, index: u64, micros: u64) -> Option<AgendaChange> {
+        let oldest_row = self.lanes.iter().filter_map(|lane| Some(lane.front()?.row)).min()?;
+        self.extensions.add(RowId::new(Lane::Client, index, 0).row, micros, oldest_row);
+        Some(self.extensions.row())
     }
 
     /// Rows must come in log order within their lane.
@@ -121,7 +146,8 @@ impl Window {
 
     fn expire_lane(&mut self, lane: Lane, time_micros: u64) -> u64 {
         let mut bound = 0;
-        while let Some(expiry) = self.lanes[lane as usize].pop_front_if(|e| e.expires_micros <= time_micros) {
+        let expired = self.expired(&self.lanes[lane as usize], time_micros);
+        for expiry in self.lanes[lane as usize].drain(..expired) {
             self.rows.remove(&expiry.scope);
             bound = expiry.row + 1;
         }
@@ -166,6 +192,23 @@ mod tests {
             assert_eq!(window.len_at(time), left);
             window.expire(time);
             assert_eq!(window.len(), left);
+        }
+    }
+
+    #[test]
+    fn keys_from_before_a_gap_are_kept_longer_by_it() {
+        let mut window = Window::default();
+        assert_eq!(window.extend(0, 500), None, "there is nothing to extend");
+        window.insert(RowId::new(Lane::Client, 1, 0), Scope([1; 16]), 100);
+        window.extend(2, 1000).unwrap();
+        window.insert(RowId::new(Lane::Client, 2, 0), Scope([2; 16]), 1150);
+        window.extend(3, 20).unwrap();
+        window.insert(RowId::new(Lane::Client, 3, 0), Scope([3; 16]), 1200);
+        let times = [(1119, 3), (1120, 2), (1169, 2), (1170, 1), (1199, 1), (1200, 0)];
+        assert_eq!(times.map(|(time, _)| (time, window.len_at(time))), times);
+        for (time, left) in times {
+            window.expire(time);
+            assert_eq!(window.len(), left, "at {time}");
         }
     }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::NodeId;
 use berth_shared::peer::client::Config;
 use berth_shared::peer::{CallError, Class, Client, Identity, NotSent};
@@ -31,6 +32,7 @@ pub struct Peers {
 struct Shared {
     seams: Seams,
     identity: Identity,
+    committed: Option<Committed>,
     /// Bounded by the members of the cluster.
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
 }
@@ -47,7 +49,12 @@ struct Peer {
 impl Peers {
     /// `identity` is presented to other nodes in the greeting.
     pub fn new(seams: Seams, identity: Identity) -> Self {
-        Self { shared: Arc::new(Shared { seams, identity, peers: RwLock::default() }) }
+        Self::refusing_older(seams, identity, None)
+    }
+
+    /// Like [`Self::new`], and keeps no connection to a node that does not support the `committed` version.
+    pub fn refusing_older(seams: Seams, identity: Identity, committed: Option<Committed>) -> Self {
+        Self { shared: Arc::new(Shared { seams, identity, committed, peers: RwLock::default() }) }
     }
 
     /// Sets the address of `node` as a plan or a group's membership has it, unless one is known already, which is newer.
@@ -126,10 +133,10 @@ impl Peers {
         self.peer(node).is_some_and(|peer| peer.stands(&peer.control))
     }
 
-    /// True if `node` speaks this version of the protocol, or its version is not known.
-    pub fn may_understand(&self, node: NodeId, version: u16) -> bool {
-        let identity = self.peer(node).and_then(|peer| peer.control.peer());
-        identity.is_none_or(|identity| identity.versions.newest >= version)
+    /// The newest version that both `node` and this one support; `None` without a control connection.
+    pub fn version(&self, node: NodeId) -> Option<ClusterVersion> {
+        let identity = self.peer(node)?.control.peer()?;
+        (identity.node == Some(node)).then(|| identity.versions.supported())
     }
 
     /// The nodes with an established control connection, ascending.
@@ -182,7 +189,8 @@ impl Peers {
 impl Shared {
     fn client(&self, address: &str, class: Class) -> Client {
         let (seams, identity) = (self.seams.clone(), self.identity.clone());
-        Client::new(seams, config(class), address.to_owned(), class, identity, None)
+        let config = Config { committed: self.committed.clone(), ..config(class) };
+        Client::new(seams, config, address.to_owned(), class, identity, None)
     }
 
     /// Connections other than control are created on first use, or by [`Peers::prepare`].

@@ -1,7 +1,7 @@
 //! Requests between nodes, encoded with postcard. They share the protocol with gateways' requests; the peer's role
 //! distinguishes them. The type of each answer is named beside its request.
 //!
-//! A change to these types changes the wire format: raise [`berth_shared::peer::PROTOCOL_VERSION`].
+//! A change to these types changes the wire format: it needs a new [`berth_shared::cluster_version::ClusterVersion`].
 
 use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::report::Member;
@@ -39,10 +39,20 @@ pub enum NodeRequest<'a> {
     /// Return what operators should know of the node, as a list of texts.
     Notices,
     /// Give these messages to the entities of a shard that the node owns. Answered with an `Option` of
-    /// [`crate::shard::courier::Arrived`].
+    /// [`crate::shard::courier::Arrived`]. Used with nodes of version 7 only, because it has no incarnation fence.
     Deliver(Delivery),
     /// Return the node's wall clock, in microseconds since 1970.
     Clock,
+    // The requests below exist since version 8.
+    /// Answered with [`berth_shared::cluster_version::VersionReport`].
+    Version,
+    /// Like `Deliver`, from the owner of the sending shard in `term`. Answered with an `Option` of the receiving owner's term and
+    /// [`crate::shard::courier::Arrived`].
+    DeliverInTerm { term: Term, delivery: Delivery },
+    /// Return the node's wall clock, and an `Option` of the time on which it has agreed with other nodes.
+    Clocks,
+    /// Return a term of the latest incarnation of `shard` that the node knows.
+    Incarnation { shard: ShardId },
 }
 
 /// Bootstrap request; see [`crate::cluster::bootstrap`].

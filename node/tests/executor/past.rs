@@ -153,7 +153,7 @@ async fn pass_time(stage: &Stage, time_micros: u64) -> Pending {
         request: RequestKey {
             scope: Scope::new("", &key, &format!("pass {time_micros}")),
             fingerprint: Fingerprint::new("", b"", b""),
-            origin: KeyOrigin::Gateway { created_micros: 0 },
+            origin: KeyOrigin::Internal,
         },
         other_scope: None,
         request_id: RequestId(u128::from(time_micros)),

@@ -175,6 +175,32 @@ async fn a_node_that_remembers_too_many_keys_refuses_until_some_expire() {
     assert_eq!(stage.run(ask("1")).await, Answered::counted(5, 5), "it is forgotten, and runs anew");
 }
 
+/// A new owner cannot know how much time has passed since the last record, and extends all keys by that time.
+#[tokio::test(start_paused = true)]
+async fn a_change_of_owner_keeps_keys_an_hour_longer_at_most() {
+    let stage = Stage::leading().await;
+    let lifetime = KeyOrigin::ClientFor { micros: 4 * 3600 * 1_000_000 };
+    let ask = || Ask::increment("a").key("k").origin(lifetime);
+    let pass_minutes = async |minutes| {
+        for _ in 0..minutes {
+            stage.seams.spawner.sleep(Duration::from_mins(1)).await;
+            stage.apply_all().await;
+        }
+        stage.run(Ask::increment("other")).await;
+    };
+    stage.run(ask()).await;
+    for _ in 0..210 {
+        stage.seams.spawner.sleep(Duration::from_mins(1)).await;
+        stage.apply_all().await;
+    }
+    stage.step_down().await;
+    stage.lead(crate::scripted::TERM + 1).await;
+    pass_minutes(31).await;
+    assert_eq!(stage.run(ask()).await, Answered::counted(1, 1).replay());
+    pass_minutes(60).await;
+    assert_eq!(stage.run(ask()).await, Answered::counted(2, 2));
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_idle_shard_gives_back_the_memory_of_expired_keys() {
     let stage = Stage::leading().await;
@@ -187,9 +213,9 @@ async fn an_idle_shard_gives_back_the_memory_of_expired_keys() {
         stage.seams.spawner.sleep(Duration::from_secs(61)).await;
         stage.apply_all().await;
     }
-    assert_eq!(keys(), 1, "that of the record which let time pass");
+    assert_eq!(keys(), 0);
     stage.seams.spawner.sleep(Duration::from_secs(200)).await;
-    assert_eq!(stage.held_records(), 0, "one key is not worth another record");
+    assert_eq!(stage.held_records(), 0, "nothing is left to expire");
     assert_eq!(stage.run(Ask::increment("a")).await, Answered::counted(1101, 1101));
 }
 

@@ -7,6 +7,8 @@ use berth_node::entity::{Context, Decision, Due, Entity, Message, Registry, Time
 use berth_node::record::{AgendaChange, Delivery, MessageNumber};
 use berth_node::shard::agenda::{self, Rows};
 use berth_node::shard::courier::{self, Arrived, Courier, Outlet};
+use berth_node::shard::executor;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use futures_util::future::BoxFuture;
@@ -217,4 +219,22 @@ async fn an_earlier_timer_wakes_the_courier() {
     hold(&stage, "soon", r#"{"seconds":1}"#).await;
     pass(&stage, Duration::from_millis(1100)).await;
     assert_eq!(expired(&stage, "soon").await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn timers_take_no_key_once_the_cluster_version_allows_it() {
+    for (version, keys, layout) in [(7, 2, 4), (8, 1, 5)] {
+        let version = Committed::new(ClusterVersion(version));
+        let executor = executor::Config { version, window_keys_max: 1, ..Options::default().executor };
+        let registry = Registry::new().add(Seat).unwrap();
+        let stage = Stage::leading_with(Options { executor, registry, ..Options::default() }).await;
+        hold(&stage, "a", r#"{"seconds":1}"#).await;
+        let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: Arc::new(Nowhere) };
+        stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+        stage.seams.spawner.sleep(Duration::from_secs(2)).await;
+        let held = stage.take();
+        assert_eq!(held.batch.bytes()[0], layout, "release 0.1.0 reads layouts up to 4");
+        stage.apply_held_in(crate::scripted::TERM, held).await;
+        assert_eq!((expired(&stage, "a").await, stage.shard.machine().window.len()), (1, keys));
+    }
 }

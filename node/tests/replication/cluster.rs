@@ -195,8 +195,7 @@ impl Cluster {
         let group = groups.start(shard.clone(), journal.clone(), voters, first_owner).await.unwrap();
         let metrics = Metrics::new(&[]).unwrap();
         let records = Batches::new(&metrics);
-        let config =
-            executor::Config { mailbox_max: 4096, batches_in_flight_max: 4, window_keys_max: 100_000, shards: 1 };
+        let config = executor::Config::standalone(4096, 100_000);
         let executor::Handle { mailbox, pause, .. } =
             Executor::start(config, shard.clone(), group.clone(), records, seams.clone());
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry };

@@ -15,7 +15,7 @@ impl Cluster {
         let (journal, store) = open_files(self.disk(place), &seams).await.unwrap();
         let survivor = recovery::survivor(&journal, &store, SHARD).await.unwrap();
         let recovered =
-            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last).await.unwrap();
+            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, 0).await.unwrap();
         assert_eq!(recovered.survivor, survivor);
         assert_eq!(journal.log_state(SHARD).last, Some(recovered.last));
         // As if the node were killed right afterwards.
@@ -116,11 +116,11 @@ async fn only_what_was_confirmed_is_recovered() {
     let Survivor { last, .. } = recovery::survivor(&journal, &store, SHARD).await.unwrap();
     let before = (journal.log_state(SHARD), journal.vote(SHARD));
     let confirmed = LogId { index: last.index - 1, ..last };
-    let refused = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, ""), confirmed).await;
+    let refused = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, ""), confirmed, 0).await;
     assert!(matches!(refused, Err(Error::Changed { found, .. }) if found == last), "{refused:?}");
     let other = berth_shared::ids::ShardId(9);
     assert!(matches!(recovery::survivor(&journal, &store, other).await, Err(Error::Absent(_))));
-    let absent = recovery::recover(&journal, &store, other, (ReplicaId(9), id, ""), last).await;
+    let absent = recovery::recover(&journal, &store, other, (ReplicaId(9), id, ""), last, 0).await;
     assert!(matches!(absent, Err(Error::Absent(_))), "{absent:?}");
     assert_eq!((journal.log_state(SHARD), journal.vote(SHARD)), before);
     assert_eq!(journal.shards(), [SHARD]);
@@ -141,7 +141,8 @@ async fn a_recovery_that_is_cut_short_leaves_the_replica_as_it_was_or_recovered(
         let survivor = recovery::survivor(&journal, &store, SHARD).await.unwrap();
         let vote = journal.vote(SHARD);
         disk.cut_power_after(operations);
-        let recovered = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last).await;
+        let recovered =
+            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, 0).await;
         let is_over = recovered.is_ok() && !disk.power_is_off();
         let disk = disk.power_cut(seeds.next().unwrap());
 

@@ -126,8 +126,8 @@ impl Caller {
     }
 
     /// Calls the node as a gateway that speaks only `version` of the protocol.
-    pub fn of_version(seams: &Seams, shards: u16, version: u16) -> Self {
-        Self::connect(seams, ADDRESS, shards, None, peer::Versions { oldest: version, newest: version })
+    pub fn of_version(seams: &Seams, address: &str, shards: u16, version: u16) -> Self {
+        Self::connect(seams, address, shards, None, peer::Versions { oldest: version, newest: version })
     }
 
     fn connect(

@@ -226,8 +226,7 @@ pub(crate) struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let executor =
-            executor::Config { mailbox_max: 4096, batches_in_flight_max: 4, window_keys_max: 100_000, shards: 1 };
+        let executor = executor::Config::standalone(4096, 100_000);
         Self { executor, resident_bytes_max: 256 << 20, keys_bytes_max: usize::MAX, registry: Registry::built_in() }
     }
 }

@@ -19,6 +19,7 @@ use super::handshake::{self, Refusal};
 use super::outbox::Outbox;
 use super::reconnecting::Reconnecting;
 use super::{Class, Identity};
+use crate::cluster_version::Committed;
 use crate::ids::ClusterId;
 use crate::seam::{BootInstant, Seams};
 
@@ -45,6 +46,8 @@ pub struct Config {
     pub ping_after: Duration,
     /// A peer that sends nothing for this long is disconnected. It is longer than `ping_after`.
     pub silence_max: Duration,
+    /// If set, a peer that does not support this version is refused.
+    pub committed: Option<Committed>,
 }
 
 impl Default for Config {
@@ -60,6 +63,7 @@ impl Default for Config {
             backoff_max: Duration::from_secs(2),
             ping_after: Duration::from_secs(2),
             silence_max: Duration::from_secs(6),
+            committed: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::frame::{self, Frame, Header};
 use super::outbox::{Outbox, Pile, SLICES_MAX};
+use crate::cluster_version::{ClusterVersion, Committed};
 use crate::seam::network::Stream;
 use crate::seam::{BootInstant, Seams};
 
@@ -60,6 +61,8 @@ pub(super) enum Ended {
     Drained,
     #[error("the peer shuts down")]
     Goodbye,
+    #[error("the cluster has committed a version that the peer does not support")]
+    Outdated,
 }
 
 pub(super) struct Connection<S> {
@@ -103,6 +106,21 @@ impl<S: Side> Connection<S> {
             pinged: false,
             is_gathering: false,
             timer: None,
+        }
+    }
+
+    /// Like [`Self::run`], and also ends when the cluster commits a version above `supported`, the peer's.
+    pub(super) async fn run_while_supported(
+        &mut self,
+        committed: Option<&Committed>,
+        supported: ClusterVersion,
+    ) -> Ended {
+        // No version above the newest is committed while this program is a member, so most connections need not watch.
+        let Some(committed) = committed.filter(|_| supported < ClusterVersion::NEWEST) else { return self.run().await };
+        tokio::select! {
+            biased;
+            () = committed.exceeds(supported) => Ended::Outdated,
+            ended = self.run() => ended,
         }
     }
 

@@ -77,7 +77,8 @@ fn greeting(data: &[u8]) {
             credential,
             versions: Versions::default(),
         };
-        let served = handshake::server(&mut stream(), &ours, FRAME_BYTES_MAX, true, &random).now_or_never();
+        let served =
+            handshake::server(&mut stream(), &ours, FRAME_BYTES_MAX, handshake::Admits::ALL, &random).now_or_never();
         let called = handshake::client(&mut stream(), &ours, Class::Data, FRAME_BYTES_MAX, &random).now_or_never();
         for greeted in [served, called].map(|end| end.expect("the stream never waits")) {
             assert!(greeted.is_err() || !is_secret, "nobody has proven to have the secret");

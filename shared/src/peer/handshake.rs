@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::proof::{NONCE_BYTES, Nonce, Proofs};
 use super::{Class, Identity, Role, Versions};
+use crate::cluster_version::{ClusterVersion, Committed};
 use crate::ids::ClusterId;
 use crate::seam::Random;
 use crate::seam::network::Stream;
@@ -54,6 +55,25 @@ pub(super) struct Peer {
     pub(super) frame_bytes_max: usize,
 }
 
+/// The peers that a server lets in, beyond the checks of its identity.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Admits<'a> {
+    /// If false, a gateway gets no answer.
+    pub(super) gateways: bool,
+    pub(super) committed: Option<&'a Committed>,
+}
+
+impl<'a> Admits<'a> {
+    #[cfg(any(test, fuzzing))]
+    pub(super) const ALL: Self = Self { gateways: true, committed: None };
+
+    /// The version that `peer` must support. A node that is still looking for its cluster need not: it might found a second one
+    /// if it could not see this one. It is refused once it has joined.
+    pub(super) fn committed_for(self, peer: &Identity) -> Option<&'a Committed> {
+        self.committed.filter(|_| peer.role != Role::Node || peer.cluster.is_some_and(ClusterId::is_founded))
+    }
+}
+
 /// Reason for refusing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -68,6 +88,8 @@ pub enum RefusalCode {
     TooManyConnections = 4,
     /// The greeting is invalid.
     Greeting = 5,
+    /// One side is older than the version that the cluster has committed.
+    Outdated = 6,
     /// A reason that this version does not know.
     Other = 255,
 }
@@ -125,16 +147,15 @@ pub(super) async fn client(
     judge(ours, version, greeting).map_err(Error::Refused)
 }
 
-/// Server side: checks the greeting, and answers it with a welcome or with a refusal. Without `gateways`, one of those gets no
-/// answer.
+/// Server side: checks the greeting, and answers it with a welcome or with a refusal.
 pub(super) async fn server(
     stream: &mut Stream,
     ours: &Identity,
     frame_bytes_max: usize,
-    gateways: bool,
+    admits: Admits<'_>,
     random: &dyn Random,
 ) -> Result<Peer, Error> {
-    match serve(stream, ours, frame_bytes_max, gateways, random).await {
+    match serve(stream, ours, frame_bytes_max, admits, random).await {
         Err(Error::Refused(refusal)) if !refusal.by_peer => {
             refuse(stream, ours.versions, &refusal).await?;
             Err(refusal.into())
@@ -147,7 +168,7 @@ async fn serve(
     stream: &mut Stream,
     ours: &Identity,
     frame_bytes_max: usize,
-    gateways: bool,
+    admits: Admits<'_>,
     random: &dyn Random,
 ) -> Result<Peer, Error> {
     let asked = read(stream, ours.versions).await?;
@@ -158,7 +179,8 @@ async fn serve(
         (Some(_), Some(_)) | (None, None) => {}
     }
     let peer = judge(ours, version, greeting)?;
-    if !gateways && peer.identity.role == Role::Gateway {
+    check_version(admits.committed_for(&peer.identity), peer.identity.versions.supported())?;
+    if !admits.gateways && peer.identity.role == Role::Gateway {
         return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "this node does not serve gateways yet").into());
     }
     let nonce = ours.credential.is_some().then(|| make_nonce(random));
@@ -214,6 +236,14 @@ fn judge(ours: &Identity, version: u16, theirs: Greeting) -> Result<Peer, Refusa
     identity.versions = Versions::only(version);
     of_one_cluster(ours.cluster, identity.cluster)?;
     Ok(Peer { identity: Arc::new(identity), class, frame_bytes_max: frame_bytes_max as usize })
+}
+
+/// Refuses a peer that supports less than the version that the cluster has committed.
+pub(super) fn check_version(committed: Option<&Committed>, supported: ClusterVersion) -> Result<(), Refusal> {
+    match committed.map(Committed::get).filter(|committed| *committed > supported) {
+        Some(committed) => Err(Refusal::ours(RefusalCode::Outdated, committed.refusal(supported))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses a peer of another cluster. A side that does not know its cluster yet is accepted.
@@ -298,6 +328,7 @@ fn code(status: u8) -> RefusalCode {
         3 => RefusalCode::Credential,
         4 => RefusalCode::TooManyConnections,
         5 => RefusalCode::Greeting,
+        6 => RefusalCode::Outdated,
         _ => RefusalCode::Other,
     }
 }

@@ -15,9 +15,8 @@
 //! | 2 + n | body, n ≤ 4096: in a welcome the identity (postcard, in this protocol version), in a refusal one line of UTF-8 |
 //!
 //! A client greets in its newest version. A server that speaks it answers in it. Otherwise the server refuses, and the client
-//! greets again in the server's newest version, if it speaks that. A program speaks its own version and the one before
-//! ([`Versions`]). The encoding of *replicated* data changes one release after programs can read the new one, because a new
-//! leader replicates to members of the release before.
+//! greets again in the server's newest version, if it speaks that. Nodes refuse a peer whose version is lower than the one
+//! that their cluster has committed, and close its connections ([`crate::cluster_version`]).
 //!
 //! A welcome ends with 0, or with 1 and a nonce of 32 random bytes if its sender has a shared secret. If both sides have one,
 //! each then proves it, the client first: it sends the same prefix again, with 0 and a body of 32 bytes (`proof.rs`). A server

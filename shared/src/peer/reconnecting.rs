@@ -107,7 +107,12 @@ impl Reconnecting {
         let identity = Identity { cluster: self.shared.state.lock().cluster, ..self.identity.clone() };
         let greeting = handshake::client(&mut stream, &identity, self.class, config.frame_bytes_max, &*seams.random);
         match seams.spawner.timeout(config.handshake_timeout, greeting).await {
-            Some(Ok(peer)) => Ok((stream, peer)),
+            Some(Ok(peer)) => {
+                match handshake::check_version(config.committed.as_ref(), peer.identity.versions.supported()) {
+                    Ok(()) => Ok((stream, peer)),
+                    Err(refusal) => Err(NotSent::Refused(Arc::new(refusal))),
+                }
+            }
             Some(Err(handshake::Error::Refused(refusal))) => Err(NotSent::Refused(Arc::new(refusal))),
             Some(Err(error)) => Err(unreachable(error.to_string())),
             None => Err(unreachable("the peer's greeting did not come in time".to_owned())),
@@ -125,7 +130,7 @@ impl Reconnecting {
         let patience = Patience { ping_after: config.ping_after, silence_max: config.silence_max };
         let side = Asking { shared: &self.shared, pushes: self.pushes.as_ref(), woken: Vec::new(), pushed: Vec::new() };
         let mut connection = Connection::new(side, stream, seams, patience, config.frame_bytes_max);
-        let ended = connection.run().await;
+        let ended = connection.run_while_supported(config.committed.as_ref(), peer.identity.versions.supported()).await;
         let written = connection.written();
         let mut woken = Vec::new();
         {

@@ -15,9 +15,10 @@ use tokio_util::task::TaskTracker;
 
 use super::connection::{Connection, Ended, Patience, Side};
 use super::frame::{CorrelationId, Decline, Frame, Header, OVERHEAD_BYTES_MAX};
-use super::handshake::{self, Peer, Refusal, RefusalCode};
+use super::handshake::{self, Admits, Peer, Refusal, RefusalCode};
 use super::outbox::Outbox;
 use super::{Class, Identity, Role};
+use crate::cluster_version::Committed;
 use crate::seam::network::{Listener, Stream};
 use crate::seam::{BootInstant, Seams};
 
@@ -42,6 +43,8 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// False closes the connections of gateways in their handshake.
     pub gateways: bool,
+    /// If set, a peer that does not support this version is refused.
+    pub committed: Option<Committed>,
 }
 
 impl Default for Config {
@@ -56,6 +59,7 @@ impl Default for Config {
             silence_max: Duration::from_secs(6),
             drain_timeout: Duration::from_secs(5),
             gateways: true,
+            committed: None,
         }
     }
 }
@@ -112,8 +116,8 @@ struct Link {
     queued_bytes_max: usize,
     /// Maximum size of a payload that the peer reads.
     payload_bytes_max: usize,
-    /// Protocol version of the connection.
-    version: u16,
+    /// The peer's end of the connection, `host:port`.
+    address: String,
 }
 
 struct LinkState {
@@ -136,11 +140,6 @@ impl Reply {
             tracing::error!(bytes = payload.len(), "an answer exceeds the caller's limit");
             self.link.answer(self.id, &Header::abandoned(self.id), Bytes::new());
         }
-    }
-
-    /// Protocol version that the caller reads.
-    pub fn version(&self) -> u16 {
-        self.link.version
     }
 
     /// Token that is cancelled when the caller gives up or its connection ends, for answers that take long. Must be taken
@@ -182,6 +181,11 @@ impl PushSender {
         true
     }
 
+    /// The peer's host, without the port, which differs for each connection.
+    pub fn host(&self) -> &str {
+        host_of(&self.link.address)
+    }
+
     pub fn is_closed(&self) -> bool {
         self.link.state.lock().outbox.is_closed()
     }
@@ -209,6 +213,10 @@ impl LinkState {
         self.outbox.append(header, payload);
         self.outbox.take_waker()
     }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 fn wake(waker: Option<Waker>) {
@@ -306,6 +314,10 @@ struct Server {
 }
 
 impl Server {
+    fn admits(&self) -> Admits<'_> {
+        Admits { gateways: self.config.gateways, committed: self.config.committed.as_ref() }
+    }
+
     async fn turn_away(&self, mut stream: Stream, address: &str) {
         let line = format!("there are {} connections already", self.config.connections_max);
         let refusal = Refusal::ours(RefusalCode::TooManyConnections, line);
@@ -319,8 +331,9 @@ impl Server {
     }
 
     async fn connection(self: Arc<Self>, mut stream: Stream, address: String) {
-        let Config { frame_bytes_max, gateways, .. } = self.config;
-        let greeting = handshake::server(&mut stream, &self.identity, frame_bytes_max, gateways, &*self.seams.random);
+        let Config { frame_bytes_max, .. } = self.config;
+        let greeting =
+            handshake::server(&mut stream, &self.identity, frame_bytes_max, self.admits(), &*self.seams.random);
         let greeting = self.seams.spawner.timeout(self.config.handshake_timeout, greeting);
         match self.shutdown.run_until_cancelled(greeting).await {
             Some(Some(Ok(peer))) => match self.seams.consensus.filter(|_| peer.identity.role == Role::Node) {
@@ -346,7 +359,7 @@ impl Server {
     /// Logs a warning for a refused peer, and not one for each of its attempts.
     fn tell(&self, address: &str, refusal: &Refusal) {
         // The port differs with each attempt.
-        let machine = address.rsplit_once(':').map_or(address, |(machine, _)| machine);
+        let machine = host_of(address);
         if self.is_news(format!("{machine} {refusal}")) {
             tracing::warn!(address, "{refusal}");
         } else {
@@ -372,15 +385,21 @@ impl Server {
         let Config { frame_bytes_max, in_flight_max, queued_bytes_max, .. } = self.config;
         let state = LinkState { outbox: Outbox::default(), in_flight: 0, watched: BTreeMap::new(), draining: false };
         let payload_bytes_max = peer.frame_bytes_max.min(u32::MAX as usize).saturating_sub(OVERHEAD_BYTES_MAX);
-        let version = peer.identity.versions.newest;
-        let link = Arc::new(Link { state: Mutex::new(state), queued_bytes_max, payload_bytes_max, version });
+        let (committed, supported) = (self.admits().committed_for(&peer.identity), peer.identity.versions.supported());
+        let link = Arc::new(Link {
+            state: Mutex::new(state),
+            queued_bytes_max,
+            payload_bytes_max,
+            address: address.to_owned(),
+        });
         let _closes_in_any_case = Closing(&link);
         tracing::info!(address, peer = ?peer.identity, class = ?peer.class, "peer connected");
         self.handler.connected(&peer.identity, peer.class, PushSender { link: link.clone() });
         let patience = Patience { ping_after: self.config.ping_after, silence_max: self.config.silence_max };
         let side = Answering { link: &link, peer: peer.identity, handler: &*self.handler, in_flight_max };
         let mut connection = Connection::new(side, stream, &self.seams, patience, frame_bytes_max);
-        let ended = match self.shutdown.run_until_cancelled(connection.run()).await {
+        let ended = match self.shutdown.run_until_cancelled(connection.run_while_supported(committed, supported)).await
+        {
             Some(ended) => Some(ended),
             None => {
                 link.state.lock().draining = true;

@@ -125,7 +125,7 @@ impl ByHand {
 
     async fn accept(&mut self) -> Stream {
         let (mut stream, _) = self.0.accept().await.unwrap();
-        handshake::server(&mut stream, &identity(), 1 << 20, true, &SystemRandom).await.unwrap();
+        handshake::server(&mut stream, &identity(), 1 << 20, handshake::Admits::ALL, &SystemRandom).await.unwrap();
         stream
     }
 }
@@ -503,5 +503,27 @@ proptest! {
             seams.spawner.sleep(Duration::from_secs(3)).await;
             assert_eq!(client.call("y".into(), in_seconds(&seams, 5)).await, Ok("y".into()));
         });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn either_side_closes_a_connection_that_the_committed_version_outgrows() {
+    use crate::cluster_version::{ClusterVersion, Committed};
+    for server_knows in [true, false] {
+        let (seams, committed) = (Seams::simulated(12), Committed::new(ClusterVersion(7)));
+        let older = Identity { versions: Versions::only(7), ..identity() };
+        let newer = Identity { versions: Versions { oldest: 7, newest: 8 }, ..identity() };
+        let (server_is, client_is) = if server_knows { (newer, older) } else { (older, newer) };
+        let config = server::Config { committed: server_knows.then(|| committed.clone()), ..server::Config::default() };
+        let _server = start(&seams, config, server_is, Arc::new(Echo)).await;
+        let config =
+            client::Config { committed: (!server_knows).then(|| committed.clone()), ..client::Config::default() };
+        let client = Client::new(seams.clone(), config, ADDRESS.to_owned(), Class::Data, client_is, None);
+        assert_eq!(client.call("x".into(), in_seconds(&seams, 5)).await, Ok("x".into()));
+        committed.raise(ClusterVersion(8));
+        seams.spawner.sleep(Duration::from_secs(3)).await;
+        let refused = client.call("x".into(), in_seconds(&seams, 5)).await;
+        let Err(CallError::NotSent(NotSent::Refused(refusal))) = refused else { panic!("{refused:?}") };
+        assert_eq!((refusal.code, refusal.by_peer), (RefusalCode::Outdated, server_knows));
     }
 }

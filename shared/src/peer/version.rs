@@ -1,12 +1,15 @@
-//! Versions of the peer protocol. A program speaks its own version and at least the previous one, so that a cluster can be upgraded one
-//! release at a time without downtime. A connection keeps one version for its lifetime.
+//! Versions of the peer protocol, which have the numbers of the cluster versions ([`crate::cluster_version`]). A program speaks
+//! every version since release 0.1.0, so that a cluster can be updated from any release without downtime. A connection keeps one
+//! version for its lifetime.
 
 use std::fmt;
 
-/// Newest version that this program speaks. Raised with every change of the wire format.
-pub const PROTOCOL_VERSION: u16 = 7;
-/// Oldest version that this program speaks. It is lower than [`PROTOCOL_VERSION`]; version 5 was the first to negotiate.
-const OLDEST_VERSION: u16 = 5;
+use crate::cluster_version::ClusterVersion;
+
+/// Newest version that this program speaks.
+pub const PROTOCOL_VERSION: u16 = ClusterVersion::NEWEST.0;
+/// Oldest version that this program speaks.
+const OLDEST_VERSION: u16 = ClusterVersion::FIRST.0;
 
 /// The versions that a program speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +25,11 @@ impl Default for Versions {
 }
 
 impl Versions {
+    /// The newest cluster version that the program supports. For a peer, it is the newest that both sides support.
+    pub fn supported(self) -> ClusterVersion {
+        ClusterVersion(self.newest)
+    }
+
     pub(super) fn only(version: u16) -> Self {
         Self { oldest: version, newest: version }
     }

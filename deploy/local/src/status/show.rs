@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use berth_shared::cluster_version::VersionView;
 use berth_shared::cluster_view::{GroupView, MemberView, MoveView};
 use berth_shared::ids::NodeId;
 use berth_shared::report::{Load, NodeState};
@@ -86,7 +87,17 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
     let members = seen.cluster.members.len();
     let epoch = seen.cluster.plan_epoch;
     let numbers = format!("{members} members, {shards} shards, plan {epoch}");
-    line(out, &format!("{}: {numbers}", style.paint(Colour::Bold, &name)));
+    let version = seen.cluster.version.as_ref();
+    let committed = version.map(|version| format!(", cluster version {}", version.committed)).unwrap_or_default();
+    line(out, &format!("{}: {numbers}{committed}", style.paint(Colour::Bold, &name)));
+    // Not among what the cluster waits for: operators wait for that list to be empty between the steps of an update.
+    if let Some(VersionView { newest, waits_for, .. }) = version.filter(|version| version.committed < version.newest) {
+        let when = match waits_for.is_empty() {
+            true => "all nodes have answered for 10 s".to_owned(),
+            false => format!("these are updated: {}", waits_for.join(", ")),
+        };
+        line(out, &format!("The update can still be reversed. Version {newest} is committed once {when}."));
+    }
     line(out, "");
 }
 

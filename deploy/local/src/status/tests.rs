@@ -42,6 +42,7 @@ fn settled() -> Seen {
     let replicas = [[1, 2, 3], [2, 3, 1], [3, 1, 2]];
     let shards = (0..).zip(&replicas).map(|(shard, replicas)| ShardView { shard, group: group(replicas) }).collect();
     let cluster = ClusterView {
+        version: None,
         cluster: Some(ClusterId(7)),
         plan_epoch: 8,
         members: (1..=3).map(|node| member(node, NodeState::Ready)).collect(),
@@ -68,6 +69,18 @@ fn changing() -> Seen {
     seen.shards.shards[1].group.learners = vec![NodeId(4)];
     seen.cluster.system.as_mut().unwrap().moving = Some(moving("remove-voter", 1, 0));
     seen
+}
+
+#[test]
+fn the_cluster_version_is_shown_with_what_holds_it_back() {
+    use berth_shared::cluster_version::{ClusterVersion, VersionView};
+    let mut seen = settled();
+    let waits_for = vec!["gateway on 10.0.0.9".to_owned()];
+    seen.cluster.version = Some(VersionView { committed: ClusterVersion(7), newest: ClusterVersion(8), waits_for });
+    let shown = show(&seen, Style::of(false, true));
+    assert!(shown.contains("plan 8, cluster version 7\n"), "{shown}");
+    assert!(shown.contains("Version 8 is committed once these are updated: gateway on 10.0.0.9."), "{shown}");
+    assert!(shown.contains("The cluster waits for nothing."), "{shown}");
 }
 
 #[test]
@@ -184,7 +197,14 @@ fn shards_without_owners_or_copies_are_named_until_there_are_too_many() {
 #[test]
 fn before_there_is_a_cluster_it_is_said_so() {
     let nothing = Seen {
-        cluster: ClusterView { cluster: None, plan_epoch: 0, members: vec![], system: None, notices: vec![] },
+        cluster: ClusterView {
+            cluster: None,
+            version: None,
+            plan_epoch: 0,
+            members: vec![],
+            system: None,
+            notices: vec![],
+        },
         shards: ShardsView { shards: vec![] },
         at_micros: NOW,
     };

@@ -129,31 +129,6 @@ async fn a_stale_answer_says_how_far_behind_it_may_be() {
     }
 }
 
-/// As in a rolling update, where nodes of the release before are still there.
-#[tokio::test(start_paused = true)]
-async fn histories_of_nodes_with_the_protocol_version_before_are_read() {
-    let api = api(|question: &Question<'_>, _| {
-        let event = Event {
-            version: 1,
-            event_type: "added",
-            time_micros: 1,
-            data: b"{}",
-            principal: "",
-            causation: "",
-            traceparent: "",
-        };
-        let page = Reply::Events { events: vec![event], next: None, seen: SEEN }.for_version(5);
-        match question {
-            Question::Events { consistency: Consistency::Stale, .. } => stale(Some(0), &page),
-            _ => reply(&page),
-        }
-    });
-    for consistency in ["linearizable", "stale"] {
-        let answer = ask(&api, "GET", &format!("{EVENTS}?consistency={consistency}"), &[], "").await;
-        assert_eq!((answer.status, &answer.json()["events"][0]["version"]), (200, &json!(1)), "{consistency}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_stale_answer_does_not_make_a_token_older() {
     let api = api(|_: &Question<'_>, _| stale(None, &Reply::State { version: 3, state: b"{}", seen: SEEN }));

@@ -1,9 +1,10 @@
-//! Sends commands to the system shard's entity, from the node that leads its group.
+//! Sends commands to the system shard's entities, from the node that leads its group.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::ids::RequestId;
+use berth_shared::key::EntityKey;
 use berth_shared::message::{KeyOrigin, Precondition, Response};
 use berth_shared::seam::Seams;
 use serde::Serialize;
@@ -11,10 +12,10 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Cluster, Error, plan_key};
+use super::{Error, plan_key};
 use crate::cluster::bootstrap::InitRecord;
 use crate::cluster::plan::Plan;
-use crate::entity::{Entity, Registry};
+use crate::entity::Registry;
 use crate::record::{Fingerprint, RequestKey, Scope};
 use crate::shard::command::{Action, Answer, Command};
 use crate::shard::executor::Mailbox;
@@ -32,6 +33,7 @@ pub(super) enum Body<'a> {
     Initialise { record: &'a InitRecord },
     Adopt { plan: &'a Plan, reason: &'a str },
     Restore { plan: &'a Plan },
+    Raise { version: u16 },
 }
 
 /// Makes the first plan from the founding record, while this node leads the system shard and there is no plan. Ends once there
@@ -67,7 +69,8 @@ pub async fn initialise(
 pub(super) async fn begin(record: &InitRecord, mailbox: &Mailbox, registry: &Registry, seams: &Seams) {
     let idempotency_key = format!("initialise-{}", record.cluster);
     let body = Body::Initialise { record };
-    if let Err(why) = ask("initialise", &body, |_| idempotency_key, mailbox, registry, seams).await {
+    let Ok(key) = plan_key() else { return };
+    if let Err(why) = ask(key, "initialise", &body, |_| idempotency_key, mailbox, registry, seams).await {
         tracing::debug!("first plan not made by this node: {why}");
         return;
     }
@@ -91,17 +94,18 @@ pub async fn adopt(
     seams: &Seams,
 ) -> Result<(), Error> {
     let key = |body: &[u8]| format!("adopt-{}-{:032x}", plan.epoch, xxh3_128(body));
-    ask("adopt", &Body::Adopt { plan, reason }, key, mailbox, registry, seams).await
+    ask(plan_key()?, "adopt", &Body::Adopt { plan, reason }, key, mailbox, registry, seams).await
 }
 
 /// Restores `plan`, if this node leads the system shard and the plan is later than the one in force.
 pub async fn restore(plan: &Plan, mailbox: &Mailbox, registry: &Registry, seams: &Seams) -> Result<(), Error> {
     let key = |body: &[u8]| format!("restore-{}-{:032x}", plan.epoch, xxh3_128(body));
-    ask("restore", &Body::Restore { plan }, key, mailbox, registry, seams).await
+    ask(plan_key()?, "restore", &Body::Restore { plan }, key, mailbox, registry, seams).await
 }
 
 /// Sends one command, and waits for its outcome.
-async fn ask(
+pub(super) async fn ask(
+    key: EntityKey,
     name: &str,
     body: &Body<'_>,
     idempotency_key: impl FnOnce(&[u8]) -> String,
@@ -110,8 +114,8 @@ async fn ask(
     seams: &Seams,
 ) -> Result<(), Error> {
     let unwritable = |why: String| Error::Unwritable(why);
-    let kind = registry.get(Cluster::KIND).ok_or_else(|| unwritable("there are other kinds".to_owned()))?.clone();
-    let (key, body) = (plan_key()?, serde_json::to_vec(body).map_err(|error| unwritable(error.to_string()))?);
+    let kind = registry.get(key.kind()).ok_or_else(|| unwritable("there are other kinds".to_owned()))?.clone();
+    let body = serde_json::to_vec(body).map_err(|error| unwritable(error.to_string()))?;
     let (sender, answered) = oneshot::channel();
     let answer = Answer::new(move |response| {
         let outcome = match response {

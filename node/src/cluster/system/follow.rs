@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::key::EntityKey;
 use berth_shared::seam::Seams;
+use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
-use super::{Cluster, Error, plan_key};
+use super::{Error, plan_key};
 use crate::cluster::plan::Plan;
 use crate::cluster::plans::Plans;
-use crate::entity::Entity;
 use crate::shard::Shard;
 use crate::shard::waiting::Awaited;
 
@@ -44,7 +45,11 @@ async fn run(shard: Arc<Shard>, plans: Plans, seams: Seams) {
 /// Returns the plan that this replica has applied, if any. It is the plan in force if this node leads, in a term whose blank
 /// entry the replica has applied.
 pub async fn applied_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
-    let key = plan_key()?;
+    applied_state(shard, plan_key()?).await?.map(|json| read(&json)).transpose()
+}
+
+/// Returns the state of an entity as JSON; `None` if it has no events.
+pub(super) async fn applied_state(shard: &Shard, key: EntityKey) -> Result<Option<Bytes>, Error> {
     let resident = match shard.resident(&key) {
         Some(resident) => Some(resident),
         None => shard.load(vec![key.clone()]).await?.remove(&key),
@@ -52,9 +57,8 @@ pub async fn applied_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
     let Some(resident) = resident.filter(|resident| resident.version > 0) else { return Ok(None) };
     let unreadable = |why: &str| Error::Unreadable(why.to_owned());
     let state = resident.state.ok_or_else(|| unreadable("this program cannot fold its events"))?;
-    let kind = shard.registry().get(Cluster::KIND).ok_or_else(|| unreadable("the shard has other kinds"))?;
-    let json = kind.state_json(&state).map_err(|error| Error::Unreadable(error.to_string()))?;
-    read(&json).map(Some)
+    let kind = shard.registry().get(key.kind()).ok_or_else(|| unreadable("the shard has other kinds"))?;
+    kind.state_json(&state).map(Some).map_err(|error| Error::Unreadable(error.to_string()))
 }
 
 /// Returns the cluster's first plan from this replica's history, or `None` if the replica does not have it yet. The replicas in

@@ -1,8 +1,8 @@
-//! The system shard: a group of its own, whose only entity holds the committed plan. It starts on the founding members, and is
-//! placed by the plan from then on. It runs on the same executor, journal and store as every other shard, but with a separate
+//! The system shard: a group of its own, whose entities hold the plan and the cluster version. It starts on the founding members,
+//! and is placed by the plan from then on. It runs on the same executor, journal and store as every other shard, but with a separate
 //! registry, so that no client can name its kind.
 //!
-//! This file defines the entity. `ask` sends commands to it from the leader of the group, and `follow` reads it from the local
+//! This file defines the plan's entity. `ask` sends commands to it from the leader of the group, and `follow` reads it from the local
 //! replica. The first plan is made once, from the founding record. A later plan is adopted only if it directly follows the one
 //! in force, so a planner that did not know that one is refused. Each command carries an idempotency key derived from its
 //! content, whichever node sends it.
@@ -13,6 +13,7 @@ mod follow;
 pub(super) mod pair;
 #[cfg(test)]
 mod tests;
+mod version;
 
 use berth_shared::key::EntityKey;
 use schemars::JsonSchema;
@@ -25,15 +26,16 @@ use crate::store;
 
 pub use ask::{adopt, initialise, restore};
 pub use follow::{applied_plan, first_plan, follow};
+pub use version::{applied_version, raise_version};
 
-/// Id of the only entity.
+/// Id of the plan's entity.
 const PLAN: &str = "plan";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Store(#[from] store::Error),
-    #[error("the plan cannot be read: {0}")]
+    #[error("the system shard cannot be read: {0}")]
     Unreadable(String),
     #[error("the plan cannot be written as a command: {0}")]
     Unwritable(String),
@@ -48,7 +50,7 @@ pub enum Error {
     Unknown,
 }
 
-/// Kind of the only entity. Its state is the plan.
+/// Kind of the plan's entity. Its state is the plan.
 #[derive(Clone, Copy, Debug)]
 pub struct Cluster;
 
@@ -172,10 +174,10 @@ impl Rejection for Refusal {
 
 /// Registry of the system shard, without the users' kinds.
 pub fn registry() -> Result<Registry, registry::Error> {
-    Registry::new().add(Cluster)
+    Registry::new().add(Cluster)?.add(version::Version)
 }
 
-/// Key of the only entity.
+/// Key of the plan's entity.
 fn plan_key() -> Result<EntityKey, Error> {
     EntityKey::new(Cluster::KIND, PLAN).map_err(|error| Error::Unreadable(error.to_string()))
 }

@@ -41,7 +41,7 @@ impl System {
         let group = Arc::new(Pair { leading: watch::Sender::new(None), log: Mutex::new(0), shards: shards.clone() });
         let metrics = Metrics::new(&[]).unwrap();
         let records = Batches::new(&metrics);
-        let config = executor::Config { mailbox_max: 8, batches_in_flight_max: 4, window_keys_max: 1000, shards: 1 };
+        let config = executor::Config::standalone(8, 1000);
         let mailbox = Executor::start(config, owner, group.clone(), records, seams.clone()).mailbox;
         Self { group, mailbox, registry, shards, stores: [owner_store, follower_store] }
     }

@@ -5,9 +5,9 @@ use berth_shared::message::Response;
 use berth_shared::problem::Code;
 
 use super::{Executor, Loaded};
-use crate::record::Status;
+use crate::record::{KeyOrigin, Status};
 use crate::shard::SYSTEM_SHARD;
-use crate::shard::command::{Action, Command};
+use crate::shard::command::Command;
 use crate::shard::window::refused_age;
 use crate::store::OutcomeRow;
 
@@ -52,10 +52,13 @@ impl Executor {
             }
             return None;
         }
+        // Timers and the like go on when the window is full. Before the cluster version lets them go without a key, they may
+        // exceed its limit by those of two minutes.
+        if request.origin == KeyOrigin::Internal {
+            return Some(command);
+        }
         let now_micros = self.next_time();
-        // A command that only passes time is this node's own, under a key that nobody can send again.
-        let is_own = matches!(command.action, Action::PassTime(_));
-        if let Some(detail) = refused_age(request.origin, now_micros).filter(|_| !is_own) {
+        if let Some(detail) = refused_age(request.origin, self.time_for_key(&command, now_micros)) {
             command.answer.refuse(Code::KeyExpired, detail);
             return None;
         }

@@ -104,7 +104,7 @@ impl Executor {
         let Verdict { outcome, events, state, deleted, json, .. } = verdict;
         let (version, changed) = (base_version + events.len() as Version, !events.is_empty());
         let stored = changed
-            || !matches!(command.request.origin, KeyOrigin::Gateway { .. })
+            || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
             || matches!(command.action, Action::PassTime(_))
             || command.attempt > 1
             || agenda.is_some();

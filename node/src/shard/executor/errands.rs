@@ -29,10 +29,6 @@ const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 impl Executor {
     /// Returns a message that follows the last one decided from its shard. Others are refused, and are sent again if needed.
     pub(super) fn admit_message(&mut self, command: Command) -> Option<Command> {
-        if command.errand.is_some() && !self.shard.may_send() {
-            command.answer.refuse(Code::Unavailable, "a node of the shard runs an earlier release");
-            return None;
-        }
         let Some(Received { from, previous, .. }) = command.received() else { return Some(command) };
         if planted::is(Bug::ReceiveTwice) {
             return Some(command);
@@ -92,10 +88,6 @@ impl Executor {
 
     /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
     pub(super) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
-        if command.errand.is_none() && !self.shard.may_send() {
-            let detail = "messages and timers need all nodes to run this release; some run an earlier one";
-            return Err(Undecided::Refused(Code::Unavailable, detail));
-        }
         if command.envelope().is_some() || !self.shard.machine().agenda.lacks_room_for(rows) {
             return Ok(());
         }
@@ -251,7 +243,7 @@ impl Executor {
             rows.extend(sent.ok_or("it causes too many messages")?);
         }
         if !verdict.events.is_empty() {
-            timers(view, command, verdict, time_micros, &mut rows).map_err(|error| {
+            timers(view, command, verdict, self.present(time_micros), &mut rows).map_err(|error| {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
                 "it cannot say when it is due"
             })?;
@@ -301,7 +293,7 @@ fn outcome_of(outcome: &Outcome) -> entity::Outcome {
 }
 
 impl Command {
-    /// Keeps a message from being dated before its time. The shard's time lags behind a wall clock that has jumped ahead.
+    /// Keeps a message from being dated before its time. The wall clock may have stepped forward since the batch began.
     pub(super) fn check_time(&self, time_micros: u64) -> Result<(), Undecided> {
         let Some(envelope) = self.envelope() else { return Ok(()) };
         match envelope.at_micros.filter(|at| *at > time_micros && !planted::is(Bug::IgnoreMessageTime)) {

@@ -30,7 +30,10 @@ fn random() -> SeededRandom {
 async fn greet(client_is: Identity, server_is: Identity) -> (Result<Peer, Error>, Result<Peer, Error>) {
     let (mut a, mut b) = streams();
     let (one, other) = (random(), SeededRandom::new(8));
-    tokio::join!(client(&mut a, &client_is, Class::Bulk, 1000, &one), server(&mut b, &server_is, 2000, true, &other))
+    tokio::join!(
+        client(&mut a, &client_is, Class::Bulk, 1000, &one),
+        server(&mut b, &server_is, 2000, Admits::ALL, &other)
+    )
 }
 
 fn refusal(result: Result<Peer, Error>) -> (RefusalCode, bool) {
@@ -131,8 +134,10 @@ async fn overheard(secret: &str) -> (Vec<u8>, Vec<u8>) {
         }
     };
     let talk = async {
-        let greeted =
-            tokio::join!(client(&mut a, &ours, Class::Data, 300, &one), server(&mut b, &theirs, 300, true, &other));
+        let greeted = tokio::join!(
+            client(&mut a, &ours, Class::Data, 300, &one),
+            server(&mut b, &theirs, 300, Admits::ALL, &other)
+        );
         assert!(greeted.0.is_ok() && greeted.1.is_ok());
         drop(a);
     };
@@ -157,7 +162,7 @@ async fn what_was_overheard_proves_nothing_on_another_connection() {
     let (mut a, mut b) = streams();
     a.write_all(&from_client).await.unwrap();
     // This server draws another nonce than the recorded one.
-    let greeted = server(&mut b, &identity(None, Some("s")), 300, true, &SeededRandom::new(9)).await;
+    let greeted = server(&mut b, &identity(None, Some("s")), 300, Admits::ALL, &SeededRandom::new(9)).await;
     assert_eq!(refusal(greeted), (RefusalCode::Credential, false));
     let (mut a, mut b) = streams();
     b.write_all(&from_server).await.unwrap();
@@ -180,8 +185,10 @@ async fn a_greeting_that_was_changed_on_the_way_is_refused() {
         tokio::io::copy_bidirectional(&mut to_a, &mut to_b).await
     };
     let talk = async {
-        let (client, server) =
-            tokio::join!(client(&mut a, &ours, Class::Data, 300, &one), server(&mut b, &ours, 300, true, &other));
+        let (client, server) = tokio::join!(
+            client(&mut a, &ours, Class::Data, 300, &one),
+            server(&mut b, &ours, 300, Admits::ALL, &other)
+        );
         drop((a, b));
         (refusal(client), refusal(server))
     };
@@ -193,7 +200,7 @@ async fn a_greeting_that_was_changed_on_the_way_is_refused() {
 async fn who_speaks_tls_is_told_apart() {
     let (mut a, mut b) = streams();
     a.write_all(&[22, 3, 1, 0, 200, 1]).await.unwrap();
-    let greeted = server(&mut b, &identity(None, None), 100, true, &random()).await;
+    let greeted = server(&mut b, &identity(None, None), 100, Admits::ALL, &random()).await;
     assert!(matches!(greeted, Err(Error::Tls)));
 }
 
@@ -229,7 +236,7 @@ async fn releases_that_cannot_run_side_by_side_are_told_what_to_do() {
     let (mut a, mut b) = streams();
     a.write_all(b"BRTH\x04\x00\x00\x03\x00???").await.unwrap();
     assert_eq!(
-        refusal(server(&mut b, &identity(None, None), 100, true, &random()).await),
+        refusal(server(&mut b, &identity(None, None), 100, Admits::ALL, &random()).await),
         (RefusalCode::Version, false)
     );
     let mut answer = Vec::new();
@@ -286,7 +293,7 @@ proptest! {
             }
             a.write_all(&bytes).await.unwrap();
             a.shutdown().await.unwrap();
-            let _ = server(&mut b, &identity(None, Some("s")), 100, true, &random()).await;
+            let _ = server(&mut b, &identity(None, Some("s")), 100, Admits::ALL, &random()).await;
         });
     }
 }

@@ -1,0 +1,168 @@
+//! The cluster version: the one gate for new formats. Each change of stored or sent bytes, or of a rule of the shards' state
+//! machine, has a new version here, and stays switched off until the cluster has committed that version.
+//!
+//! A version has the number of the peer protocol that comes with it, so the handshake tells which version a peer supports. The
+//! system shard commits a version once all nodes and gateways support it. From then on, older programs are refused. Until then
+//! an update can be reversed, because nothing was written that they cannot read.
+//!
+//! | version | release | switches on |
+//! | --- | --- | --- |
+//! | 7 | 0.1.0 | messages, timers, erasure, retention, state versions and key lifetimes. Every cluster has at least this version |
+//! | 8 | 0.1.1 | records without an idempotency key, and gaps in a shard's time (batch layout 5) |
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ClusterVersion(pub u16);
+
+/// The version that a node knows to be committed. It only rises. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Committed(Arc<watch::Sender<ClusterVersion>>);
+
+/// What a node knows about versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionReport {
+    pub committed: ClusterVersion,
+    /// The newest version that the node's program supports.
+    pub supported: ClusterVersion,
+    /// The connected gateways that support less than the node, each with its host and its newest version.
+    pub older_gateways: Vec<(String, ClusterVersion)>,
+}
+
+/// The cluster version as `/v1/cluster` shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VersionView {
+    pub committed: ClusterVersion,
+    /// The newest version that any node supports.
+    pub newest: ClusterVersion,
+    /// The nodes and gateways that do not support `newest`, for people.
+    pub waits_for: Vec<String>,
+}
+
+impl ClusterVersion {
+    /// The version of a cluster that has never committed one.
+    pub const FIRST: Self = Self(7);
+    /// Batches may have records without an idempotency key, and a gap in the shard's time.
+    pub const KEYLESS_RECORDS_AND_GAPS: Self = Self(8);
+    /// The newest version that this program supports.
+    pub const NEWEST: Self = Self(8);
+
+    /// Names the programs that support this version, for messages.
+    pub fn programs(self) -> String {
+        match self.0 {
+            7 => "release 0.1.0 or later".to_owned(),
+            8 => "release 0.1.1 or later".to_owned(),
+            _ => "the release that the other nodes run".to_owned(),
+        }
+    }
+
+    /// Explains to a program that supports only `supported` why a cluster of this version refuses it.
+    pub fn refusal(self, supported: Self) -> String {
+        format!(
+            "the cluster has committed version {self}, and the older program supports only version {supported}: replace that \
+             program with {}, which opens its data. A cluster cannot go back to an earlier version",
+            self.programs()
+        )
+    }
+}
+
+impl Committed {
+    pub fn new(version: ClusterVersion) -> Self {
+        Self(Arc::new(watch::Sender::new(version)))
+    }
+
+    pub fn get(&self) -> ClusterVersion {
+        *self.0.borrow()
+    }
+
+    /// True if the formats and rules that came with `version` may be used.
+    pub fn allows(&self, version: ClusterVersion) -> bool {
+        self.get() >= version
+    }
+
+    /// Takes a version that the system shard has committed. Ignores one that is not higher.
+    pub fn raise(&self, version: ClusterVersion) {
+        self.0.send_if_modified(|known| std::mem::replace(known, version.max(*known)) < version);
+    }
+
+    /// Returns once the committed version is higher than `version`.
+    pub async fn exceeds(&self, version: ClusterVersion) {
+        // Fails only without a sender, and `self` is one.
+        let _ = self.0.subscribe().wait_for(|committed| *committed > version).await;
+    }
+}
+
+impl VersionReport {
+    /// Stands in for the report of a node of release 0.1.0, which cannot be asked for one.
+    pub fn of_first_release() -> Self {
+        Self { committed: ClusterVersion::FIRST, supported: ClusterVersion::FIRST, older_gateways: Vec::new() }
+    }
+
+    /// The newest version that the node and all its gateways support.
+    pub fn supported_by_all(&self) -> ClusterVersion {
+        self.older_gateways.iter().map(|(_, version)| *version).fold(self.supported, Ord::min)
+    }
+}
+
+impl VersionView {
+    /// Merges the reports of nodes, each with its peer address. `None` without a report.
+    pub fn of(reports: &[(String, VersionReport)]) -> Option<Self> {
+        let committed = reports.iter().map(|(_, report)| report.committed).max()?;
+        let newest = reports.iter().map(|(_, report)| report.supported).max()?;
+        let nodes = reports.iter().filter(|(_, report)| report.supported < newest);
+        let gateways = reports.iter().flat_map(|(_, report)| &report.older_gateways);
+        let mut waits_for: Vec<String> = nodes.map(|(address, _)| format!("node {address}")).collect();
+        waits_for.extend(gateways.map(|(host, _)| format!("gateway on {host}")));
+        waits_for.sort();
+        waits_for.dedup();
+        Some(Self { committed, newest, waits_for })
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_committed_version_only_rises() {
+        let committed = Committed::new(ClusterVersion::FIRST);
+        assert!(!committed.allows(ClusterVersion(8)));
+        committed.raise(ClusterVersion(9));
+        committed.raise(ClusterVersion(8));
+        assert_eq!(committed.get(), ClusterVersion(9));
+        assert!(committed.allows(ClusterVersion(8)));
+    }
+
+    #[test]
+    fn every_supported_version_names_its_release() {
+        for version in ClusterVersion::FIRST.0..=ClusterVersion::NEWEST.0 {
+            assert!(ClusterVersion(version).programs().starts_with("release "), "{version}");
+        }
+    }
+
+    #[test]
+    fn the_view_names_each_older_program_once() {
+        let updated = VersionReport {
+            supported: ClusterVersion(8),
+            older_gateways: vec![("10.0.0.9".to_owned(), ClusterVersion(7))],
+            ..VersionReport::of_first_release()
+        };
+        assert_eq!(updated.supported_by_all(), ClusterVersion(7));
+        let reports = [("a:1", updated.clone()), ("b:1", updated), ("c:1", VersionReport::of_first_release())];
+        let view = VersionView::of(&reports.map(|(address, report)| (address.to_owned(), report))).unwrap();
+        assert_eq!((view.committed.0, view.newest.0), (7, 8));
+        assert_eq!(view.waits_for, ["gateway on 10.0.0.9", "node c:1"]);
+    }
+}
