@@ -1,22 +1,29 @@
 #!/usr/bin/env python3
-"""Updates a cluster from an earlier release to this one and back, a node at a time, while gateways of both write and read.
+"""Updates a cluster from an earlier release to this one, a node at a time, while transfers run through two gateways.
 
     loadtests/two_releases.py FOLDER_OF_EARLIER_PROGRAMS [FOLDER_OF_PROGRAMS]
+
+The first run reverses the update: halfway, and again after all nodes were updated while a gateway was not. The second run
+replaces the gateways too, waits for the cluster version to rise, and tries the earlier programs once more.
 
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
 once and every answer was right. Needs only Python's standard library.
 """
 
 import hashlib
+import http.client
 import json
 import os
+import random
 import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from typing import Any
 
 KEY = "a-key-for-this-test-only"
@@ -25,6 +32,8 @@ GATEWAYS = (8501, 8502)
 ENTITIES = [f"c{number}" for number in range(20)]
 SEEDS = json.dumps([f"127.0.0.1:{7500 + node}" for node in NODES])
 READY_SECONDS_MAX = 60
+ACCOUNTS = [f"a{number}" for number in range(8)]
+OPENING_CENTS = 10**9
 
 
 class Cluster:
@@ -57,15 +66,27 @@ class Cluster:
         }
         self.start(port, f"{programs}/berth-gateway", settings)
 
-    def restart(self, node: int, programs: str) -> None:
-        self.processes[node].send_signal(signal.SIGINT)
-        self.processes[node].wait(READY_SECONDS_MAX)
-        self.start_node(node, programs)
-        self.wait(7600 + node)
+    def stop(self, number: int) -> None:
+        self.processes[number].send_signal(signal.SIGINT)
+        self.processes[number].wait(READY_SECONDS_MAX)
+
+    def restart(self, number: int, programs: str) -> None:
+        """Replaces the node with this number, or the gateway with this port."""
+        self.stop(number)
+        if number in NODES:
+            self.start_node(number, programs)
+            self.wait(7600 + number)
+        else:
+            self.start_gateway(number, programs)
+            self.wait(number + 10)
+
+    def log(self, number: int) -> str:
+        with open(f"{self.folder}/{number}.log", encoding="utf-8", errors="replace") as log:
+            return log.read()
 
     def wait(self, admin_port: int) -> None:
-        until = time.monotonic() + READY_SECONDS_MAX
-        while time.monotonic() < until:
+        end = time.monotonic() + READY_SECONDS_MAX
+        while time.monotonic() < end:
             try:
                 urllib.request.urlopen(f"http://127.0.0.1:{admin_port}/readyz", timeout=2)
                 return
@@ -92,8 +113,73 @@ class Cluster:
         print(f"{moment}: all is right", flush=True)
 
 
-def ask(port: int, method: str, path: str, body: object = None) -> Any:
+class Transfers:
+    """Starts transfers in the background, each until it is acknowledged, and knows the balances that must follow."""
+
+    def __init__(self) -> None:
+        self.balances = dict.fromkeys(ACCOUNTS, OPENING_CENTS)
+        self.started = 0
+        self.failure: str | None = None
+        self.stopping = threading.Event()
+        for account in ACCOUNTS:
+            ask(GATEWAYS[0], "POST", f"/v1/entities/account/{account}/open", {})
+            ask(GATEWAYS[0], "POST", f"/v1/entities/account/{account}/deposit", {"amountCents": OPENING_CENTS})
+        self.thread = threading.Thread(target=self.run, daemon=True)
+        self.thread.start()
+
+    def run(self) -> None:
+        while not self.stopping.wait(0.01) and self.failure is None:
+            (payer, payee), cents = random.sample(ACCOUNTS, 2), random.randrange(1, 1000)
+            self.failure = self.start(f"t{self.started}", {"from": payer, "to": payee, "amountCents": cents})
+            self.balances[payer] -= cents
+            self.balances[payee] += cents
+            self.started += 1
+
+    def start(self, name: str, body: object) -> str | None:
+        """Retries with the same key at either gateway, as a client would. Returns why it failed, if it did."""
+        for _ in range(READY_SECONDS_MAX * 10):
+            try:
+                ask(random.choice(GATEWAYS), "POST", f"/v1/entities/transfer/{name}/start", body, key=name)
+                return None
+            except urllib.error.HTTPError as error:
+                if error.code not in (409, 429, 503, 504):
+                    return f"transfer {name}: {error.code} {error.read()!r}"
+            except (OSError, http.client.HTTPException):
+                pass
+            time.sleep(0.1)
+        return f"transfer {name} is not taken"
+
+    def finish(self) -> None:
+        self.stopping.set()
+        self.thread.join()
+        check("a transfer", self.failure, None)
+        for number in range(self.started):
+            until(f"transfer t{number} completes", lambda: state_of(f"transfer/t{number}")["phase"] == "completed")
+        check("the balances", {account: state_of(f"account/{account}")["balanceCents"] for account in ACCOUNTS}, self.balances)
+        print(f"{self.started} transfers completed, and every balance is right", flush=True)
+
+
+def state_of(entity: str) -> Any:
+    return ask(GATEWAYS[1], "GET", f"/v1/entities/{entity}")["state"]
+
+
+def version() -> Any:
+    """The cluster version, as the second gateway shows it."""
+    return ask(GATEWAYS[1] + 10, "GET", "/v1/cluster")["version"]
+
+
+def until(what: str, holds: Callable[[], bool]) -> None:
+    end = time.monotonic() + READY_SECONDS_MAX
+    while not holds():
+        if time.monotonic() > end:
+            sys.exit(f"waited in vain until {what}")
+        time.sleep(0.2)
+
+
+def ask(port: int, method: str, path: str, body: object = None, key: str | None = None) -> Any:
     headers = {"authorization": f"Bearer {KEY}", "content-type": "application/json"}
+    if key:
+        headers["idempotency-key"] = key
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers, method=method)
     with urllib.request.urlopen(request, timeout=20) as answer:
@@ -105,10 +191,43 @@ def check(moment: str, found: object, expected: object) -> None:
         sys.exit(f"{moment}: {found} instead of {expected}")
 
 
-def main() -> None:
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    earlier, now = sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else "target/release"
+def roll(cluster: Cluster, nodes: tuple[int, ...], programs: str, name: str) -> None:
+    for node in nodes:
+        cluster.restart(node, programs)
+        cluster.work(f"node {node} is {name}")
+
+
+def reverse(cluster: Cluster, earlier: str, now: str) -> None:
+    for nodes in (NODES[:2], NODES):
+        roll(cluster, nodes, now, "this release")
+        if nodes == NODES:
+            # Longer than the cluster waits before it commits a version.
+            time.sleep(15)
+            held = version()
+            check("with an earlier gateway", (held["committed"] < held["newest"], held["waitsFor"]), (True, ["gateway on 127.0.0.1"]))
+        roll(cluster, nodes, earlier, "the earlier one again")
+
+
+def complete(cluster: Cluster, earlier: str, now: str) -> None:
+    roll(cluster, NODES, now, "this release")
+    before = version()
+    cluster.restart(GATEWAYS[0], now)
+    until("the cluster version rises", lambda: version()["committed"] == before["newest"] > before["committed"])
+    cluster.work(f"the cluster version rose from {before['committed']} to {before['newest']}")
+    # Nodes learn of the version within a second.
+    time.sleep(2)
+    cluster.stop(GATEWAYS[0])
+    cluster.start_gateway(GATEWAYS[0], earlier)
+    until("the earlier gateway is told what to do", lambda: "replace that program with" in cluster.log(GATEWAYS[0]))
+    cluster.restart(GATEWAYS[0], now)
+    cluster.stop(NODES[0])
+    cluster.start_node(NODES[0], earlier)
+    check("the earlier node refuses its data directory", cluster.processes[NODES[0]].wait(READY_SECONDS_MAX) != 0, True)
+    cluster.restart(NODES[0], now)
+    cluster.work("the earlier programs were refused")
+
+
+def run(scenario: Callable[[Cluster, str, str], None], earlier: str, now: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         digest = hashlib.sha256(KEY.encode()).hexdigest()
         with open(f"{folder}/keys.toml", "w", encoding="utf-8") as keys:
@@ -121,14 +240,20 @@ def main() -> None:
                 cluster.start_gateway(port, programs)
                 cluster.wait(port + 10)
             cluster.work("before the update")
-            for programs, name in ((now, "this release"), (earlier, "the earlier one again")):
-                for node in NODES:
-                    cluster.restart(node, programs)
-                    cluster.work(f"node {node} is {name}")
+            transfers = Transfers()
+            scenario(cluster, earlier, now)
+            transfers.finish()
         finally:
             for process in cluster.processes.values():
                 process.kill()
                 process.wait()
+
+
+def main() -> None:
+    if len(sys.argv) not in (2, 3):
+        sys.exit(__doc__)
+    for scenario in (reverse, complete):
+        run(scenario, sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else "target/release")
 
 
 if __name__ == "__main__":
