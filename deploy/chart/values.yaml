@@ -8,7 +8,7 @@
 # The image with the programs berth, berth-node and berth-gateway. deploy/image makes it. Nodes and gateways both run it.
 image:
   repository: berth
-  # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 0.1.0@sha256:….
+  # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 0.1.1@sha256:….
   tag: ""
   # sha256:…, in place of the tag.
   digest: ""

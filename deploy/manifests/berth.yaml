@@ -20,7 +20,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -51,7 +51,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -71,7 +71,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -89,7 +89,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -107,7 +107,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 data:
   expect: "3"
 ---
@@ -120,7 +120,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   type: ClusterIP
   selector:
@@ -141,7 +141,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -159,7 +159,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -179,7 +179,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   replicas: 2
   selector:
@@ -227,7 +227,7 @@ spec:
               app.kubernetes.io/component: gateways
       containers:
         - name: gateway
-          image: berth:0.1.0
+          image: berth:0.1.1
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -311,7 +311,7 @@ metadata:
     app.kubernetes.io/name: berth
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
 spec:
   replicas: 3
   selector:
@@ -362,7 +362,7 @@ spec:
               app.kubernetes.io/component: nodes
       containers:
         - name: node
-          image: berth:0.1.0
+          image: berth:0.1.1
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:

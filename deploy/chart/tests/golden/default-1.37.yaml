@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -45,8 +45,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -69,8 +69,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -91,8 +91,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -113,8 +113,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 type: Opaque
 stringData:
   cluster-id: "example"
@@ -142,8 +142,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 type: Opaque
 stringData:
   api-key: "example-of-an-api-key-01"
@@ -161,8 +161,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 data:
   expect: "3"
 ---
@@ -178,8 +178,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   type: ClusterIP
   selector:
@@ -203,8 +203,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -225,8 +225,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -249,8 +249,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   replicas: 2
   selector:
@@ -298,7 +298,7 @@ spec:
               app.kubernetes.io/component: gateways
       containers:
         - name: gateway
-          image: berth:0.1.0
+          image: berth:0.1.1
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -385,8 +385,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
 spec:
   replicas: 3
   selector:
@@ -437,7 +437,7 @@ spec:
               app.kubernetes.io/component: nodes
       containers:
         - name: node
-          image: berth:0.1.0
+          image: berth:0.1.1
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -540,8 +540,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: berth-0.1.0
+    app.kubernetes.io/version: 0.1.1
+    helm.sh/chart: berth-0.1.1
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -559,7 +559,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.1.0
+      image: berth:0.1.1
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --address, "http://berth-admin:8090", --credential-file, /etc/berth/keys/admin-key]
       resources:

@@ -10,9 +10,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -50,9 +50,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   podSelector:
     matchLabels:
@@ -84,9 +84,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -107,9 +107,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   maxUnavailable: 1
   selector:
@@ -130,9 +130,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 type: Opaque
 stringData:
   cluster-id: "example"
@@ -165,9 +165,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 type: Opaque
 stringData:
   api-key: "example-of-an-api-key-01"
@@ -185,9 +185,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 data:
   expect: "5"
 ---
@@ -203,9 +203,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   type: LoadBalancer
   loadBalancerSourceRanges: ["203.0.113.0/24"]
@@ -230,9 +230,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -253,9 +253,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -278,9 +278,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   selector:
     matchLabels:
@@ -436,9 +436,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   replicas: 5
   selector:
@@ -625,9 +625,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: berth-gateways}
   minReplicas: 2
@@ -649,9 +649,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: HTTPS
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
@@ -685,9 +685,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   parentRefs:
     - name: public
@@ -712,9 +712,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
 spec:
   groups:
     - name: berth
@@ -865,9 +865,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
     release: prometheus
 spec:
   selector:
@@ -890,9 +890,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/version: 0.1.1
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.0
+    helm.sh/chart: berth-0.1.1
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
