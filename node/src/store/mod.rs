@@ -150,6 +150,7 @@ mod redaction;
 mod scrub;
 mod snapshot;
 mod staging;
+mod statistics;
 mod sums;
 mod usage;
 mod vacuum;
@@ -157,8 +158,6 @@ mod vacuum;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use redb::Database;
@@ -168,10 +167,11 @@ use berth_shared::ids::{LogId, ShardId};
 use berth_shared::seam::Seams;
 
 use crate::disk::{Disk, FileSize};
-use file::{File, Reading, Written};
+use file::{File, Reading};
 use gate::GateSwitch;
 use generations::Generations;
 use queue::Queue;
+use statistics::Counters;
 
 pub use chunk::SnapshotError;
 pub use config::{Config, FatalHandler, JournalFlushed};
@@ -187,27 +187,8 @@ pub use parts::{Part, Parts};
 pub(crate) use redaction::{Redaction, without_reply};
 pub use snapshot::SnapshotReader;
 pub use staging::{Installed, Staging};
+pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
-
-/// Statistics since the store was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Statistics {
-    pub file_bytes: u64,
-    /// Memory held by changes that are not in the file yet.
-    pub queued_bytes: usize,
-    /// Bytes of changes that may not have taken their space on the disk yet: they are queued, or in the engine's cache.
-    pub pending_bytes: u64,
-    /// Bytes of all changes that were queued.
-    pub bytes_queued: u64,
-    pub flushes: u64,
-    pub rows_written: u64,
-    pub bytes_written: u64,
-    pub checkpoints: u64,
-    /// Duration of the last checkpoint, including the wait for the journal.
-    pub checkpoint_last: Duration,
-    /// How often free space was given back.
-    pub vacuums: u64,
-}
 
 /// Handle to the store; clones share it. If the last one is dropped without [`Store::close`], the file stays at the last
 /// checkpoint, as after a crash.
@@ -238,18 +219,6 @@ struct Shared {
     journal_flushed: JournalFlushed,
     config: Config,
     seams: Seams,
-}
-
-#[derive(Debug, Default)]
-struct Counters {
-    flushes: AtomicU64,
-    rows_written: AtomicU64,
-    bytes_written: AtomicU64,
-    checkpoints: AtomicU64,
-    checkpoint_last_nanos: AtomicU64,
-    vacuums: AtomicU64,
-    /// Bytes of rows that were added to the file, less those that were removed.
-    growth: AtomicI64,
 }
 
 /// Stops the store when the last handle is dropped.
@@ -363,26 +332,6 @@ impl Store {
         answer.await.unwrap_or_else(|_| Err(self.shared.stopped()))
     }
 
-    pub fn statistics(&self) -> Statistics {
-        let counters = &self.shared.counters;
-        let (queued_bytes, pending_bytes, bytes_queued) = {
-            let queue = self.shared.queue.lock();
-            (queue.bytes(), queue.pending_bytes(&self.shared.config), queue.bytes_queued())
-        };
-        Statistics {
-            file_bytes: self.shared.file_size.lock().bytes(),
-            queued_bytes,
-            pending_bytes,
-            bytes_queued,
-            flushes: counters.flushes.load(Ordering::Relaxed),
-            rows_written: counters.rows_written.load(Ordering::Relaxed),
-            bytes_written: counters.bytes_written.load(Ordering::Relaxed),
-            checkpoints: counters.checkpoints.load(Ordering::Relaxed),
-            checkpoint_last: Duration::from_nanos(counters.checkpoint_last_nanos.load(Ordering::Relaxed)),
-            vacuums: counters.vacuums.load(Ordering::Relaxed),
-        }
-    }
-
     /// Runs a last checkpoint and closes the file. Other handles can do nothing any more. The journal must still run.
     pub async fn close(mut self) -> Result<Checkpointed, Error> {
         let answer = self.shared.queue.lock().close()?;
@@ -473,24 +422,6 @@ impl Shared {
     fn stopped(&self) -> Error {
         let open = self.queue.lock().check_open();
         open.err().unwrap_or_else(|| Error::Stopped("its task has ended".into()))
-    }
-}
-
-impl Counters {
-    fn count_flush(&self, written: Written) {
-        self.flushes.fetch_add(1, Ordering::Relaxed);
-        self.rows_written.fetch_add(written.rows, Ordering::Relaxed);
-        self.bytes_written.fetch_add(written.bytes, Ordering::Relaxed);
-        self.count_growth(written.bytes, written.removed);
-    }
-
-    fn count_growth(&self, added: u64, removed: u64) {
-        self.growth.fetch_add(added.cast_signed() - removed.cast_signed(), Ordering::Relaxed);
-    }
-
-    fn count_checkpoint(&self, duration: Duration) {
-        self.checkpoints.fetch_add(1, Ordering::Relaxed);
-        self.checkpoint_last_nanos.store(duration.as_nanos() as u64, Ordering::Relaxed);
     }
 }
 

@@ -1,0 +1,79 @@
+//! Counts what the store has done, for metrics and for the watch over the disk's space.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::Store;
+use super::file::Written;
+
+/// Statistics since the store was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Statistics {
+    pub file_bytes: u64,
+    /// Memory held by changes that are not in the file yet.
+    pub queued_bytes: usize,
+    /// Bytes of changes that may not have taken their space on the disk yet: they are queued, or in the engine's cache.
+    pub pending_bytes: u64,
+    /// Bytes of all changes that were queued.
+    pub bytes_queued: u64,
+    pub flushes: u64,
+    pub rows_written: u64,
+    pub bytes_written: u64,
+    pub checkpoints: u64,
+    /// Duration of the last checkpoint, including the wait for the journal.
+    pub checkpoint_last: Duration,
+    /// How often free space was given back.
+    pub vacuums: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    flushes: AtomicU64,
+    rows_written: AtomicU64,
+    bytes_written: AtomicU64,
+    checkpoints: AtomicU64,
+    checkpoint_last_nanos: AtomicU64,
+    pub(super) vacuums: AtomicU64,
+    /// Bytes of rows that were added to the file, less those that were removed.
+    pub(super) growth: AtomicI64,
+}
+
+impl Store {
+    pub fn statistics(&self) -> Statistics {
+        let counters = &self.shared.counters;
+        let (queued_bytes, pending_bytes, bytes_queued) = {
+            let queue = self.shared.queue.lock();
+            (queue.bytes(), queue.pending_bytes(&self.shared.config), queue.bytes_queued())
+        };
+        Statistics {
+            file_bytes: self.shared.file_size.lock().bytes(),
+            queued_bytes,
+            pending_bytes,
+            bytes_queued,
+            flushes: counters.flushes.load(Ordering::Relaxed),
+            rows_written: counters.rows_written.load(Ordering::Relaxed),
+            bytes_written: counters.bytes_written.load(Ordering::Relaxed),
+            checkpoints: counters.checkpoints.load(Ordering::Relaxed),
+            checkpoint_last: Duration::from_nanos(counters.checkpoint_last_nanos.load(Ordering::Relaxed)),
+            vacuums: counters.vacuums.load(Ordering::Relaxed),
+        }
+    }
+}
+
+impl Counters {
+    pub(super) fn count_flush(&self, written: Written) {
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+        self.rows_written.fetch_add(written.rows, Ordering::Relaxed);
+        self.bytes_written.fetch_add(written.bytes, Ordering::Relaxed);
+        self.count_growth(written.bytes, written.removed);
+    }
+
+    pub(super) fn count_growth(&self, added: u64, removed: u64) {
+        self.growth.fetch_add(added.cast_signed() - removed.cast_signed(), Ordering::Relaxed);
+    }
+
+    pub(super) fn count_checkpoint(&self, duration: Duration) {
+        self.checkpoints.fetch_add(1, Ordering::Relaxed);
+        self.checkpoint_last_nanos.store(duration.as_nanos() as u64, Ordering::Relaxed);
+    }
+}
