@@ -154,6 +154,9 @@ pub struct StoreConfig {
     pub checkpoint_interval: HumanDuration,
     /// Starts even if a replica has lost entries between its store and its journal. It then drops its journal.
     pub accept_loss: bool,
+    /// Vacuums the file at this interval, however small or full it is. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_vacuum_interval: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -281,6 +284,7 @@ impl Default for StoreConfig {
             flush_interval: HumanDuration(Duration::from_secs(1)),
             checkpoint_interval: HumanDuration(Duration::from_secs(5)),
             accept_loss: false,
+            forced_vacuum_interval: None,
         }
     }
 }

@@ -22,6 +22,7 @@ pub mod survey;
 use std::io;
 
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::seam::simulation::{self, Phase};
 
 use crate::journal::{Entry, Journal, LogState, Payload, Vote};
 use crate::raft;
@@ -101,6 +102,7 @@ pub async fn recover(
     confirmed: LogId,
     known: Term,
 ) -> Result<Recovered, Error> {
+    let _phase = simulation::during(Phase::Recovery);
     let survivor = survivor(journal, store, shard).await?;
     if survivor.last != confirmed {
         return Err(Error::Changed { shard, found: survivor.last, confirmed });

@@ -330,13 +330,17 @@ fn journal_config(config: &Config) -> journal::Config {
 
 fn store_config(config: &Config) -> store::Config {
     let store = &config.store;
+    let mut usual = store::Config::default();
+    if let Some(interval) = store.forced_vacuum_interval {
+        (usual.vacuum_interval, usual.vacuum_bytes_min, usual.vacuum_factor) = (interval, 0, 0);
+    }
     store::Config {
         cache_bytes: store.cache_size.as_usize(),
         queue_bytes_max: store.queue_size.as_usize(),
         flush_interval: store.flush_interval.0,
         checkpoint_interval: store.checkpoint_interval.0,
         reserve_bytes: store.reserve.0,
-        ..store::Config::default()
+        ..usual
     }
 }
 

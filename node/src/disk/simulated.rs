@@ -3,6 +3,7 @@
 
 mod file;
 mod plain;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +19,7 @@ use berth_shared::seam::random::SeededRandom;
 
 use super::{Backend, Disk, PlainFile, Space, check_name, initialise, name_of_new};
 use file::File;
+pub use watch::{Operation, Watcher};
 
 const SECTOR_BYTES: usize = 512;
 /// In the name of a file that another has replaced, and that may still be open.
@@ -74,6 +76,10 @@ struct State {
     segment_bytes: Option<u64>,
     /// `None` for as much as is ever needed.
     free: Option<u64>,
+    /// Limit on the bytes of all databases and plain files.
+    capacity: Option<u64>,
+    has_run_full: bool,
+    watcher: Option<Arc<dyn Watcher>>,
 }
 
 impl SimulatedDisk {
@@ -132,7 +138,7 @@ impl SimulatedDisk {
         let mut state = self.shared.state.lock();
         state.open.retain(|name| name.strong_count() > 0);
         state.open.push(Arc::downgrade(&name));
-        OpenFile { name, shared: self.shared.clone() }
+        OpenFile { name, disk: self.clone() }
     }
 
     fn with(state: State) -> Self {
@@ -167,6 +173,21 @@ impl SimulatedDisk {
     /// Sets the free space that the disk reports. It stays writable.
     pub fn set_free(&self, bytes: Option<u64>) {
         self.shared.state.lock().free = bytes;
+    }
+
+    /// Limits the bytes of all files. The disk reports the rest as free, and a file that would grow beyond it gets an error.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.shared.state.lock().capacity = bytes;
+    }
+
+    /// Bytes of all databases and plain files.
+    pub fn used_bytes(&self) -> u64 {
+        self.shared.state.lock().used_bytes()
+    }
+
+    /// True if an operation has failed because of [`Self::set_capacity`].
+    pub fn has_run_full(&self) -> bool {
+        self.shared.state.lock().has_run_full
     }
 
     /// Blocks all syncs while the gate lives. A sync blocks its thread, so blocking work must not run inline.
@@ -219,7 +240,8 @@ impl SimulatedDisk {
 
 impl Disk for SimulatedDisk {
     fn space(&self) -> io::Result<Space> {
-        let free = self.shared.state.lock().free.unwrap_or(u64::MAX);
+        let state = self.shared.state.lock();
+        let free = state.free.or_else(|| state.room()).unwrap_or(u64::MAX);
         Ok(Space { free, total: u64::MAX })
     }
 
@@ -251,15 +273,17 @@ impl Disk for SimulatedDisk {
 
     fn write_small(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         check_name(name)?;
-        let mut state = self.shared.state.lock();
-        state.check_power()?;
-        fail_if(state.faults.write, "write")?;
-        if state.count_operation().is_err() {
-            state.small_unfinished = Some((name.to_owned(), bytes.to_vec()));
-            return state.check_power();
-        }
-        state.small_files.insert(name.to_owned(), bytes.to_vec());
-        Ok(())
+        self.watched(name, Operation::Replace, || {
+            let mut state = self.shared.state.lock();
+            state.check_power()?;
+            fail_if(state.faults.write, "write")?;
+            if state.count_operation().is_err() {
+                state.small_unfinished = Some((name.to_owned(), bytes.to_vec()));
+                return state.check_power();
+            }
+            state.small_files.insert(name.to_owned(), bytes.to_vec());
+            Ok(())
+        })
     }
 
     fn open_plain(&self, name: &str) -> io::Result<Option<PlainFile>> {
@@ -277,28 +301,30 @@ impl Disk for SimulatedDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_name(from)?;
         check_name(to)?;
-        let mut state = self.shared.state.lock();
-        state.check_power()?;
-        fail_if(state.faults.write, "write")?;
-        let file = state.files.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
-        if state.count_operation().is_err() {
-            state.unfinished = vec![(from.to_owned(), None), (to.to_owned(), Some(file))];
-            return state.check_power();
-        }
-        state.files.remove(from);
-        let replaced = format!("{to}{REPLACED}{}", state.operations);
-        if let Some(before) = state.files.insert(to.to_owned(), file) {
-            state.files.insert(replaced.clone(), before);
-        }
-        for name in state.open.iter().filter_map(Weak::upgrade) {
-            let mut name = name.lock();
-            if *name == to {
-                name.clone_from(&replaced);
-            } else if *name == from {
-                to.clone_into(&mut name);
+        self.watched(to, Operation::Replace, || {
+            let mut state = self.shared.state.lock();
+            state.check_power()?;
+            fail_if(state.faults.write, "write")?;
+            let file = state.files.get(from).cloned().ok_or(io::ErrorKind::NotFound)?;
+            if state.count_operation().is_err() {
+                state.unfinished = vec![(from.to_owned(), None), (to.to_owned(), Some(file))];
+                return state.check_power();
             }
-        }
-        Ok(())
+            state.files.remove(from);
+            let replaced = format!("{to}{REPLACED}{}", state.operations);
+            if let Some(before) = state.files.insert(to.to_owned(), file) {
+                state.files.insert(replaced.clone(), before);
+            }
+            for name in state.open.iter().filter_map(Weak::upgrade) {
+                let mut name = name.lock();
+                if *name == to {
+                    name.clone_from(&replaced);
+                } else if *name == from {
+                    to.clone_into(&mut name);
+                }
+            }
+            Ok(())
+        })
     }
 
     fn share(&self) -> Arc<dyn Disk> {
@@ -333,6 +359,25 @@ impl State {
         if self.power_is_off { Err(io::Error::other("the power is off")) } else { Ok(()) }
     }
 
+    fn used_bytes(&self) -> u64 {
+        self.files.iter().filter(|(name, _)| !is_replaced(name)).map(|(_, file)| file.written.len() as u64).sum()
+    }
+
+    /// Free bytes, if the capacity is limited.
+    fn room(&self) -> Option<u64> {
+        self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()))
+    }
+
+    /// Fails if the file `name` cannot grow to `len` bytes.
+    fn check_room(&mut self, name: &str, len: usize) -> io::Result<()> {
+        let growth = len.saturating_sub(self.files.get(name).map_or(0, |file| file.written.len()));
+        if growth > 0 && self.room().is_some_and(|room| room < growth as u64) {
+            self.has_run_full = true;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    }
+
     /// Counts an operation. Fails if the power goes during it.
     fn count_operation(&mut self) -> io::Result<()> {
         self.power_is_off |= self.power_cut_at == Some(self.operations);
@@ -344,9 +389,9 @@ impl State {
 /// An open database or plain file.
 #[derive(Debug)]
 struct OpenFile {
-    /// Locked only with the state.
+    /// The state is never locked while this is.
     name: Arc<Mutex<String>>,
-    shared: Arc<Shared>,
+    disk: SimulatedDisk,
 }
 
 impl OpenFile {
@@ -354,20 +399,25 @@ impl OpenFile {
         Ok(state.files.get_mut(&*self.name.lock()).ok_or(io::ErrorKind::NotFound)?)
     }
 
-    fn change(&self, change: impl FnOnce(&mut File)) -> io::Result<()> {
-        let mut state = self.shared.state.lock();
-        state.check_power()?;
-        fail_if(state.faults.write, "write")?;
-        // A write during the power cut may survive too.
-        change(self.file(&mut state)?);
-        state.count_operation()
+    /// Performs `operation`, for which the file needs `len` bytes.
+    fn change(&self, operation: Operation<'_>, len: usize, change: impl FnOnce(&mut File)) -> io::Result<()> {
+        let name = self.name.lock().clone();
+        self.disk.watched(&name, operation, || {
+            let mut state = self.disk.shared.state.lock();
+            state.check_power()?;
+            fail_if(state.faults.write, "write")?;
+            state.check_room(&name, len)?;
+            // A write during the power cut may survive too.
+            change(self.file(&mut state)?);
+            state.count_operation()
+        })
     }
 
     fn wait_at_gate(&self, state: &mut MutexGuard<'_, State>) {
         state.syncs_waiting += 1;
-        self.shared.sync_arrived.notify_all();
+        self.disk.shared.sync_arrived.notify_all();
         while state.gates > 0 {
-            self.shared.gate_opened.wait(state);
+            self.disk.shared.gate_opened.wait(state);
         }
         state.syncs_waiting -= 1;
     }
@@ -375,13 +425,13 @@ impl OpenFile {
 
 impl StorageBackend for OpenFile {
     fn len(&self) -> io::Result<u64> {
-        let mut state = self.shared.state.lock();
+        let mut state = self.disk.shared.state.lock();
         state.check_power()?;
         Ok(self.file(&mut state)?.written.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let mut state = self.shared.state.lock();
+        let mut state = self.disk.shared.state.lock();
         state.check_power()?;
         fail_if(state.faults.read, "read")?;
         let span = span(offset, out.len())?;
@@ -390,28 +440,32 @@ impl StorageBackend for OpenFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let operation = Operation::Resize { bytes: len };
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.change(|file| file.set_len(len))
+        self.change(operation, len, |file| file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.shared.state.lock();
-        state.check_power()?;
-        if state.gates > 0 {
-            self.wait_at_gate(&mut state);
-        }
-        state.count_operation()?;
-        fail_if(state.faults.sync, "sync")?;
-        if state.faults.sync_lies {
-            return Ok(());
-        }
-        self.file(&mut state)?.sync();
-        Ok(())
+        let name = self.name.lock().clone();
+        self.disk.watched(&name, Operation::Sync, || {
+            let mut state = self.disk.shared.state.lock();
+            state.check_power()?;
+            if state.gates > 0 {
+                self.wait_at_gate(&mut state);
+            }
+            state.count_operation()?;
+            fail_if(state.faults.sync, "sync")?;
+            if state.faults.sync_lies {
+                return Ok(());
+            }
+            self.file(&mut state)?.sync();
+            Ok(())
+        })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let span = span(offset, data.len())?;
-        self.change(|file| file.write(span, data))
+        self.change(Operation::Write { offset, bytes: data }, span.end, |file| file.write(span, data))
     }
 }
 
@@ -558,6 +612,21 @@ mod tests {
             })
             .collect();
         assert_eq!(survivors, BTreeSet::from([(1, true), (0, false)]), "both names or none");
+    }
+
+    #[test]
+    fn files_cannot_grow_beyond_the_capacity() {
+        let disk = SimulatedDisk::new();
+        disk.set_capacity(Some(1000));
+        let file = disk.create("f");
+        file.write(0, &[1; 600]).unwrap();
+        file.write(0, &[2; 600]).unwrap();
+        assert_eq!((disk.space().unwrap().free, disk.has_run_full()), (400, false));
+        assert_eq!(file.set_len(1001).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        disk.create_plain("other", &[0; 401]).unwrap_err();
+        assert_eq!((disk.used_bytes(), disk.has_run_full()), (600, true));
+        file.set_len(500).unwrap();
+        disk.create_plain("other", &[0; 401]).unwrap();
     }
 
     #[test]

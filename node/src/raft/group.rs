@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::campaign::{Campaigner, View, rank};
@@ -136,6 +137,7 @@ impl<R: Runtime> RaftGroup<R> {
         if room().is_none_or(|upto| upto <= self.purged()) {
             return Ok(());
         }
+        let _phase = simulation::during(Phase::Compaction);
         self.raft.trigger().snapshot().await?;
         let mut metrics = self.raft.data_metrics();
         let taken = async {

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use berth_shared::peer::{Class, Reply};
+use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::check;
@@ -175,6 +176,7 @@ impl<R: Runtime> Receiver<R> {
 
 /// Receives one stream to its end. The rows written so far are deleted if this ends early.
 async fn receive<R: Runtime>(shard: Arc<Shard>, raft: RaftOf<R>, mut parts: mpsc::Receiver<Part>, seams: Seams) {
+    let _phase = simulation::during(Phase::Installation);
     let id = shard.id();
     let mut staging = match shard.stage().await {
         Ok(staging) => staging,

@@ -26,6 +26,24 @@ pub trait World: fmt::Debug {
 
     /// True if every process has this bug.
     fn is_planted(&self, bug: Bug) -> bool;
+
+    /// Notes that the running process is in `phase` until the result is dropped.
+    fn begin(&self, phase: Phase) -> Option<Box<dyn Send>>;
+}
+
+/// Work of a node that a simulation interrupts on purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// From the start of the process until the node is ready.
+    Start,
+    /// The checkpoint and the purge that shorten a shard's log.
+    Compaction,
+    /// The store is copied to a new file.
+    Vacuum,
+    /// A snapshot is received and installed.
+    Installation,
+    /// An operator recovers a shard without its quorum.
+    Recovery,
 }
 
 /// Simulated time around blocking work, which takes none itself.
@@ -55,6 +73,12 @@ pub fn enter(world: Rc<dyn World>) -> Entered {
 pub fn current() -> Option<Rc<dyn World>> {
     // Also `None` while the thread ends and its locals are gone.
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
+}
+
+/// Tells the simulation, if there is one, that the process is in `phase` until the result is dropped.
+#[must_use]
+pub fn during(phase: Phase) -> Option<Box<dyn Send>> {
+    current()?.begin(phase)
 }
 
 impl Drop for Entered {

@@ -7,7 +7,7 @@ use redb::StorageBackend;
 
 use super::super::plain::Storage;
 use super::super::{PlainFile, check_name};
-use super::{File, OpenFile, SimulatedDisk, fail_if};
+use super::{File, OpenFile, Operation, SimulatedDisk, fail_if};
 
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 
@@ -35,18 +35,21 @@ pub(super) fn remove(disk: &SimulatedDisk, name: &str) -> io::Result<()> {
 /// Stores a file under a name, or removes the one there if `file` is `None`.
 fn change(disk: &SimulatedDisk, name: &str, file: Option<File>) -> io::Result<()> {
     check_name(name)?;
-    let mut state = disk.shared.state.lock();
-    state.check_power()?;
-    fail_if(state.faults.write, "write")?;
-    if state.count_operation().is_err() {
-        state.unfinished = vec![(name.to_owned(), file)];
-        return state.check_power();
-    }
-    match file {
-        Some(file) => state.files.insert(name.to_owned(), file),
-        None => state.files.remove(name),
-    };
-    Ok(())
+    disk.watched(name, Operation::Replace, || {
+        let mut state = disk.shared.state.lock();
+        state.check_power()?;
+        fail_if(state.faults.write, "write")?;
+        state.check_room(name, file.as_ref().map_or(0, |file| file.written.len()))?;
+        if state.count_operation().is_err() {
+            state.unfinished = vec![(name.to_owned(), file)];
+            return state.check_power();
+        }
+        match file {
+            Some(file) => state.files.insert(name.to_owned(), file),
+            None => state.files.remove(name),
+        };
+        Ok(())
+    })
 }
 
 impl SimulatedDisk {
