@@ -11,7 +11,7 @@ use berth_shared::config::{ByteSize, HumanDuration};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 
-use crate::network::HTTP_PORT;
+use crate::network::{ADMIN_PORT, HTTP_PORT};
 use crate::relay::Relay;
 
 /// Number of seed nodes. Further nodes are numbered after them.
@@ -19,7 +19,8 @@ pub const NODES: usize = 3;
 /// Few shards, so that the entities of a run share them.
 pub const SHARDS: u16 = 4;
 const PEER_PORT: u16 = 7400;
-const ADMIN_PORT: u16 = 7490;
+/// Host of all clients.
+pub const CLIENTS: &str = "clients";
 
 /// Host name of a node. `number` starts at 0.
 pub fn node_name(number: usize) -> String {
@@ -41,6 +42,11 @@ pub fn peer_address(number: usize) -> String {
     format!("{}:{PEER_PORT}", node_name(number))
 }
 
+/// Address of a node for operators.
+pub fn admin_address(number: usize) -> String {
+    format!("{}:{ADMIN_PORT}", node_name(number))
+}
+
 /// Node settings that differ between runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -48,12 +54,16 @@ pub struct Settings {
     pub replace_after: Duration,
     pub shards: u16,
     pub journal_bytes: u64,
+    pub checkpoint_interval: Duration,
+    pub vacuum_interval: Option<Duration>,
+    pub reserve_bytes: u64,
+    pub key_lifetime: Option<Duration>,
 }
 
 fn node_config(number: usize, settings: Settings) -> berth_node::config::Config {
     let mut config = berth_node::config::Config {
         listen: peer_address(number),
-        admin_listen: format!("{}:{ADMIN_PORT}", node_name(number)),
+        admin_listen: admin_address(number),
         ..berth_node::config::Config::default()
     };
     config.cluster.shards = settings.shards;
@@ -63,8 +73,12 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
     // The longest allowed: a last node must not leave, because it would take all data with it.
     config.cluster.successor_wait = HumanDuration::from_secs(7 * 24 * 3600);
     config.journal.live_size = ByteSize(settings.journal_bytes);
-    // Short, so that power cuts hit checkpoints.
-    config.store.checkpoint_interval = HumanDuration::from_millis(500);
+    config.store.checkpoint_interval = HumanDuration(settings.checkpoint_interval);
+    config.store.forced_vacuum_interval = settings.vacuum_interval;
+    config.store.reserve = ByteSize(settings.reserve_bytes);
+    if let Some(lifetime) = settings.key_lifetime {
+        config.shard.key_lifetime = HumanDuration(lifetime);
+    }
     config
 }
 

@@ -158,6 +158,28 @@ pub struct History {
     /// Faults of the transfers between accounts.
     pub wrong_transfers: Vec<String>,
     pub agenda: Agenda,
+    /// Spans after steps of wall clocks, since the start.
+    pub resumed: Vec<Resumed>,
+    /// Timers that were set one after the other, in runs with such spans.
+    pub probes: Vec<Probe>,
+}
+
+/// A span in which the cluster must work again after a step of wall clocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resumed {
+    pub from: Duration,
+    pub until: Duration,
+    /// False if only requests must succeed, and timers need not ring.
+    pub has_timers: bool,
+}
+
+/// A timer that is due right after it is set. Times are since the start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// When the client began to set it.
+    pub set: Duration,
+    /// When the client saw that it had rung.
+    pub rung: Option<Duration>,
 }
 
 /// Messages and timers of a run, and their effects at its end.

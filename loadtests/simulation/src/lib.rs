@@ -9,6 +9,14 @@
 //! - In most seeds the membership changes too. Nodes join, are drained, return after they were replaced, and lose their disk and
 //!   return with a new identity. The source, the target, a third node or all nodes end in the middle of a shard move.
 //!
+//! **Overlapping faults** come with half of the seeds; the last digit selects them ([`plan::Plan::new`]):
+//!
+//! - Kills and power cuts hit single disk operations of a start, a compaction, a vacuum, the installation of a snapshot or a
+//!   recovery, up to three times in a row.
+//! - Wall clocks step by hours or days, on one node or all, also at a start and while another node is away.
+//! - All shards are recovered on one node, and the former members return while messages flow.
+//! - Small disks fill up.
+//!
 //! A run loses at most one disk. If the membership changes, it does so only while two other nodes have everything on it.
 //!
 //! **Checks** after each run, on the responses and the event logs: durable, exactly once, linearizable (by versions, and by an
@@ -20,12 +28,15 @@
 //! - Drained nodes have left, without replicas, and are members of no group.
 //! - Joins, departures, failures and returns explain the number of plans.
 //!
+//! In every run, [`audit`] checks at each disk operation that journal and store together hold all that was committed.
+//!
 //! **Messages and timers.** Clients also start transfers, set reminders, and have a [`relay`] send notes. Money is conserved, each
 //! message has one effect, in order between two entities, nothing is early, and nothing is lost or pending at the end.
 //!
 //! **Determinism.** Each host is a tokio runtime with paused time, which turmoil steps by a millisecond at a time. Turmoil seeds
 //! the runtimes and the network. All other nondeterminism goes through the seams, which this crate implements.
 
+pub mod audit;
 pub mod check;
 pub mod client;
 pub mod cluster;
@@ -39,6 +50,7 @@ pub mod relay;
 pub mod run;
 pub mod summary;
 pub mod trace;
+pub mod watch;
 pub mod world;
 
 mod model;

@@ -110,6 +110,7 @@ fn main() -> ExitCode {
     });
     let summary = summary.into_inner();
     let json = summary.json(&arguments.seeds, clock.now().since(begun), arguments.jobs.get());
+    summary.faults().iter().for_each(|(fault, count)| println!("{count:>7} {fault}"));
     println!("{} seeds, {} failed, {} s per seed", json["runs"], json["failed"], json["secondsPerSeed"]);
     if let Some(path) = &arguments.summary {
         write(path, &format!("{json:#}\n"));

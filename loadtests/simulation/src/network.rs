@@ -21,6 +21,8 @@ pub type Socket = Arc<Mutex<Option<TcpStream>>>;
 
 /// The HTTP port. The trace has only the lengths of what arrives there, because hyper sends the machine's date.
 pub const HTTP_PORT: u16 = 8080;
+/// The admin port, which speaks HTTP too.
+pub const ADMIN_PORT: u16 = 7490;
 /// Largest read from a connection between pods.
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -36,7 +38,8 @@ impl HostNetwork {
     }
 
     fn stream(&self, stream: TcpStream) -> io::Result<Stream> {
-        let is_http = stream.local_addr()?.port() == HTTP_PORT || stream.peer_addr()?.port() == HTTP_PORT;
+        let ports = [stream.local_addr()?.port(), stream.peer_addr()?.port()];
+        let is_http = ports.contains(&HTTP_PORT) || ports.contains(&ADMIN_PORT);
         let from = stream.peer_addr()?.to_string();
         let socket: Socket = Arc::new(Mutex::new(Some(stream)));
         self.host.keep_socket(&socket);

@@ -1,12 +1,18 @@
 //! The plan of a seed: how many processes there are, how fast their disks, links and clocks are, how the clients behave,
 //! what breaks when, and who comes and goes. Pure.
 
+mod action;
+mod clocks;
 mod elastic;
 mod links;
+mod recovery;
 mod returning;
+mod small_disks;
+mod strikes;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use berth_shared::planted::Bug;
@@ -15,6 +21,10 @@ use berth_shared::seam::random::SeededRandom;
 
 use crate::client::Style;
 use crate::cluster::{NODES, SHARDS, gateway_name, node_name};
+use crate::history::Resumed;
+pub use action::{Action, Ambush, Cut, DiskFault, How, Part, Scheduled, Stop};
+pub use recovery::Loss;
+pub use strikes::Strike;
 
 /// How long things break.
 const FAULTS_LAST: Duration = Duration::from_secs(12);
@@ -22,6 +32,10 @@ const FAULTS_LAST: Duration = Duration::from_secs(12);
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
 /// The least there may be, so that logs are cut short under replicas that are behind, which then get a snapshot.
 const JOURNAL_BYTES: u64 = 1 << 20;
+/// Short, so that power cuts hit checkpoints.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// The default of nodes.
+const RESERVE_BYTES: u64 = 512 << 20;
 /// Time for the cluster to come to rest when everything is mended.
 pub const SETTLING: Duration = Duration::from_secs(5);
 /// How long clients then go on, with every request succeeding.
@@ -44,6 +58,17 @@ pub struct Plan {
     pub shards: u16,
     /// Size that the journal of a node may take before the logs in it are cut short.
     pub journal_bytes: u64,
+    pub checkpoint_interval: Duration,
+    /// Interval at which stores are vacuumed, however small they are.
+    pub vacuum_interval: Option<Duration>,
+    /// Free space that nodes keep on their disks.
+    pub reserve_bytes: u64,
+    /// Lifetime of clients' idempotency keys, if it is not the default.
+    pub key_lifetime: Option<Duration>,
+    /// A loss and recovery of all shards before the clients begin.
+    pub loss: Option<Loss>,
+    /// Spans after steps of wall clocks, since the clients began.
+    pub resumed: Vec<Resumed>,
     /// Actions while the cluster forms, since the start; in order of time.
     pub beginnings: Vec<Scheduled>,
     /// In order of time.
@@ -79,151 +104,23 @@ pub struct Machine {
     pub disk_pause_max: Duration,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct Scheduled {
-    /// Since the clients began, or since the start.
-    pub at: Duration,
-    pub action: Action,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    /// Ends a host's process, unless it has ended.
-    Stop {
-        host: String,
-        how: Stop,
-    },
-    /// The power of a node goes during one of its next writes.
-    PowerGoesAfter {
-        host: String,
-        writes: u64,
-    },
-    /// Starts a host's process, unless it runs.
-    Start {
-        host: String,
-    },
-    Cut(Cut),
-    Mend(Cut),
-    /// Blocking work takes up to twice this long.
-    SlowDisk {
-        host: String,
-        pause_max: Duration,
-    },
-    /// Every write, or every sync, is answered with an error until the process starts again.
-    DiskFails {
-        host: String,
-        how: DiskFault,
-    },
-    /// A node comes that was never there.
-    Join {
-        host: String,
-    },
-    /// A node gives everything away and ends for good.
-    Leave {
-        host: String,
-    },
-    /// Once a node has left it begins again, with its disk, and meets an ambush.
-    Return {
-        host: String,
-        ambush: Ambush,
-    },
-    /// As soon as nobody needs what is on its disk alone, a node loses it. An empty one starts in its place after a while.
-    Replace {
-        host: String,
-        down: Duration,
-    },
-    /// A node is cut off from gossip, and from nothing else, or is so no more.
-    CutGossip {
-        host: String,
-    },
-    MendGossip {
-        host: String,
-    },
-    /// Share of the messages between hosts that is lost, with everything that is on its way on the same link.
-    Lose {
-        per_million: u32,
-    },
-    /// Share of the frames from other pods that arrive at a host twice.
-    Repeat {
-        host: String,
-        percent: u64,
-    },
-    /// The wall clock of a host is wrong by this much from now on.
-    SetWallClock {
-        host: String,
-        offset_micros: i64,
-    },
-    Ambush(Ambush),
-}
-
-/// As soon as a shard is at this step of a move, the process of one that takes part ends a moment later, and comes back. Where it
-/// is everybody, they come back one after the other, the target first.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ambush {
-    /// As reports call it, or [`Ambush::REPLAY`].
-    pub step: &'static str,
-    pub part: Part,
-    pub how: Stop,
-    pub after: Duration,
-    pub down: Duration,
-}
-
-impl Ambush {
-    /// A new replica replays the log of a time when its node was the only voter.
-    pub const REPLAY: &'static str = "replay";
-}
-
-/// Nodes with a part in a move.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// The owner, which moves the shard.
-    Source,
-    Target,
-    /// Another voter.
-    Third,
-    /// All nodes.
-    Everybody,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// The page cache survives, and peers are told that connections are closed.
-    Kill,
-    /// Unsynced writes may be lost, and peers are told nothing.
-    PowerCut,
-    /// The disk is lost, and an empty one takes its place.
-    Wipe,
-    /// Power is lost, and some bits of the database files are not what they were. A node that does not start on them gets an
-    /// empty disk.
-    Rot,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskFault {
-    Full,
-    SyncFails,
-}
-
-/// A link that does not work as it should.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
-    pub from: String,
-    pub to: String,
-    pub how: How,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
-    /// Nothing arrives, and what was sent meanwhile is lost.
-    Both,
-    /// Only what goes from `from` to `to` is lost.
-    OneWay,
-    /// Nothing arrives until the link is mended; then everything does.
-    Held,
-}
-
 impl Plan {
+    /// The plan of a seed. Its last digit selects the overlapping faults, so that any six seeds in a row have some.
     pub fn new(seed: u64) -> Self {
+        let (mut plan, mut draw) = (Self::basic(seed), Draw(SeededRandom::new(!seed)));
+        match seed % 10 {
+            3 | 7 => strikes::draw(&mut draw, &mut plan),
+            4 => clocks::draw(&mut draw, &mut plan),
+            8 => recovery::draw(&mut draw, &mut plan),
+            9 => small_disks::draw(&mut draw, &mut plan),
+            _ => {}
+        }
+        plan.actions.sort_by_key(|scheduled| scheduled.at);
+        plan
+    }
+
+    /// The plan of a seed without overlapping faults.
+    pub fn basic(seed: u64) -> Self {
         let mut draw = Draw(SeededRandom::new(seed));
         let gateways = 1 + draw.below(2) as usize;
         let style = Style {
@@ -268,6 +165,12 @@ impl Plan {
             replace_after: REPLACE_AFTER,
             shards: SHARDS,
             journal_bytes: JOURNAL_BYTES,
+            checkpoint_interval: CHECKPOINT_INTERVAL,
+            vacuum_interval: None,
+            reserve_bytes: RESERVE_BYTES,
+            key_lifetime: None,
+            loss: None,
+            resumed: Vec::new(),
             beginnings,
             actions,
             heal_at: FAULTS_LAST,
@@ -296,42 +199,29 @@ impl Plan {
 
     /// A run in which a first member leaves, comes back, and everything ends while it is caught up. Some seeds stand for one.
     pub fn returning(seed: u64) -> Self {
-        let mut plan = Self::new(seed);
+        let mut plan = Self::basic(seed);
         returning::draw(&mut Draw(SeededRandom::new(seed)), &mut plan);
         plan
     }
-}
 
-impl Action {
-    /// As reports call what breaks or changes; nothing where something is mended, and where nothing may come of it.
-    pub fn fault(&self) -> Option<&'static str> {
-        Some(match self {
-            Self::Stop { how: Stop::Kill, .. } => "processes killed",
-            Self::Stop { how: Stop::PowerCut, .. } => "power cuts",
-            Self::Stop { how: Stop::Wipe, .. } => "disks lost",
-            Self::Stop { how: Stop::Rot, .. } => "disks with flipped bits",
-            Self::PowerGoesAfter { .. } => "power cuts in the middle of a write",
-            Self::DiskFails { how: DiskFault::Full, .. } => "disks full",
-            Self::DiskFails { how: DiskFault::SyncFails, .. } => "syncs that fail",
-            Self::SlowDisk { .. } => "slow disks",
-            Self::Cut(Cut { how: How::Both, .. }) => "links cut",
-            Self::Cut(Cut { how: How::OneWay, .. }) => "links cut one way",
-            Self::Cut(Cut { how: How::Held, .. }) => "links held",
-            Self::CutGossip { .. } => "nodes cut off from gossip",
-            Self::Lose { per_million: 1.. } => "spans of lost messages",
-            Self::Repeat { percent: 1.., .. } => "spans of repeated frames",
-            Self::SetWallClock { .. } => "wall clocks set",
-            Self::Join { .. } => "joins",
-            Self::Return { .. } => "returns",
-            Self::Leave { .. } => "leaves",
-            Self::Start { .. }
-            | Self::Mend(_)
-            | Self::MendGossip { .. }
-            | Self::Lose { .. }
-            | Self::Repeat { .. }
-            | Self::Replace { .. }
-            | Self::Ambush(_) => return None,
-        })
+    /// Leaves the first nodes, without faults and without changes of the membership.
+    fn clear_faults(&mut self) {
+        self.machines.truncate(NODES);
+        (self.founders, self.shards, self.journal_bytes) = (NODES, SHARDS, JOURNAL_BYTES);
+        (self.beginnings, self.actions) = (Vec::new(), Vec::new());
+        (self.replace_after, self.heal_at) = (REPLACE_AFTER, FAULTS_LAST);
+        self.style.pause = self.style.pause.max(Duration::from_millis(30));
+    }
+
+    /// Makes the clients fill a journal every few seconds.
+    fn write_much(&mut self) {
+        let pause = Duration::from_millis(30);
+        self.clients = 3;
+        self.style = Style { pause, reads_percent: 20, writes_documents: true, prefers_documents: true, ..self.style };
+    }
+
+    fn schedule(&mut self, at: Duration, action: Action) {
+        self.actions.push(Scheduled { at, action });
     }
 }
 
@@ -469,5 +359,18 @@ impl Draw {
 
     fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
+    }
+
+    fn millis(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(range.start + self.below(range.end - range.start))
+    }
+
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize]
+    }
+
+    /// A kill or a power cut.
+    fn stop(&mut self) -> Stop {
+        self.one_of(&[Stop::Kill, Stop::PowerCut])
     }
 }

@@ -1,6 +1,5 @@
 //! Runs seeds with a planted bug until one of the checks notices it, and so shows that they would notice it in the programs.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use berth_shared::planted::Bug;
@@ -24,7 +23,11 @@ pub struct Caught {
 
 /// The plan of a seed that is to show `bug`: the same as otherwise, unless no seed comes to where the bug is.
 pub fn plan(bug: Bug, seed: u64) -> Plan {
-    let mut plan = if bug == Bug::ReuseReplicaId { Plan::returning(seed) } else { Plan::new(seed) };
+    let mut plan = match bug {
+        Bug::ReuseReplicaId => Plan::returning(seed),
+        Bug::TwoClusters | Bug::SkipCatchUp | Bug::ReleaseRefusalEarly | Bug::DecideOnLeftovers => Plan::basic(seed),
+        _ => Plan::new(seed),
+    };
     plan.bug = Some(bug);
     match bug {
         Bug::TwoClusters => plan.only_begins = true,
@@ -41,11 +44,10 @@ pub fn is_directed(bug: Bug) -> bool {
 }
 
 /// Runs `seeds` one after the other until the bug is noticed.
-pub fn search(bug: Bug, mut seeds: Range<u64>) -> Option<Caught> {
-    let first = seeds.start;
-    seeds.find_map(|seed| {
+pub fn search(bug: Bug, seeds: impl Iterator<Item = u64>) -> Option<Caught> {
+    seeds.zip(1..).find_map(|(seed, seeds)| {
         let (promise, what) = broken(plan(bug, seed))?;
-        Some(Caught { bug, seed, seeds: seed + 1 - first, promise, what })
+        Some(Caught { bug, seed, seeds, promise, what })
     })
 }
 

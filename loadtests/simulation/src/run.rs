@@ -1,9 +1,12 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
-//! nodes and gateways, `faults` injects and heals, and `elastic` changes the membership.
+//! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
+//! and `recovery` plays a lost quorum.
 
+mod disks;
 mod elastic;
 mod faults;
 mod processes;
+mod recovery;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,22 +17,22 @@ use std::time::Duration;
 use berth_node::app;
 use berth_node::cluster::membership::Simulated;
 use berth_node::disk::SimulatedDisk;
-use berth_shared::report::NodeReport;
+use berth_shared::ids::ShardId;
+use berth_shared::report::{NodeReport, NodeState};
 use berth_shared::seam::simulation;
 use parking_lot::Mutex;
 use turmoil::Sim;
 
 use crate::check;
 use crate::client::Client;
-use crate::cluster;
-use crate::history::{Absence, Changes, Departure, History, Outcome, Violation};
+use crate::cluster::{self, CLIENTS};
+use crate::history::{Absence, Changes, Departure, History, Outcome, Resumed, Violation};
 use crate::observer::Observer;
-use crate::plan::{Ambush, Cut, Plan, QUIET, SETTLING, Scheduled, Stop};
+use crate::plan::{Action, Ambush, Cut, Plan, QUIET, SETTLING, Scheduled, Stop};
 use crate::trace::Trace;
+use crate::watch::Watch;
 use crate::world::World;
-use processes::flawed;
 
-const CLIENTS: &str = "clients";
 /// Time limit for a new cluster to serve.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Time limit for reading the event logs at the end.
@@ -50,7 +53,7 @@ pub struct Report {
     pub trace_events: u64,
     pub simulated: Duration,
     /// Number of injected faults by kind.
-    pub faults: BTreeMap<&'static str, u64>,
+    pub faults: BTreeMap<String, u64>,
     pub history: History,
     pub violations: Vec<Violation>,
     /// Lines of the trace, if they were kept.
@@ -80,6 +83,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut run = Run::new(plan, trace.clone());
     let ended = run.play();
     let simulated = run.sim.elapsed();
+    let on_disks = run.finish_watches();
     let mut history = std::mem::take(&mut *run.history.lock());
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
@@ -92,6 +96,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let is_whole = ended.is_ok() && !plan.only_begins;
     let mut violations = if is_whole { check::all(&history) } else { check::beginning(&history) };
     violations.extend(ended.err());
+    violations.extend(on_disks);
     Report {
         seed: plan.seed,
         trace_hash: trace.hash(),
@@ -112,6 +117,16 @@ struct Run<'a> {
     world: Arc<World>,
     history: Arc<Mutex<History>>,
     disks: Slots<SimulatedDisk>,
+    /// By node, like the disks.
+    watches: Vec<Arc<Watch>>,
+    /// Capacities of the small disks, by node.
+    capacities: BTreeMap<usize, u64>,
+    /// The first entry that an owner has applied before a majority had it on disk.
+    applied_early: Option<Violation>,
+    /// True from the loss of all quorums on.
+    has_lost_history: bool,
+    /// Recovered shards that a former member has owned again.
+    outlived_owners: BTreeSet<ShardId>,
     nodes: Slots<Option<Rc<app::Handle>>>,
     gateways: Slots<Option<berth_gateway::Handle>>,
     /// Simulated gossip between the nodes.
@@ -145,7 +160,7 @@ struct Run<'a> {
     /// Nodes whose disks have flipped bits.
     rotten: Rc<RefCell<BTreeSet<usize>>>,
     steps: u64,
-    faults: BTreeMap<&'static str, u64>,
+    faults: BTreeMap<String, u64>,
     observer: Observer,
     _entered: simulation::Entered,
 }
@@ -156,6 +171,7 @@ impl<'a> Run<'a> {
         let nodes = plan.machines.len();
         let mut names: Vec<String> = (0..nodes).map(cluster::node_name).chain(gateways).collect();
         names.push(CLIENTS.to_owned());
+        names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
         let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug));
         let entered = simulation::enter(Rc::new(crate::world::Entrance(world.clone())));
         let sim = turmoil::Builder::new()
@@ -167,12 +183,18 @@ impl<'a> Run<'a> {
             .tcp_capacity(4096)
             .enable_random_order()
             .build();
+        let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan.reserve_bytes)).collect();
         let mut run = Self {
             plan,
             sim,
             world,
             history: Arc::default(),
-            disks: Rc::new(RefCell::new((0..nodes).map(|_| flawed(SimulatedDisk::new(), plan.flaw)).collect())),
+            disks: Rc::new(RefCell::new((0..nodes).map(|_| SimulatedDisk::new()).collect())),
+            watches,
+            capacities: BTreeMap::new(),
+            applied_early: None,
+            has_lost_history: false,
+            outlived_owners: BTreeSet::new(),
             nodes: Rc::new(RefCell::new((0..nodes).map(|_| None).collect())),
             gateways: Rc::new(RefCell::new((0..plan.gateways).map(|_| None).collect())),
             gossip: Simulated::default(),
@@ -201,6 +223,7 @@ impl<'a> Run<'a> {
         for name in &names {
             run.sim.lookup(name.as_str());
         }
+        (0..nodes).for_each(|number| run.put_disk(number, SimulatedDisk::new(), Stop::Wipe));
         (0..plan.founders).for_each(|number| run.add_node(number));
         (0..plan.gateways).for_each(|number| run.add_gateway(number));
         run
@@ -211,6 +234,9 @@ impl<'a> Run<'a> {
         let healed = (begun + self.plan.heal_at + SETTLING).as_nanos() as u64;
         let end = healed + QUIET.as_nanos() as u64;
         self.history.lock().healed = healed;
+        let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
+        self.history.lock().resumed = self.plan.resumed.iter().map(since_start).collect();
+        let probes_timers = !self.plan.resumed.is_empty();
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
         let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
@@ -233,7 +259,12 @@ impl<'a> Run<'a> {
             // It stops with the faults, so that a run seldom has to wait for a timer.
             let last = healed - SETTLING.as_nanos() as u64;
             let agenda = seams.spawner.spawn(async move { scheduling.schedule_until(last, end).await });
-            for worker in working.collect::<Vec<_>>() {
+            let working: Vec<_> = working.collect();
+            if probes_timers {
+                let probes = client(count + 4).probe_until(end).await;
+                history.lock().probes = probes;
+            }
+            for worker in working {
                 worker.await?;
             }
             history.lock().wrong_transfers = transfers.await?;
@@ -249,9 +280,12 @@ impl<'a> Run<'a> {
         if self.plan.only_begins {
             return Ok(());
         }
+        let plan = self.plan;
+        if let Some(loss) = &plan.loss {
+            self.lose_and_recover(loss)?;
+        }
         let begun = self.sim.elapsed();
         self.add_clients(begun);
-        let plan = self.plan;
         let mut actions = plan.actions.iter().peekable();
         let heal_at = begun + self.plan.heal_at;
         let mut is_healed = false;
@@ -320,21 +354,39 @@ impl<'a> Run<'a> {
         let now = self.now();
         let nodes = self.nodes.borrow();
         let running = nodes.iter().enumerate().filter_map(|(number, node)| Some((number, node.as_ref()?)));
-        let reports: Vec<NodeReport> = running
-            .filter_map(|(number, node)| self.world.look_into(&cluster::node_name(number), now, || node.report()))
-            .collect();
+        let mut reports = Vec::new();
+        for (number, node) in running {
+            let report = self.world.look_into(&cluster::node_name(number), now, || node.report());
+            if report.as_ref().is_some_and(|report| report.state == NodeState::Ready) {
+                self.watches[number].note_ready();
+            }
+            reports.extend(report);
+        }
         drop(nodes);
-        self.observer.look(now, &reports, &self.world.trace);
+        let current = self.has_lost_history.then(|| self.without_outlived(&reports));
+        self.observer.look(now, current.as_ref().unwrap_or(&reports), &self.world.trace);
         self.reports = reports;
+        self.check_majorities();
         self.note_departures();
     }
 
-    /// Handles processes that have aborted, which only a disk fault justifies.
+    /// Handles processes that have aborted, which only a disk fault or a strike justifies.
     fn take_ends(&mut self, is_healed: bool) -> Result<(), Violation> {
         let hosts = self.world.hosts().to_vec();
         for host in hosts {
             let Some(message) = host.take_end() else { continue };
             let number = self.node_number(&host.name);
+            if let Some(strike) = number.and_then(|number| self.watches[number].struck()) {
+                self.stop(&host.name, strike.how)?;
+                let action = Action::Start { host: host.name.clone() };
+                self.soon.push(Scheduled { at: self.sim.elapsed() + strike.down, action });
+                continue;
+            }
+            if number.is_some_and(|number| self.may_end_full(number)) {
+                self.count("processes ended by a full disk");
+                self.stop(&host.name, Stop::Kill)?;
+                continue;
+            }
             let is_rotten = number.is_some_and(|number| self.rotten.borrow().contains(&number));
             let is_due = number.is_some_and(|number| {
                 is_rotten || self.failing.borrow().contains(&number) || self.disks.borrow()[number].power_is_off()
@@ -353,6 +405,11 @@ impl<'a> Run<'a> {
     /// Nanoseconds since the start.
     fn now(&self) -> u64 {
         self.sim.elapsed().as_nanos() as u64
+    }
+
+    /// Counts a fault for the report.
+    fn count(&mut self, fault: &str) {
+        *self.faults.entry(fault.to_owned()).or_default() += 1;
     }
 
     fn note(&self, what: &str) {

@@ -18,7 +18,7 @@ pub struct Summary {
     requests: usize,
     successes: usize,
     events: u64,
-    faults: BTreeMap<&'static str, u64>,
+    faults: BTreeMap<String, u64>,
 }
 
 impl Summary {
@@ -37,13 +37,18 @@ impl Summary {
         self.successes += report.successes();
         self.events += report.trace_events;
         for (fault, count) in &report.faults {
-            *self.faults.entry(fault).or_default() += count;
+            *self.faults.entry(fault.clone()).or_default() += count;
         }
     }
 
     /// Seeds that failed.
     pub fn failed(&self) -> &[u64] {
         &self.failed
+    }
+
+    /// How often each fault has struck.
+    pub fn faults(&self) -> &BTreeMap<String, u64> {
+        &self.faults
     }
 
     /// The summary as JSON. The runs took `elapsed` of wall time, with `jobs` of them in parallel.

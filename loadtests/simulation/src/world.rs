@@ -1,5 +1,6 @@
 //! Hosts of a run, and their simulated environment: clocks, randomness, disk latency, and the end of a process.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -8,7 +9,7 @@ use std::time::Duration;
 use berth_shared::planted::Bug;
 use berth_shared::seam::clock::{BootInstant, Clock};
 use berth_shared::seam::random::SeededRandom;
-use berth_shared::seam::simulation::{self, Pauses};
+use berth_shared::seam::simulation::{self, Pauses, Phase};
 use berth_shared::seam::{Random, Seams, Spawner};
 use parking_lot::Mutex;
 use tokio::runtime;
@@ -22,6 +23,8 @@ use crate::trace::Trace;
 const WALL_START_MICROS: u64 = 1_767_225_600_000_000;
 /// Start of all monotonic clocks. Above zero, so that earlier instants exist.
 const BOOT_START_NANOS: u64 = 1_000_000_000_000;
+/// Time by which a phase outlasts its task, whose last writes are only queued when it ends.
+const PHASE_TAIL: Duration = Duration::from_millis(10);
 
 /// All hosts of a run.
 #[derive(Debug)]
@@ -54,7 +57,12 @@ pub struct Host {
     /// Tells its process to end.
     killed: Notify,
     ended: Mutex<Option<String>>,
+    /// Number of tasks in each phase, and the time until which the phase lasts without any.
+    phases: Mutex<BTreeMap<Phase, (usize, Duration)>>,
 }
+
+/// Keeps a host in a phase until it is dropped.
+struct InPhase(Arc<Host>, Phase);
 
 /// A clock with a speed of its own, which showed `shown_nanos` at `since_nanos` of the run.
 #[derive(Clone, Copy, Debug)]
@@ -147,6 +155,20 @@ impl simulation::World for Entrance {
     fn is_planted(&self, bug: Bug) -> bool {
         self.0.planted == Some(bug)
     }
+
+    fn begin(&self, phase: Phase) -> Option<Box<dyn Send>> {
+        let host = self.0.running()?;
+        host.phases.lock().entry(phase).or_default().0 += 1;
+        Some(Box::new(InPhase(host, phase)))
+    }
+}
+
+impl Drop for InPhase {
+    fn drop(&mut self) {
+        let Self(host, phase) = self;
+        let until = host.elapsed() + PHASE_TAIL;
+        host.phases.lock().entry(*phase).and_modify(|state| *state = (state.0 - 1, until));
+    }
 }
 
 impl Host {
@@ -165,6 +187,7 @@ impl Host {
             sockets: Mutex::default(),
             killed: Notify::new(),
             ended: Mutex::default(),
+            phases: Mutex::default(),
         }
     }
 
@@ -208,6 +231,16 @@ impl Host {
     /// Sets the error of the wall clock.
     pub fn set_wall_offset(&self, micros: i64) {
         self.clock.lock().wall_offset_micros = micros;
+    }
+
+    /// The error of the wall clock.
+    pub fn wall_offset_micros(&self) -> i64 {
+        self.clock.lock().wall_offset_micros
+    }
+
+    /// True if the process on this host has announced `phase`, and is still in it.
+    pub fn is_in(&self, phase: Phase) -> bool {
+        self.phases.lock().get(&phase).is_some_and(|(tasks, until)| *tasks > 0 || self.elapsed() < *until)
     }
 
     /// Sets the percentage of frames from other pods that arrive twice.

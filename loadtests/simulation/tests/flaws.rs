@@ -26,7 +26,7 @@ fn disks_that_forget_what_they_synced_are_noticed() {
 fn a_lease_that_lasts_too_long_is_noticed() {
     let plan = |seed, flaw| {
         let (heal_at, replace_after) = (Duration::from_secs(4), Duration::from_secs(30));
-        let mut plan = Plan { flaw, heal_at, replace_after, gateways: 2, clients: 12, ..Plan::new(seed) };
+        let mut plan = Plan { flaw, heal_at, replace_after, gateways: 2, clients: 12, ..Plan::basic(seed) };
         // Short, so that a client that waits in vain soon sends another request.
         plan.style = Style { deadline: Duration::from_secs(1), reads_percent: 80, reads_strictly: false, ..plan.style };
         (plan.beginnings, plan.actions) = (Vec::new(), Vec::new());

@@ -7,7 +7,11 @@ use berth_simulation::planted::{search, without};
 const SEEDS_MAX: u64 = 10;
 
 fn is_noticed(bug: Bug) {
-    let caught = search(bug, 1..SEEDS_MAX + 1).unwrap_or_else(|| panic!("{} is not noticed", bug.name()));
+    is_noticed_by(bug, 1..=SEEDS_MAX);
+}
+
+fn is_noticed_by(bug: Bug, seeds: impl Iterator<Item = u64>) {
+    let caught = search(bug, seeds).unwrap_or_else(|| panic!("{} is not noticed", bug.name()));
     assert_eq!(without(&caught), None, "seed {} is wrong without {} too", caught.seed, bug.name());
 }
 
@@ -44,4 +48,16 @@ fn sessions_that_read_what_is_older_than_they_know_are_noticed() {
 #[test]
 fn retries_that_are_other_requests_are_noticed() {
     is_noticed(Bug::RetryWithoutKey);
+}
+
+/// Seed 7 catches it. The later ones have the same kind of faults, in case a change of the programs shifts that run.
+#[test]
+fn a_purge_before_the_first_checkpoint_of_a_start_is_noticed() {
+    is_noticed_by(Bug::PurgeBeforeCheckpoint, (7..100).step_by(10));
+}
+
+/// Seed 8 catches it, and the later ones have the same kind of faults.
+#[test]
+fn messages_from_members_of_before_a_recovery_are_noticed() {
+    is_noticed_by(Bug::DeliverFromOutlivedIncarnation, (8..100).step_by(10));
 }

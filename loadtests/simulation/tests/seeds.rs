@@ -38,11 +38,17 @@ fn seeds_that_showed_something_keep_all_promises() {
     SHOWED_SOMETHING.into_iter().for_each(|seed| drop(run(seed)));
 }
 
+/// The stores are due for a vacuum while the disks are down to their reserve.
+#[test]
+fn small_disks_keep_their_reserve() {
+    assert!(run(19).faults.contains_key("small disks filled to their reserve"));
+}
+
 /// Nodes start at different times, and one may restart meanwhile.
 #[test]
 fn fresh_nodes_become_one_cluster() {
     for seed in 0..10 {
-        let plan = Plan { only_begins: true, ..Plan::new(seed) };
+        let plan = Plan { only_begins: true, ..Plan::basic(seed) };
         let report = simulate_plan(plan, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!(report.violations, [], "seed {seed}");
         assert_eq!(report.history.observed.clusters.len(), 1, "seed {seed}");

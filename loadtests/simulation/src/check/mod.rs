@@ -15,6 +15,7 @@ mod planned;
 mod prepared;
 mod progress;
 mod removed;
+mod resumed;
 #[cfg(test)]
 mod samples;
 mod searched;
@@ -37,6 +38,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         listed::check,
         ordered::check,
         agreement::check,
+        resumed::check,
         progress::check,
         placed::check,
         complete::check,

@@ -28,7 +28,7 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-fn succeeded(operation: &Operation) -> bool {
+pub(super) fn succeeded(operation: &Operation) -> bool {
     match operation.outcome {
         Outcome::Applied { .. }
         | Outcome::Rejected { .. }

@@ -11,7 +11,7 @@ use super::transfers::ENDING_MAX;
 use crate::history::Agenda;
 use crate::relay::{self, Note};
 
-const RELAYS: u64 = 3;
+pub(super) const RELAYS: u64 = 3;
 /// Notes per command.
 const NOTES_MAX: u64 = 3;
 /// Mean pause between two commands.

@@ -4,6 +4,8 @@
 mod agenda;
 mod answer;
 mod http;
+mod probe;
+mod recovery;
 mod transfers;
 mod workload;
 
@@ -114,6 +116,9 @@ impl Client {
             entities.extend(self.deleted.iter().cloned());
             let entity = entities[self.draw(entities.len() as u64) as usize].clone();
             return self.read(&entity).await;
+        }
+        if self.style.prefers_documents && self.is_drawn(50) {
+            entities.retain(|entity| entity.kind == Kind::Document);
         }
         let entity = entities[self.draw(entities.len() as u64) as usize].clone();
         self.writes += 1;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Client;
 
-const ACCOUNTS: u64 = 4;
+pub(super) const ACCOUNTS: u64 = 4;
 const PAID_IN_CENTS: i64 = 10_000;
 /// Mean pause between two transfers.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -16,13 +16,18 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) const ENDING_MAX: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// Starts transfers until the run is `end` nanoseconds old, and returns what is wrong afterwards.
-    pub async fn transfer_until(&mut self, end: u64) -> Vec<String> {
+    /// Opens the accounts and pays money in. A repetition has no effect.
+    pub async fn open_transfer_accounts(&mut self) {
         for account in 0..ACCOUNTS {
             self.tell(&format!("account/m{account}/open"), "opened", &json!({})).await;
             self.tell(&format!("account/m{account}/deposit"), "paid-in", &json!({ "amountCents": PAID_IN_CENTS }))
                 .await;
         }
+    }
+
+    /// Starts transfers until the run is `end` nanoseconds old, and returns what is wrong afterwards.
+    pub async fn transfer_until(&mut self, end: u64) -> Vec<String> {
+        self.open_transfer_accounts().await;
         let mut started = 0;
         while self.host.elapsed_nanos() < end {
             let (from, to) = (self.draw(ACCOUNTS), self.draw(ACCOUNTS + 1));

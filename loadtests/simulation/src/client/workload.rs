@@ -16,6 +16,8 @@ pub struct Style {
     pub reads_strictly: bool,
     /// Lets clients use documents, whose events are long.
     pub writes_documents: bool,
+    /// Sends most writes to documents, so that journals and disks fill up. Needs `writes_documents`.
+    pub prefers_documents: bool,
     /// Percentage of writes with an idempotency key of the client's own.
     pub keys_percent: u64,
     /// Percentage of writes with a key that are retried until they are applied or rejected.

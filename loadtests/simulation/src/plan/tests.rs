@@ -60,6 +60,11 @@ fn every_kind_of_fault_is_drawn() {
         "Source",
         "Target",
         "Third",
+        "phase: Start",
+        "phase: Compaction",
+        "phase: Vacuum",
+        "phase: Installation",
+        "LimitDisk",
     ] {
         assert!(actions.iter().any(|action| action.contains(part)), "{part}");
     }

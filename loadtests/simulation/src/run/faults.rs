@@ -9,11 +9,14 @@ use crate::cluster;
 use crate::history::Violation;
 use crate::plan::{Action, Cut, DiskFault, How, Stop};
 
+/// A wall clock that is wrong by this much has been stepped.
+const STEP_MICROS_MIN: u64 = 3_000_000_000;
+
 impl Run<'_> {
     pub(super) fn act(&mut self, action: &Action) -> Result<(), Violation> {
         self.note(&format!("{action:?}"));
         if let Some(fault) = action.fault() {
-            *self.faults.entry(fault).or_default() += 1;
+            self.count(fault);
         }
         match action {
             Action::Stop { host, how } => self.stop(host, *how)?,
@@ -40,8 +43,14 @@ impl Run<'_> {
             Action::MendGossip { host } => self.cut_gossip(host, false),
             Action::Lose { per_million } => self.sim.set_fail_rate(f64::from(*per_million) / 1e6),
             Action::Repeat { host, percent } => self.world.host(host).set_repeats_percent(*percent),
-            Action::SetWallClock { host, offset_micros } => self.world.host(host).set_wall_offset(*offset_micros),
+            Action::SetWallClock { host, offset_micros } => self.set_wall_clock(host, *offset_micros),
             Action::Ambush(ambush) => self.ambushes.push(ambush.clone()),
+            Action::Strike { host, strikes } => {
+                if let Some(number) = self.node_number(host) {
+                    self.watches[number].arm(strikes);
+                }
+            }
+            Action::LimitDisk { host, room_bytes } => self.limit_disk(host, *room_bytes),
         }
         Ok(())
     }
@@ -55,6 +64,8 @@ impl Run<'_> {
         self.world.hosts().iter().for_each(|host| host.set_repeats_percent(0));
         (self.ambushes, self.replacing, self.soon) = (Vec::new(), Vec::new(), Vec::new());
         self.returning.clear();
+        self.watches.iter().for_each(|watch| watch.disarm());
+        self.enlarge_disks()?;
         for number in 0..self.plan.machines.len() {
             let name = cluster::node_name(number);
             if !self.is_there(&name) {
@@ -69,6 +80,47 @@ impl Run<'_> {
         }
         (0..self.plan.gateways).for_each(|number| self.start(&cluster::gateway_name(number)));
         Ok(())
+    }
+
+    /// Counts a start that overlaps with another fault.
+    pub(super) fn count_start(&mut self, name: &str) {
+        let Some(number) = self.node_number(name) else { return };
+        if self.is_stepped(name) {
+            self.count_step("starts with a stepped clock", name);
+        }
+        if self.capacities.contains_key(&number) {
+            self.count("starts on a small disk");
+        }
+    }
+
+    fn set_wall_clock(&mut self, name: &str, offset_micros: i64) {
+        let was_stepped = self.is_stepped(name);
+        self.world.host(name).set_wall_offset(offset_micros);
+        if self.node_number(name).is_none() || !self.is_there(name) || !self.sim.is_host_running(name) {
+            return;
+        }
+        if self.is_stepped(name) {
+            self.count_step("clock steps of a running node", name);
+        } else if was_stepped {
+            self.count("corrections of a stepped clock");
+        }
+    }
+
+    fn is_stepped(&self, name: &str) -> bool {
+        self.world.host(name).wall_offset_micros().unsigned_abs() >= STEP_MICROS_MIN
+    }
+
+    /// Counts a fault with the clock of `name`, by the state of the other nodes at that moment.
+    fn count_step(&mut self, fault: &str, name: &str) {
+        let others: Vec<String> = (0..cluster::NODES).map(cluster::node_name).filter(|other| other != name).collect();
+        let circumstances = if others.iter().all(|other| self.is_stepped(other)) {
+            ", like all others"
+        } else if others.iter().any(|other| !self.sim.is_host_running(other.as_str())) {
+            ", while another node is away"
+        } else {
+            ""
+        };
+        self.count(&format!("{fault}{circumstances}"));
     }
 
     fn cut(&mut self, cut: &Cut) {

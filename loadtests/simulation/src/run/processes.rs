@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use berth_node::app;
-use berth_node::disk::{Faults, SimulatedDisk};
+use berth_node::disk::SimulatedDisk;
 use berth_shared::report::NodeReport;
 
-use super::{CLIENTS, Run};
-use crate::cluster::{self, Settings};
+use super::Run;
+use crate::cluster::{self, CLIENTS, Settings};
 use crate::history::{Departure, Violation};
 use crate::plan::{Cut, Flaw, Plan, Stop};
 
@@ -66,7 +66,7 @@ impl Run<'_> {
                         Err(error) => error.to_string(),
                     };
                     let fails = failing.borrow().contains(&number) || rotten.borrow().contains(&number);
-                    if !disk.power_is_off() && !fails {
+                    if !disk.power_is_off() && !disk.has_run_full() && !fails {
                         return Err(format!("{name} cannot go on: {error}").into());
                     }
                     host.abort(&error);
@@ -79,7 +79,17 @@ impl Run<'_> {
 
     fn settings(&self) -> Settings {
         let Plan { founders, replace_after, shards, journal_bytes, .. } = *self.plan;
-        Settings { founders, replace_after, shards, journal_bytes }
+        let Plan { checkpoint_interval, vacuum_interval, reserve_bytes, key_lifetime, .. } = *self.plan;
+        Settings {
+            founders,
+            replace_after,
+            shards,
+            journal_bytes,
+            checkpoint_interval,
+            vacuum_interval,
+            reserve_bytes,
+            key_lifetime,
+        }
     }
 
     pub(super) fn add_gateway(&mut self, number: usize) {
@@ -110,7 +120,7 @@ impl Run<'_> {
         if !self.sim.is_host_running(name) {
             if let (Stop::Wipe | Stop::Rot, Some(number)) = (how, self.node_number(name)) {
                 let left = self.left_on_disk(number, how);
-                self.put_disk(number, left);
+                self.put_disk(number, left, how);
             }
             return Ok(());
         }
@@ -133,7 +143,7 @@ impl Run<'_> {
         drop(node);
         silenced.iter().for_each(|other| self.sim.repair(name, other.as_str()));
         if let Some((number, left)) = left {
-            self.put_disk(number, left);
+            self.put_disk(number, left, how);
         }
         Ok(())
     }
@@ -141,6 +151,7 @@ impl Run<'_> {
     pub(super) fn start(&mut self, name: &str) {
         if self.is_there(name) && !self.sim.is_host_running(name) {
             self.note(&format!("{name} starts again"));
+            self.count_start(name);
             self.comes_back(name);
             self.sim.bounce(name);
         }
@@ -148,6 +159,7 @@ impl Run<'_> {
 
     fn left_on_disk(&mut self, number: usize, how: Stop) -> SimulatedDisk {
         let disk = self.disks.borrow()[number].clone();
+        disk.set_watcher(None);
         self.power_cuts += 1;
         let seed = self.plan.seed.wrapping_mul(31).wrapping_add(self.power_cuts);
         match how {
@@ -164,11 +176,6 @@ impl Run<'_> {
                 left
             }
         }
-    }
-
-    fn put_disk(&mut self, number: usize, disk: SimulatedDisk) {
-        self.failing.borrow_mut().remove(&number);
-        self.disks.borrow_mut()[number] = flawed(disk, self.plan.flaw);
     }
 
     fn unbroken_neighbours(&self, name: &str) -> Vec<String> {
@@ -196,9 +203,4 @@ async fn why(node: Rc<app::Handle>) -> String {
 fn departure(node: berth_shared::ids::NodeId, last: Option<NodeReport>) -> Departure {
     let hosted = last.into_iter().flat_map(|report| report.replicas).map(|replica| replica.shard).collect();
     Departure { node, hosted, counted_on: Vec::new() }
-}
-
-pub(super) fn flawed(disk: SimulatedDisk, flaw: Option<Flaw>) -> SimulatedDisk {
-    disk.set_faults(Faults { sync_lies: flaw == Some(Flaw::DisksForget), ..Faults::default() });
-    disk
 }

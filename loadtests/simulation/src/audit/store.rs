@@ -1,0 +1,108 @@
+//! Reads the shards' heads from the synced bytes of a store, by the layout that `berth_node::store` documents. The storage engine
+//! opens them as it would after a power cut; what it writes meanwhile stays in memory.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use anyhow::{Context, anyhow};
+use berth_node::disk::SimulatedDisk;
+use berth_shared::ids::{LogId, ShardId};
+use bytes::Buf;
+use parking_lot::Mutex;
+use redb::{ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError};
+
+pub(super) const FILE: &str = "store.redb";
+const SHARDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("shards");
+
+/// The position of a shard in the last checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Head {
+    pub(super) applied: Option<LogId>,
+    /// The last entry of the snapshot that its content started with.
+    pub(super) installed: Option<LogId>,
+}
+
+/// The synced bytes of the store's file, under the writes of the engine that reads them.
+#[derive(Debug)]
+struct Synced {
+    disk: SimulatedDisk,
+    len: Mutex<u64>,
+    writes: Mutex<Vec<(usize, Vec<u8>)>>,
+}
+
+/// The durable heads; none if the disk has no store.
+pub(super) fn heads(disk: &SimulatedDisk) -> Result<BTreeMap<ShardId, Head>, String> {
+    // The engine panics over pages of different checkpoints, which a disk that loses synced writes may leave.
+    let heads = catch_unwind(AssertUnwindSafe(|| read(disk)));
+    let heads = heads.unwrap_or_else(|_| Err(anyhow!("its pages do not belong together")));
+    heads.map_err(|error| format!("the synced store cannot be read: {error:#}"))
+}
+
+fn read(disk: &SimulatedDisk) -> anyhow::Result<BTreeMap<ShardId, Head>> {
+    let mut heads = BTreeMap::new();
+    let Some(len) = disk.read_synced(FILE, <[u8]>::len) else { return Ok(heads) };
+    let synced = Synced { disk: disk.clone(), len: Mutex::new(len as u64), writes: Mutex::default() };
+    let database = redb::Builder::new().create_with_backend(synced)?;
+    let table = match database.begin_read()?.open_table(SHARDS) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(heads),
+        table => table?,
+    };
+    for row in table.iter()? {
+        let (key, row) = row?;
+        heads.insert(ShardId(key.value().try_get_u16()?), head(row.value())?);
+    }
+    Ok(heads)
+}
+
+fn head(mut row: &[u8]) -> anyhow::Result<Head> {
+    let skip = |row: &mut &[u8], bytes: usize| row.split_off(..bytes).map(drop).context("a head is too short");
+    // Layout version and checksum.
+    skip(&mut row, 1 + 4)?;
+    let applied = log_id(&mut row)?;
+    log_id(&mut row)?;
+    let membership_bytes = row.try_get_u32_le()? as usize;
+    // Membership, time, content hash, incarnation and generation.
+    skip(&mut row, membership_bytes + 8 + 16 + 4 + 4)?;
+    let hash_marks = usize::from(row.try_get_u8()?);
+    skip(&mut row, hash_marks * (8 + 16))?;
+    Ok(Head { applied, installed: log_id(&mut row)? })
+}
+
+fn log_id(row: &mut &[u8]) -> anyhow::Result<Option<LogId>> {
+    let (is_set, term, index) = (row.try_get_u8()? == 1, row.try_get_u64_le()?, row.try_get_u64_le()?);
+    Ok(is_set.then_some(LogId { term, index }))
+}
+
+impl StorageBackend for Synced {
+    fn len(&self) -> io::Result<u64> {
+        Ok(*self.len.lock())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let offset = offset as usize;
+        let mut copy = |start: usize, bytes: &[u8]| {
+            let (from, to) = (start.max(offset), (start + bytes.len()).min(offset + out.len()));
+            if from < to {
+                out[from - offset..to - offset].copy_from_slice(&bytes[from - start..to - start]);
+            }
+        };
+        self.disk.read_synced(FILE, |bytes| copy(0, bytes)).ok_or(io::ErrorKind::NotFound)?;
+        self.writes.lock().iter().for_each(|(start, bytes)| copy(*start, bytes));
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        *self.len.lock() = len;
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.writes.lock().push((offset as usize, data.to_vec()));
+        Ok(())
+    }
+}

@@ -1,0 +1,41 @@
+//! Clients around a lost quorum: one that makes the history that is lost, and the operator who recovers the shards.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::Client;
+use super::agenda::RELAYS;
+use super::transfers::ACCOUNTS;
+use crate::relay::Note;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Starts transfers and sends notes that the history of the run does not know, so that the checks report any effect of them.
+    /// Returns while the last ones are under way.
+    pub async fn send_what_is_lost(&mut self, transfers: u64) {
+        for number in 0..transfers {
+            let (from, to) = (number % ACCOUNTS, (number + 1) % ACCOUNTS);
+            let body = json!({ "from": format!("m{from}"), "to": format!("m{to}"), "amountCents": 1 + number });
+            self.tell(&format!("transfer/lost-{number}/start"), "start", &body).await;
+            let from = number % RELAYS;
+            let notes: Vec<Note> = (0..RELAYS).map(|to| Note { number: usize::MAX, from, to, at: None }).collect();
+            self.tell(&format!("relay/{from}/send"), &format!("lost-{number}"), &json!({ "notes": notes })).await;
+        }
+    }
+
+    /// Recovers every shard that the node at this client's address offers, until the node is ready. It may end meanwhile.
+    pub async fn recover_all(&mut self) {
+        while !self.send("GET", "/readyz", &[], "").await.is_ok_and(|answer| answer.status == 200) {
+            let survey = self.send("GET", "/v1/recovery", &[], "").await.ok().and_then(|answer| answer.json());
+            for lost in survey.iter().filter_map(|survey| survey["shards"].as_array()).flatten() {
+                let (Some(shard), Some(confirm)) = (lost["shard"].as_str(), lost["confirm"].as_str()) else { continue };
+                let body = json!({ "confirm": confirm }).to_string();
+                let answer = self.send("POST", &format!("/v1/recovery/{shard}"), &[], &body).await;
+                self.host.note(format_args!("recovers shard {shard}: {:?}", answer.map(|answer| answer.status)), &[]);
+            }
+            self.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The faults and changes that a plan schedules. Plain values.
+
+use std::time::Duration;
+
+use super::Strike;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Scheduled {
+    /// Since the clients began, or since the start.
+    pub at: Duration,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Ends a host's process, unless it has ended.
+    Stop {
+        host: String,
+        how: Stop,
+    },
+    /// The power of a node goes during one of its next writes.
+    PowerGoesAfter {
+        host: String,
+        writes: u64,
+    },
+    /// Starts a host's process, unless it runs.
+    Start {
+        host: String,
+    },
+    Cut(Cut),
+    Mend(Cut),
+    /// Blocking work takes up to twice this long.
+    SlowDisk {
+        host: String,
+        pause_max: Duration,
+    },
+    /// Every write, or every sync, is answered with an error until the process starts again.
+    DiskFails {
+        host: String,
+        how: DiskFault,
+    },
+    /// A node comes that was never there.
+    Join {
+        host: String,
+    },
+    /// A node gives everything away and ends for good.
+    Leave {
+        host: String,
+    },
+    /// Once a node has left it begins again, with its disk, and meets an ambush.
+    Return {
+        host: String,
+        ambush: Ambush,
+    },
+    /// As soon as nobody needs what is on its disk alone, a node loses it. An empty one starts in its place after a while.
+    Replace {
+        host: String,
+        down: Duration,
+    },
+    /// A node is cut off from gossip, and from nothing else, or is so no more.
+    CutGossip {
+        host: String,
+    },
+    MendGossip {
+        host: String,
+    },
+    /// Share of the messages between hosts that is lost, with everything that is on its way on the same link.
+    Lose {
+        per_million: u32,
+    },
+    /// Share of the frames from other pods that arrive at a host twice.
+    Repeat {
+        host: String,
+        percent: u64,
+    },
+    /// The wall clock of a host is wrong by this much from now on.
+    SetWallClock {
+        host: String,
+        offset_micros: i64,
+    },
+    Ambush(Ambush),
+    /// Arms strikes on a node, each of which waits for the one before.
+    Strike {
+        host: String,
+        strikes: Vec<Strike>,
+    },
+    /// The files of a node can grow by this much, until everything is mended.
+    LimitDisk {
+        host: String,
+        room_bytes: u64,
+    },
+}
+
+/// As soon as a shard is at this step of a move, the process of one that takes part ends a moment later, and comes back. Where it
+/// is everybody, they come back one after the other, the target first.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ambush {
+    /// As reports call it, or [`Ambush::REPLAY`].
+    pub step: &'static str,
+    pub part: Part,
+    pub how: Stop,
+    pub after: Duration,
+    pub down: Duration,
+}
+
+impl Ambush {
+    /// A new replica replays the log of a time when its node was the only voter.
+    pub const REPLAY: &'static str = "replay";
+}
+
+/// Nodes with a part in a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The owner, which moves the shard.
+    Source,
+    Target,
+    /// Another voter.
+    Third,
+    /// All nodes.
+    Everybody,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The page cache survives, and peers are told that connections are closed.
+    Kill,
+    /// Unsynced writes may be lost, and peers are told nothing.
+    PowerCut,
+    /// The disk is lost, and an empty one takes its place.
+    Wipe,
+    /// Power is lost, and some bits of the database files are not what they were. A node that does not start on them gets an
+    /// empty disk.
+    Rot,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    Full,
+    SyncFails,
+}
+
+/// A link that does not work as it should.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    pub from: String,
+    pub to: String,
+    pub how: How,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum How {
+    /// Nothing arrives, and what was sent meanwhile is lost.
+    Both,
+    /// Only what goes from `from` to `to` is lost.
+    OneWay,
+    /// Nothing arrives until the link is mended; then everything does.
+    Held,
+}
+
+impl Action {
+    /// As reports call what breaks or changes; nothing where something is mended, and where nothing may come of it.
+    pub fn fault(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Stop { how: Stop::Kill, .. } => "processes killed",
+            Self::Stop { how: Stop::PowerCut, .. } => "power cuts",
+            Self::Stop { how: Stop::Wipe, .. } => "disks lost",
+            Self::Stop { how: Stop::Rot, .. } => "disks with flipped bits",
+            Self::PowerGoesAfter { .. } => "power cuts in the middle of a write",
+            Self::DiskFails { how: DiskFault::Full, .. } => "disks full",
+            Self::DiskFails { how: DiskFault::SyncFails, .. } => "syncs that fail",
+            Self::SlowDisk { .. } => "slow disks",
+            Self::Cut(Cut { how: How::Both, .. }) => "links cut",
+            Self::Cut(Cut { how: How::OneWay, .. }) => "links cut one way",
+            Self::Cut(Cut { how: How::Held, .. }) => "links held",
+            Self::CutGossip { .. } => "nodes cut off from gossip",
+            Self::Lose { per_million: 1.. } => "spans of lost messages",
+            Self::Repeat { percent: 1.., .. } => "spans of repeated frames",
+            Self::SetWallClock { .. } => "wall clocks set",
+            Self::Join { .. } => "joins",
+            Self::Return { .. } => "returns",
+            Self::Leave { .. } => "leaves",
+            Self::LimitDisk { .. } => "small disks",
+            Self::Start { .. }
+            | Self::Strike { .. }
+            | Self::Mend(_)
+            | Self::MendGossip { .. }
+            | Self::Lose { .. }
+            | Self::Repeat { .. }
+            | Self::Replace { .. }
+            | Self::Ambush(_) => return None,
+        })
+    }
+}

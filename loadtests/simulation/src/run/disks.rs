@@ -1,0 +1,76 @@
+//! Gives nodes their disks, limits their size, and collects what the watchers of the disks have seen.
+
+use berth_node::disk::{Disk, Faults, SimulatedDisk};
+
+use super::Run;
+use crate::cluster;
+use crate::history::Violation;
+use crate::plan::{Flaw, Stop};
+use crate::watch::DURABLE;
+
+impl Run<'_> {
+    /// Sets the disk of a node's next process. `how` is the way in which the last one ended.
+    pub(super) fn put_disk(&mut self, number: usize, disk: SimulatedDisk, how: Stop) {
+        self.failing.borrow_mut().remove(&number);
+        disk.set_faults(Faults { sync_lies: self.plan.flaw == Some(Flaw::DisksForget), ..Faults::default() });
+        disk.set_capacity(self.capacities.get(&number).copied());
+        self.watches[number].attach(&disk, how);
+        self.disks.borrow_mut()[number] = disk;
+    }
+
+    pub(super) fn limit_disk(&mut self, name: &str, room_bytes: u64) {
+        let Some(number) = self.node_number(name) else { return };
+        let disk = &self.disks.borrow()[number];
+        let capacity = disk.used_bytes() + room_bytes;
+        disk.set_capacity(Some(capacity));
+        self.capacities.insert(number, capacity);
+    }
+
+    /// True if the node's disk has run full, and it has no reserve that should have prevented that.
+    pub(super) fn may_end_full(&self, number: usize) -> bool {
+        self.plan.reserve_bytes == 0 && self.disks.borrow()[number].has_run_full()
+    }
+
+    /// Lifts all limits, and stops the nodes that may be about to end for lack of room.
+    pub(super) fn enlarge_disks(&mut self) -> Result<(), Violation> {
+        for number in std::mem::take(&mut self.capacities).into_keys() {
+            let disk = self.disks.borrow()[number].clone();
+            if disk.space().is_ok_and(|space| space.free < self.plan.reserve_bytes) {
+                self.count("small disks filled to their reserve");
+            }
+            disk.set_capacity(None);
+            if self.may_end_full(number) {
+                self.stop(&cluster::node_name(number), Stop::Kill)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that what an owner has applied was durable on as many disks as a majority of its voters has.
+    pub(super) fn check_majorities(&mut self) {
+        let replicas = self.reports.iter().flat_map(|report| &report.replicas);
+        for replica in replicas.filter(|replica| replica.owns && !replica.is_joint) {
+            let (shard, index, voters) = (replica.shard, replica.applied, replica.voters.len());
+            let disks = self.watches.iter().filter(|watch| watch.may_have_held(shard, index)).count();
+            if disks <= voters / 2 && self.applied_early.is_none() {
+                let now = self.sim.elapsed();
+                let what = format!(
+                    "at {now:.3?}, entry {index} of shard {shard} is applied, and on {disks} of {voters} disks"
+                );
+                self.applied_early = Some(Violation::new(DURABLE, what));
+            }
+        }
+    }
+
+    /// Counts the strikes, and returns the violations that were seen on the disks.
+    pub(super) fn finish_watches(&mut self) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        for watch in self.watches.clone() {
+            let (faults, violation) = watch.finish();
+            faults.iter().for_each(|fault| self.count(fault));
+            violations.extend(violation);
+        }
+        violations.extend(self.applied_early.take());
+        violations
+    }
+}

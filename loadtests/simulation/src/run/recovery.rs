@@ -1,0 +1,100 @@
+//! Plays the loss of all quorums and their recovery, before the clients begin. The run's history starts afterwards, so all of its
+//! promises hold while the former members return, and any effect of the lost history breaks one.
+
+use std::time::Duration;
+
+use berth_node::shard::incarnation::{first_term_after, is_of_earlier_incarnation};
+use berth_shared::report::{NodeReport, NodeState, ReplicaReport};
+
+use super::{RESTING_MAX, Run};
+use crate::check;
+use crate::client::Client;
+use crate::cluster::{self, NODES, node_name};
+use crate::history::{Changes, History, Violation};
+use crate::plan::{Action, Loss};
+
+/// Hosts of the clients that open accounts, make the lost history, and recover. Turmoil runs one client per host.
+pub(super) const HOSTS: [&str; 3] = ["opener", "sender", "operator"];
+/// Time limit for each of these clients.
+const CLIENT_MAX: Duration = Duration::from_secs(60);
+/// Time for all nodes to sync what a majority has acknowledged.
+const SYNCING: Duration = Duration::from_millis(200);
+
+impl Run<'_> {
+    pub(super) fn lose_and_recover(&mut self, loss: &Loss) -> Result<(), Violation> {
+        let ([opener, sender, operator], gateway) = (HOSTS, cluster::gateway_address(0));
+        let (survivor, how, transfers) = (node_name(loss.survivor), loss.how, loss.transfers);
+        self.run_client(opener, gateway.clone(), async |mut client| client.open_transfer_accounts().await)?;
+        self.come_to_rest(RESTING_MAX)?;
+        // A node that has never been ready would wait for the lost ones after the recovery.
+        let (begun, is_ready) = (self.sim.elapsed(), |report: &NodeReport| report.state == NodeState::Ready);
+        while self.sim.elapsed() < begun + SYNCING || !self.reports.iter().all(is_ready) {
+            if self.sim.elapsed() > begun + RESTING_MAX {
+                return Err(Violation::new("liveness", "the nodes of a new cluster do not get ready"));
+            }
+            self.step()?;
+        }
+        self.act(&Action::Stop { host: survivor.clone(), how })?;
+        self.run_client(sender, gateway, async move |mut client| client.send_what_is_lost(transfers).await)?;
+        for host in (0..NODES).map(node_name).filter(|host| *host != survivor) {
+            self.act(&Action::Stop { host, how })?;
+        }
+        self.end_lost_history()?;
+        self.act(&Action::Strike { host: survivor.clone(), strikes: loss.strikes.clone() })?;
+        self.act(&Action::Start { host: survivor })?;
+        let admin = cluster::admin_address(loss.survivor);
+        self.run_client(operator, admin, async |mut client| client.recover_all().await)?;
+        self.watches[loss.survivor].disarm();
+        self.count("recoveries of all shards");
+        Ok(())
+    }
+
+    /// The reports without the replicas of the lost history, which contradict the recovered ones until they are deleted.
+    pub(super) fn without_outlived(&mut self, reports: &[NodeReport]) -> Vec<NodeReport> {
+        let is_outlived = |replica: &ReplicaReport| is_of_earlier_incarnation(replica.term, first_term_after(0));
+        let mut reports = reports.to_vec();
+        for report in &mut reports {
+            for replica in report.replicas.extract_if(.., |replica| is_outlived(replica)) {
+                if replica.owns && self.outlived_owners.insert(replica.shard) {
+                    self.count("recovered shards that a former member owned again");
+                }
+            }
+        }
+        reports
+    }
+
+    /// Checks and forgets the observations so far, because the recovered shards use the same indexes again.
+    fn end_lost_history(&mut self) -> Result<(), Violation> {
+        let observed = std::mem::take(&mut self.observer).finish(Vec::new(), Changes::default(), Vec::new());
+        self.has_lost_history = true;
+        check::beginning(&History { observed, ..History::default() }).into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Runs a client of `address` on the host `name` until it has finished.
+    fn run_client(
+        &mut self,
+        name: &'static str,
+        address: String,
+        work: impl AsyncFnOnce(Client) + 'static,
+    ) -> Result<(), Violation> {
+        let (world, history, style) = (self.world.clone(), self.history.clone(), self.plan.style);
+        self.sim.client(name, async move {
+            world.run_here(name);
+            let host = world.host(name);
+            work(Client::new(0, host.clone(), host.seams(), vec![address], style, history)).await;
+            Ok(())
+        });
+        let until = self.sim.elapsed() + CLIENT_MAX;
+        loop {
+            let has_finished = self.step()?;
+            self.take_ends(false)?;
+            self.follow_up()?;
+            if has_finished && self.soon.is_empty() {
+                return Ok(());
+            }
+            if self.sim.elapsed() > until {
+                return Err(Violation::new("liveness", format!("the {name} does not come to an end")));
+            }
+        }
+    }
+}
