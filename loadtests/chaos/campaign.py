@@ -428,7 +428,8 @@ async def one_cluster(options, network, library, number, deck, report, results):
             may_pair = deck.chance.random() < options.pairs and not options.row
             segment = Segment(trial, deck.draw(trial.cluster.shape, may_pair), results.faults + 1)
             is_of_use = await conclude(segment, report, results)
-            if not is_of_use or any(scene.damaged for scene in segment.scenes) or not is_wanted(options, results):
+            is_spent = any(scene.damaged for scene in segment.scenes) or any(row.ends_cluster for row in segment.rows)
+            if not is_of_use or is_spent or not is_wanted(options, results):
                 break
         if not trial.cluster.keeps_disks:
             await trial.check_remembered()

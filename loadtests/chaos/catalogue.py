@@ -5,7 +5,7 @@ import shutil
 
 from chaos import disks, limits, shim
 from chaos import faults_processes, faults_links  # noqa: F401  pylint: disable=unused-import
-from chaos import faults_disks, faults_limits, faults_members  # noqa: F401  pylint: disable=unused-import
+from chaos import faults_disks, faults_limits, faults_members, faults_overlaps  # noqa: F401  pylint: disable=unused-import
 from chaos.scene import ROWS
 
 NUMBERED = {name: number for number, name in enumerate(ROWS, 1)}
@@ -77,8 +77,10 @@ FOOT = """
   refused (`copied-disk`, `shared-disk`).
 - Damage to what a killed node wrote last to its journal (ARCHITECTURE.md, Durability): `rotten-journal` leaves it alone.
 - Power cuts: no fault here empties the page cache. What survives them is shown by the simulated disk.
-- Lost quorums that an operator recovers, first starts, and single kinds of messages: `lost-quorum`, `recover`, `bootstrap`, `steps` and
-  `flap` of `run.py`.
+- A kill or power cut at a single disk operation of a start, a compaction, a vacuum, the installation of a snapshot or a recovery: the
+  simulation makes these.
+- Quorums that stay lost or get new nodes, first starts, and single kinds of messages: `lost-quorum`, `recover`, `bootstrap`, `steps`
+  and `flap` of `run.py`.
 """
 
 

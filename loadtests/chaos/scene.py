@@ -31,6 +31,7 @@ class Row:
     least: float = 0.5
     needs: tuple = ()
     mixes: bool = True  # whether it may overlap with another fault
+    ends_cluster: bool = False  # whether it changes the cluster for good, so that later faults get a new one
 
     def outlives(self, shape):
         """True if a cluster of this shape must serve during the fault."""
