@@ -57,7 +57,6 @@ pub struct Settings {
     pub checkpoint_interval: Duration,
     pub vacuum_interval: Option<Duration>,
     pub reserve_bytes: u64,
-    pub key_lifetime: Option<Duration>,
 }
 
 fn node_config(number: usize, settings: Settings) -> berth_node::config::Config {
@@ -76,9 +75,6 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
     config.store.checkpoint_interval = HumanDuration(settings.checkpoint_interval);
     config.store.forced_vacuum_interval = settings.vacuum_interval;
     config.store.reserve = ByteSize(settings.reserve_bytes);
-    if let Some(lifetime) = settings.key_lifetime {
-        config.shard.key_lifetime = HumanDuration(lifetime);
-    }
     config
 }
 

@@ -63,8 +63,6 @@ pub struct Plan {
     pub vacuum_interval: Option<Duration>,
     /// Free space that nodes keep on their disks.
     pub reserve_bytes: u64,
-    /// Lifetime of clients' idempotency keys, if it is not the default.
-    pub key_lifetime: Option<Duration>,
     /// A loss and recovery of all shards before the clients begin.
     pub loss: Option<Loss>,
     /// Spans after steps of wall clocks, since the clients began.
@@ -168,7 +166,6 @@ impl Plan {
             checkpoint_interval: CHECKPOINT_INTERVAL,
             vacuum_interval: None,
             reserve_bytes: RESERVE_BYTES,
-            key_lifetime: None,
             loss: None,
             resumed: Vec::new(),
             beginnings,

@@ -10,8 +10,6 @@ use crate::history::Resumed;
 /// Time limit for service and timers to resume after a step.
 const RESUMING_MAX: Duration = Duration::from_secs(10);
 const HOUR_MICROS: i64 = 3_600_000_000;
-/// Longer than any step. If all clocks agree that the lifetime of a key is over, it may be forgotten.
-const LONG_KEY_LIFETIME: Duration = Duration::from_hours(30 * 24);
 
 /// In place of all other faults.
 pub(super) fn draw(draw: &mut Draw, plan: &mut Plan) {
@@ -26,9 +24,6 @@ pub(super) fn draw(draw: &mut Draw, plan: &mut Plan) {
     let is_all = draw.chance(45);
     let (hosts, stepped) =
         if is_all { step_all(draw, plan, at, offset_micros) } else { step_one(draw, plan, at, offset_micros) };
-    if is_all && hours >= 24 {
-        plan.key_lifetime = Some(LONG_KEY_LIFETIME);
-    }
     let last = if is_all && offset_micros > 0 && draw.chance(40) {
         // The time has really passed, as for machines that were suspended.
         plan.schedule(at, Action::SetWallClock { host: CLIENTS.to_owned(), offset_micros });

@@ -79,17 +79,8 @@ impl Run<'_> {
 
     fn settings(&self) -> Settings {
         let Plan { founders, replace_after, shards, journal_bytes, .. } = *self.plan;
-        let Plan { checkpoint_interval, vacuum_interval, reserve_bytes, key_lifetime, .. } = *self.plan;
-        Settings {
-            founders,
-            replace_after,
-            shards,
-            journal_bytes,
-            checkpoint_interval,
-            vacuum_interval,
-            reserve_bytes,
-            key_lifetime,
-        }
+        let Plan { checkpoint_interval, vacuum_interval, reserve_bytes, .. } = *self.plan;
+        Settings { founders, replace_after, shards, journal_bytes, checkpoint_interval, vacuum_interval, reserve_bytes }
     }
 
     pub(super) fn add_gateway(&mut self, number: usize) {
