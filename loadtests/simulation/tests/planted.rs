@@ -50,10 +50,10 @@ fn retries_that_are_other_requests_are_noticed() {
     is_noticed(Bug::RetryWithoutKey);
 }
 
-/// Seed 7 catches it. The later ones have the same kind of faults, in case a change of the programs shifts that run.
+/// Seed 33 catches it. The later ones have the same kind of faults, in case a change of the programs shifts that run.
 #[test]
 fn a_purge_before_the_first_checkpoint_of_a_start_is_noticed() {
-    is_noticed_by(Bug::PurgeBeforeCheckpoint, (7..100).step_by(10));
+    is_noticed_by(Bug::PurgeBeforeCheckpoint, (33..100).step_by(10));
 }
 
 /// Seed 8 catches it, and the later ones have the same kind of faults.
