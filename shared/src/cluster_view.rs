@@ -37,8 +37,8 @@ pub struct ClusterView {
     pub cluster: Option<ClusterId>,
     /// Highest epoch that any node knows.
     pub plan_epoch: u64,
-    /// The cluster version; null if no node has answered.
-    #[serde(default)]
+    /// The cluster version, if a node has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<VersionView>,
     /// Sorted by id; members without a known id come last.
     pub members: Vec<MemberView>,

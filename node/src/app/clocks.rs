@@ -113,8 +113,8 @@ pub(super) fn ahead_notice(table: &ShardTable, clock: &NodeClock) -> Option<Stri
     let (shards, lead) = shards_ahead(table, clock);
     (shards > 0).then(|| {
         format!(
-            "the time of {shards} of its shards is up to {} s ahead of its clock. They serve, but their events are dated in \
-             the future until the clock has caught up. Check that the clocks are right now",
+            "the time of {shards} of its shards is up to {} s ahead of its clock. Commands are served, but events are dated \
+             in the future until the clock has caught up. Check the clocks of all nodes",
             lead.as_secs()
         )
     })

@@ -160,6 +160,8 @@ impl Node {
         notices.of_idempotency_keys(&shard_table, &config.shard);
         let (disk, table) = (self.disk.clone(), shard_table.clone());
         let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
+        notices.of_stuck_replicas(&shard_table);
+        notices.of_incarnations(&incarnations);
         let outlet = Outlet {
             incarnations: incarnations.clone(),
             gossip: gossip.clone(),

@@ -27,7 +27,9 @@ fn reserved_names() -> impl Iterator<Item = String> {
     let databases = [format!("next.{store}"), store, super::archive::WHOLE.to_owned()];
     let databases = databases.into_iter().flat_map(|name| [store::name_of_sums(&name), name]);
     let segments = (0..SEGMENTS).map(move |number| format!("{log}.{number}"));
-    let files = segments.chain(databases).chain([super::renewal::FILE.to_owned()]);
+    let files = segments.chain(databases).chain(
+        [super::renewal::FILE, super::journal_marks::FILE, crate::cluster::incarnations::FILE].map(str::to_owned),
+    );
     // Each file is written under a temporary name first.
     files.flat_map(|name| [format!("{name}.new"), name])
 }

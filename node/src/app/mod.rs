@@ -14,6 +14,7 @@ mod drain;
 mod foreign_files;
 mod gather;
 mod incarnations;
+mod journal_marks;
 pub(crate) mod notices;
 mod observe;
 mod opening;

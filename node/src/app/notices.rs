@@ -12,9 +12,12 @@ use super::disk_trend::Trend;
 use super::{agendas, clocks, disk_space, drain};
 use crate::archive::Lag;
 use crate::cluster::clock::NodeClock;
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
+use crate::recovery::survey::Named;
+use crate::shard::group::Status;
 use crate::shard::table::ShardTable;
 
 type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -53,6 +56,37 @@ impl Notices {
         }));
         let (clock, table) = (clock.clone(), shard_table.clone());
         self.0.lock().push(Box::new(move || clocks::ahead_notice(&table, &clock)));
+    }
+
+    pub(super) fn of_stuck_replicas(&self, shard_table: &Arc<ShardTable>) {
+        type IsStuck = fn(&Status) -> bool;
+        let causes: [(IsStuck, &str); 2] = [
+            (
+                |status| status.is_contradicted,
+                "has acknowledged writes that the owner lacks, because a node has started from an older copy of its disk. Copy \
+                 this node's data directory, which may have the only copy of them, before you empty it",
+            ),
+            (
+                |status| status.is_below_floor && status.leader.is_none() && !status.voters.is_empty(),
+                "has lost entries, and waits for a node that has them. If there is none, run `berth recover`",
+            ),
+        ];
+        for (is_stuck, consequence) in causes {
+            let table = shard_table.clone();
+            self.0.lock().push(Box::new(move || {
+                let mut stuck =
+                    table.all().into_iter().chain(table.system()).filter(|hosted| is_stuck(&hosted.group.status()));
+                let first = Named(stuck.next()?.shard.id());
+                let others =
+                    Some(stuck.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
+                Some(format!("its replica of {first}{} {consequence}", others.unwrap_or_default()))
+            }));
+        }
+    }
+
+    pub(super) fn of_incarnations(&self, incarnations: &Arc<Incarnations>) {
+        let incarnations = incarnations.clone();
+        self.0.lock().push(Box::new(move || incarnations.notice()));
     }
 
     pub(super) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig) {

@@ -85,9 +85,10 @@ impl Outlet {
     async fn deliver_to(&self, node: NodeId, term: Term, delivery: &Delivery) -> Option<Arrived> {
         let (to, delivery) = (delivery.to, delivery.clone());
         let (receiver_term, arrived) = if node == self.owners.node() {
-            deliveries::receive(&self.shard_table, &self.incarnations, Some(term), delivery).await?
+            deliveries::receive(&self.shard_table, &self.incarnations, term, delivery).await?
         } else if self.peers.version(node) == Some(ClusterVersion::FIRST) {
-            return self.call(node, &NodeRequest::Deliver(delivery)).await;
+            let arrived = self.call(node, &NodeRequest::Deliver(delivery)).await?;
+            (deliveries::gossiped_term(&self.gossip.members().borrow(), node, to), arrived)
         } else {
             self.call(node, &NodeRequest::DeliverInTerm { term, delivery }).await?
         };

@@ -17,7 +17,7 @@ use super::context::NodeContext;
 use super::replicas::sees_quorum;
 use crate::admin::recovery::{Refusal, path_name};
 use crate::recovery::messages::{self, Positions};
-use crate::recovery::survey::{Holding, Obstacle, obstacle, phrase};
+use crate::recovery::survey::{Holding, Obstacle, cannot_elect, obstacle, phrase};
 use crate::recovery::{self, Survivor};
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::group::Status;
@@ -42,18 +42,18 @@ struct Found {
 /// Lists all shards that have a replica here and no quorum, the system shard first.
 pub(super) async fn survey(context: &NodeContext, seams: &Seams) -> RecoveryView {
     let hosted = context.shard_table.system().into_iter().chain(context.shard_table.all());
-    let lost: Vec<Arc<Hosted>> = hosted.filter(|hosted| !sees_quorum(hosted)).collect();
+    let lost: Vec<Arc<Hosted>> = hosted.filter(|hosted| !hosted.group.is_serving()).collect();
     let asked = ask_all(context, seams, &lost).await;
     let (mut shards, mut recoverable) = (Vec::new(), BTreeSet::new());
     for hosted in &lost {
         let (shard, status) = (hosted.shard.id(), hosted.group.status());
         match find(context, hosted, &asked).await {
+            // An owner is being elected, or an empty replica is waiting for one.
+            Ok(Found { obstacle: Some(Obstacle::SeesQuorum), .. }) | Err(recovery::Error::Absent(_)) => {}
             Ok(found) => {
                 recoverable.extend(found.obstacle.is_none().then_some(shard));
                 shards.push(shown(context, shard, &status, &found, &asked));
             }
-            // An empty replica is waiting for an owner.
-            Err(recovery::Error::Absent(_)) => {}
             Err(error) => tracing::error!(%shard, "cannot read the local state of a shard: {error}"),
         }
     }
@@ -127,15 +127,21 @@ async fn find(context: &NodeContext, hosted: &Hosted, asked: &Asked) -> Result<F
     let survivor = recovery::survivor(&context.journal, &context.store, shard).await?;
     let Survivor { last, incarnation, .. } = survivor;
     let ours = Holding { shard, last, incarnation, sees_quorum: sees_quorum(hosted) };
-    let others = asked.held.get(&shard).map_or(&[][..], Vec::as_slice);
-    let obstacle = obstacle(context.identity.node, &ours, others, led_by_silent(context, shard, asked));
+    let mut holdings = vec![(context.identity.node, ours)];
+    holdings.extend(asked.held.get(&shard).into_iter().flatten());
+    let has_owner = hosted.group.is_serving() || leader_among(context, shard, |_| true).is_some();
+    if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
+        holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
+    }
+    let led_by_silent = leader_among(context, shard, |node| asked.silent.contains(&node));
+    let obstacle = obstacle(context.identity.node, &holdings[0].1, &holdings[1..], led_by_silent);
     Ok(Found { survivor, obstacle })
 }
 
-/// Finds a node that, by gossip, is live and leads the shard, but did not report its replicas.
-fn led_by_silent(context: &NodeContext, shard: ShardId, asked: &Asked) -> Option<NodeId> {
+/// Finds a selected node that, by gossip, is live and leads the shard.
+fn leader_among(context: &NodeContext, shard: ShardId, is_selected: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let members = context.gossip.members().borrow().clone();
-    let mut live = members.iter().filter(|member| member.suspected.is_none() && asked.silent.contains(&member.node));
+    let mut live = members.iter().filter(|member| member.suspected.is_none() && is_selected(member.node));
     let leads = live.find(|member| match shard {
         SYSTEM_SHARD => member.facts.system.is_some(),
         shard => member.facts.led.binary_search_by_key(&shard, |(led, _)| *led).is_ok(),

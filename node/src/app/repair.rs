@@ -45,9 +45,11 @@ impl Node {
         for Gap { shard, applied, .. } in lost {
             let last = journal.log_state(*shard).last;
             journal.rewind(*shard, *applied).await.map_err(Error::Repair)?;
+            let remedy =
+                if applied.is_some() { "run `berth recover`" } else { "only an archive can bring the shard back" };
             tracing::error!(
                 %shard, kept = ?applied, had = ?last,
-                "a replica has dropped its newest entries because of store.accept_loss; if no other node has them, run `berth recover`"
+                "a replica has dropped its newest entries because of store.accept_loss; if no other node has them, {remedy}"
             );
         }
         Ok(())

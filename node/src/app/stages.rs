@@ -22,8 +22,8 @@ use super::announce::{self, Announcer};
 use super::archive::Archives;
 use super::context::NodeContext;
 use super::{
-    Error, clocks, compaction, conflicts, disk_space, drain, incarnations, observe, readiness, renewal, retention,
-    system_shard, version,
+    Error, clocks, compaction, conflicts, disk_space, drain, incarnations, journal_marks, observe, readiness, renewal,
+    retention, system_shard, version,
 };
 use crate::cluster::bootstrap::{self, Answerer, Joined};
 use crate::cluster::identity::Identity;
@@ -263,6 +263,7 @@ impl Node {
             }),
             polls: Arc::new(Semaphore::new(self.config.shard.polls_max)),
             client_keys: self.config.shard.client_keys(),
+            start: self.seams.random.next_u64(),
             versions: context.versions.clone(),
             clock: context.clock.clone(),
             incarnations: context.incarnations.clone(),
@@ -370,6 +371,8 @@ impl Node {
         self.while_running(departing.run());
         let (members, moves, metrics) = (context.gossip.members(), context.moves.clone(), self.metrics.clone());
         let older_copies = context.notices.of_older_copies(&seams);
+        let disk = Arc::downgrade(&self.disk);
+        self.while_running(journal_marks::watch(context.clone(), older_copies.clone(), disk, seams.clone()));
         self.while_running(
             Reconciler { node, shard_table, plan, members, peers, moves, older_copies, metrics, seams }.run(),
         );

@@ -9,6 +9,7 @@ use berth_shared::ids::{LogId, ShardId, Version};
 use super::restore::{Failed, Restored, Target};
 use crate::record::{AgendaChange, Status, read_received};
 use crate::shard::agenda::{self, Envelope};
+use crate::shard::extensions::{self, Extensions};
 use crate::shard::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
 use crate::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, Store};
 
@@ -42,11 +43,13 @@ pub async fn divide(
         key_micros.insert(CLIENT_KEY_MICROS);
     }
     let longest_micros = key_micros.iter().copied().fold(GATEWAY_KEY_MICROS, u64::max);
+    let time_micros = shards.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
     for restored in shards {
+        let extensions = extensions_of(from, restored.shard)?;
         let mut parts = Parts::new(restored.shard);
         let mut snapshot = from.snapshot(restored.shard).await?;
         // The outcomes of earlier events have expired.
-        let since_micros = restored.time_micros.saturating_sub(longest_micros);
+        let since_micros = restored.time_micros.saturating_sub(longest_micros).saturating_sub(extensions.of(0).0);
         let mut places = Places::new();
         while let Some(chunk) = snapshot.next_chunk().await? {
             for part in parts.take(&chunk).map_err(crate::store::Error::from)? {
@@ -61,8 +64,11 @@ pub async fn divide(
                     }
                     // See below.
                     Part::Agenda(_) => {}
-                    Part::Outcome(outcome) => {
+                    Part::Outcome(mut outcome) => {
                         let found = shards_of(&outcome, &places, &key_micros);
+                        // The key keeps the rest of its lifetime, although its new shard begins at the latest time of all.
+                        let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
+                        outcome.expires_micros = outcome.expires_micros.saturating_add(extension);
                         let of = |shard: &ShardId| found.is_empty() || found.contains(shard);
                         filling.iter_mut().filter(|(shard, _)| of(shard)).for_each(|(_, filling)| {
                             filling.outcomes.push(outcome.clone());
@@ -83,7 +89,6 @@ pub async fn divide(
             }
         }
     }
-    let time_micros = shards.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
         // In a lane, outcomes expire in the order of their rows.
@@ -105,6 +110,12 @@ pub async fn divide(
         });
     }
     Ok(divided)
+}
+
+fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
+    let rows = from.agenda(shard, &extensions::KEY, &[], 1)?;
+    let stored = rows.first().filter(|(key, _)| key[..] == extensions::KEY);
+    Ok(stored.map(|(_, row)| Extensions::read(row)).unwrap_or_default())
 }
 
 /// The shards where an outcome may belong; none if it cannot be told.

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use berth_shared::ids::{LogIndex, ShardId};
 
+use super::prune::SKEW_MICROS;
+
 /// A shard gets a new base once its entries since the last one have this many bytes, and as many as the base. So a restore
 /// reads at most about twice what it needs.
 const LOG_BYTES_MIN: u64 = 64 << 20;
@@ -120,6 +122,11 @@ impl Progress {
         let mut places = self.0.lock();
         let position = places.get_mut(&shard).and_then(|place| place.position.as_mut());
         let Some(position) = position.filter(|position| position.base.is_some()) else { return false };
+        // A restore finds logs by the time in their names. After the clock was set back, only a new base leads it to later ones.
+        let latest_micros = position.base.map_or(0, |base| base.micros).max(position.whole_micros);
+        if latest_micros > micros.saturating_add(SKEW_MICROS / 2) {
+            position.base = position.base.map(|base| Taken { micros: 0, ..base });
+        }
         position.whole_micros = micros;
         true
     }

@@ -51,12 +51,11 @@ fn overtaken(positions: &BTreeMap<String, Stored>) -> Vec<&String> {
 fn needless(listed: &[String], oldest_micros: u64) -> Vec<&String> {
     let parts: Vec<(&String, Base, bool)> =
         listed.iter().filter_map(|name| Base::parse(name).map(|(base, _, is_last)| (name, base, is_last))).collect();
-    let mut first: BTreeMap<ShardId, u64> = BTreeMap::new();
     let shards: BTreeSet<ShardId> = parts.iter().map(|(_, base, _)| base.shard).collect();
-    for (_, base, _) in parts.iter().filter(|(_, base, is_last)| *is_last && base.taken_micros <= oldest_micros) {
-        let newest = first.entry(base.shard).or_default();
-        *newest = base.taken_micros.max(*newest);
-    }
+    let old = parts.iter().filter(|(_, base, is_last)| *is_last && base.taken_micros <= oldest_micros);
+    // In the order of their entries, which is not that of their times if a clock was set back. The last of each shard counts.
+    let old: BTreeSet<Base> = old.map(|(_, base, _)| *base).collect();
+    let first: BTreeMap<ShardId, u64> = old.iter().map(|base| (base.shard, base.taken_micros)).collect();
     // Entries of all shards share objects, so those after the oldest base that is needed stay.
     let log_from = if first.len() == shards.len() { first.values().min().copied().unwrap_or(0) } else { 0 };
     let is_old_base = |base: &Base| first.get(&base.shard).is_some_and(|first| base.taken_micros < *first);
@@ -87,6 +86,15 @@ mod tests {
         ];
         let positions = of.map(|(name, stored)| (name.to_owned(), stored)).into();
         assert_eq!(overtaken(&positions), ["a"]);
+    }
+
+    #[test]
+    fn a_base_from_before_the_clock_was_set_back_does_not_replace_a_later_one() {
+        let base =
+            |index, taken_micros| Base { shard: ShardId(0), incarnation: 0, index, time_micros: 0, taken_micros };
+        let log = Log { micros: 2 * SKEW_MICROS, node: NodeId(1), part: 0 }.name();
+        let listed = [base(1, 9 * SKEW_MICROS).part(0, true), base(2, SKEW_MICROS).part(0, true), log];
+        assert_eq!(needless(&listed, 10 * SKEW_MICROS), [""; 0]);
     }
 
     #[test]

@@ -69,13 +69,14 @@ impl Comparison<'_> {
         let mut walls: Vec<i64> = self.others.iter().map(|other| other.wall).collect();
         walls.sort_unstable();
         let near = |time: i64| walls.iter().filter(|wall| are_near(**wall, time)).count();
-        // One other node cannot tell whose clock is off, and half of the others may be off too.
-        let majority =
-            walls.get(walls.len().saturating_sub(1) / 2).filter(|median| near(**median) * 2 > walls.len().max(2));
-        if let Some(majority) = majority.filter(|majority| !are_near(**majority, self.own)) {
+        let median = walls.get(walls.len().saturating_sub(1) / 2).filter(|median| !are_near(**median, self.own));
+        // A majority of all clocks, this one included.
+        if let Some(majority) = median.filter(|median| near(**median) * 2 > walls.len() + 1) {
             return Choice::Agreed(*majority);
         }
-        if near(self.own) > 0 || self.is_only_member {
+        // Where as many clocks still show the agreed time as have stepped with this one, the agreed time holds.
+        let staying = self.agreed.filter(|agreed| !are_near(*agreed, self.own)).map_or(0, near);
+        if near(self.own) >= staying.max(1) || self.is_only_member {
             return Choice::Agreed(self.own);
         }
         if self.agreed.is_some() {
@@ -173,6 +174,9 @@ mod tests {
             (&[1000], Agreed(0)),
             (&[0, HOUR], Agreed(0)),
             (&[0, 10, HOUR], Agreed(0)),
+            (&[0, -HOUR], Agreed(0)),
+            (&[0, -HOUR, -HOUR], Unchanged),
+            (&[0, HOUR, HOUR], Agreed(0)),
             (&[HOUR, HOUR + 5], Agreed(HOUR)),
             (&[-HOUR, -HOUR, 0, -HOUR], Agreed(-HOUR)),
         ] {

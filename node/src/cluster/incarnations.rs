@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 
 use crate::disk::Disk;
 use crate::shard::incarnation::is_of_earlier_incarnation;
-use crate::shard::table::ShardTable;
+use crate::shard::table::{Hosted, ShardTable};
 
 /// A JSON object with a term of the latest incarnation for each shard that has been recovered or restored.
-const FILE: &str = "incarnations.json";
+pub(crate) const FILE: &str = "incarnations.json";
 
 #[derive(Debug)]
 pub struct Incarnations {
@@ -62,6 +62,24 @@ impl Incarnations {
     /// A term of the latest incarnation of `shard` that this node knows.
     pub fn latest(&self, shard: ShardId) -> Term {
         self.note(shard, self.shard_table.get(shard).map_or(0, |hosted| hosted.group.status().term))
+    }
+
+    /// A sentence for `berth status`, if this node owns a shard in an outlived incarnation. That lasts only if the recovered
+    /// copy is lost, and its former members have returned.
+    pub fn notice(&self) -> Option<String> {
+        let is_outlived = |hosted: &Arc<Hosted>| {
+            hosted.group.term().is_some_and(|term| is_of_earlier_incarnation(term, self.latest(hosted.shard.id())))
+        };
+        let outlived = self.shard_table.all().into_iter().filter(is_outlived);
+        let shards: Vec<String> = outlived.map(|hosted| hosted.shard.id().to_string()).collect();
+        (!shards.is_empty()).then(|| {
+            format!(
+                "it owns shard {} as it was before a recovery, so messages from and to it are refused. Start the node on which \
+                 it was recovered. If that is lost for good, stop the shard's other nodes, run `berth recover --shard` on this \
+                 one, and start them again",
+                shards.join(", ")
+            )
+        })
     }
 
     /// Notes the term of an owner of `shard`, and returns whether its incarnation is the latest.

@@ -206,9 +206,12 @@ fn emptied() -> io::Error {
 
 /// True if a node creates files of this name. The folder may hold others, such as programs.
 fn is_ours(name: &str) -> bool {
+    const SMALL_FILES: [&str; 4] = ["identity.json", "incarnations.json", "journal-marks.json", "state-versions.json"];
+    let name = name.strip_suffix(".new").unwrap_or(name);
     name == LOCK_NAME
-        || name.starts_with("log.")
-        || [".redb", ".sums", ".json", ".new"].iter().any(|end| name.ends_with(end))
+        || SMALL_FILES.contains(&name)
+        || name.strip_prefix("log.").is_some_and(|number| number.parse::<u32>().is_ok())
+        || [".redb", ".sums"].iter().any(|end| name.ends_with(end))
 }
 
 fn open_file(path: &Path) -> io::Result<File> {

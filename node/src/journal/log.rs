@@ -83,6 +83,10 @@ impl Log {
         self.id
     }
 
+    pub(super) fn next_batch(&self) -> u64 {
+        self.segments.place().number
+    }
+
     pub(super) fn files(&self) -> &[PlainFile] {
         &self.files
     }

@@ -165,6 +165,8 @@ struct Shared {
     /// Description of the log's location, for messages.
     file: String,
     file_bytes: AtomicU64,
+    /// Number of the first batch since the journal was opened, and of the one after the last synced batch with rows.
+    batches: (u64, AtomicU64),
     /// Random id of the log.
     log_id: u64,
     state: Mutex<State>,
@@ -198,6 +200,7 @@ impl Journal {
             seams: seams.clone(),
             file,
             file_bytes: AtomicU64::new(log.file_bytes()),
+            batches: (log.next_batch(), AtomicU64::new(0)),
             log_id: log.id(),
             state: Mutex::new(state),
             checkpoints: Mutex::default(),
@@ -213,6 +216,12 @@ impl Journal {
     /// Shards with a replica, ascending: they were written to, and not deleted since.
     pub fn shards(&self) -> Vec<ShardId> {
         self.shared.state.lock().shards()
+    }
+
+    /// Number of batches that the journal had ever had when it was opened, and a number that it has durably reached since. The
+    /// first is never lower than an earlier second, unless the files were replaced by older ones.
+    pub fn progress(&self) -> (u64, u64) {
+        (self.shared.batches.0, self.shared.batches.1.load(Ordering::Relaxed))
     }
 
     pub fn log_state(&self, shard: ShardId) -> LogState {

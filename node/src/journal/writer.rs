@@ -127,6 +127,9 @@ impl Writer {
         let place = self.log.write(rows, &transaction.states, transaction.needed)?;
         placed.iter_mut().for_each(|placed| placed.offset += place.offset as u32);
         shared.publish(&self.log);
+        if !placed.is_empty() {
+            shared.batches.1.store(place.number + 1, Ordering::Relaxed);
+        }
         let mut state = shared.state.lock();
         state.written(transaction, &placed, place.file, place.first);
         state.trim_tail(shared.config.tail_bytes_max);

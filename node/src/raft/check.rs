@@ -23,6 +23,9 @@ pub(super) struct Ours {
     pub(super) committed: Option<LogId>,
 }
 
+/// The one refusal that members can cause: they have elected a leader while one of them ran on an older copy of its disk.
+pub(super) const CONTRADICTS_COMMITTED: &str = "it contradicts what is committed";
+
 type Checked = Result<(), &'static str>;
 
 pub(super) fn append(ours: &Ours, append: &Append<'_>) -> Checked {
@@ -38,7 +41,7 @@ pub(super) fn append(ours: &Ours, append: &Append<'_>) -> Checked {
         // The library refuses a deposed leader by its vote.
         require(
             append.vote.term < ours.vote.term || ours.committed.is_none_or(|committed| fit(committed, id)),
-            "it contradicts what is committed",
+            CONTRADICTS_COMMITTED,
         )?;
     }
     for id in entries {
@@ -76,7 +79,7 @@ pub(super) fn snapshot(ours: &Ours, vote: Vote, last: Option<LogId>, membership:
     log_id(vote, last)?;
     require(
         vote.term < ours.vote.term || ours.committed.is_none_or(|committed| fit(committed, last)),
-        "it contradicts what is committed",
+        CONTRADICTS_COMMITTED,
     )?;
     require(
         membership.is_none_or(|membership| membership.index <= last.index && membership.term <= last.term),

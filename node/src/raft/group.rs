@@ -354,6 +354,8 @@ impl<R: Runtime> Group for RaftGroup<R> {
             sees_quorum: self.sees_quorum() && self.has_reached_floor(),
             outlived_by: self.heard.outlived_by(),
             superseded_by: self.heard.superseded_by(),
+            is_contradicted: self.heard.is_contradicted.load(std::sync::atomic::Ordering::Relaxed),
+            is_below_floor: !self.has_reached_floor(),
         }
     }
 

@@ -2,7 +2,7 @@
 //! answer, so that appends are written together. Answers are sent as they become ready.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -76,6 +76,8 @@ pub(super) struct Heard {
     outlived_by: Mutex<Option<NodeId>>,
     /// Node of a leader that writes to a later replica of the shard on this node.
     superseded_by: Mutex<Option<NodeId>>,
+    /// True once a leader has lacked entries that this replica knows to be committed.
+    pub(super) is_contradicted: AtomicBool,
     /// Staleness bounds that leaders have sent.
     pub(super) bounds: StalenessBounds,
 }
@@ -183,7 +185,10 @@ impl<R: Runtime> Inbox<R> {
             Request::Snapshot(part) => check::leader(&ours, part.vote),
         };
         if let Err(why) = checked {
-            tracing::error!(shard = %self.shard, why, "refusing an invalid message");
+            // A leader repeats its message many times a second.
+            if why != check::CONTRADICTS_COMMITTED || !self.heard.is_contradicted.swap(true, Ordering::Relaxed) {
+                tracing::error!(shard = %self.shard, why, "refusing an invalid message");
+            }
             answer(reply, &failed(why));
             return None;
         }

@@ -45,6 +45,15 @@ pub fn obstacle(us: NodeId, ours: &Holding, others: &[(NodeId, Holding)], led_by
     (rank(*node, best) > rank(us, ours)).then_some(Obstacle::Further(*node, best.last))
 }
 
+/// True if so many of `voters` report that they see no quorum that the rest can elect nobody, although these may see one. That
+/// happens when replicas are below their vote floors. `holdings` are those of all nodes that answered, this one included.
+pub fn cannot_elect(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
+    let (seeing, blind): (Vec<_>, Vec<_>) = holdings.iter().partition(|(_, holding)| holding.sees_quorum);
+    let is_voter = |(node, _): &&(NodeId, Holding)| voters.contains(node);
+    // A replica outside `voters` may belong to a later membership.
+    seeing.iter().all(is_voter) && blind.into_iter().filter(is_voter).count() * 2 >= voters.len().max(1)
+}
+
 /// Returns the phrase that confirms a recovery. It is valid for one replica in its current state only.
 pub fn phrase(shard: ShardId, node: NodeId, last: LogId) -> String {
     let LogId { term, index } = last;
@@ -109,6 +118,20 @@ mod tests {
         let others = [(NodeId(1), holding(9, 9)), (NodeId(2), serving)];
         assert_eq!(obstacle(us, &holding(3, 10), &others, None), Some(Obstacle::ServedBy(NodeId(2))));
         assert_eq!(obstacle(us, &holding(3, 10), &[], Some(NodeId(8))), Some(Obstacle::ServedBy(NodeId(8))));
+    }
+
+    #[test]
+    fn one_replica_that_sees_a_quorum_is_outvoted_by_the_other_voters() {
+        let voters = [1, 2, 3].map(NodeId);
+        let of = |seeing: &[(u64, bool)]| -> Vec<_> {
+            seeing
+                .iter()
+                .map(|(node, sees_quorum)| (NodeId(*node), Holding { sees_quorum: *sees_quorum, ..holding(1, 1) }))
+                .collect()
+        };
+        assert!(cannot_elect(&voters, &of(&[(1, false), (2, false), (3, true)])));
+        assert!(!cannot_elect(&voters, &of(&[(1, false), (3, true)])), "the silent one may vote");
+        assert!(!cannot_elect(&voters, &of(&[(1, false), (2, false), (4, true)])), "the voters may have changed");
     }
 
     #[test]

@@ -1,25 +1,31 @@
 //! Receives messages from other shards, behind the incarnation fence ([`crate::cluster::incarnations`]).
 
-use berth_shared::ids::Term;
+use berth_shared::ids::{NodeId, ShardId, Term};
 
 use crate::cluster::incarnations::Incarnations;
+use crate::cluster::membership::Members;
 use crate::record::Delivery;
 use crate::shard::courier::{self, Arrived};
 use crate::shard::table::ShardTable;
 
-/// Gives a delivery to its shard, and returns this node's term as the owner with how far the shard has come. `sender_term` is
-/// `None` from a node of release 0.1.0. Returns `None` if this node is not the owner, or either owner is outlived.
+/// The term in which `node` says by gossip that it owns `shard`, or 0. It stands in for the term that nodes of release 0.1.0 do
+/// not send. So their messages from and to a recovered shard wait until gossip names them as its owner.
+pub fn gossiped_term(members: &Members, node: NodeId, shard: ShardId) -> Term {
+    let led = members.get(node).map_or(&[][..], |member| &member.facts.led);
+    led.binary_search_by_key(&shard, |(shard, _)| *shard).map_or(0, |at| led[at].1)
+}
+
+/// Gives a delivery to its shard, and returns this node's term as the owner with how far the shard has come. Returns `None` if
+/// this node is not the owner, or either owner is outlived.
 pub async fn receive(
     shard_table: &ShardTable,
     incarnations: &Incarnations,
-    sender_term: Option<Term>,
+    sender_term: Term,
     delivery: Delivery,
 ) -> Option<(Term, Arrived)> {
     let hosted = shard_table.get(delivery.to)?;
     let term = hosted.group.term()?;
-    if !incarnations.is_current(delivery.to, term)
-        || sender_term.is_some_and(|term| !incarnations.is_current(delivery.from, term))
-    {
+    if !incarnations.is_current(delivery.to, term) || !incarnations.is_current(delivery.from, sender_term) {
         return None;
     }
     Some((term, courier::receive(&hosted, delivery).await?))

@@ -10,7 +10,8 @@ use berth_shared::peer::{self, Incoming, Reply};
 
 use super::{Service, deliveries};
 use crate::record::Delivery;
-use crate::transport::wire::NodeRequest;
+use crate::shard::courier::Arrived;
+use crate::transport::wire::{JournalProgress, NodeRequest};
 
 /// Limit on entities preloaded per request.
 const WARMED_MAX: usize = 1024;
@@ -37,25 +38,39 @@ impl Service {
                 let holdings = (self.holdings)(shards);
                 self.seams.spawner.spawn(async move { send(reply, &holdings.await) });
             }
-            Ok(NodeRequest::Deliver(delivery)) => self.deliver(None, delivery, reply),
-            Ok(NodeRequest::DeliverInTerm { term, delivery }) => self.deliver(Some(term), delivery, reply),
+            Ok(NodeRequest::Deliver(delivery)) => {
+                let term = peer
+                    .node
+                    .map_or(0, |node| deliveries::gossiped_term(&self.gossip.members().borrow(), node, delivery.from));
+                self.deliver(term, delivery, reply, |(_, arrived)| arrived);
+            }
+            Ok(NodeRequest::DeliverInTerm { term, delivery }) => {
+                self.deliver(term, delivery, reply, |received| received);
+            }
             Ok(NodeRequest::Clock) => send(reply, &self.seams.clock.wall_micros()),
             Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),
             Ok(NodeRequest::Version) => send(reply, &self.versions.report()),
             Ok(NodeRequest::Incarnation { shard }) => send(reply, &self.incarnations.latest(shard)),
+            Ok(NodeRequest::JournalProgress) => {
+                let (opened, reached) = self.journal.progress();
+                send(reply, &JournalProgress { start: self.start, opened, reached });
+            }
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }
     }
 
-    fn deliver(&self, sender_term: Option<Term>, delivery: Delivery, reply: Reply) {
+    fn deliver<T: Serialize + 'static>(
+        &self,
+        sender_term: Term,
+        delivery: Delivery,
+        reply: Reply,
+        answer: fn((Term, Arrived)) -> T,
+    ) {
         let (shard_table, incarnations) = (self.shard_table.clone(), self.incarnations.clone());
         self.seams.spawner.spawn(async move {
             let received = deliveries::receive(&shard_table, &incarnations, sender_term, delivery).await;
-            match sender_term {
-                Some(_) => send(reply, &received),
-                None => send(reply, &received.map(|(_, arrived)| arrived)),
-            }
+            send(reply, &received.map(answer));
         });
     }
 

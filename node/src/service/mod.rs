@@ -93,6 +93,8 @@ pub struct Service {
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
     pub client_keys: KeyOrigin,
+    /// A random number for this start of the node.
+    pub start: u64,
     pub versions: Arc<NodeVersions>,
     pub clock: Arc<NodeClock>,
     pub incarnations: Arc<Incarnations>,

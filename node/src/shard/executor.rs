@@ -320,7 +320,7 @@ impl Executor {
             return self.leadership_changed();
         }
         if !self.read_clock() {
-            let detail = "the node has not compared its clock with those of the others yet";
+            let detail = "the node waits for another node to confirm its clock";
             return self.again.drain(..count).for_each(|command| command.answer.refuse(Code::Unavailable, detail));
         }
         let batch = BatchNumber(self.last_batch.0 + 1);
@@ -383,7 +383,8 @@ impl Executor {
     /// Encodes records in the newest format that the cluster has committed.
     fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
         if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
-            return Batch::after_gap(term, self.time.gap(), records);
+            let has_keys = self.speculation.in_flight_len() > 0 || !self.shard.machine().window.is_empty();
+            return Batch::after_gap(term, self.time.gap().filter(|_| has_keys), records);
         }
         for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
             // Such a key is kept for the shortest time.

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes};
 use crate::record::{AgendaChange, RECEIVED_LANE};
 
 /// Key of the row. It is in a lane that replicas keep in memory, and shorter than the other keys there.
-pub(super) const KEY: [u8; 1] = [RECEIVED_LANE];
+pub(crate) const KEY: [u8; 1] = [RECEIVED_LANE];
 /// Limit on extensions per shard. Beyond it, the shortest also applies to some later keys, which are then kept a little longer.
 const EXTENSIONS_MAX: usize = 32;
 
@@ -24,7 +24,7 @@ struct Extension {
 }
 
 impl Extensions {
-    pub(super) fn read(row: &[u8]) -> Self {
+    pub(crate) fn read(row: &[u8]) -> Self {
         let pairs = row.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_le_bytes));
         Self(pairs.map(|[before_row, micros]| Extension { before_row, micros }).collect())
     }
@@ -51,7 +51,7 @@ impl Extensions {
     }
 
     /// How much longer `row` is kept, and the first later row for which that differs.
-    pub(super) fn of(&self, row: u64) -> (u64, u64) {
+    pub(crate) fn of(&self, row: u64) -> (u64, u64) {
         let later = &self.0[self.0.partition_point(|extension| extension.before_row <= row)..];
         let micros = later.iter().fold(0, |sum: u64, extension| sum.saturating_add(extension.micros));
         (micros, later.first().map_or(u64::MAX, |extension| extension.before_row))

@@ -45,6 +45,10 @@ pub struct Status {
     /// A leader that writes to a later replica of the shard on this node. This member was deleted once, and has come back with
     /// an older copy of the data directory.
     pub superseded_by: Option<NodeId>,
+    /// True if a leader lacks entries that this member knows to be committed, so that it follows nobody.
+    pub is_contradicted: bool,
+    /// True if the log is shorter than it once was here, so that this member cannot be elected.
+    pub is_below_floor: bool,
 }
 
 /// The leader's view of its group.

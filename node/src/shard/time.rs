@@ -19,6 +19,8 @@ pub struct ShardTime {
     last_micros: u64,
     /// The gaps that are not applied yet, as one.
     gap: Option<Gap>,
+    /// True after the first batch.
+    has_begun: bool,
 }
 
 /// Whether a node's wall clock has been compared with those of other nodes.
@@ -27,7 +29,7 @@ pub struct ShardTime {
 pub enum Trust {
     /// The node has just started.
     Unchecked,
-    /// No other node answers. The clock counts only for shards that have no other voter.
+    /// No other node answers. The clock counts only for recovered shards that have no other voter.
     Isolated,
     /// Another node vouches for the time, or the cluster has no other.
     Checked,
@@ -57,17 +59,19 @@ pub(super) fn followed(other_micros: u64, wall_micros: u64) -> u64 {
 impl ShardTime {
     /// Starts a term at `now`. `applied_micros` is the time that the shard has applied.
     pub fn new(now: BootInstant, applied_micros: u64) -> Self {
-        Self { measured: (now, applied_micros), last_micros: applied_micros, gap: None }
+        Self { measured: (now, applied_micros), last_micros: applied_micros, gap: None, has_begun: false }
     }
 
-    /// Reads both clocks for the next batch. The time jumps only here, so that a gap never lies between the records of a batch.
-    pub fn begin_batch(&mut self, now: BootInstant, wall_micros: u64, applied_micros: u64) {
+    /// Reads both clocks for the next batch, whose records must be later than `after_micros`. The time jumps only here, so that
+    /// a gap never lies between the records of a batch.
+    pub fn begin_batch(&mut self, now: BootInstant, wall_micros: u64, applied_micros: u64, after_micros: u64) {
         self.gap = self.gap.filter(|gap| gap.to_micros > applied_micros);
         let elapsed = now.since(self.measured.0).as_micros() as u64;
         let measured = self.measured.1.saturating_add(elapsed);
         if is_ahead(self.last_micros, wall_micros) {
             self.last_micros = self.last_micros.saturating_add(elapsed / 2);
         }
+        self.last_micros = self.last_micros.max(applied_micros).max(after_micros);
         let time = self.last_micros.max(wall_micros);
         if time > measured.saturating_add(SLACK_MICROS) {
             self.gap = Some(Gap { from_micros: self.gap.map_or(measured, |gap| gap.from_micros), to_micros: time });
@@ -76,14 +80,28 @@ impl ShardTime {
             // Time for which the shard stood still is no credit for a later step.
             self.measured = (now, measured.min(time));
         }
+        self.has_begun = true;
     }
 
-    /// Returns the time of the next record. It is later than `after_micros`, and than every time returned before.
-    pub fn next(&mut self, now: BootInstant, wall_micros: u64, after_micros: u64) -> u64 {
+    /// Limits a reading of the wall clock while gaps cannot be logged, because a jump would make keys expire. After the first
+    /// batch of a term, the time follows only the steady clock and small steps.
+    pub fn without_jump(&self, now: BootInstant, wall_micros: u64) -> u64 {
+        let (began, measured) = self.measured;
+        let limit = measured.saturating_add(now.since(began).as_micros() as u64);
+        if self.has_begun && wall_micros > limit.saturating_add(JUMP_MICROS_MIN) { limit } else { wall_micros }
+    }
+
+    /// Returns the time of the next record, which is later than every time returned before.
+    pub fn next(&mut self, now: BootInstant, wall_micros: u64) -> u64 {
         let (began, measured) = self.measured;
         let micros_max = measured.saturating_add(now.since(began).as_micros() as u64 + SLACK_MICROS);
-        self.last_micros = wall_micros.min(micros_max).max(after_micros.max(self.last_micros) + 1);
+        self.last_micros = wall_micros.min(micros_max).max(self.last_micros + 1);
         self.last_micros
+    }
+
+    /// The time that the current batch has reached.
+    pub fn reached(&self) -> u64 {
+        self.last_micros.max(self.measured.1)
     }
 
     /// The gap that the next batch must carry, because the shard has not applied it yet.
@@ -118,9 +136,9 @@ mod tests {
     /// Decides a batch of one record, `second`s into the term. Returns its time and its gap. All times are seconds.
     fn batch(time: &mut ShardTime, second: u64, wall: u64, applied: u64) -> (u64, Option<(u64, u64)>) {
         let now = BootInstant(0) + Duration::from_secs(second);
-        time.begin_batch(now, wall * SECOND, applied * SECOND);
+        time.begin_batch(now, wall * SECOND, applied * SECOND, 0);
         let gap = time.gap().map(|gap| (gap.from_micros / SECOND, gap.to_micros / SECOND));
-        (time.next(now, wall * SECOND, 0) / SECOND, gap)
+        (time.next(now, wall * SECOND) / SECOND, gap)
     }
 
     #[test]
@@ -143,7 +161,15 @@ mod tests {
     fn a_step_within_a_batch_waits_for_the_next_one() {
         let mut time = ShardTime::new(BootInstant(0), 1000 * SECOND);
         batch(&mut time, 0, 1000, 1000);
-        assert_eq!(time.next(BootInstant(0), 9000 * SECOND, 0), 1001 * SECOND);
+        assert_eq!(time.next(BootInstant(0), 9000 * SECOND), 1001 * SECOND);
+    }
+
+    #[test]
+    fn the_time_of_a_cause_is_reached_by_a_gap() {
+        let mut time = ShardTime::new(BootInstant(0), 1000 * SECOND);
+        time.begin_batch(BootInstant(0), 1000 * SECOND, 1000 * SECOND, 1025 * SECOND);
+        assert_eq!(time.gap(), Some(Gap { from_micros: 1000 * SECOND, to_micros: 1025 * SECOND }));
+        assert_eq!(time.next(BootInstant(0), 1000 * SECOND), 1025 * SECOND + 1);
     }
 
     #[test]

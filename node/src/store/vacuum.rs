@@ -116,6 +116,14 @@ async fn attempt(shared: &Arc<Shared>, usage: &mut Option<Usage>, last_bytes: u6
     let (began, counting) = (clock.now(), shared.clone());
     let content = usage.insert(spawner.blocking(move || Usage::count(&counting)).await?).page_bytes;
     if !is_due(content).await? {
+        if bytes >= content * vacuum_factor {
+            tracing::warn!(
+                bytes,
+                content,
+                "most of the store's file is free, but a copy of its content does not fit above store.reserve: make room on the \
+                 disk, or start the node once with a lower store.reserve"
+            );
+        }
         spawner.sleep(clock.now().since(began) * PAUSE_PER_COUNT).await;
         return Ok(false);
     }

@@ -39,7 +39,7 @@ pub enum NodeRequest<'a> {
     /// Return what operators should know of the node, as a list of texts.
     Notices,
     /// Give these messages to the entities of a shard that the node owns. Answered with an `Option` of
-    /// [`crate::shard::courier::Arrived`]. Used with nodes of version 7 only, because it has no incarnation fence.
+    /// [`crate::shard::courier::Arrived`]. Used with nodes of version 7 only, because it names no term.
     Deliver(Delivery),
     /// Return the node's wall clock, in microseconds since 1970.
     Clock,
@@ -53,6 +53,19 @@ pub enum NodeRequest<'a> {
     Clocks,
     /// Return a term of the latest incarnation of `shard` that the node knows.
     Incarnation { shard: ShardId },
+    /// Answered with [`JournalProgress`].
+    JournalProgress,
+}
+
+/// How far a node's journal has come, counted in batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalProgress {
+    /// Differs for each start of the node.
+    pub start: u64,
+    /// The count at that start.
+    pub opened: u64,
+    /// A count that is durable by now.
+    pub reached: u64,
 }
 
 /// Bootstrap request; see [`crate::cluster::bootstrap`].

@@ -1,13 +1,17 @@
 //! Clocks that are wrong at a start, or are stepped.
 
+use std::time::Duration;
+
+use berth_node::config::Restore;
+use berth_node::disk::SimulatedDisk;
 use berth_node::entity::Timestamp;
 use berth_shared::config::HumanDuration;
 use berth_shared::message::{ATTEMPT_OF_RETURNED_KEY, KeyOrigin};
+use berth_shared::peer::Versions;
 use berth_shared::problem::Code;
 use berth_shared::seam::Clock;
-use std::time::Duration;
 
-use crate::cluster::{Cluster, IDS};
+use crate::cluster::{Cluster, IDS, SHARDS};
 use crate::support::Call;
 
 const HOUR: i64 = 3600;
@@ -131,7 +135,7 @@ async fn shards_whose_time_is_ahead_are_reported_and_serve() {
 
 #[tokio::test(start_paused = true)]
 async fn timers_ring_while_the_window_of_keys_is_full() {
-    let cluster = Cluster::start(1, |config| (config.cluster.shards, config.shard.window_keys_max) = (3, 10)).await;
+    let cluster = Cluster::start(1, |config| config.shard.window_keys_max = 10).await;
     set_reminders(&cluster, 5).await;
     for id in IDS {
         for key in 0..10 {
@@ -144,4 +148,64 @@ async fn timers_ring_while_the_window_of_keys_is_full() {
     assert_eq!(rung(&cluster).await, IDS.len());
     let notices = cluster.view(0).await["notices"].to_string();
     assert!(notices.contains("raise shard.window_keys_max"), "{notices}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_forgets_no_key_before_the_cluster_version_rises() {
+    let cluster = Cluster::start(1, |config| config.peer.versions = Versions { oldest: 7, newest: 7 }).await;
+    assert_eq!(cluster.add("a", "first").await, Ok(1));
+    cluster.set_all_clocks(TWO_DAYS);
+    cluster.pass(3).await;
+    assert_eq!([cluster.add("a", "second").await, cluster.add("a", "first").await], [Ok(2), Ok(1)]);
+}
+
+/// Starts the only node again with an empty disk, from its archive.
+async fn restore(cluster: &mut Cluster, shards: u16) {
+    cluster.pass(15).await;
+    cluster.stop(0).await;
+    let machine = &mut cluster.machines[0];
+    machine.disk = SimulatedDisk::new();
+    (machine.config.archive.restore, machine.config.cluster.shards) = (Some(Restore::Latest), shards);
+    cluster.run(0).await.unwrap();
+    cluster.until("it is restored", async || cluster.node(0).is_ready()).await;
+    cluster.pass(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_archive_keeps_writes_and_keys_through_steps_of_the_clock() {
+    for (offset_at_the_end, shards) in [(0, SHARDS), (4 * TWO_DAYS, 2)] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut cluster =
+            Cluster::start(1, |config| config.archive.url = Some(folder.path().display().to_string())).await;
+        // The step is longer than the archive is kept, so bases are taken while the clock is ahead.
+        for (offset, key, version) in [(0, "first", 1), (4 * TWO_DAYS, "second", 2), (offset_at_the_end, "third", 3)] {
+            cluster.set_all_clocks(offset);
+            cluster.pass(15).await;
+            for id in IDS {
+                assert_eq!(cluster.add(id, key).await, Ok(version));
+            }
+        }
+        restore(&mut cluster, shards).await;
+        for id in IDS {
+            assert_eq!(
+                [cluster.add(id, "fourth").await, cluster.add(id, "first").await],
+                [Ok(4), Ok(1)],
+                "{shards} shards"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_the_only_copies_waits_for_another_clock() {
+    let mut cluster = Cluster::start(2, |config| config.cluster.replicas = 1).await;
+    prepare(&cluster, 3600).await;
+    cluster.stop(0).await;
+    cluster.stop(1).await;
+    cluster.machines[0].clock.set(TWO_DAYS);
+    cluster.run(0).await.unwrap();
+    cluster.pass(70).await;
+    cluster.run(1).await.unwrap();
+    assert_serves(&cluster).await;
+    assert_eq!(rung(&cluster).await, 0);
 }

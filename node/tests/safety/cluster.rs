@@ -133,7 +133,11 @@ impl Cluster {
     async fn ask(&self, ask: impl AsyncFn(&Caller) -> Option<Bytes>) -> Bytes {
         for _ in 0..100 {
             for node in self.machines.iter().filter_map(|machine| machine.node.as_ref()) {
-                let Some(answer) = ask(&Caller::at(&self.seams, node.address(), SHARDS)).await else { continue };
+                let Some(answer) =
+                    ask(&Caller::at(&self.seams, node.address(), self.machines[0].config.cluster.shards)).await
+                else {
+                    continue;
+                };
                 match decode(&answer) {
                     Response::WrongOwner { .. } => {}
                     Response::Refused(refusal) if refusal.code == Code::Unavailable => {}

@@ -1,4 +1,4 @@
-//! Whole nodes under wrong clocks, in updates between releases, and after recoveries.
+//! Whole nodes under wrong clocks, in updates between releases, after recoveries, and on older copies of their disks.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -6,4 +6,5 @@ mod support;
 mod clocks;
 mod cluster;
 mod fence;
+mod older_copies;
 mod versions;

@@ -511,7 +511,7 @@ async fn either_side_closes_a_connection_that_the_committed_version_outgrows() {
     use crate::cluster_version::{ClusterVersion, Committed};
     for server_knows in [true, false] {
         let (seams, committed) = (Seams::simulated(12), Committed::new(ClusterVersion(7)));
-        let older = Identity { versions: Versions::only(7), ..identity() };
+        let older = Identity { role: Role::Gateway, versions: Versions::only(7), ..identity() };
         let newer = Identity { versions: Versions { oldest: 7, newest: 8 }, ..identity() };
         let (server_is, client_is) = if server_knows { (newer, older) } else { (older, newer) };
         let config = server::Config { committed: server_knows.then(|| committed.clone()), ..server::Config::default() };

@@ -296,14 +296,17 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
         let settled = async {
             loop {
                 let text = printed(&["status", "--address", address]).await;
-                if text.contains("The cluster waits for nothing.") {
+                if text.contains("The cluster waits for nothing.") && text.contains("cluster version 8") {
                     return text;
                 }
             }
         };
         let text = Seams::system().spawner.timeout(PATIENCE, settled).await.expect("the cluster does not settle");
         let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
-        assert!(title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1"), "{text}");
+        assert!(
+            title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1, cluster version 8"),
+            "{text}"
+        );
         assert!(headings.starts_with("node ") && headings.ends_with(" owns  holds"), "{text}");
         let holds_all = |line: &&&str| line.contains(" ready ") && line.ends_with("  64  [####################]");
         assert_eq!(members.iter().filter(holds_all).count(), 3, "{text}");

@@ -1,4 +1,4 @@
-//! Remembers the nodes that this owner has found to lack data that they once had, so that operators learn of it. The replicas
+//! Remembers the nodes that this node has found to lack data that they once had, so that operators learn of it. The replicas
 //! are repaired within seconds, but the cause is outside the cluster, and may recur.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ pub struct OlderCopies(Mutex<BTreeMap<NodeId, BootInstant>>);
 
 impl OlderCopies {
     /// Records a finding, and logs it unless the node is shown already.
-    pub(super) fn note(&self, node: NodeId, at: BootInstant) {
+    pub fn note(&self, node: NodeId, at: BootInstant) {
         let mut found = self.0.lock();
         let last = found.get(&node).copied();
         if last.is_none_or(|last| at.since(last) >= SHOWN_FOR) {

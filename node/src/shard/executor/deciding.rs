@@ -68,7 +68,7 @@ impl Executor {
         }
         let view = self.view(&command.key, loaded).ok_or(Undecided::Passivated)?;
         let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
-        let time_micros = self.time_for(command);
+        let time_micros = self.next_time();
         command.check_time(time_micros)?;
         if command.is_timer() {
             self.wake(&view, command, time_micros)?;

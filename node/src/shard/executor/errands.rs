@@ -19,7 +19,6 @@ use crate::shard::command::{Action, Command, Errand};
 use crate::shard::decide::{Verdict, View};
 use crate::shard::in_flight::Decided;
 use crate::shard::speculation::BatchNumber;
-use crate::shard::time::followed;
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = 100_000;
@@ -40,12 +39,6 @@ impl Executor {
         }
         command.answer.refuse(Code::InProgress, "the message does not follow the last one");
         None
-    }
-
-    /// The time of a record, which is after that of what causes it.
-    pub(super) fn time_for(&mut self, command: &Command) -> u64 {
-        let sent_micros = command.errand.as_ref().map_or(0, |errand| errand.after_micros);
-        self.next_time_after(followed(sent_micros, self.seams.clock.wall_micros()))
     }
 
     /// The record for a message or a call that its receiver cannot handle; `None` if it stays where it is.
@@ -142,7 +135,7 @@ impl Executor {
     ) {
         // An entity that never exists, so that nothing else changes its version.
         let Ok(key) = EntityKey::new("berth", "agenda") else { return };
-        let time_micros = self.time_for(&command);
+        let time_micros = self.next_time();
         if matches!(command.action, Action::Discard) {
             rows.extend(self.given_up(&command, time_micros));
         }

@@ -1,16 +1,17 @@
 //! The executor's use of clocks: the times of records, and records that only let the shard's time pass.
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::key::EntityKey;
 use berth_shared::message::ATTEMPT_OF_RETURNED_KEY;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Draft, Executor};
+use super::{BATCH_RECORDS_MAX, Draft, Executor};
 use crate::record::{Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Scope, Status};
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::command::Command;
 use crate::shard::speculation::BatchNumber;
-use crate::shard::time::{JUMP_MICROS_MIN, Trust, is_ahead};
+use crate::shard::time::{JUMP_MICROS_MIN, Trust, followed, is_ahead};
 
 /// Fewer expired keys than this are not worth a record.
 const EXPIRED_KEYS_MIN: usize = 1000;
@@ -25,26 +26,28 @@ impl Executor {
             Trust::Checked => true,
             // Nothing depends on its time, and a node learns from it whether there are other nodes at all.
             _ if self.shard.id() == SYSTEM_SHARD => true,
-            Trust::Isolated => self.group.status().voters.len() <= 1,
+            // An operator has said that the other nodes are lost.
+            Trust::Isolated => self.shard.seen().incarnation > 0 && self.group.status().voters.len() <= 1,
             Trust::Unchecked => false,
         };
-        let (now, wall_micros) = (self.seams.clock.now(), self.seams.clock.wall_micros());
+        let (now, mut wall_micros) = (self.seams.clock.now(), self.seams.clock.wall_micros());
         let applied_micros = self.shard.time_micros();
         if !is_trusted && wall_micros.abs_diff(applied_micros) > JUMP_MICROS_MIN {
             return false;
         }
-        self.time.begin_batch(now, wall_micros, applied_micros);
+        if !self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
+            wall_micros = self.time.without_jump(now, wall_micros);
+        }
+        // A record is later than its cause in another shard.
+        let causes = self.again.iter().take(BATCH_RECORDS_MAX).filter_map(|command| command.errand.as_ref());
+        let after_micros = causes.map(|errand| followed(errand.after_micros, wall_micros)).max().unwrap_or(0);
+        self.time.begin_batch(now, wall_micros, applied_micros, after_micros);
         true
     }
 
+    /// The time of the next record of the batch that [`Self::read_clock`] has begun.
     pub(super) fn next_time(&mut self) -> u64 {
-        self.next_time_after(0)
-    }
-
-    /// The time of the next record, after `micros`.
-    pub(super) fn next_time_after(&mut self, micros: u64) -> u64 {
-        let after_micros = self.shard.time_micros().max(micros);
-        self.time.next(self.seams.clock.now(), self.seams.clock.wall_micros(), after_micros)
+        self.time.next(self.seams.clock.now(), self.seams.clock.wall_micros())
     }
 
     /// The present, for a record at `time_micros`: that time, or the wall clock if the shard's time is ahead.
@@ -63,7 +66,7 @@ impl Executor {
     /// True if the shard has keys, and has written nothing for [`RECORD_INTERVAL_MICROS`].
     pub(super) fn is_record_overdue(&self) -> bool {
         let machine = self.shard.machine();
-        let idle_micros = self.seams.clock.wall_micros().saturating_sub(machine.head().shard_time_micros);
+        let idle_micros = self.time.reached().saturating_sub(machine.head().shard_time_micros);
         !machine.window.is_empty() && idle_micros >= RECORD_INTERVAL_MICROS && self.speculation.in_flight_len() == 0
     }
 
