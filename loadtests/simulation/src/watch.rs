@@ -39,6 +39,8 @@ struct State {
     audit: Audit,
     /// Set while the disk has flipped bits, which the audit would report.
     is_rotten: bool,
+    /// Stays set when such a disk is replaced, because the audit does not know what it held.
+    was_rotten: bool,
     /// True until the current process has been ready.
     is_starting: bool,
     /// Series of strikes. The first strike of each counts operations.
@@ -64,7 +66,7 @@ impl Watch {
         (state.is_starting, state.follows_strike) = (true, state.struck.take().is_some());
         match how {
             Stop::Kill | Stop::PowerCut => {}
-            Stop::Rot => state.is_rotten = true,
+            Stop::Rot => (state.is_rotten, state.was_rotten) = (true, true),
             Stop::Wipe => {
                 state.is_rotten = false;
                 state.audit.lose_disk();
@@ -96,7 +98,7 @@ impl Watch {
     /// True if the log of `shard` was ever durable here up to `index`, or if that cannot be told.
     pub fn may_have_held(&self, shard: ShardId, index: LogIndex) -> bool {
         let state = self.state.lock();
-        state.is_rotten || state.violation.is_some() || state.audit.has_held(shard, index)
+        state.was_rotten || state.violation.is_some() || state.audit.has_held(shard, index)
     }
 
     /// Returns the faults that have struck, and the first violation.
