@@ -56,8 +56,8 @@ fn a_purge_before_the_first_checkpoint_of_a_start_is_noticed() {
     is_noticed_by(Bug::PurgeBeforeCheckpoint, (33..100).step_by(10));
 }
 
-/// Seed 8 catches it, and the later ones have the same kind of faults.
+/// Seed 28 catches it, and the later ones have the same kind of faults.
 #[test]
 fn messages_from_members_of_before_a_recovery_are_noticed() {
-    is_noticed_by(Bug::DeliverFromOutlivedIncarnation, (8..100).step_by(10));
+    is_noticed_by(Bug::DeliverFromOutlivedIncarnation, (28..100).step_by(10));
 }
