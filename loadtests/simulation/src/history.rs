@@ -232,7 +232,7 @@ pub struct Changes {
     pub replace_after: Duration,
     pub joined: u64,
     pub left: u64,
-    /// Nodes that lost their disk and returned with a new identity.
+    /// Nodes that lost their disk and returned with a new identity, or that ended over a full disk.
     pub replaced: u64,
     pub absences: Vec<Absence>,
 }

@@ -384,6 +384,8 @@ impl<'a> Run<'a> {
             }
             if number.is_some_and(|number| self.may_end_full(number)) {
                 self.count("processes ended by a full disk");
+                // A node whose start fails announces that it leaves, and is planned again once it runs.
+                self.changes.replaced += 1;
                 self.stop(&host.name, Stop::Kill)?;
                 continue;
             }
