@@ -3,7 +3,9 @@
 
 /// Passes every file of the target's corpus to `check`, which panics if an invariant is violated.
 pub(crate) fn replay(target: &str, check: impl Fn(&[u8])) {
-    let corpus = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../loadtests/fuzz/corpus").join(target);
+    let above = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let corpora = above.map(|folder| folder.join("loadtests/fuzz/corpus")).find(|corpora| corpora.is_dir());
+    let corpus = corpora.expect("the crate is in the repository").join(target);
     let files = std::fs::read_dir(&corpus).unwrap_or_else(|error| panic!("{}: {error}", corpus.display()));
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.sort();

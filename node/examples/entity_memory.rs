@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 use berth_node::entity::Registry;
-use berth_node::shard::entities::{Entities, Resident};
+use berth_node::shard::state::entities::{Entities, Resident};
 use berth_shared::key::EntityKey;
 
 /// That of the node.

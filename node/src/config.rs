@@ -18,6 +18,7 @@ use berth_shared::{auth, memory, telemetry};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::archive;
 use crate::cluster::bootstrap::{self, Settings};
 use crate::entity::Timestamp;
 use crate::entity::timestamp;
@@ -293,8 +294,7 @@ impl Default for StoreConfig {
 
 impl Default for ArchiveConfig {
     fn default() -> Self {
-        let (interval, keep) = (Duration::from_secs(5), Duration::from_secs(7 * 24 * 3600));
-        let (interval, keep) = (HumanDuration(interval), HumanDuration(keep));
+        let (interval, keep) = (HumanDuration(archive::DEFAULT_INTERVAL), HumanDuration(archive::DEFAULT_KEEP));
         Self {
             url: None,
             key_file: None,

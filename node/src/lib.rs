@@ -8,44 +8,34 @@ pub mod admin;
 #[doc(hidden)]
 pub mod app;
 #[doc(hidden)]
-pub mod archive;
-#[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
 pub mod config;
-#[doc(hidden)]
-pub mod disk;
-pub mod entity;
-mod fatal;
-mod hex_ids;
-#[doc(hidden)]
-pub mod journal;
+mod health;
+mod maintenance;
 #[doc(hidden)]
 pub mod metrics;
 mod program;
 #[doc(hidden)]
-pub mod raft;
-#[doc(hidden)]
-pub mod record;
-#[doc(hidden)]
 pub mod recovery;
-#[doc(hidden)]
-pub mod replica_files;
+mod replicas;
 #[doc(hidden)]
 pub mod report;
 #[doc(hidden)]
 pub mod service;
 #[doc(hidden)]
-pub mod shard;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
 pub mod threads;
+
 #[doc(hidden)]
-pub mod transport;
-
-#[cfg(test)]
-#[path = "../../loadtests/fuzz/replay.rs"]
-mod replay;
-
+pub use berth_node_archive as archive;
+#[doc(hidden)]
+pub use berth_node_cluster as cluster;
+#[doc(inline)]
+pub use berth_node_entity as entity;
+#[doc(hidden)]
+pub use berth_node_raft as raft;
+#[doc(hidden)]
+pub use berth_node_shard as shard;
+#[doc(hidden)]
+pub use berth_node_storage::{disk, fatal, journal, record, replica_files, store};
+#[doc(hidden)]
+pub use berth_node_transport as transport;
 pub use program::main_with;

@@ -11,7 +11,7 @@
 //! The replica continues under a new id. Messages that others still expect from the old one never come, and no earlier
 //! membership counts the new one.
 //!
-//! Terms tell incarnations apart ([`crate::shard::incarnation`]). Earlier members may still return, with conflicting entries and
+//! Terms tell incarnations apart ([`crate::shard::state::incarnation`]). Earlier members may still return, with conflicting entries and
 //! a majority of the old membership. They learn no term of the new incarnation, because a replica does not answer messages of an
 //! earlier one. So they cannot depose a leader of the new incarnation, and they lose wherever terms are compared. They must not
 //! serve either: their replicas are stopped and deleted as soon as they see a later incarnation.
@@ -27,7 +27,7 @@ use berth_shared::seam::simulation::{self, Phase};
 use crate::journal::{Entry, Journal, LogState, Payload, Vote};
 use crate::raft;
 use crate::record::Batch;
-use crate::shard::incarnation::{first_term_after, recoveries_between};
+use crate::shard::state::incarnation::{first_term_after, recoveries_between};
 use crate::store::{ShardHead, Store};
 
 /// Limit on the log bytes read at once.

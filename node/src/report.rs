@@ -11,7 +11,7 @@ use berth_shared::report::{
 
 use crate::cluster::plan::Plan;
 use crate::cluster::reconcile::{Current, Last, Moves};
-use crate::shard::table::{Hosted, ShardTable};
+use crate::shard::table::{Replica, ShardTable};
 
 /// Limit on the earlier hashes in one report, over all replicas, so that it fits into a frame with any number of shards. Each
 /// replica reports its newest ones.
@@ -64,8 +64,8 @@ impl Reporter {
 pub const SOFTWARE: &str = concat!("berth-node/", env!("CARGO_PKG_VERSION"));
 
 impl Reporter {
-    fn replica(&self, hosted: &Hosted, plan: Option<&Plan>, marks_max: usize) -> ReplicaReport {
-        let Hosted { shard, group, mailbox, .. } = hosted;
+    fn replica(&self, hosted: &Replica, plan: Option<&Plan>, marks_max: usize) -> ReplicaReport {
+        let Replica { shard, group, mailbox, .. } = hosted;
         let status = group.status();
         let owns = group.term().is_some_and(|term| group.holds_lease(term));
         let queued = mailbox.max_capacity() - mailbox.capacity();
@@ -102,7 +102,7 @@ impl Reporter {
     }
 
     /// The shard's current move, if this node owns it.
-    fn movement(&self, hosted: &Hosted) -> Option<Movement> {
+    fn movement(&self, hosted: &Replica) -> Option<Movement> {
         let Current { step, target, from_micros } = self.moves.current(hosted.shard.id())?;
         let observed = hosted.group.observe()?;
         let matched = observed.followers.get(&target).and_then(|follower| follower.matched).unwrap_or(0);

@@ -10,8 +10,6 @@ pub mod config;
 pub mod entity_permits;
 pub mod http_port;
 pub mod idempotency_key;
-pub mod ids;
-pub mod key;
 pub mod memory;
 pub mod message;
 pub mod open_files;
@@ -19,7 +17,6 @@ pub mod outgoing;
 pub mod peer;
 pub mod planted;
 pub mod private;
-pub mod problem;
 pub mod recovery_view;
 pub mod report;
 pub mod seam;
@@ -35,6 +32,8 @@ pub mod tls;
 #[path = "../../loadtests/warnings.rs"]
 mod warnings_test;
 pub mod watched;
+
+pub use berth_types::{ids, key, problem};
 
 #[cfg(test)]
 #[path = "../../loadtests/fuzz/replay.rs"]

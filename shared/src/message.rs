@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
+
 use crate::cluster_version::VersionReport;
 use crate::ids::{LogIndex, RequestId, ShardId, Version};
 use crate::problem::Code;
@@ -89,7 +91,7 @@ pub enum Consistency {
     Strict,
     /// The answer includes at least this much of the shard's history, in the same incarnation. A replica that has less waits
     /// for a part of the request's time. `None` demands nothing.
-    Session { at_least: Option<Seen> },
+    Session { at_least: Option<ReadPosition> },
     /// Whatever the replica has applied. Answered with [`Response::Stale`].
     Stale,
 }
@@ -161,7 +163,7 @@ pub enum Response<'a> {
         /// JSON.
         #[serde(serialize_with = "serde_bytes::serialize")]
         state: &'a [u8],
-        seen: Seen,
+        seen: ReadPosition,
     },
     /// Never sent since release 0.1.0. It keeps the numbers of the later variants.
     Retired5,
@@ -198,7 +200,7 @@ pub enum Response<'a> {
         events: Vec<Event<'a>>,
         /// The `after` of the next page, if there is one.
         next: Option<Version>,
-        seen: Seen,
+        seen: ReadPosition,
     },
     Version(VersionReport),
 }
@@ -216,7 +218,7 @@ pub struct Listed<'a> {
     /// Owners of those shards, as far as this node knows them.
     pub owners: Vec<ShardOwner>,
     /// For each other shard, how much of its history the list may include.
-    pub seen: Vec<(ShardId, Seen)>,
+    pub seen: Vec<(ShardId, ReadPosition)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -236,12 +238,12 @@ pub struct Executed<'a> {
     pub state: Option<&'a [u8]>,
     /// True for the stored outcome of an earlier request with the same idempotency key.
     pub replayed: bool,
-    pub seen: Seen,
+    pub seen: ReadPosition,
 }
 
 /// Position in a shard's history up to which a response includes it. It becomes part of the session token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ReadPosition {
     pub incarnation: u32,
     pub index: LogIndex,
 }
@@ -263,21 +265,6 @@ pub struct Event<'a> {
     pub traceparent: &'a str,
 }
 
-/// Event type of a summary, whose data is the state at its version. It stands for all events up to there, which were removed.
-pub const SUMMARY: &str = "berth-summary";
-/// Event type of a tombstone, which deletes its entity. No kind can define an event of this type.
-pub const TOMBSTONE: &str = "berth-deleted";
-/// Data of a tombstone that erases: no earlier event is kept.
-pub const ERASED: &str = r#"{"erased":true}"#;
-/// Data of a tombstone before which old events were removed.
-pub const TRIMMED: &str = r#"{"earlierEventsRemoved":true}"#;
-
-/// True if a history may begin with such an event, at any version.
-pub fn is_beginning(event_type: &[u8], data: &[u8]) -> bool {
-    let has_any = |texts: &[&str]| texts.iter().any(|text| text.as_bytes() == data);
-    event_type == SUMMARY.as_bytes() || (event_type == TOMBSTONE.as_bytes() && has_any(&[ERASED, TRIMMED]))
-}
-
 /// The request was not executed, or the entity rejected it. Every code but `UnknownOutcome` promises that no event was written.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Refusal<'a> {
@@ -289,7 +276,7 @@ pub struct Refusal<'a> {
     pub current_version: Option<Version>,
     pub replayed: bool,
     /// Set if the entity decided the refusal, which then depends on what the shard has applied.
-    pub seen: Option<Seen>,
+    pub seen: Option<ReadPosition>,
     /// Schema violations in the body of a command.
     pub violations: Vec<Violation<'a>>,
 }

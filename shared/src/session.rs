@@ -26,7 +26,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::{Buf, BufMut};
 
 use crate::ids::{ClusterId, ShardId};
-use crate::message::Seen;
+use crate::message::ReadPosition;
 
 /// Maximum number of shards that a token lists. It then has 2420 characters, well within what proxies allow a header.
 pub const ENTRIES_MAX: usize = 128;
@@ -46,7 +46,7 @@ pub const TEXT_BYTES_MAX: usize = (HEADER_BYTES + ENTRIES_MAX * ENTRY_BYTES).div
 pub struct Token {
     cluster: ClusterId,
     /// Invariant: strictly ascending by shard, at most [`ENTRIES_MAX`].
-    entries: Vec<(ShardId, Seen)>,
+    entries: Vec<(ShardId, ReadPosition)>,
     /// Shards without an entry may have been seen too.
     overflowed: bool,
 }
@@ -57,7 +57,7 @@ pub enum Requirement {
     /// The client has seen nothing of this shard: any replica will do.
     Nothing,
     /// A replica that has applied at least this. In another incarnation only the owner can answer.
-    AtLeast(Seen),
+    AtLeast(ReadPosition),
     /// The token cannot tell: the owner must answer.
     Owner,
 }
@@ -81,13 +81,13 @@ pub enum Error {
 
 impl Token {
     /// The token of a client that has seen one shard.
-    pub fn single(cluster: ClusterId, shard: ShardId, seen: Seen) -> Self {
+    pub fn single(cluster: ClusterId, shard: ShardId, seen: ReadPosition) -> Self {
         Self { cluster, entries: vec![(shard, seen)], overflowed: false }
     }
 
     /// The token of a client that has seen all of these. The highest position counts for each shard.
-    pub fn of(cluster: ClusterId, seen: impl IntoIterator<Item = (ShardId, Seen)>) -> Self {
-        let mut shards: BTreeMap<ShardId, Seen> = BTreeMap::new();
+    pub fn of(cluster: ClusterId, seen: impl IntoIterator<Item = (ShardId, ReadPosition)>) -> Self {
+        let mut shards: BTreeMap<ShardId, ReadPosition> = BTreeMap::new();
         for (shard, seen) in seen {
             let highest = shards.entry(shard).or_insert(seen);
             if rank(seen) > rank(*highest) {
@@ -180,7 +180,7 @@ impl Token {
         }
         let entry = |mut entry: &[u8]| {
             let shard = ShardId(entry.get_u16_le());
-            (shard, Seen { incarnation: entry.get_u32_le(), index: entry.get_u64_le() })
+            (shard, ReadPosition { incarnation: entry.get_u32_le(), index: entry.get_u64_le() })
         };
         let entries: Vec<_> = input.chunks_exact(ENTRY_BYTES).map(entry).collect();
         if !entries.is_sorted_by(|a, b| a.0 < b.0) {
@@ -202,7 +202,7 @@ impl Requirement {
 }
 
 /// A later incarnation of a shard comes after every index of an earlier one.
-fn rank(seen: Seen) -> (u32, u64) {
+fn rank(seen: ReadPosition) -> (u32, u64) {
     (seen.incarnation, seen.index)
 }
 
@@ -217,11 +217,11 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
 
-    fn seen(incarnation: u32, index: u64) -> Seen {
-        Seen { incarnation, index }
+    fn seen(incarnation: u32, index: u64) -> ReadPosition {
+        ReadPosition { incarnation, index }
     }
 
-    fn token(entries: impl IntoIterator<Item = (u16, Seen)>) -> Token {
+    fn token(entries: impl IntoIterator<Item = (u16, ReadPosition)>) -> Token {
         let entries: BTreeMap<_, _> = entries.into_iter().map(|(s, seen)| (ShardId(s), seen)).collect();
         Token { cluster: CLUSTER, entries: entries.into_iter().collect(), overflowed: false }
     }
@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn a_token_of_many_lists_the_highest_of_each_and_overflows_as_merged_ones_do() {
-        let of = |entries: &[(u16, Seen)]| Token::of(CLUSTER, entries.iter().map(|(s, seen)| (ShardId(*s), *seen)));
+        let of =
+            |entries: &[(u16, ReadPosition)]| Token::of(CLUSTER, entries.iter().map(|(s, seen)| (ShardId(*s), *seen)));
         let expected = token([(1, seen(2, 1)), (3, seen(1, 8))]);
         assert_eq!(of(&[(3, seen(1, 8)), (1, seen(1, 90)), (3, seen(1, 7)), (1, seen(2, 1))]), expected);
         let many: Vec<_> = (0..=ENTRIES_MAX as u16).rev().map(|shard| (shard, seen(1, 5))).collect();

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use berth_shared::auth::Guard;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::message::{
-    Consistency, Event, Execute, Executed, KeyOrigin, Listed, Precondition, Refusal, Request as Question, Seen,
+    Consistency, Event, Execute, Executed, KeyOrigin, Listed, Precondition, ReadPosition, Refusal, Request as Question,
 };
 use berth_shared::peer;
 use berth_shared::seam::{BootInstant, Seams};
@@ -41,7 +41,7 @@ use crate::operations::streams::Streams;
 use crate::router::Table;
 
 const CLUSTER: ClusterId = ClusterId(7);
-const SEEN: Seen = Seen { incarnation: 1, index: 42 };
+const SEEN: ReadPosition = ReadPosition { incarnation: 1, index: 42 };
 const ALICE: &str = "/v1/entities/counter/alice";
 const ADD: &str = "/v1/entities/counter/alice/add";
 

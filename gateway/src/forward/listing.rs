@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_shared::ids::{ShardId, Version};
-use berth_shared::message::{List, Request, Response, Seen};
+use berth_shared::message::{List, ReadPosition, Request, Response};
 use berth_shared::peer;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
@@ -42,7 +42,7 @@ pub(crate) struct Page {
     /// End of the page, if there may be more entities. Up to this id none is missing.
     pub(crate) more_after: Option<String>,
     /// How much of each shard's history the page may include. A shard that was asked several times appears as often.
-    pub(crate) seen: Vec<(ShardId, Seen)>,
+    pub(crate) seen: Vec<(ShardId, ReadPosition)>,
 }
 
 /// Failure of a listing.

@@ -1,7 +1,7 @@
 //! Session tokens of requests and responses. Owners always satisfy a session token; replicas have to be asked to.
 
 use berth_shared::ids::{ClusterId, ShardId};
-use berth_shared::message::Seen;
+use berth_shared::message::ReadPosition;
 use berth_shared::session::{self, Requirement, Token};
 use http::HeaderValue;
 
@@ -37,7 +37,7 @@ impl Session {
     }
 
     /// The session token for the response, which includes that of the request.
-    pub(crate) fn after(&self, cluster: Option<ClusterId>, shard: ShardId, seen: Seen) -> Option<HeaderValue> {
+    pub(crate) fn after(&self, cluster: Option<ClusterId>, shard: ShardId, seen: ReadPosition) -> Option<HeaderValue> {
         self.after_all(cluster, [(shard, seen)])
     }
 
@@ -45,7 +45,7 @@ impl Session {
     pub(crate) fn after_all(
         &self,
         cluster: Option<ClusterId>,
-        seen: impl IntoIterator<Item = (ShardId, Seen)>,
+        seen: impl IntoIterator<Item = (ShardId, ReadPosition)>,
     ) -> Option<HeaderValue> {
         let latest = Token::of(cluster?, seen);
         let token = match &self.0 {

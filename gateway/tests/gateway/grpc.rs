@@ -18,7 +18,7 @@ use berth_gateway::grpc::protobuf::{
     Absent, DeleteRequest, ExecuteRequest, Exists, GetRequest, Precondition as AskedPrecondition, Versions,
     WatchRequest,
 };
-use berth_shared::message::{Executed, KeyOrigin, Precondition, Refusal, Request, Response, Seen, Violation};
+use berth_shared::message::{Executed, KeyOrigin, Precondition, ReadPosition, Refusal, Request, Response, Violation};
 use berth_shared::peer;
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
@@ -35,7 +35,7 @@ use super::scripted_node::{CLUSTER, Does, Saying, ScriptedNode, ask, node_and_ga
 use super::{ADD, PUBLIC};
 
 const ORIGIN: &str = "http://gateway:80";
-const SEEN: Seen = Seen { incarnation: 1, index: 42 };
+const SEEN: ReadPosition = ReadPosition { incarnation: 1, index: 42 };
 
 type Channel = BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use berth_gateway::{Config, Handle};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
-use berth_shared::message::{Event, Execute, Executed, Listed, Push, Refusal, Request, Response, Seen};
+use berth_shared::message::{Event, Execute, Executed, Listed, Push, ReadPosition, Refusal, Request, Response};
 use berth_shared::peer::{self, Class, Handler, Identity, Incoming, PushSender, Role};
 use berth_shared::problem::Code;
 use berth_shared::report::{Member, NodeReport, NodeState, ReplicaReport};
@@ -137,7 +137,7 @@ impl Replicated {
             state.window.insert(execute.idempotency_key.to_owned(), version);
             version
         });
-        let seen = Seen { incarnation: 1, index: version };
+        let seen = ReadPosition { incarnation: 1, index: version };
         let (reply, replayed) = (execute.body, known.is_some());
         peer::encode(&Response::Executed(Executed { version, reply, state: None, replayed, seen })).unwrap()
     }
@@ -381,7 +381,7 @@ fn node_at(address: &str) -> NodeId {
 }
 
 fn answer(incoming: Incoming) {
-    let seen = Seen { incarnation: 1, index: 1 };
+    let seen = ReadPosition { incarnation: 1, index: 1 };
     let request: Request<'_> = peer::decode(&incoming.payload).unwrap();
     let response = match request {
         Request::Execute(execute) | Request::Delete(execute) | Request::Erase(execute) => {
@@ -423,7 +423,7 @@ fn tell(incoming: Incoming, last: u64) {
         traceparent: "",
     };
     let events = (after + 1..=upto).map(event).collect();
-    let seen = Seen { incarnation: 1, index: 1 };
+    let seen = ReadPosition { incarnation: 1, index: 1 };
     let response = Response::Events { events, next: (upto < last).then_some(upto), seen };
     let response = peer::encode(&response).unwrap();
     incoming.reply.send(response);

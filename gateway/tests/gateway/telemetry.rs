@@ -27,7 +27,7 @@ use berth_shared::seam::{Seams, network::Stream};
 use crate::certificates::{Authority, Files};
 
 /// Far longer than anything here takes, so that a program that hangs fails its test.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Path, headers and message of one export to the collector.
 type Export = (String, HeaderMap, ExportTraceServiceRequest);
@@ -236,7 +236,7 @@ async fn a_collector_is_reached_over_tls_by_both_protocols() {
         let (code, _, said) = program.end(&seams).await;
         assert_eq!(code, Some(0));
         let export =
-            seams.spawner.timeout(PATIENCE, received.recv()).await.unwrap().unwrap_or_else(|| panic!("{said:?}"));
+            seams.spawner.timeout(TIMEOUT, received.recv()).await.unwrap().unwrap_or_else(|| panic!("{said:?}"));
         assert_eq!((export.0.as_str(), export.1["x-tenant"].as_bytes()), (path, &b"shop"[..]));
         assert_eq!(spans(&export.2).len(), 1);
     }

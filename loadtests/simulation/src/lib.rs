@@ -66,7 +66,7 @@ use run::Report;
 
 /// Limit on the CPU time of this process during a run, which needs some seconds of it. Wall time would depend on the machine's
 /// other load.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// Limit on the wall time of a run, which ends a deadlock.
 const LASTS_MAX: Duration = Duration::from_mins(20);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
             Err(format!("panicked: {}", message.unwrap_or_default()))
         }
         None => Err(format!(
-            "no end after {PATIENCE:?} of work or {LASTS_MAX:?}: tasks that never wait, or threads that wait for each other"
+            "no end after {TIMEOUT:?} of work or {LASTS_MAX:?}: tasks that never wait, or threads that wait for each other"
         )),
     }
 }
@@ -113,7 +113,7 @@ fn wait<T>(receiver: &mpsc::Receiver<T>) -> Option<T> {
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => {}
         }
-        if clock.processor_time().saturating_sub(worked) > PATIENCE || clock.now().since(begun) > LASTS_MAX {
+        if clock.processor_time().saturating_sub(worked) > TIMEOUT || clock.now().since(begun) > LASTS_MAX {
             return None;
         }
     }

@@ -11,16 +11,16 @@ use super::context::NodeContext;
 use super::stages::Stage;
 use crate::admin::agenda::{self, AgendaView, ParkedView, WaitingView};
 use crate::config::ShardConfig;
-use crate::shard::agenda::{Envelope, Rows, is_parked};
-use crate::shard::table::{Hosted, ShardTable};
+use crate::shard::messaging::agenda::{Envelope, Rows, is_parked};
+use crate::shard::table::{Replica, ShardTable};
 use crate::store;
 
 /// Messages that are shown per shard.
 const SHOWN_MAX: usize = 100;
 
-pub(super) struct Agendas {
-    pub(super) stage: watch::Receiver<Stage>,
-    pub(super) seams: Seams,
+pub(crate) struct Agendas {
+    pub(crate) stage: watch::Receiver<Stage>,
+    pub(crate) seams: Seams,
 }
 
 impl Agendas {
@@ -62,17 +62,17 @@ impl agenda::Agendas for Agendas {
 }
 
 /// The shard and the key of a parked message's id, if this node owns that shard.
-fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Hosted>, Vec<u8>)> {
+fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Replica>, Vec<u8>)> {
     let (shard, key) = id.split_once('-')?;
     let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key).filter(|key| is_parked(key))?);
     Some((owned(table).find(|hosted| hosted.shard.id() == shard)?, key))
 }
 
-fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Hosted>> + use<> {
+fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Replica>> + use<> {
     table.all().into_iter().filter(|hosted| hosted.group.term().is_some())
 }
 
-fn waiting(hosted: &Hosted, now_micros: u64) -> Vec<WaitingView> {
+fn waiting(hosted: &Replica, now_micros: u64) -> Vec<WaitingView> {
     let machine = hosted.shard.machine();
     let waiting = machine.agenda.pending.iter().filter_map(|(to, pending)| {
         Some(WaitingView {
@@ -86,7 +86,7 @@ fn waiting(hosted: &Hosted, now_micros: u64) -> Vec<WaitingView> {
     waiting.collect()
 }
 
-async fn parked(hosted: &Hosted) -> Vec<ParkedView> {
+async fn parked(hosted: &Replica) -> Vec<ParkedView> {
     let (mut shown, mut after) = (Vec::new(), Vec::new());
     while shown.len() < SHOWN_MAX {
         let rows = hosted.shard.agenda(Rows::parked(&after), SHOWN_MAX - shown.len()).await;
@@ -105,13 +105,13 @@ async fn parked(hosted: &Hosted) -> Vec<ParkedView> {
 }
 
 /// True if the shards that this node owns hold as many messages as they may.
-pub(super) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
+pub(crate) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
     owned(table).map(|hosted| hosted.shard.machine().agenda.bytes()).sum::<usize>() >= config.agenda_max.as_usize()
 }
 
 /// Stops new work that sends while any live node is full. Messages never wait for room, so a shard between clients and an absent
 /// one would otherwise grow without bound.
-pub(super) fn apply_back_pressure(context: &NodeContext, is_full_here: bool) {
+pub(crate) fn apply_back_pressure(context: &NodeContext, is_full_here: bool) {
     let members = context.gossip.members().borrow().clone();
     let mut others = members.iter().filter(|member| member.node != context.identity.node);
     let is_congested = is_full_here || others.any(|member| member.suspected.is_none() && member.facts.agenda_is_full);
@@ -121,7 +121,7 @@ pub(super) fn apply_back_pressure(context: &NodeContext, is_full_here: bool) {
 }
 
 /// A sentence for `berth status`, if messages are held up.
-pub(super) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
+pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
     let mut parts = Vec::new();
     if !config.agenda {
         parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
@@ -143,7 +143,7 @@ pub(super) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) 
 }
 
 /// Age of the oldest message that an owner did not take, and the number of those that are set aside.
-pub(super) fn figures(table: &ShardTable, now_micros: u64) -> (f64, f64) {
+pub(crate) fn figures(table: &ShardTable, now_micros: u64) -> (f64, f64) {
     let oldest = owned(table).flat_map(|hosted| waiting(&hosted, now_micros)).map(|waiting| waiting.seconds).max();
     let parked: usize = owned(table).map(|hosted| hosted.shard.machine().agenda.parked()).sum();
     (oldest.unwrap_or(0) as f64, parked as f64)

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::agendas;
 use super::context::NodeContext;
 use super::stages::Stage;
-use crate::cluster::membership::{Facts, Members};
+use crate::cluster::membership::{GossipState, Members};
 use crate::cluster::plan::Plan;
 use crate::config::{Config, SOFTWARE};
 use crate::metrics::Metrics;
@@ -28,16 +28,16 @@ const MEAN_OVER: usize = 5;
 const CPU_STEP: u32 = 5;
 
 /// Publishes this node's facts until dropped.
-pub(super) struct Announcer {
-    pub(super) context: Arc<NodeContext>,
-    pub(super) config: Config,
-    pub(super) metrics: Metrics,
-    pub(super) stage: watch::Receiver<Stage>,
-    pub(super) seams: Seams,
+pub(crate) struct Announcer {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) config: Config,
+    pub(crate) metrics: Metrics,
+    pub(crate) stage: watch::Receiver<Stage>,
+    pub(crate) seams: Seams,
 }
 
 impl Announcer {
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let (mut meter, mut plan) = (Meter::default(), self.context.plans.watch());
         loop {
             let (clock, metrics) = (&self.seams.clock, &self.metrics);
@@ -72,8 +72,8 @@ impl Announcer {
     }
 }
 
-pub(super) fn facts(context: &NodeContext, config: &Config, state: NodeState, load: Load) -> Facts {
-    Facts {
+pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, load: Load) -> GossipState {
+    GossipState {
         address: context.identity.address.clone(),
         zone: config.zone.clone(),
         state,
@@ -92,20 +92,20 @@ pub(super) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
 }
 
 /// True if a shard's group has exactly the planned voters, all of them live, and no learners.
-pub(super) fn is_settled(plan: &Plan, shard: ShardId, group: &Status, is_live: impl Fn(NodeId) -> bool) -> bool {
+pub(crate) fn is_settled(plan: &Plan, shard: ShardId, group: &Status, is_live: impl Fn(NodeId) -> bool) -> bool {
     let planned: BTreeSet<NodeId> = plan.replicas_of(shard).map(|member| member.node).collect();
     let voters: BTreeSet<NodeId> = group.voters.iter().copied().collect();
     planned == voters && group.learners.is_empty() && voters.into_iter().all(is_live)
 }
 
 /// The members that gateways and operators are told of. Those that have left in good order are not among them.
-pub(super) fn present(members: &Members, plan: Option<&Plan>) -> Members {
+pub(crate) fn present(members: &Members, plan: Option<&Plan>) -> Members {
     members.without_departed(|node| plan.is_some_and(|plan| plan.names(node)))
 }
 
 /// Passes the members known by gossip to connections and gateways, until dropped. A member that gossip has dropped is
 /// forgotten, unless a plan or the founding record names it.
-pub(super) async fn follow(context: Arc<NodeContext>) {
+pub(crate) async fn follow(context: Arc<NodeContext>) {
     let (mut members, mut plan) = (context.gossip.members(), context.plans.watch());
     let mut learned: BTreeSet<NodeId> = BTreeSet::new();
     loop {

@@ -20,7 +20,7 @@ use crate::replica_files;
 use crate::store;
 
 /// File of an archive's shards while they are divided among another number of them.
-pub(super) const WHOLE: &str = "restored.redb";
+pub(crate) const WHOLE: &str = "restored.redb";
 
 /// Interval between looks at what the other founders have found, and between log lines about it.
 const AGREE_INTERVAL: Duration = Duration::from_millis(50);
@@ -28,16 +28,16 @@ const SAY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the node archives, and what it restores if it founds a cluster.
 #[derive(Debug, Default)]
-pub(super) struct Archives {
-    pub(super) written: Option<Location>,
+pub(crate) struct Archives {
+    pub(crate) written: Option<Location>,
     restored: Option<Location>,
     /// When the node started, unless it was a founding member by then.
-    pub(super) started: Option<BootInstant>,
+    pub(crate) started: Option<BootInstant>,
 }
 
 impl Node {
     /// Opens what the configuration names.
-    pub(super) async fn open_archives(&self) -> Result<Archives, Error> {
+    pub(crate) async fn open_archives(&self) -> Result<Archives, Error> {
         let config = &self.config.archive;
         let record = self.identity.record();
         // The setting has no effect on a cluster that exists, so its archive need not be there any more.
@@ -48,7 +48,7 @@ impl Node {
         if config.url.is_none() && restored.is_none() {
             return Ok(Archives::default());
         }
-        let requests = super::observe::archive_requests(&self.metrics);
+        let requests = crate::health::observe::archive_requests(&self.metrics);
         let (current, read_unencrypted) = (config.key_file.as_deref(), config.read_unencrypted);
         let key_files = KeyFiles { current, old: &config.old_key_files, read_unencrypted };
         let mut archives = Archives { started, ..Archives::default() };
@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Finds what a new cluster begins with, together with the other founders; `None` if it begins empty.
-    pub(super) async fn to_restore(&self, context: &NodeContext, archives: &Archives) -> Result<Option<Source>, Error> {
+    pub(crate) async fn to_restore(&self, context: &NodeContext, archives: &Archives) -> Result<Option<Source>, Error> {
         let config = &self.config.archive;
         let (Some(archive), Some(restore)) = (&archives.restored, config.restore) else { return Ok(None) };
         let until_micros = match restore {
@@ -131,7 +131,7 @@ impl Node {
     }
 
     /// Stores that this node has started its groups of the first plan, and what the founders have agreed on.
-    pub(super) async fn mark_founded(&self, context: &Arc<NodeContext>) -> Result<(), Error> {
+    pub(crate) async fn mark_founded(&self, context: &Arc<NodeContext>) -> Result<(), Error> {
         let beginning = context.archive_facts.lock().beginning.clone();
         self.mark(context, |identity| (identity.founded, identity.beginning) = (true, beginning)).await
     }
@@ -140,7 +140,7 @@ impl Node {
     /// as after a recovery; its other replicas join later.
     ///
     /// A crash leaves replicas that are not whole. They are marked as such before, and deleted at the next start.
-    pub(super) async fn restore_groups(
+    pub(crate) async fn restore_groups(
         &self,
         context: &Arc<NodeContext>,
         first: &Plan,
@@ -218,7 +218,7 @@ impl Node {
     }
 
     /// Deletes what an interrupted restore has left.
-    pub(super) async fn forget_restored(&self, context: &Arc<NodeContext>) -> Result<(), Error> {
+    pub(crate) async fn forget_restored(&self, context: &Arc<NodeContext>) -> Result<(), Error> {
         let left = replica_files::replicas(&context.journal, &context.store);
         for shard in left.into_iter().filter(|shard| *shard != crate::shard::SYSTEM_SHARD) {
             replica_files::delete_replica(&context.journal, &context.store, shard).await?;

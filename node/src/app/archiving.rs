@@ -23,21 +23,21 @@ const WHOLE_STEP_MICROS: u64 = 15 * 1_000_000;
 
 /// A running writer.
 #[derive(Debug)]
-pub(super) struct Archiving {
+pub(crate) struct Archiving {
     stop: DropGuard,
     task: JoinHandle<Result<(), Unarchived>>,
 }
 
 impl Node {
     /// Archives the shards that this node owns.
-    pub(super) fn archive(&self, context: &Arc<NodeContext>, archives: &Archives) -> Option<Archiving> {
+    pub(crate) fn archive(&self, context: &Arc<NodeContext>, archives: &Archives) -> Option<Archiving> {
         let archive = archives.written.clone()?;
         let founded = archives.started.filter(|_| context.identity.record().is_some());
         // By a clock that is far ahead, history would be pruned early.
-        let seams = super::clocks::corrected(&self.seams, &context.clock);
+        let seams = crate::health::clocks::corrected(&self.seams, &context.clock);
         let lag = Arc::new(Lag::new(context.shard_table.clone(), founded, seams.clone()));
         let activity = Arc::new(Activity::default());
-        super::observe::archive(&self.metrics, &lag);
+        crate::health::observe::archive(&self.metrics, &lag);
         context.notices.of_archive(&lag);
         self.while_running(gossip(context.clone(), lag.clone(), activity.clone(), self.stage.clone(), seams.clone()));
         let writer = Writer::new(Parts {
@@ -60,7 +60,7 @@ impl Node {
 
 impl Archiving {
     /// Ends the writer after its last round.
-    pub(super) async fn finish(self) -> Result<(), Error> {
+    pub(crate) async fn finish(self) -> Result<(), Error> {
         drop(self.stop);
         Ok(self.task.await.map_err(|_| Error::Panicked)??)
     }

@@ -14,19 +14,19 @@ use crate::entity::Timestamp;
 
 /// What a new cluster begins with. Times are microseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Beginning {
+pub(crate) struct Beginning {
     /// The archived cluster; `None` if the new one begins empty.
     cluster: Option<String>,
     /// The time that the operator has asked for.
     wanted: Option<u64>,
     /// The time at which all shards are cut. Founders may find different ones if the archived cluster still runs.
-    pub(super) until: Option<u64>,
+    pub(crate) until: Option<u64>,
 }
 
 /// What a founder gossips, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Stance {
+pub(crate) enum Stance {
     Looking,
     Found(Beginning),
     Decided(Beginning),
@@ -34,18 +34,18 @@ pub(super) enum Stance {
 
 /// Another founder, as this node knows it.
 #[derive(Clone, Debug)]
-pub(super) struct Founder {
-    pub(super) node: NodeId,
+pub(crate) struct Founder {
+    pub(crate) node: NodeId,
     /// False once the plan has given up on it.
-    pub(super) is_planned: bool,
+    pub(crate) is_planned: bool,
     /// False if gossip does not know it, or it has fallen silent.
-    pub(super) is_heard: bool,
+    pub(crate) is_heard: bool,
     /// `None` if it has no archive, or runs release 0.1.0, which decides alone.
-    pub(super) stance: Option<Stance>,
+    pub(crate) stance: Option<Stance>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Agreement {
+pub(crate) enum Agreement {
     Begin(Beginning),
     WaitFor(NodeId),
     /// This node must not begin, because that one has found something else.
@@ -56,12 +56,12 @@ pub(super) enum Agreement {
 const NAME_CHARACTERS_MAX: usize = 40;
 
 impl Beginning {
-    pub(super) fn of(source: Option<&Source>, wanted: Option<u64>) -> Self {
+    pub(crate) fn of(source: Option<&Source>, wanted: Option<u64>) -> Self {
         let cluster = source.map(|source| source.cluster().escape_default().take(NAME_CHARACTERS_MAX).collect());
         Self { cluster, wanted, until: source.and_then(|source| source.until_micros) }
     }
 
-    pub(super) fn fits(&self, other: &Self) -> bool {
+    pub(crate) fn fits(&self, other: &Self) -> bool {
         (&self.cluster, self.wanted) == (&other.cluster, other.wanted)
     }
 }
@@ -78,7 +78,7 @@ impl std::fmt::Display for Beginning {
 
 impl Stance {
     /// The text that a node gossips from its start on.
-    pub(super) fn at_start(identity: &Identity, config: &ArchiveConfig) -> String {
+    pub(crate) fn at_start(identity: &Identity, config: &ArchiveConfig) -> String {
         if identity.record().is_none() || identity.founded {
             identity.beginning.clone()
         } else if config.restore.is_some() {
@@ -90,18 +90,18 @@ impl Stance {
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         // Texts and numbers always encode.
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(crate) fn read(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
 }
 
 /// Says what the founder `node` does with what it has found. `others` are ascending by id.
-pub(super) fn agree(node: NodeId, own: &Beginning, others: &[Founder]) -> Agreement {
+pub(crate) fn agree(node: NodeId, own: &Beginning, others: &[Founder]) -> Agreement {
     for other in others {
         if let Some(Stance::Decided(decided)) = &other.stance {
             let differs = Agreement::Differs(other.node, decided.clone());

@@ -11,32 +11,36 @@ use berth_shared::peer;
 use berth_shared::report::{Load, NodeState};
 use berth_shared::seam::network::Listener;
 
-use super::conflicts::Conflicts;
-use super::notices::Notices;
+use super::Error;
+use super::announce;
 use super::opening::Opened;
-use super::outlet::Outlet;
-use super::replicas::{Parts, Replicas};
 use super::stages::Node;
-use super::{Error, announce, clocks, disk_space, observe};
 use crate::cluster::bootstrap::Answerer;
 use crate::cluster::clock::NodeClock;
 use crate::cluster::identity::Identity;
 use crate::cluster::incarnations::Incarnations;
-use crate::cluster::membership::{self, Facts, Gossip, Here};
+use crate::cluster::membership::{self, Gossip, GossipState, Here};
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Moves;
 use crate::cluster::system;
 use crate::cluster::version::NodeVersions;
 use crate::config::{Config, SOFTWARE};
 use crate::disk::Disk;
+use crate::health::clocks;
+use crate::health::conflicts::Conflicts;
+use crate::health::disk_space;
+use crate::health::notices::Notices;
+use crate::health::observe;
 use crate::journal::{self, Journal};
 use crate::raft::Groups;
 use crate::replica_files;
+use crate::replicas::outlet::Outlet;
+use crate::replicas::{Parts, Replicas};
 use crate::report::{About, Reporter};
 use crate::service::owners::Owners;
 use crate::shard::executor;
-use crate::shard::residency::Residency;
-use crate::shard::table::{Hosted, ShardTable};
+use crate::shard::state::residency::Residency;
+use crate::shard::table::{Replica, ShardTable};
 use crate::store::{self, Store};
 use crate::transport::peers::Peers;
 
@@ -61,19 +65,19 @@ pub(crate) struct NodeContext {
     /// True if this node's disk is nearly full.
     pub(crate) disk_is_low: Arc<AtomicBool>,
     pub(crate) notices: Arc<Notices>,
-    pub(super) clock: Arc<NodeClock>,
-    pub(super) versions: Arc<NodeVersions>,
-    pub(super) incarnations: Arc<Incarnations>,
+    pub(crate) clock: Arc<NodeClock>,
+    pub(crate) versions: Arc<NodeVersions>,
+    pub(crate) incarnations: Arc<Incarnations>,
     /// Set once the node is to drain, and never reset.
     pub(crate) leaves: AtomicBool,
     /// Set once the node hands over its shards before a stop, and never reset.
     pub(crate) stops: AtomicBool,
     /// Wakes the announcer when `stops` is set.
-    pub(super) stop_begun: Notify,
+    pub(crate) stop_begun: Notify,
     /// What this node gossips about the archive.
-    pub(super) archive_facts: Mutex<membership::ArchiveFacts>,
-    pub(super) store: Store,
-    pub(super) residency: Arc<Residency>,
+    pub(crate) archive_facts: Mutex<membership::ArchiveGossip>,
+    pub(crate) store: Store,
+    pub(crate) residency: Arc<Residency>,
     marks: Marks,
 }
 
@@ -87,21 +91,21 @@ struct Marks {
 
 impl NodeContext {
     /// Estimated bytes of entities in memory.
-    pub(super) fn resident_bytes(&self) -> usize {
+    pub(crate) fn resident_bytes(&self) -> usize {
         self.residency.bytes()
     }
 
     /// Number of replicas on this node, the system shard's included.
-    pub(super) fn replica_count(&self) -> usize {
+    pub(crate) fn replica_count(&self) -> usize {
         self.shard_table.all().len() + usize::from(self.shard_table.system().is_some())
     }
 
     /// Number of shards led by this node whose voters are not exactly the planned ones, all of them live.
-    pub(super) fn unsettled(&self) -> u32 {
+    pub(crate) fn unsettled(&self) -> u32 {
         let Some(plan) = self.plans.newest() else { return 0 };
         let connected = self.peers.connected();
         let is_live = |node: NodeId| node == self.identity.node || connected.binary_search(&node).is_ok();
-        let is_unsettled = |hosted: &&Arc<Hosted>| {
+        let is_unsettled = |hosted: &&Arc<Replica>| {
             hosted.group.term().is_some()
                 && !announce::is_settled(&plan, hosted.shard.id(), &hosted.group.status(), is_live)
         };
@@ -110,7 +114,7 @@ impl NodeContext {
     }
 
     /// Changes the persisted identity. The change is on disk when this returns. Blocks.
-    pub(super) fn mark(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Error> {
+    pub(crate) fn mark(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Error> {
         let mut identity = self.marks.identity.lock();
         let mut changed = identity.clone();
         change(&mut changed);
@@ -125,7 +129,7 @@ impl NodeContext {
 
 impl Node {
     /// Opens the files, and creates everything that the node's tasks share.
-    pub(super) async fn create_context(
+    pub(crate) async fn create_context(
         &self,
         identity: Identity,
         cluster: ClusterId,
@@ -232,7 +236,7 @@ impl Node {
     }
 
     /// Opens journal and store, completes deletions that a crash has interrupted, and repairs gaps between the two.
-    pub(super) async fn open_files(&self) -> Result<(Journal, Store), Error> {
+    pub(crate) async fn open_files(&self) -> Result<(Journal, Store), Error> {
         let (config, seams) = (&self.config, &self.seams);
         let journal = Journal::open(&*self.disk, journal_config(config), seams.for_consensus()).await?;
         let store = Store::open(&*self.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
@@ -273,9 +277,9 @@ impl Node {
         Arc::new(Reporter::new(about, shard_table.clone(), moves.clone()))
     }
 
-    fn archive_facts(&self, identity: &Identity) -> membership::ArchiveFacts {
+    fn archive_facts(&self, identity: &Identity) -> membership::ArchiveGossip {
         let beginning = super::beginning::Stance::at_start(identity, &self.config.archive);
-        membership::ArchiveFacts { beginning, ..Default::default() }
+        membership::ArchiveGossip { beginning, ..Default::default() }
     }
 
     fn disk_is_low(&self) -> bool {
@@ -283,7 +287,7 @@ impl Node {
     }
 
     /// Joins gossip. First contacts are the seeds and the founding members.
-    pub(super) fn gossip(
+    pub(crate) fn gossip(
         &self,
         identity: &Identity,
         cluster: ClusterId,
@@ -305,7 +309,7 @@ impl Node {
             has_moved,
             seams: self.seams.clone(),
         };
-        let facts = Facts {
+        let facts = GossipState {
             address,
             zone: self.config.zone.clone(),
             state,
@@ -325,7 +329,7 @@ impl Node {
     }
 
     /// This node's identity in the greeting of the peer protocol.
-    pub(super) fn speaker(&self, cluster: ClusterId) -> peer::Identity {
+    pub(crate) fn speaker(&self, cluster: ClusterId) -> peer::Identity {
         peer::Identity {
             role: peer::Role::Node,
             node: Some(self.identity.node),

@@ -24,7 +24,7 @@ const METRIC_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Begins the drain once it is asked for, and reports in a metric whether it is blocked. Runs until dropped.
-    pub(super) fn drain_when_asked(&self, context: &Arc<NodeContext>) -> impl Future<Output = ()> + Send + 'static {
+    pub(crate) fn drain_when_asked(&self, context: &Arc<NodeContext>) -> impl Future<Output = ()> + Send + 'static {
         let help = "1 while the node drains, and too few nodes would remain or cluster.drain_deadline has passed.";
         let blocked = self.metrics.page.gauge("berth_node_drain_blocked", help, &[]);
         let (asked, context, stage) = (self.drain.clone(), context.clone(), self.stage.clone());
@@ -51,7 +51,7 @@ fn begin(context: &Arc<NodeContext>, stage: &watch::Sender<Stage>) {
 }
 
 /// Says why this node cannot leave and what to do, if the planner keeps it because too few others would remain.
-pub(super) fn obstacle(context: &NodeContext) -> Option<String> {
+pub(crate) fn obstacle(context: &NodeContext) -> Option<String> {
     let (node, plan) = (context.identity.node, context.plans.newest()?);
     let members = context.gossip.members().borrow().clone();
     let others = members.iter().filter(|member| member.node != node && member.suspected.is_none());
@@ -67,7 +67,7 @@ pub(super) fn obstacle(context: &NodeContext) -> Option<String> {
 }
 
 /// Returns when the node may exit: it hosts nothing any more, or no other node can take over.
-pub(super) async fn until_free(stage: watch::Receiver<Stage>, has_data: bool, config: ClusterConfig, seams: Seams) {
+pub(crate) async fn until_free(stage: watch::Receiver<Stage>, has_data: bool, config: ClusterConfig, seams: Seams) {
     tokio::select! {
         biased;
         () = until_empty(stage.clone(), has_data, config.drain_deadline.0, &seams) => {}

@@ -9,7 +9,7 @@ use crate::{journal, store};
 const SEGMENTS: u32 = 1024;
 
 /// Fails if the directory has no identity yet, and holds a file under a reserved name.
-pub(super) fn check(disk: &dyn Disk) -> Result<(), Error> {
+pub(crate) fn check(disk: &dyn Disk) -> Result<(), Error> {
     if disk.read_small(identity::FILE)?.is_some() {
         return Ok(());
     }
@@ -28,7 +28,8 @@ fn reserved_names() -> impl Iterator<Item = String> {
     let databases = databases.into_iter().flat_map(|name| [store::name_of_sums(&name), name]);
     let segments = (0..SEGMENTS).map(move |number| format!("{log}.{number}"));
     let files = segments.chain(databases).chain(
-        [super::renewal::FILE, super::journal_marks::FILE, crate::cluster::incarnations::FILE].map(str::to_owned),
+        [crate::maintenance::renewal::FILE, crate::health::journal_marks::FILE, crate::cluster::incarnations::FILE]
+            .map(str::to_owned),
     );
     // Each file is written under a temporary name first.
     files.flat_map(|name| [format!("{name}.new"), name])

@@ -14,7 +14,7 @@ use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::seam::Seams;
 
 use super::context::NodeContext;
-use crate::shard::table::Hosted;
+use crate::shard::table::Replica;
 
 /// Interval between checks of the progress.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,13 +25,13 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(20);
 
 /// What the node does after the hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Then {
+pub(crate) enum Then {
     Stop,
     Drain,
 }
 
 /// Prepares the stop, within [`HAND_OVER_MAX`].
-pub(super) async fn run(context: &NodeContext, seams: &Seams) -> Then {
+pub(crate) async fn run(context: &NodeContext, seams: &Seams) -> Then {
     let (node, began) = (context.identity.node, seams.clock.now());
     give_up_ownership(context, seams).await;
     let mut has_said = false;
@@ -64,11 +64,11 @@ async fn give_up_ownership(context: &NodeContext, seams: &Seams) {
     let (mut owned, mut handed) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let (staying, passed) = (staying(context), seams.clock.now().since(began));
-        let groups: Vec<Arc<Hosted>> = hosted(context).filter(|hosted| hosted.group.term().is_some()).collect();
+        let groups: Vec<Arc<Replica>> = hosted(context).filter(|hosted| hosted.group.term().is_some()).collect();
         let before: BTreeSet<ShardId> =
             std::mem::replace(&mut owned, groups.iter().map(|hosted| hosted.shard.id()).collect());
         handed.extend(before.difference(&owned).copied());
-        let has_taker = |hosted: &Hosted| hosted.group.status().voters.iter().any(|voter| staying.contains(voter));
+        let has_taker = |hosted: &Replica| hosted.group.status().voters.iter().any(|voter| staying.contains(voter));
         let left = groups.iter().filter(|hosted| !handed.contains(&hosted.shard.id()) && has_taker(hosted)).count();
         if left == 0 && (passed >= HEARD_AFTER || staying.is_empty()) {
             return tracing::info!(%node, shards = handed.len(), "shards handed over");
@@ -83,7 +83,7 @@ async fn give_up_ownership(context: &NodeContext, seams: &Seams) {
 /// True if a shard would have no majority without this node.
 fn is_needed(context: &NodeContext) -> bool {
     let staying = staying(context);
-    let needs_this_node = |hosted: Arc<Hosted>| {
+    let needs_this_node = |hosted: Arc<Replica>| {
         let voters = hosted.group.status().voters;
         let others = voters.iter().filter(|voter| staying.contains(voter)).count();
         // With one or two voters, every restart interrupts the shard. That is no reason to move it.
@@ -93,7 +93,7 @@ fn is_needed(context: &NodeContext) -> bool {
 }
 
 /// Returns when a drain can no longer finish.
-pub(super) async fn until_blocked(context: &NodeContext, seams: &Seams) {
+pub(crate) async fn until_blocked(context: &NodeContext, seams: &Seams) {
     while enough_stay(context) && absent(context).is_none() {
         seams.spawner.sleep(LOOK_INTERVAL).await;
     }
@@ -118,6 +118,6 @@ fn staying(context: &NodeContext) -> BTreeSet<NodeId> {
     others.map(|member| member.node).collect()
 }
 
-fn hosted(context: &NodeContext) -> impl Iterator<Item = Arc<Hosted>> {
+fn hosted(context: &NodeContext) -> impl Iterator<Item = Arc<Replica>> {
     context.shard_table.all().into_iter().chain(context.shard_table.system())
 }

@@ -1,36 +1,17 @@
 //! Wires the modules of a node together, and shuts them down in order. They meet nowhere else.
 
-mod agendas;
-mod announce;
-mod archive;
+pub(crate) mod agendas;
+pub(crate) mod announce;
+pub(crate) mod archive;
 mod archiving;
 mod beginning;
-mod claims;
-mod clocks;
-mod compaction;
-mod conflicts;
-mod context;
-mod disk_space;
-mod disk_trend;
-mod drain;
+pub(crate) mod context;
+pub(crate) mod drain;
 mod foreign_files;
-mod gather;
 mod hand_over;
-mod incarnations;
-mod journal_marks;
-pub(crate) mod notices;
-mod observe;
 mod opening;
-mod outlet;
 mod readiness;
-mod recover;
-mod renewal;
-mod repair;
-mod replicas;
-mod retention;
-mod stages;
-mod system_shard;
-mod version;
+pub(crate) mod stages;
 
 use std::io;
 use std::sync::Arc;
@@ -59,11 +40,13 @@ use crate::cluster::membership;
 use crate::config::{ClusterConfig, Config};
 use crate::disk::Disk;
 use crate::entity::{Registry, registry};
+use crate::health::{gather, notices};
 use crate::journal;
 use crate::metrics::{Metrics, REFUSALS};
 use crate::raft;
 use crate::recovery;
 use crate::replica_files;
+use crate::replicas::recover;
 use crate::store;
 use stages::{Node, Stage};
 

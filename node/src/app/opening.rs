@@ -29,14 +29,14 @@ use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
 
 /// Files that open sooner are not worth a server, whose connections are closed when they are open.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node's open files.
-pub(super) struct Opened {
-    pub(super) identity: Identity,
-    pub(super) journal: Journal,
-    pub(super) store: Store,
-    pub(super) gossip: Arc<dyn Gossip>,
+pub(crate) struct Opened {
+    pub(crate) identity: Identity,
+    pub(crate) journal: Journal,
+    pub(crate) store: Store,
+    pub(crate) gossip: Arc<dyn Gossip>,
 }
 
 /// Answers what needs no files.
@@ -63,7 +63,7 @@ impl Handler for Opening {
 }
 
 impl Node {
-    pub(super) async fn open(
+    pub(crate) async fn open(
         &self,
         identity: Identity,
         cluster: ClusterId,
@@ -72,7 +72,7 @@ impl Node {
         answerer: &Answerer,
     ) -> Result<Opened, Error> {
         let mut files = pin!(self.open_files().fuse());
-        let soon = self.seams.spawner.timeout(PATIENCE, &mut files).await;
+        let soon = self.seams.spawner.timeout(TIMEOUT, &mut files).await;
         if soon.is_none() {
             tracing::info!("opening the store takes a while");
         }
@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::bootstrap::{self, Ask, Joined, Status};
-    use crate::cluster::membership::{Facts, Members};
+    use crate::cluster::membership::{GossipState, Members};
     use crate::config::Config;
     use crate::disk::SimulatedDisk;
 
@@ -154,7 +154,7 @@ mod tests {
     struct Heard(Mutex<Vec<String>>);
 
     impl Gossip for Heard {
-        fn publish(&self, _: Facts) {}
+        fn publish(&self, _: GossipState) {}
 
         fn members(&self) -> watch::Receiver<Arc<Members>> {
             watch::channel(Arc::default()).1
@@ -164,7 +164,7 @@ mod tests {
             self.0.lock().push(from.to_owned());
         }
 
-        fn leave(&self, _: Facts) -> BoxFuture<'_, ()> {
+        fn leave(&self, _: GossipState) -> BoxFuture<'_, ()> {
             Box::pin(async {})
         }
 

@@ -16,7 +16,7 @@ use super::stages::Stage;
 use crate::cluster::membership::{Member, Members};
 use crate::cluster::plan::Plan;
 use crate::shard::SYSTEM_SHARD;
-use crate::shard::table::Hosted;
+use crate::shard::table::Replica;
 
 /// Interval between readiness checks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,11 +30,11 @@ const ORPHANED_AFTER: Duration = Duration::from_secs(10);
 /// True if every planned replica that has a vote serves. One that is still on its way here has no vote yet, and one that is
 /// planned elsewhere may have lost its vote without knowing. But a node that lacks a replica on which its group counts, as after a
 /// start from an older copy of its disk, is not ready until the new one serves.
-pub(super) fn serves(context: &NodeContext) -> bool {
+pub(crate) fn serves(context: &NodeContext) -> bool {
     let (node, plan) = (context.identity.node, context.plans.newest());
     let is_planned =
         |shard: ShardId| plan.as_ref().is_none_or(|plan| plan.replicas_of(shard).any(|member| member.node == node));
-    let serves = |hosted: &Arc<Hosted>| {
+    let serves = |hosted: &Arc<Replica>| {
         hosted.group.is_serving() || !is_planned(hosted.shard.id()) || !hosted.group.status().voters.contains(&node)
     };
     let is_rebuilt = |shard| context.shard_table.any(shard).is_some_and(|hosted| hosted.group.is_serving());
@@ -43,7 +43,7 @@ pub(super) fn serves(context: &NodeContext) -> bool {
 }
 
 /// Marks the node as integrated once it has its replicas: after its start, and whenever a plan has dropped it. Runs until dropped.
-pub(super) async fn run(context: Arc<NodeContext>, stage: watch::Sender<Stage>, seams: Seams) {
+pub(crate) async fn run(context: Arc<NodeContext>, stage: watch::Sender<Stage>, seams: Seams) {
     let (node, mut plan) = (context.identity.node, context.plans.watch());
     let mut is_new = !context.identity.was_ready;
     loop {
@@ -167,7 +167,7 @@ mod tests {
     use berth_shared::seam::BootInstant;
 
     use super::*;
-    use crate::cluster::membership::Facts;
+    use crate::cluster::membership::GossipState;
     use crate::cluster::plan::Candidate;
 
     const SHARDS: u16 = 6;
@@ -179,10 +179,10 @@ mod tests {
     }
 
     /// Three settled nodes, each leading a third of the shards, with `change` applied to the second.
-    fn members(change: impl Fn(&mut Facts, &mut Option<BootInstant>)) -> Members {
+    fn members(change: impl Fn(&mut GossipState, &mut Option<BootInstant>)) -> Members {
         let member = |number: u64| {
             let led = (0..SHARDS).filter(|shard| u64::from(shard % 3) + 1 == number).map(|shard| (ShardId(shard), 1));
-            let mut facts = Facts {
+            let mut facts = GossipState {
                 address: format!("n{number}:1"),
                 zone: None,
                 state: NodeState::Ready,
@@ -191,7 +191,7 @@ mod tests {
                 weight: NonZeroU32::MIN,
                 version: "test".to_owned(),
                 load: Load::default(),
-                archive: crate::cluster::membership::ArchiveFacts::default(),
+                archive: crate::cluster::membership::ArchiveGossip::default(),
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
@@ -207,7 +207,7 @@ mod tests {
         (1..=3).map(member).collect()
     }
 
-    fn obstacle_of(node: u64, change: impl Fn(&mut Facts, &mut Option<BootInstant>)) -> String {
+    fn obstacle_of(node: u64, change: impl Fn(&mut GossipState, &mut Option<BootInstant>)) -> String {
         unsettled(NodeId(node), &plan(), &members(change)).unwrap_or_default()
     }
 
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(obstacle_of(1, |facts, _| facts.plan = 2), "the node at n2:1 follows another plan");
         assert_eq!(obstacle_of(1, |facts, _| facts.unsettled = 3), "3 shards of the node at n2:1 lack replicas");
         assert_eq!(obstacle_of(1, |facts, _| facts.led.truncate(1)), "1 shards have no owner");
-        let silent = |_: &mut Facts, suspected: &mut Option<BootInstant>| *suspected = Some(BootInstant(1));
+        let silent = |_: &mut GossipState, suspected: &mut Option<BootInstant>| *suspected = Some(BootInstant(1));
         assert_eq!(obstacle_of(1, silent), "the node at n2:1 is not there");
     }
 }

@@ -18,14 +18,12 @@ use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 use berth_shared::telemetry::Tracing;
 
+use super::Error;
 use super::announce::{self, Announcer};
 use super::archive::Archives;
 use super::archiving::Archiving;
 use super::context::NodeContext;
-use super::{
-    Error, clocks, compaction, conflicts, disk_space, incarnations, journal_marks, observe, readiness, renewal,
-    retention, system_shard, version,
-};
+use super::readiness;
 use crate::cluster::bootstrap::{self, Answerer, Joined};
 use crate::cluster::identity::Identity;
 use crate::cluster::membership;
@@ -36,13 +34,24 @@ use crate::cluster::system;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::entity::Registry;
+use crate::health::clocks;
+use crate::health::conflicts;
+use crate::health::disk_space;
+use crate::health::journal_marks;
+use crate::health::observe;
+use crate::maintenance::compaction;
+use crate::maintenance::incarnations;
+use crate::maintenance::renewal;
+use crate::maintenance::retention;
+use crate::maintenance::system_shard;
+use crate::maintenance::version;
 use crate::metrics::Metrics;
 use crate::replica_files;
 use crate::service::Service;
 use crate::service::backlog::Backlog;
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::group::Group;
-use crate::shard::table::Hosted;
+use crate::shard::table::Replica;
 
 /// Progress of a node through its lifecycle.
 #[derive(Clone, Debug, Default)]
@@ -92,26 +101,26 @@ impl Stage {
 }
 
 /// Dependencies of a node in every stage.
-pub(super) struct Node {
-    pub(super) config: Config,
-    pub(super) registry: Arc<Registry>,
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) membership: Arc<dyn membership::Engine>,
-    pub(super) seams: Seams,
-    pub(super) tracing: Tracing,
+pub(crate) struct Node {
+    pub(crate) config: Config,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) membership: Arc<dyn membership::Engine>,
+    pub(crate) seams: Seams,
+    pub(crate) tracing: Tracing,
     /// Guards the admin port.
-    pub(super) guard: Arc<Guard>,
+    pub(crate) guard: Arc<Guard>,
     /// URL at which operators reach the admin port.
-    pub(super) admin_url: String,
-    pub(super) identity: Identity,
-    pub(super) metrics: Metrics,
+    pub(crate) admin_url: String,
+    pub(crate) identity: Identity,
+    pub(crate) metrics: Metrics,
     /// Dropped when the node has ended, for whatever reason.
-    pub(super) stage: watch::Sender<Stage>,
+    pub(crate) stage: watch::Sender<Stage>,
     /// Cancelled when the node is to drain.
-    pub(super) drain: CancellationToken,
-    pub(super) shutdown: CancellationToken,
+    pub(crate) drain: CancellationToken,
+    pub(crate) shutdown: CancellationToken,
     /// Cancelled after `shutdown`, once the other nodes know. Requests are answered until then.
-    pub(super) closing: CancellationToken,
+    pub(crate) closing: CancellationToken,
 }
 
 impl Drop for Node {
@@ -131,7 +140,7 @@ struct Running {
 
 impl Node {
     /// Runs until shutdown or a fatal error, then stops and closes everything.
-    pub(super) async fn run(self, listener: Box<dyn Listener>) -> Result<(), Error> {
+    pub(crate) async fn run(self, listener: Box<dyn Listener>) -> Result<(), Error> {
         let mut running = Running::default();
         let lived = self.live(listener, &mut running).await;
         self.shutdown.cancel();
@@ -139,7 +148,7 @@ impl Node {
             let state = self.last_state(lived.is_ok());
             self.stage.send_replace(Stage::Stopping(context.clone(), state));
             let facts = announce::facts(context, &self.config, state, Load::default());
-            context.gossip.leave(membership::Facts { is_stopping: true, ..facts }).await;
+            context.gossip.leave(membership::GossipState { is_stopping: true, ..facts }).await;
         }
         if let Some(context) = &running.context {
             // Long polls are redirected to other replicas, so they do not delay the shutdown.
@@ -212,11 +221,11 @@ impl Node {
         Ok(())
     }
 
-    pub(super) fn while_running(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn while_running(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.seams.spawner.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
     }
 
-    pub(super) async fn mark(
+    pub(crate) async fn mark(
         &self,
         context: &Arc<NodeContext>,
         change: impl FnOnce(&mut Identity) + Send + 'static,
@@ -381,7 +390,7 @@ impl Node {
             seams: seams.clone(),
         };
         self.while_running(departing.run());
-        let (members, moves, metrics) = (context.gossip.members(), context.moves.clone(), self.metrics.clone());
+        let (members, moves, metrics) = (context.gossip.members(), context.moves.clone(), self.metrics.moves.clone());
         let older_copies = context.notices.of_older_copies(&seams);
         let disk = Arc::downgrade(&self.disk);
         self.while_running(journal_marks::watch(context.clone(), older_copies.clone(), disk, seams.clone()));
@@ -444,7 +453,7 @@ impl Running {
         context.replicas.close().await;
         let hosted = context.shard_table.clear();
         let groups: Vec<(ShardId, Arc<dyn Group>)> =
-            hosted.iter().map(|hosted: &Arc<Hosted>| (hosted.shard.id(), hosted.group.clone())).collect();
+            hosted.iter().map(|hosted: &Arc<Replica>| (hosted.shard.id(), hosted.group.clone())).collect();
         join_all(groups.iter().map(|(shard, group)| context.groups.stop(*shard, &**group))).await;
         drop((groups, hosted));
         if let Err(error) = context.store.clone().close().await {

@@ -15,7 +15,7 @@ use super::READ_BYTES_MAX;
 use crate::journal::{Journal, Payload};
 use crate::record::{MessageNumber, Record, read_received};
 use crate::shard::Shard;
-use crate::shard::agenda::{Rows, read_sent};
+use crate::shard::messaging::agenda::{Rows, read_sent};
 
 /// Limit on the pairs in an answer.
 const PAIRS_MAX: usize = 10_000;

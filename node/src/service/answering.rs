@@ -10,8 +10,8 @@ use berth_shared::seam::{BootInstant, Clock};
 use super::owners::Owners;
 use super::{elsewhere, refuse, send};
 use crate::record::metadata;
-use crate::shard::polling::Polled;
-use crate::shard::reader::{EntityState, Error, Reader};
+use crate::shard::reads::polling::Polled;
+use crate::shard::reads::reader::{EntityState, Error, Reader};
 
 /// Sends the result of one read.
 pub(super) struct Answering {

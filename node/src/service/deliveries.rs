@@ -5,7 +5,7 @@ use berth_shared::ids::{NodeId, ShardId, Term};
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::Members;
 use crate::record::Delivery;
-use crate::shard::courier::{self, Arrived};
+use crate::shard::messaging::courier::{self, Arrived};
 use crate::shard::table::ShardTable;
 
 /// The term in which `node` says by gossip that it owns `shard`, or 0. It stands in for the term that nodes of release 0.1.0 do

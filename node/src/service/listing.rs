@@ -12,7 +12,7 @@ use tracing::Instrument;
 
 use super::owners::Owners;
 use super::{Service, elsewhere, refuse, send};
-use crate::shard::listing::{self, Part, Wanted};
+use crate::shard::reads::listing::{self, Part, Wanted};
 use crate::store::Span;
 
 /// Limit on entities per response.

@@ -46,9 +46,9 @@ use crate::raft::Groups;
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope};
 use crate::recovery::survey::Holding;
 use crate::report::Reporter;
-use crate::shard::command::{Action, Answer, Command};
-use crate::shard::polling::Poll;
-use crate::shard::table::{Hosted, ShardTable};
+use crate::shard::executor::command::{Action, Answer, Command};
+use crate::shard::reads::polling::Poll;
+use crate::shard::table::{Replica, ShardTable};
 use answering::Answering;
 use backlog::{Backlog, Room};
 use owners::Owners;
@@ -61,7 +61,7 @@ const PRINCIPAL_BYTES_MAX: usize = 8 * 1024;
 /// Limit on the wait of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Limit on the time for which a lagging replica may delay a read.
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
+const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 pub struct Service {
     pub seams: Seams,
@@ -325,7 +325,7 @@ impl Service {
 
     /// How long a lagging replica may delay a read: at most half of its time, which leaves enough to ask the owner.
     fn patience(&self, deadline: BootInstant) -> Duration {
-        (deadline.since(self.seams.clock.now()) / 2).min(PATIENCE_MAX)
+        (deadline.since(self.seams.clock.now()) / 2).min(TIMEOUT_MAX)
     }
 
     fn events(&self, shard: ShardId, kind: &str, id: &str, poll: Poll, deadline: BootInstant, reply: Reply) {
@@ -371,7 +371,7 @@ impl Service {
     }
 
     /// Returns the entity's key and shard, if the request is valid and this node hosts the shard.
-    fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Hosted>)> {
+    fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Replica>)> {
         let key = EntityKey::new(kind, id).ok()?;
         if key.shard(self.shard_table.shards()) != shard {
             return None;

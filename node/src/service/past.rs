@@ -15,9 +15,9 @@ use tracing::Instrument;
 use super::answering::Answering;
 use super::{Service, refusal, refuse, send};
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope};
-use crate::shard::command::{Action, Answer, Command};
-use crate::shard::reader;
-use crate::shard::table::Hosted;
+use crate::shard::executor::command::{Action, Answer, Command};
+use crate::shard::reads::reader;
+use crate::shard::table::Replica;
 
 /// A read of an earlier state: its moment, consistency and deadline.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +73,7 @@ impl Service {
     /// Asks the executor, by a command of this node's own, to advance the shard's time past `time_micros`.
     fn pass_time(
         &self,
-        hosted: &Hosted,
+        hosted: &Replica,
         key: &EntityKey,
         time_micros: u64,
         deadline: BootInstant,

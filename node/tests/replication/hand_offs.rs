@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_node::shard::hand_off::{self, Error, hand_off};
+use berth_node::shard::maintenance::hand_off::{self, Error, hand_off};
 use berth_shared::ids::NodeId;
 use tokio::task::JoinHandle;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_node::shard::reader;
+use berth_node::shard::reads::reader;
 
 use crate::cluster::{Answered, Ask, Cluster};
 

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use berth_node::shard::reader;
+use berth_node::shard::reads::reader;
 use berth_shared::key::EntityKey;
-use berth_shared::message::Seen;
+use berth_shared::message::ReadPosition;
 
 use crate::cluster::{Answered, Ask, Cluster};
 
 impl Cluster {
-    fn seen(&self, place: usize) -> Seen {
+    fn seen(&self, place: usize) -> ReadPosition {
         self.node(place).shard.seen()
     }
 
@@ -19,9 +19,9 @@ impl Cluster {
         &self,
         place: usize,
         id: &str,
-        at_least: Option<Seen>,
+        at_least: Option<ReadPosition>,
         patience: Duration,
-    ) -> Result<(u64, Seen), reader::Error> {
+    ) -> Result<(u64, ReadPosition), reader::Error> {
         let key = EntityKey::new("counter", id).unwrap();
         let current = self.node(place).reader.read_here(&key, at_least, patience).await?;
         Ok((current.version, current.seen))

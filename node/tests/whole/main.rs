@@ -5,10 +5,14 @@ mod support;
 
 mod admin;
 mod admission;
+mod archive;
 mod durability;
 mod elasticity;
+mod footprint;
 mod histories;
 mod membership;
+mod node;
 mod recovery;
 mod releases;
 mod residency;
+mod safety;

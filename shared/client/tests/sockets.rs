@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 /// Far beyond what anything here takes, so that what hangs fails its test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads one request: its head in small letters.
 async fn request(stream: &mut (impl AsyncRead + Unpin)) -> String {
@@ -63,7 +63,7 @@ async fn a_command_whose_gateway_dies_is_done_by_the_next_one_under_the_same_key
             say(&mut stream, "200 OK\r\nberth-session: t", DONE).await;
         }
     });
-    let client = Client::builder(first).address(second).deadline(PATIENCE).build().unwrap();
+    let client = Client::builder(first).address(second).deadline(TIMEOUT).build().unwrap();
     let counter = client.entity("counter", "x");
     assert_eq!(counter.execute("add", json!({"by": 1})).await.unwrap().version, 1);
     assert_eq!(counter.get().await.unwrap().version, 1);
@@ -86,7 +86,7 @@ async fn an_answer_that_breaks_off_is_asked_for_again() {
         request(&mut stream).await;
         say(&mut stream, "200 OK\r\nidempotency-replayed: true", DONE).await;
     });
-    let client = Client::builder(url).deadline(PATIENCE).build().unwrap();
+    let client = Client::builder(url).deadline(TIMEOUT).build().unwrap();
     assert!(client.entity("counter", "x").execute("add", ()).await.unwrap().replayed);
 }
 
@@ -107,11 +107,11 @@ async fn a_live_history_resumes_on_a_new_connection() {
             stream.write_all(answer.as_bytes()).await.unwrap();
         }
     });
-    let client = Client::builder(url).deadline(PATIENCE).build().unwrap();
+    let client = Client::builder(url).deadline(TIMEOUT).build().unwrap();
     let mut watch = client.entity("counter", "x").watch(0);
     // Events before a summary were removed.
     for version in [1_u64, 2, 9] {
-        let event = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap();
+        let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
         assert_eq!((event.version, &event.data), (version, &json!(version)));
     }
     let resumed = [received.recv().await, received.recv().await, received.recv().await].map(Option::unwrap);

@@ -82,16 +82,16 @@ mod tests {
     use super::*;
     use crate::seam::Seams;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[tokio::test(start_paused = true)]
     async fn who_reads_slowly_is_waited_for_and_who_does_not_read_is_given_up() {
         let spawner = Seams::simulated(1).spawner;
         let (ours, mut theirs) = tokio::io::duplex(10);
-        let mut stream = Stalled::new(Box::new(ours), spawner, PATIENCE);
+        let mut stream = Stalled::new(Box::new(ours), spawner, TIMEOUT);
         let reading = async {
             for _ in 0..10 {
-                spawner.sleep(PATIENCE / 2).await;
+                spawner.sleep(TIMEOUT / 2).await;
                 theirs.read_exact(&mut [0; 10]).await.unwrap();
             }
         };

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 
-use super::{ENTRIES_MAX, LAYOUT_VERSION, Requirement, Seen, ShardId, Token, URL_SAFE_NO_PAD, rank};
+use super::{ENTRIES_MAX, LAYOUT_VERSION, ReadPosition, Requirement, ShardId, Token, URL_SAFE_NO_PAD, rank};
 
 /// Takes the data as the text of a token, and as a body with a valid checksum. Panics if an invariant is violated.
 pub fn token(data: &[u8]) {
@@ -22,7 +22,7 @@ fn check(text: &str) {
     merged.merge(&token);
     assert_eq!(merged, token, "nothing is new in what is known");
     // Merging another token leaves every requirement as it is, or makes it stricter.
-    merged.merge(&Token::single(token.cluster(), ShardId(7), Seen { incarnation: 1, index: 9 }));
+    merged.merge(&Token::single(token.cluster(), ShardId(7), ReadPosition { incarnation: 1, index: 9 }));
     assert!(merged.entries.len() <= ENTRIES_MAX && merged.entries.is_sorted_by(|a, b| a.0 < b.0));
     for (shard, seen) in &token.entries {
         match merged.requirement(*shard) {

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 
 /// Far longer than anything here takes, so that only a hang exceeds it.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) struct Connection {
     seams: Seams,
@@ -55,7 +55,7 @@ impl Connection {
             let body = body.collect().await?.to_bytes();
             Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
         };
-        self.seams.spawner.timeout(PATIENCE, answered).await.expect("no answer")
+        self.seams.spawner.timeout(TIMEOUT, answered).await.expect("no answer")
     }
 
     pub(crate) async fn get(&mut self, path: &str) -> Answer {

@@ -21,7 +21,7 @@ use tower::ServiceExt;
 use tower::util::BoxCloneService;
 
 use super::JSON;
-use super::client::PATIENCE;
+use super::client::TIMEOUT;
 use super::program::Local;
 
 type Channel = BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
@@ -83,7 +83,7 @@ async fn grpc_and_rest_are_two_ways_to_the_same_entities() {
     let mut events = grpc.watch(watch).await.unwrap().into_inner();
     assert_eq!(events.message().await.unwrap().unwrap().version, 1);
     assert_eq!(rest.post(add, &[JSON], r#"{"by":5}"#).await.status, 200);
-    let heard = local.process.seams.spawner.timeout(PATIENCE, events.message()).await.expect("heard of nothing");
+    let heard = local.process.seams.spawner.timeout(TIMEOUT, events.message()).await.expect("heard of nothing");
     let heard = heard.unwrap().unwrap();
     let page = rest.get(&format!("{entity}/events?after=1")).await.json();
     let event = &page["events"][0];
@@ -149,7 +149,7 @@ async fn what_grpc_deletes_is_gone_for_both_and_its_history_goes_on() {
     assert_eq!((deleted.version, deleted.replayed, deleted.idempotency_key.as_str()), (2, false, "bye"));
     let again = grpc.delete(delete("bye", vec![1])).await.unwrap().into_inner();
     assert_eq!((again.version, again.replayed), (2, true), "the first outcome");
-    let tombstone = local.process.seams.spawner.timeout(PATIENCE, events.message()).await.expect("heard of nothing");
+    let tombstone = local.process.seams.spawner.timeout(TIMEOUT, events.message()).await.expect("heard of nothing");
     assert_eq!(tombstone.unwrap().unwrap().version, 2);
 
     let get = GetRequest { kind: kind.clone(), id: id.clone(), session: deleted.session, ..Default::default() };

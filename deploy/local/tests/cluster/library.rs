@@ -3,14 +3,14 @@
 use berth_client::{Client, Code, Consistency};
 use serde_json::json;
 
-use crate::client::PATIENCE;
+use crate::client::TIMEOUT;
 use crate::program::Local;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_library_finds_a_gateway_and_does_what_it_says() {
     let local = Local::start(&["--ephemeral"]).await;
     // Nobody listens at the first address.
-    let client = Client::builder("http://127.0.0.1:1").address(&local.greeting.url).deadline(PATIENCE).build().unwrap();
+    let client = Client::builder("http://127.0.0.1:1").address(&local.greeting.url).deadline(TIMEOUT).build().unwrap();
     let cart = client.entity("cart", "a/ü");
     let tea = json!({ "sku": "tea", "quantity": 2, "unitPriceCents": 450 });
     let first = cart.execute("add-item", &tea).idempotency_key("once").if_absent().await.unwrap();

@@ -21,7 +21,7 @@ use berth_shared::seam::Seams;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
-use client::{Connection, PATIENCE};
+use client::{Connection, TIMEOUT};
 use program::{Local, Process, printed, refused};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -301,7 +301,7 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
                 }
             }
         };
-        let text = Seams::system().spawner.timeout(PATIENCE, settled).await.expect("the cluster does not settle");
+        let text = Seams::system().spawner.timeout(TIMEOUT, settled).await.expect("the cluster does not settle");
         let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
         assert!(
             title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1, cluster version 8"),

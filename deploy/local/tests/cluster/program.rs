@@ -10,7 +10,7 @@ use std::time::Duration;
 use berth_client::Client;
 use berth_shared::seam::Seams;
 
-use crate::client::{Connection, PATIENCE};
+use crate::client::{Connection, TIMEOUT};
 use crate::turns::Turn;
 
 const PAUSE: Duration = Duration::from_millis(10);
@@ -88,7 +88,7 @@ impl Process {
             (lines, out)
         };
         let spawner = self.seams.spawner;
-        let (lines, out) = spawner.timeout(PATIENCE, spawner.blocking(read)).await.expect("the program says nothing");
+        let (lines, out) = spawner.timeout(TIMEOUT, spawner.blocking(read)).await.expect("the program says nothing");
         self.out = Some(out);
         lines
     }
@@ -101,7 +101,7 @@ impl Process {
 
     pub(crate) async fn ended(&mut self) -> ExitStatus {
         let start = self.seams.clock.now();
-        while self.seams.clock.now().since(start) < PATIENCE {
+        while self.seams.clock.now().since(start) < TIMEOUT {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
@@ -124,12 +124,7 @@ impl Process {
     pub(crate) async fn makes(&self, path: &Path) {
         let start = self.seams.clock.now();
         while !path.exists() {
-            assert!(
-                self.seams.clock.now().since(start) < PATIENCE,
-                "{} is not made: {}",
-                path.display(),
-                self.errors()
-            );
+            assert!(self.seams.clock.now().since(start) < TIMEOUT, "{} is not made: {}", path.display(), self.errors());
             self.seams.spawner.sleep(PAUSE).await;
         }
     }
@@ -165,7 +160,7 @@ impl Local {
 
     /// A client that retries once at most, so that it soon notices when the cluster is gone.
     pub(crate) fn client(&self) -> Client {
-        Client::builder(&self.greeting.url).deadline(PATIENCE).attempt(PATIENCE).attempts_max(2).build().unwrap()
+        Client::builder(&self.greeting.url).deadline(TIMEOUT).attempt(TIMEOUT).attempts_max(2).build().unwrap()
     }
 
     /// Kills the program with SIGKILL.

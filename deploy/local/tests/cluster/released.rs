@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::client::{Connection, PATIENCE};
+use crate::client::{Connection, TIMEOUT};
 
 const NODES: u16 = 3;
 
@@ -98,7 +98,7 @@ async fn start(data: &Path, seams: &Seams) -> (Vec<app::Handle>, berth_gateway::
             seams.spawner.sleep(Duration::from_millis(10)).await;
         }
     };
-    seams.spawner.timeout(PATIENCE, all_ready).await.expect("the cluster is not ready");
+    seams.spawner.timeout(TIMEOUT, all_ready).await.expect("the cluster is not ready");
     (nodes, gateway)
 }
 

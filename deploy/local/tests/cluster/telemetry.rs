@@ -5,7 +5,7 @@ use berth_shared::seam::network::Listener;
 use tokio::io::AsyncReadExt;
 
 use crate::JSON;
-use crate::client::PATIENCE;
+use crate::client::TIMEOUT;
 use crate::program::{Local, Process};
 
 /// Receives spans over HTTP until it has seen all of `wanted`. It never responds, which the program must tolerate.
@@ -36,7 +36,7 @@ async fn spans_go_where_the_variables_of_opentelemetry_say() {
     // Spans of the gateway and of the node.
     let wanted =
         ["POST /v1/traces", "tried-out", "POST /v1/entities/{kind}/{id}/{command}", "execute", "commit", "append"];
-    seams.spawner.timeout(PATIENCE, collected(collector, &wanted)).await.expect("no spans");
+    seams.spawner.timeout(TIMEOUT, collected(collector, &wanted)).await.expect("no spans");
     let mut process = local.process;
     process.signal("INT");
     assert_eq!(process.ended().await.code(), Some(0), "{}", process.errors());

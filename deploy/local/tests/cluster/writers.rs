@@ -8,7 +8,7 @@ use berth_client::{Client, Code, Entity, Error, Outcome};
 use serde_json::json;
 use tokio::sync::Notify;
 
-use crate::client::PATIENCE;
+use crate::client::TIMEOUT;
 use crate::program::Local;
 
 const WRITERS: i64 = 8;
@@ -67,7 +67,7 @@ pub(crate) async fn write_until_killed(local: Local, round: i64) -> Vec<Write> {
             writes
         }));
     }
-    spawner.timeout(PATIENCE, enough.notified()).await.expect("too few writes are acknowledged");
+    spawner.timeout(TIMEOUT, enough.notified()).await.expect("too few writes are acknowledged");
     local.kill();
     let mut writes = Vec::new();
     for writer in writers {

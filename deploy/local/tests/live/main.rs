@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 const SEEDS: [&str; 3] = ["node-1:7400", "node-2:7400", "node-3:7400"];
 const SHARDS: u16 = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start_node(address: &str, seams: &Seams) -> app::Handle {
     let mut config = Config { listen: address.to_owned(), admin_listen: "127.0.0.1:0".to_owned(), ..Config::default() };
@@ -42,7 +42,7 @@ async fn ready(nodes: &[&app::Handle], seams: &Seams) {
             seams.spawner.sleep(Duration::from_millis(20)).await;
         }
     };
-    seams.spawner.timeout(PATIENCE, all_ready).await.expect("the nodes become ready");
+    seams.spawner.timeout(TIMEOUT, all_ready).await.expect("the nodes become ready");
 }
 
 /// Starts three nodes, and a gateway that knows the owners of all shards.
@@ -89,7 +89,7 @@ impl Client {
             self.sender.ready().await.unwrap();
             self.sender.send_request(request.body(Full::default()).unwrap()).await.unwrap()
         };
-        self.seams.spawner.timeout(PATIENCE, answered).await.expect("it is answered")
+        self.seams.spawner.timeout(TIMEOUT, answered).await.expect("it is answered")
     }
 
     async fn ask(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) -> (u16, HeaderMap, serde_json::Value) {
@@ -252,7 +252,7 @@ async fn live_histories_go_through_hand_offs_and_failovers_without_a_gap_or_a_do
     ready(&[&fourth], &seams).await;
     let leaving = nodes.remove(0);
     leaving.drain();
-    seams.spawner.timeout(PATIENCE, leaving.left()).await.expect("it gives everything away");
+    seams.spawner.timeout(TIMEOUT, leaving.left()).await.expect("it gives everything away");
     leaving.shutdown().await.unwrap();
     seams.spawner.sleep(Duration::from_secs(2)).await;
 
@@ -309,7 +309,7 @@ async fn two_thousand_live_histories_on_one_gateway() {
                 seams.spawner.sleep(Duration::from_millis(10)).await;
             }
         };
-        seams.spawner.timeout(PATIENCE, waiting).await.unwrap_or_else(|| panic!("{count} events reach every reader"));
+        seams.spawner.timeout(TIMEOUT, waiting).await.unwrap_or_else(|| panic!("{count} events reach every reader"));
     };
     all_have(1).await;
     for round in 2..5 {

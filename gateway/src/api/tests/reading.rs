@@ -9,7 +9,7 @@ fn shard() -> ShardId {
 }
 
 fn token(cluster: ClusterId, shard: ShardId, index: u64) -> String {
-    Token::single(cluster, shard, Seen { incarnation: 1, index }).encode()
+    Token::single(cluster, shard, ReadPosition { incarnation: 1, index }).encode()
 }
 
 /// The node and the consistency of every request.
@@ -41,7 +41,10 @@ async fn a_session_read_asks_a_replica_for_what_the_token_has_seen() {
     for (brought, expected) in [
         (None, Consistency::Session { at_least: None }),
         (Some(token(CLUSTER, elsewhere, 9)), Consistency::Session { at_least: None }),
-        (Some(token(CLUSTER, shard(), 9)), Consistency::Session { at_least: Some(Seen { incarnation: 1, index: 9 }) }),
+        (
+            Some(token(CLUSTER, shard(), 9)),
+            Consistency::Session { at_least: Some(ReadPosition { incarnation: 1, index: 9 }) },
+        ),
         (Some(token(ClusterId(8), shard(), 9)), Consistency::Linearizable),
         (Some(overflowed()), Consistency::Linearizable),
     ] {
@@ -60,7 +63,7 @@ async fn a_session_read_asks_a_replica_for_what_the_token_has_seen() {
 fn overflowed() -> String {
     let mut token: Option<Token> = None;
     for other in (0..=128).map(|n| ShardId(n * 100)) {
-        let one = Token::single(CLUSTER, other, Seen { incarnation: 1, index: 1 });
+        let one = Token::single(CLUSTER, other, ReadPosition { incarnation: 1, index: 1 });
         match &mut token {
             None => token = Some(one),
             Some(token) => token.merge(&one),
@@ -137,7 +140,7 @@ async fn a_stale_answer_does_not_make_a_token_older() {
         let headers = [("berth-session", brought.as_str())];
         let answer = ask(&api, "GET", &format!("{ALICE}?consistency=stale"), &headers, "").await;
         let token = Token::decode(answer.header("berth-session").unwrap()).unwrap();
-        assert_eq!(token.requirement(shard()), Requirement::AtLeast(Seen { incarnation: 1, index: kept }));
+        assert_eq!(token.requirement(shard()), Requirement::AtLeast(ReadPosition { incarnation: 1, index: kept }));
     }
 }
 
@@ -172,7 +175,7 @@ fn waits(api: &Api<Scripted>) -> Vec<u32> {
 fn later(question: &Question<'_>, n: usize) -> Result<Bytes, CallError> {
     match question {
         Question::Events { wait_millis: 0, .. } => {
-            reply(&Reply::Events { events: vec![], next: None, seen: Seen { incarnation: 1, index: 7 } })
+            reply(&Reply::Events { events: vec![], next: None, seen: ReadPosition { incarnation: 1, index: 7 } })
         }
         other => content(other, n),
     }
@@ -310,7 +313,7 @@ async fn the_session_token_grows_with_every_answer() {
 #[tokio::test(start_paused = true)]
 async fn a_session_of_before_a_shard_was_recovered_is_answered_by_the_owner_with_a_new_token() {
     let shard = EntityKey::new("counter", "alice").unwrap().shard(64);
-    for before in [Seen { incarnation: 0, index: u64::MAX }, Seen { incarnation: 0, index: 1 }] {
+    for before in [ReadPosition { incarnation: 0, index: u64::MAX }, ReadPosition { incarnation: 0, index: 1 }] {
         let api = api(content);
         let brought = Token::single(CLUSTER, shard, before).encode();
         for (n, (method, path)) in [("GET", ALICE), ("POST", ADD)].into_iter().enumerate() {

@@ -15,7 +15,7 @@ use crate::model::State;
 
 const PROMISE: &str = "linearizable, searched";
 /// Time limit of the search per entity, which normally takes milliseconds. Reaching it is a violation.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
     history.entities().into_iter().filter_map(|entity| check_entity(history, entity)).collect()
@@ -23,10 +23,10 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
 
 fn check_entity(history: &History, entity: &Entity) -> Option<Violation> {
     let asked = requests(history, entity);
-    let verdict = match check_operations_timeout(&asked, PATIENCE) {
+    let verdict = match check_operations_timeout(&asked, TIMEOUT) {
         CheckResult::Ok => return None,
         CheckResult::Illegal => "there is no order in which all of it could have happened".to_owned(),
-        CheckResult::Unknown => format!("no answer after {PATIENCE:?}"),
+        CheckResult::Unknown => format!("no answer after {TIMEOUT:?}"),
     };
     Some(Violation::new(PROMISE, format!("{entity}: {verdict}; {} requests", asked.len())))
 }

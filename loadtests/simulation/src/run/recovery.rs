@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use berth_node::shard::incarnation::{first_term_after, is_of_earlier_incarnation};
+use berth_node::shard::state::incarnation::{first_term_after, is_of_earlier_incarnation};
 use berth_shared::report::{NodeReport, NodeState, ReplicaReport};
 
 use super::{RESTING_MAX, Run};

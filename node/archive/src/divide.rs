@@ -1,0 +1,177 @@
+//! Divides restored shards among another number of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hashbrown::HashMap;
+
+use berth_node_shard::messaging::agenda::{self, Envelope};
+use berth_node_shard::state::extensions::{self, Extensions};
+use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
+use berth_node_storage::record::{AgendaChange, Status, read_received};
+use berth_node_storage::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, Store};
+use berth_shared::ids::{LogId, ShardId, Version};
+
+use super::restore::{Failed, Restored, Target};
+
+/// Rows of an agenda read at once.
+const AGENDA_ROWS: usize = 1000;
+
+/// The new shard of each recent event of one restored shard, by its time and version.
+type Places = HashMap<(u64, Version), ShardId>;
+
+/// A shard that is being filled.
+#[derive(Default)]
+struct Filling {
+    entities: Vec<EntityChange>,
+    outcomes: Vec<OutcomeRow>,
+    agenda: Vec<AgendaChange>,
+    time_micros: u64,
+    index: u64,
+}
+
+/// Fills the shards `ours`, of `count` in all, with what belongs to them of `shards` in `from`.
+pub async fn divide(
+    from: &Store,
+    shards: &[Restored],
+    count: u16,
+    ours: &[ShardId],
+    target: &Target,
+) -> Result<Vec<Restored>, Failed> {
+    let mut filling: BTreeMap<ShardId, Filling> = ours.iter().map(|shard| (*shard, Filling::default())).collect();
+    let mut key_micros: BTreeSet<u64> = shards.iter().flat_map(|restored| &restored.key_micros).copied().collect();
+    if key_micros.is_empty() {
+        key_micros.insert(CLIENT_KEY_MICROS);
+    }
+    let longest_micros = key_micros.iter().copied().fold(GATEWAY_KEY_MICROS, u64::max);
+    let time_micros = shards.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
+    for restored in shards {
+        let extensions = extensions_of(from, restored.shard)?;
+        let mut parts = Parts::new(restored.shard);
+        let mut snapshot = from.snapshot(restored.shard).await?;
+        // The outcomes of earlier events have expired.
+        let since_micros = restored.time_micros.saturating_sub(longest_micros).saturating_sub(extensions.of(0).0);
+        let mut places = Places::new();
+        while let Some(chunk) = snapshot.next_chunk().await? {
+            for part in parts.take(&chunk).map_err(berth_node_storage::store::Error::from)? {
+                match part {
+                    Part::Entity(change) => {
+                        let shard = change.key.shard(count);
+                        let recent = change.events.iter().filter(|event| event.time_micros >= since_micros);
+                        places.extend(recent.map(|event| ((event.time_micros, event.version), shard)));
+                        if let Some(filling) = filling.get_mut(&shard) {
+                            filling.entities.push(change);
+                        }
+                    }
+                    // See below.
+                    Part::Agenda(_) => {}
+                    Part::Outcome(mut outcome) => {
+                        let found = shards_of(&outcome, &places, &key_micros);
+                        // The key keeps the rest of its lifetime, although its new shard begins at the latest time of all.
+                        let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
+                        outcome.expires_micros = outcome.expires_micros.saturating_add(extension);
+                        let of = |shard: &ShardId| found.is_empty() || found.contains(shard);
+                        filling.iter_mut().filter(|(shard, _)| of(shard)).for_each(|(_, filling)| {
+                            filling.outcomes.push(outcome.clone());
+                        });
+                    }
+                }
+            }
+            for (shard, filling) in filling.iter_mut().filter(|(_, filling)| !filling.entities.is_empty()) {
+                filling.time_micros = filling.time_micros.max(restored.time_micros);
+                write(*shard, filling, Vec::new(), target).await?;
+            }
+        }
+    }
+    for restored in shards {
+        for (entity, change) in agenda_of(from, restored.shard, count)? {
+            if let Some(filling) = filling.get_mut(&entity) {
+                filling.agenda.push(change);
+            }
+        }
+    }
+    let mut divided = Vec::with_capacity(filling.len());
+    for (shard, mut filling) in filling {
+        // In a lane, outcomes expire in the order of their rows.
+        let mut outcomes = std::mem::take(&mut filling.outcomes);
+        outcomes.sort_by_key(|outcome| outcome.expires_micros);
+        outcomes.iter_mut().zip(1..).for_each(|(outcome, row)| outcome.row = row);
+        // Later rows are numbered after the log's entries, and must follow these.
+        filling.index += 1 + (outcomes.len() as u64 >> 16);
+        // Its keys may have come from any of them.
+        filling.time_micros = time_micros;
+        let last = write(shard, &mut filling, outcomes, target).await?;
+        divided.push(Restored {
+            shard,
+            last,
+            time_micros,
+            content_hash: 0,
+            key_micros: key_micros.clone(),
+            lost: None,
+        });
+    }
+    Ok(divided)
+}
+
+fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
+    let rows = from.agenda(shard, &extensions::KEY, &[], 1)?;
+    let stored = rows.first().filter(|(key, _)| key[..] == extensions::KEY);
+    Ok(stored.map(|(_, row)| Extensions::read(row)).unwrap_or_default())
+}
+
+/// The shards where an outcome may belong; none if it cannot be told.
+///
+/// An outcome does not name its entity. But it expires one lifetime after its last event, whose time and version no other event
+/// of its shard has. One without an event goes to every shard, where it answers nobody else: its key contains the entity's.
+fn shards_of(outcome: &OutcomeRow, places: &Places, key_micros: &BTreeSet<u64>) -> Vec<ShardId> {
+    let place =
+        |lifetime: &u64| places.get(&(outcome.expires_micros.checked_sub(*lifetime)?, outcome.version)).copied();
+    match outcome.lane {
+        _ if outcome.outcome.status != Status::Accepted => Vec::new(),
+        Lane::Gateway => place(&GATEWAY_KEY_MICROS).into_iter().collect(),
+        Lane::Client => key_micros.iter().filter_map(place).collect(),
+    }
+}
+
+/// The agenda of a restored shard, each row with the shard where it belongs by now. Messages that have not arrived are there
+/// already, and are due at once.
+fn agenda_of(from: &Store, shard: ShardId, count: u16) -> Result<Vec<(ShardId, AgendaChange)>, Failed> {
+    let (mut moved, mut after) = (Vec::new(), Vec::new());
+    loop {
+        let rows = from.agenda(shard, &[], &after, AGENDA_ROWS)?;
+        let Some((last, _)) = rows.last() else { return Ok(moved) };
+        after = last.to_vec();
+        for (key, row) in rows {
+            let change = match agenda::read_sent(&key) {
+                Some((to, number)) => {
+                    let arrived = from.agenda(to, &agenda::received_key(shard), &[], 1)?;
+                    let last = arrived.first().and_then(|(key, row)| read_received(key, row));
+                    let is_under_way = last.is_none_or(|(_, last)| number > last);
+                    is_under_way
+                        .then(|| Envelope::read(&row))
+                        .flatten()
+                        .map(|envelope| agenda::postpone(&envelope, envelope.at_micros.unwrap_or(0), number))
+                }
+                None => Some(AgendaChange { key, row: Some(row) }),
+            };
+            let entity = change.as_ref().and_then(|change| agenda::entity_of(&change.key));
+            moved.extend(entity.zip(change).map(|(entity, change)| (entity.shard(count), change)));
+        }
+    }
+}
+
+async fn write(
+    shard: ShardId,
+    filling: &mut Filling,
+    outcomes: Vec<OutcomeRow>,
+    target: &Target,
+) -> Result<LogId, Failed> {
+    filling.index += 1;
+    let applied = LogId { term: 1, index: filling.index };
+    let mut head = target.store.shard_head(shard).unwrap_or_default();
+    head.applied = Some(applied);
+    head.shard_time_micros = filling.time_micros;
+    let entities = std::mem::take(&mut filling.entities);
+    let agenda = std::mem::take(&mut filling.agenda);
+    target.store.write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda }).await?;
+    Ok(applied)
+}

@@ -1,0 +1,103 @@
+//! Bounds the age of the writes that the archive lacks. A shard's lag outlives its owner: owners store and gossip when it was
+//! whole, and every node remembers what it has heard of that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use berth_node_shard::table::ShardTable;
+use berth_shared::ids::ShardId;
+use berth_shared::seam::{BootInstant, Seams};
+
+/// How far the archive is behind the shards that this node owns.
+#[derive(Debug)]
+pub struct Lag {
+    shard_table: Arc<ShardTable>,
+    /// A time before the cluster's first write, if this process has seen the cluster begin.
+    founded: Option<BootInstant>,
+    known: Mutex<BTreeMap<ShardId, Known>>,
+    /// True if a base or the positions of some owner were missing when this node last looked.
+    is_incomplete: AtomicBool,
+    obstacle: Mutex<Option<String>>,
+    seams: Seams,
+}
+
+/// A shard's lag at one moment. It grows by the steady clock from there.
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    at: BootInstant,
+    lag: Duration,
+    /// The last time that was read from the archive. It counts once, or a clock that was ahead would hold the lag at 0.
+    read_micros: u64,
+}
+
+impl Lag {
+    pub fn new(shard_table: Arc<ShardTable>, founded: Option<BootInstant>, seams: Seams) -> Self {
+        Self {
+            shard_table,
+            founded,
+            known: Mutex::default(),
+            is_incomplete: AtomicBool::new(false),
+            obstacle: Mutex::default(),
+            seams,
+        }
+    }
+
+    /// The lag of the owned shard that is furthest behind. `None` if one of them is not known to be archived at all.
+    pub fn known(&self) -> Option<Duration> {
+        let (now, hosted) = (self.seams.clock.now(), self.shard_table.all());
+        let is_restorable = !self.is_incomplete.load(Ordering::Relaxed) && self.obstacle.lock().is_none();
+        let known = self.known.lock();
+        let mut owned = hosted.iter().filter(|hosted| hosted.group.leading().borrow().is_some());
+        owned.try_fold(Duration::ZERO, |most, hosted| {
+            let lag =
+                known.get(&hosted.shard.id()).filter(|_| is_restorable).map(|known| known.lag + now.since(known.at));
+            Some(most.max(lag.or(self.founded.map(|founded| now.since(founded)))?))
+        })
+    }
+
+    /// The same for a metric: the time since 1970 if it is not known.
+    pub fn at_most(&self) -> Duration {
+        self.known().unwrap_or_else(|| Duration::from_micros(self.seams.clock.wall_micros()))
+    }
+
+    /// Says why `latest` would not restore this cluster, although it is archived.
+    pub fn obstacle(&self) -> Option<String> {
+        self.obstacle.lock().clone()
+    }
+
+    pub(super) fn set_obstacle(&self, obstacle: Option<String>) {
+        *self.obstacle.lock() = obstacle;
+    }
+
+    /// Notes whether the archive has a base of every shard, and positions of every owner.
+    pub(super) fn set_complete(&self, is_complete: bool) {
+        self.is_incomplete.store(!is_complete, Ordering::Relaxed);
+    }
+
+    /// Notes that the archive has lost what it had of a shard.
+    pub(super) fn forget(&self, shard: ShardId) {
+        self.known.lock().remove(&shard);
+    }
+
+    /// Notes that this node has archived everything applied by `at`.
+    pub(super) fn archived(&self, shard: ShardId, at: BootInstant) {
+        let mut known = self.known.lock();
+        let read_micros = known.get(&shard).map_or(0, |known| known.read_micros);
+        known.insert(shard, Known { at, lag: Duration::ZERO, read_micros });
+    }
+
+    /// Notes that the archive has everything applied by this time, by the word of an owner.
+    pub fn read(&self, shard: ShardId, read_micros: u64) {
+        let at = self.seams.clock.now();
+        let lag = Duration::from_micros(self.seams.clock.wall_micros().saturating_sub(read_micros));
+        let mut known = self.known.lock();
+        let known = known.entry(shard).or_insert(Known { at, lag, read_micros });
+        if read_micros > known.read_micros {
+            *known = Known { at, lag: lag.min(known.lag + at.since(known.at)), read_micros };
+        }
+    }
+}

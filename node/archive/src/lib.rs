@@ -1,0 +1,82 @@
+//! The archive: a copy of the cluster in object storage, from which a new cluster can begin after everything else is lost.
+//!
+//! The owner of each shard archives it, without a pause for writers. A *base* is a snapshot of the shard, as replicas receive it.
+//! After it come the entries that the shard applies, as they are in its log. A restore installs a base and applies the entries
+//! after it, so it passes through the same states as the lost replicas.
+//!
+//! # Objects
+//!
+//! Names begin with the id of the cluster. Numbers in them have a fixed length, so that they sort; times are microseconds since
+//! 1970. [`pack`] has the format of an object.
+//!
+//! | name | content |
+//! | --- | --- |
+//! | `cluster` | number of shards, lifetimes of idempotency keys, `archive.keep` and `archive.interval` |
+//! | `bases/SHARD/TAKEN-TIME-INCARNATION-INDEX/PART` | chunks of a snapshot; the last part has `-last` after its number. `TIME` is the shard's |
+//! | `log/TIME-NODE-PART` | entries that one node has applied in some seconds, for each shard that it owns |
+//! | `positions/NODE` | how far the log of each shard is archived and which time it has reached, for the next owner and for restores. Also the cluster's heartbeat |
+//! | `index/TIME-RANDOM` | the entities that some log objects and parts of bases can hold |
+//! | `erasures/TIME-RANDOM` | a marker: erased entities, each with the shard's time of its erasure |
+//! | `rewritten` | how far each marker is carried out |
+//! | `ancestors` | clusters that this one was restored from |
+//!
+//! # Invariants
+//!
+//! 1. Only applied entries are archived. They are committed, so an index has one entry per incarnation, and overlaps between
+//!    two owners are harmless.
+//! 2. Entries follow a base without a gap. An owner whose log lacks the next entry takes a new base.
+//! 3. A base counts once its last part is there, because parts are written in order. An owner continues another one's entries
+//!    only if they follow a whole base.
+//! 4. Nothing here delays a command. While the storage is away, logs keep what it lacks until the journal is half full.
+//! 5. A marker is written before the entry or base that shows its erasure, and stays while a restore can begin before it. A restore
+//!    redacts what it reads by the markers, so an erased entity stays erased however far the objects are rewritten.
+//! 6. An owner continues only positions that are encrypted with its own key. So after a change of the key, all shards get new
+//!    bases, and the new key alone restores them.
+//! 7. New fields and objects are only additions, which release 0.1.0 ignores. Nodes of both releases can share one archive.
+
+mod activity;
+mod ancestors;
+mod choice;
+mod divide;
+mod erasures;
+mod folder;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod index;
+mod keys;
+mod lag;
+mod location;
+mod maintenance;
+mod names;
+mod objects;
+mod pack;
+mod positions;
+mod prune;
+mod reach;
+mod redact;
+#[cfg(test)]
+#[path = "../../../loadtests/fuzz/replay.rs"]
+mod replay;
+mod restore;
+mod rewrite;
+mod search;
+mod source;
+mod storage;
+pub mod writer;
+
+use std::time::Duration;
+
+pub use activity::Activity;
+pub use ancestors::note_ancestors;
+pub use divide::divide;
+pub use keys::KeyFiles;
+pub use lag::Lag;
+pub use location::{Error, Location, Requests};
+pub use maintenance::maintain;
+pub use restore::{Failed, Lost, Restored, Target, check_whole, restore, restore_aside};
+pub use source::{Incomplete, Request, Source};
+
+/// Default time between two writes to the archive.
+pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
+/// Default for how far back a restore can go.
+pub const DEFAULT_KEEP: Duration = Duration::from_secs(7 * 24 * 3600);

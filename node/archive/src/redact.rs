@@ -1,0 +1,121 @@
+//! Takes the data of erased entities out of entries and chunks. Pure.
+//!
+//! Each event becomes a tombstone that erases. Versions, times and idempotency keys stay, so that applying gives every record
+//! the verdict that it had.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use berth_node_shard::messaging::agenda::Envelope;
+use berth_node_shard::state::machine::content_hash;
+use berth_node_storage::journal::{Entry, Payload};
+use berth_node_storage::record::{AgendaChange, Batch, EventBody, MessageNumber, Record};
+use berth_node_storage::store::{Redaction, SnapshotError, without_reply};
+use berth_shared::ids::ShardId;
+
+use super::erasures::Erasures;
+use super::index::Mentions;
+use super::names::Base;
+use super::objects::Stretch;
+
+/// Redacts the objects of one cluster.
+pub(super) struct Redactor<'a> {
+    erasures: &'a Erasures,
+    messages: Messages,
+    /// Outcomes in a base do not name their entity, so all that have expired by this time lose their replies.
+    pub(super) expired_micros: u64,
+    /// The removals that would let more messages from erased entities lose their content.
+    pub(super) unsettled: Mutex<Mentions>,
+}
+
+/// The messages *from* erased entities that lose their content, as all *to* them do. A cluster delivers those that wait at an
+/// erasure, so a restore needs them until then.
+#[derive(Clone)]
+pub(super) enum Messages {
+    None,
+    /// Those whose rows a later record removes. For that, entries come newest first, and bases last. Bounded by the rows that
+    /// wait at one time, and those of erased entities.
+    Settled(BTreeSet<(ShardId, Bytes)>),
+    All,
+}
+
+impl<'a> Redactor<'a> {
+    pub(super) fn new(erasures: &'a Erasures, messages: Messages) -> Self {
+        Self { erasures, messages, expired_micros: 0, unsettled: Mutex::default() }
+    }
+
+    /// Redacts the entries of a stretch, and notes in it how their hashes differ. Returns whether anything has changed.
+    pub(super) fn entries(&mut self, stretch: &mut Stretch, entries: &mut [Entry]) -> bool {
+        if self.erasures.is_empty() {
+            return false;
+        }
+        let mut has_changed = false;
+        for entry in entries.iter_mut().rev() {
+            let Payload::Batch(batch) = &mut entry.payload else { continue };
+            let mut records = batch.records().to_vec();
+            for (position, (record, before)) in records.iter_mut().zip(batch.records()).enumerate().rev() {
+                self.record(ShardId(stretch.shard), record);
+                if record != before {
+                    let difference = content_hash(before).wrapping_sub(content_hash(record));
+                    stretch.redacted.entry(entry.log_id.index).or_default().push((position, difference));
+                }
+            }
+            if records != batch.records() {
+                *batch = Arc::new(Batch::after_gap(batch.decision_term(), batch.gap(), records));
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    pub(super) fn chunk(&self, base: &Base, chunk: &Bytes) -> Result<Bytes, SnapshotError> {
+        if self.erasures.is_empty() {
+            return Ok(chunk.clone());
+        }
+        let redaction = Redaction {
+            is_erased: &|entity| self.erasures.covers(entity.as_str(), base.time_micros),
+            message: &|change| self.message(base.shard, change),
+            expired_micros: self.expired_micros,
+        };
+        redaction.apply(base.shard, chunk)
+    }
+
+    fn record(&mut self, shard: ShardId, record: &mut Record) {
+        if self.erasures.covers(record.key.as_str(), record.time_micros) {
+            record.events.fill(EventBody::erasure());
+            record.outcome = without_reply(&record.outcome);
+            record.metadata = Bytes::new();
+        }
+        for change in record.agenda.iter_mut().flat_map(|agenda| &mut agenda.rows).rev() {
+            if let Some(erased) = self.message(shard, change) {
+                change.row = Some(erased);
+            } else if let Messages::Settled(settled) = &mut self.messages {
+                // A copy, because the key shares the memory of its whole batch.
+                let row = (shard, Bytes::copy_from_slice(&change.key));
+                if change.row.is_none() {
+                    settled.insert(row);
+                } else {
+                    settled.remove(&row);
+                }
+            }
+        }
+    }
+
+    fn message(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> Option<Bytes> {
+        let may_go = match &self.messages {
+            Messages::None => false,
+            Messages::Settled(settled) => settled.contains(&(shard, key.clone())),
+            Messages::All => true,
+        };
+        let envelope = Envelope::read(row.as_ref()?)?;
+        let sent_micros = MessageNumber(u128::from_be_bytes(*key.last_chunk()?)).time_micros();
+        let is_erased = |entity: &str| self.erasures.covers(entity, sent_micros);
+        if matches!(self.messages, Messages::Settled(_)) && !may_go && is_erased(&envelope.from) {
+            self.unsettled.lock().removal(shard, key);
+        }
+        (is_erased(&envelope.to) || (may_go && is_erased(&envelope.from))).then(|| envelope.erased())
+    }
+}

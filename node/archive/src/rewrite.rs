@@ -1,0 +1,169 @@
+//! Rewrites the objects of one cluster that have data of erased entities, in place.
+//!
+//! Each marker causes two passes: one at once, and one when the idempotency keys of its time have expired. The second also finds
+//! objects that were on their way during the first. A pass is noted at its end, and can be repeated. An object keeps its key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
+
+use berth_node_storage::journal::{self, Entry};
+use berth_shared::cause::in_one_line;
+use berth_shared::ids::ShardId;
+
+use super::erasures::Erasures;
+use super::index::{self, Mentions};
+use super::names::{self, Base, Log};
+use super::objects::{Chunks, Cluster, Content, Stretch, read_logs};
+use super::prune::SKEW_MICROS;
+use super::redact::{Messages, Redactor};
+use super::{Error, Location};
+
+/// How far a marker is carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Passes {
+    /// With the time at which the pass began.
+    First(u64),
+    Both,
+}
+
+/// Carries out the markers that are due. Returns those that need no more pass.
+pub(super) async fn run(
+    location: &Location,
+    cluster: &Cluster,
+    now_micros: u64,
+    messages: Messages,
+) -> Result<Vec<String>, Error> {
+    let markers = location.list(names::ERASURES).await?;
+    if markers.is_empty() {
+        return Ok(markers);
+    }
+    let replies_micros = cluster.key_micros_max().saturating_add(SKEW_MICROS);
+    let mut passes: BTreeMap<String, Passes> = location.header(names::REWRITTEN).await?.unwrap_or_default();
+    passes.retain(|name, _| markers.binary_search(name).is_ok());
+    let is_due = |name: &String| match passes.get(name) {
+        None => true,
+        Some(Passes::First(micros)) => now_micros.saturating_sub(*micros) >= replies_micros,
+        Some(Passes::Both) => false,
+    };
+    let due: Vec<String> = markers.into_iter().filter(is_due).collect();
+    if !due.is_empty() {
+        let mut erasures = Erasures::default();
+        for (_, error) in erasures.read(location, due.clone()).await? {
+            pass_over_damage(Err(error))?;
+        }
+        let pass =
+            Pass { location: location.reading_unencrypted(), erasures: &erasures, cluster, replies_micros, now_micros };
+        let skipped = index::without(location, &erasures.mentions(cluster.shards)).await?;
+        let unsettled = pass.run(&skipped, messages.clone()).await?;
+        // The records that remove messages from an erased entity do not mention it.
+        if !unsettled.is_empty() {
+            let fewer = &skipped & &index::without(location, &unsettled).await?;
+            if fewer.len() < skipped.len() {
+                pass.run(&fewer, messages).await?;
+            }
+        }
+        tracing::info!(
+            cluster = location.cluster(),
+            markers = due.len(),
+            "erased entities are removed from the archive"
+        );
+        for name in due {
+            passes.entry(name).and_modify(|passes| *passes = Passes::Both).or_insert(Passes::First(now_micros));
+        }
+        location.put(names::REWRITTEN, passes.clone(), Vec::new()).await?;
+    }
+    Ok(passes.into_iter().filter(|(_, passes)| *passes == Passes::Both).map(|(name, _)| name).collect())
+}
+
+struct Pass<'a> {
+    /// Also reads the objects from before a key was added. They are only redacted, so nothing relies on who wrote them.
+    location: Location,
+    erasures: &'a Erasures,
+    cluster: &'a Cluster,
+    replies_micros: u64,
+    now_micros: u64,
+}
+
+impl Pass<'_> {
+    /// Redacts all objects but the skipped ones. Returns the removals that were missing to redact every message.
+    async fn run(&self, skipped: &BTreeSet<String>, messages: Messages) -> Result<Mentions, Error> {
+        let mut redactor = Redactor::new(self.erasures, messages);
+        logs(&self.location, skipped, &mut redactor).await?;
+        let erased = self.erasures.by_shard(self.cluster.shards);
+        for name in self.location.list(names::BASES).await? {
+            let Some((base, ..)) = Base::parse(&name).filter(|_| !skipped.contains(&name)) else { continue };
+            // Messages may be in the bases of any shard, but replies only in these.
+            let has_replies = erased
+                .get(&base.shard)
+                .is_some_and(|last| base.time_micros.saturating_sub(*last) < self.replies_micros);
+            redactor.expired_micros = if has_replies { self.now_micros } else { 0 };
+            pass_over_damage(part(&self.location, &name, &base, &redactor).await)?;
+        }
+        Ok(redactor.unsettled.into_inner())
+    }
+}
+
+async fn logs(location: &Location, skipped: &BTreeSet<String>, redactor: &mut Redactor<'_>) -> Result<(), Error> {
+    let mut listed = location.list_with_sizes(names::LOG).await?;
+    listed.retain(|(name, _)| !skipped.contains(name));
+    let logs = listed.iter().rev().filter_map(|(name, bytes)| Some((Log::parse(name)?, *bytes))).collect();
+    let mut read = read_logs(location, logs);
+    while let Some((log, content)) = read.next().await {
+        match content.map(|Content { stretches, key }| (redacted(stretches, redactor), key)) {
+            Ok((Some((stretches, body)), key)) => {
+                location.with_key(key).put(&log.name(), stretches, body).await?;
+            }
+            other => pass_over_damage(other.map(drop))?,
+        }
+    }
+    Ok(())
+}
+
+/// Header and body of a log object; `None` if it stays as it is.
+fn redacted(mut content: Vec<(Stretch, Vec<Entry>)>, redactor: &mut Redactor<'_>) -> Option<(Vec<Stretch>, Vec<u8>)> {
+    let mut has_changed = false;
+    for (stretch, entries) in content.iter_mut().rev() {
+        has_changed |= redactor.entries(stretch, entries);
+    }
+    has_changed.then(|| {
+        let (mut stretches, mut body) = (Vec::new(), Vec::new());
+        for (stretch, entries) in content {
+            let rows = journal::rows::write(ShardId(stretch.shard), &entries);
+            stretches.push(Stretch { bytes: rows.len(), ..stretch });
+            body.extend(rows);
+        }
+        (stretches, body)
+    })
+}
+
+async fn part(location: &Location, name: &str, base: &Base, redactor: &Redactor<'_>) -> Result<(), Error> {
+    let (mut chunks, before, key): (Chunks, _, _) = location.get_with_key(name).await?;
+    let (mut rest, mut body) = (before.clone(), Vec::with_capacity(before.len()));
+    for bytes in &mut chunks {
+        let chunk = redactor.chunk(base, &rest.split_to(rest.len().min(*bytes)));
+        let chunk = chunk.map_err(|error| location.invalid(name, &error))?;
+        *bytes = chunk.len();
+        body.extend_from_slice(&chunk);
+        // Commands share this thread.
+        tokio::task::yield_now().await;
+    }
+    if body != before {
+        location.with_key(key).put(name, chunks, body).await?;
+    }
+    Ok(())
+}
+
+/// One object that cannot be read must not keep erased data in all the others.
+fn pass_over_damage(result: Result<(), Error>) -> Result<(), Error> {
+    match result {
+        Err(error) if error.is_missing() => Ok(()),
+        Err(error) if error.is_unreadable() => {
+            tracing::error!("erased data may stay in the archive until it is pruned: {}", in_one_line(&error));
+            Ok(())
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,200 @@
+//! Decides what a restore reads: a cluster of the archive, and the time up to which its shards are restored.
+
+use berth_node_entity::Timestamp;
+use berth_shared::ids::{ClusterId, LogIndex, ShardId};
+
+use super::erasures::Erasures;
+use super::folder::Folder;
+use super::names::Base;
+use super::objects::Cluster;
+use super::reach::Reach;
+use super::{Error, Location, search};
+
+/// Shards are cut at a common time only if that discards at most this much.
+const DISCARDED_MICROS_MAX: u64 = 60 * 1_000_000;
+
+/// What an operator asks of an archive.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Request {
+    /// Only what had happened by this time, in microseconds since 1970. `None`: the latest state.
+    pub until_micros: Option<u64>,
+    /// Restores what is there, even if something is missing.
+    pub accept_loss: bool,
+    /// The new cluster, whose own folder does not count.
+    pub not: Option<ClusterId>,
+}
+
+/// A cluster in an archive, as it was at one time.
+#[derive(Debug)]
+pub struct Source {
+    pub(super) folder: Folder,
+    pub(super) cluster: Cluster,
+    /// All erasures, also those after the wanted time.
+    pub(super) erasures: Erasures,
+    /// Only what had happened by this time, in microseconds since 1970, is restored. `None`: everything.
+    pub until_micros: Option<u64>,
+    pub(super) accept_loss: bool,
+    /// With `accept_loss`: the cluster that this one was restored from, for shards that have no readable base.
+    pub(super) parent: Option<Box<Source>>,
+}
+
+/// Reason why nothing can be restored, although there is something.
+#[derive(Debug, thiserror::Error)]
+pub enum Incomplete {
+    #[error(transparent)]
+    Archive(#[from] Error),
+    #[error(
+        "the archive {url} cannot be restored{at}: it lacks {missing} of {shards} shards of the cluster {cluster}. Put the \
+         missing objects back, or restore what is there with archive.accept_loss. {instead}"
+    )]
+    Shards { url: String, at: &'static str, missing: usize, shards: u16, cluster: String, instead: String },
+    #[error(
+        "the archive {url} cannot be restored: the cluster {cluster} has bases or logs, but neither its object `cluster` nor its \
+         positions tell the number of shards. Put those objects back, or restore what is there with archive.accept_loss"
+    )]
+    Count { url: String, cluster: String },
+    #[error(
+        "several clusters have used the archive {url} at the same time: {clusters}. Name the right one, by adding /ID to the URL \
+         in archive.restore_from or --from, or move the folders of the others away"
+    )]
+    SideBySide { url: String, clusters: String },
+    #[error(
+        "the archive {url} has not reached {wanted}: the last whole time is {reached}, up to which shard {shard} is archived. \
+         Restore to that time, or `latest`"
+    )]
+    NotReached { url: String, wanted: Timestamp, reached: Timestamp, shard: ShardId },
+    #[error(
+        "the archive is not whole after {reached}, because of {error}. Give the key if one is missing, restore to that time, or \
+         accept the loss (archive.accept_loss)"
+    )]
+    Unreadable { reached: Timestamp, error: Box<Error> },
+}
+
+impl Source {
+    /// Finds what to restore from `archive`, which may also be the folder of one cluster. `None` if the archive is empty.
+    pub async fn find(archive: &Location, request: Request) -> Result<Option<Self>, Incomplete> {
+        let Some(folder) = search::chosen(archive, request.until_micros, request.not).await? else { return Ok(None) };
+        let others = search::beside(archive, &folder, request.not).await?;
+        let mut source = Self::of(folder, &others, request).await?;
+        let missing = (0..source.shards()).filter(|shard| source.bases(ShardId(*shard)).next().is_none()).count();
+        if request.accept_loss {
+            if let Some(parent) = search::parent_of(&source.folder, &others).await? {
+                let others = search::beside(archive, &parent, request.not).await?;
+                source.parent = Some(Box::new(Self::of(parent, &others, request).await?));
+            }
+        } else if missing > 0 {
+            let (url, shards, cluster) = (archive.url().to_owned(), source.shards(), source.cluster());
+            let at = if request.until_micros.is_some() { " to that time" } else { "" };
+            let instead = match search::parent_of(&source.folder, &others).await? {
+                Some(parent) => format!(
+                    "To restore the cluster that it began with, as after a failed restore, add /{} to the URL in \
+                     archive.restore_from or --from",
+                    parent.location.cluster()
+                ),
+                None => "Without archive.restore, a cluster begins empty".to_owned(),
+            };
+            return Err(Incomplete::Shards { url, at, missing, shards, cluster, instead });
+        }
+        let mut reach = Reach::read(&source.folder, request.until_micros).await?;
+        // With all positions, it is known how far the shards go, and the restore says what an object costs.
+        if let Some((_, micros)) =
+            reach.hindmost().filter(|(_, micros)| request.until_micros.is_none_or(|until| *micros < until))
+            && (source.folder.positions.fault.is_some() || !source.has_all_positions())
+            && !request.accept_loss
+            && let Some(error) = reach.take_fault()
+        {
+            return Err(Incomplete::Unreadable { reached: Timestamp::from_micros(micros), error: Box::new(error) });
+        }
+        match request.until_micros {
+            Some(wanted_micros) => source.check_reached(&reach, wanted_micros)?,
+            None => source.until_micros = source.common_cut(&reach),
+        }
+        tracing::info!(cluster = source.cluster(), "found the cluster to restore");
+        Ok(Some(source))
+    }
+
+    pub fn url(&self) -> &str {
+        self.folder.location.url()
+    }
+
+    /// The name of the cluster's folder, which is its id.
+    pub fn cluster(&self) -> String {
+        self.folder.location.cluster()
+    }
+
+    pub fn shards(&self) -> u16 {
+        self.cluster.shards
+    }
+
+    /// The whole bases of a shard that are not later than the wanted time, with the names of their parts; newest first.
+    pub(super) fn bases(&self, shard: ShardId) -> impl Iterator<Item = &(Base, Vec<String>)> {
+        let all = self.folder.bases.get(&shard).into_iter().flatten();
+        all.filter(|(base, _)| self.until_micros.is_none_or(|until| base.time_micros <= until))
+    }
+
+    /// The last entry of a shard that is known to have been archived, by its incarnation and index. Incarnations that began after
+    /// the wanted time do not count.
+    pub(super) fn end(&self, shard: ShardId, incarnation: u32) -> (u32, LogIndex) {
+        let positions = self.folder.positions.all.iter().filter(|(of, position)| {
+            let is_early = |until| position.base.is_some_and(|base| base.micros <= until);
+            *of == shard && (position.incarnation == incarnation || self.until_micros.is_none_or(is_early))
+        });
+        let positions = positions.map(|(_, position)| (position.incarnation, position.index));
+        positions.chain(self.bases(shard).map(|(base, _)| (base.incarnation, base.index))).max().unwrap_or_default()
+    }
+
+    async fn of(mut folder: Folder, others: &[Location], request: Request) -> Result<Self, Incomplete> {
+        let Request { until_micros, accept_loss, .. } = request;
+        let Some(cluster) = folder.cluster.clone().or_else(|| {
+            let shards = folder.bases.keys().last()?.0.checked_add(1)?;
+            let lacks_key = folder.fault.as_ref().is_some_and(|fault| !fault.is_damage());
+            (accept_loss && !lacks_key).then(|| Cluster { shards, ..Cluster::default() })
+        }) else {
+            let (url, cluster) = (folder.location.url().to_owned(), folder.location.cluster());
+            let fault = folder.fault.take().or(folder.positions.fault.take());
+            return Err(fault.map_or(Incomplete::Count { url, cluster }, Incomplete::Archive));
+        };
+        folder.bases.retain(|shard, _| shard.0 < cluster.shards);
+        let erasures = search::erasures(&folder, others, until_micros).await?;
+        Ok(Self { folder, cluster, erasures, until_micros, accept_loss, parent: None })
+    }
+
+    fn has_all_positions(&self) -> bool {
+        self.folder.positions.furthest().len() >= self.shards().into()
+    }
+
+    fn check_reached(&self, reach: &Reach, wanted_micros: u64) -> Result<(), Incomplete> {
+        let Some((shard, micros)) = reach.hindmost().filter(|(_, micros)| *micros < wanted_micros) else {
+            return Ok(());
+        };
+        let (wanted, reached) = (Timestamp::from_micros(wanted_micros), Timestamp::from_micros(micros));
+        if !self.accept_loss {
+            return Err(Incomplete::NotReached { url: self.url().to_owned(), wanted, reached, shard });
+        }
+        tracing::warn!(%shard, %reached, "a shard has not reached the wanted time, so entities may not fit together");
+        Ok(())
+    }
+
+    /// The time at which `latest` cuts all shards; `None` if each is restored to its end.
+    fn common_cut(&self, reach: &Reach) -> Option<u64> {
+        let (shard, micros) = reach.hindmost()?;
+        let (reached, last_write) = (Timestamp::from_micros(micros), Timestamp::from_micros(reach.last_write_micros));
+        let has_messages = reach.last_message_micros > micros;
+        let has_bases =
+            self.folder.bases.values().all(|bases| bases.iter().any(|(base, _)| base.time_micros <= micros));
+        if reach.last_write_micros.saturating_sub(micros) > DISCARDED_MICROS_MAX || (has_messages && !has_bases) {
+            tracing::warn!(
+                "shard {shard} is behind: it is archived up to {reached}, and others up to {last_write}. Each shard is restored \
+                 to its own end, so messages between entities may be lost or repeated"
+            );
+            return None;
+        }
+        has_messages.then(|| {
+            tracing::warn!(
+                "messages may have been under way, so all shards are restored to {reached}, the last time that all have reached. Later \
+                 writes, up to {last_write}, are left out"
+            );
+            micros
+        })
+    }
+}

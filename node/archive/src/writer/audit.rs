@@ -1,0 +1,152 @@
+//! Checks that the archive still has what the writer relies on, because a bucket's rules or a person may delete objects. What is
+//! missing is written again, and the lag is high until then.
+
+use std::time::Duration;
+
+use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::seam::BootInstant;
+
+use super::{Failed, Parts, Writer};
+use crate::folder::whole_bases;
+use crate::location::NAMES_PER_REQUEST;
+use crate::names::{self, Log};
+use crate::objects::Cluster;
+use crate::positions::Taken;
+
+/// Interval between audits while the cluster takes writes.
+const BUSY_INTERVAL: Duration = Duration::from_secs(15);
+/// An idle cluster only lists its bases this often, because requests cost money, and checks the rest more seldom.
+const IDLE_INTERVAL: Duration = Duration::from_secs(120);
+const IDLE_FULL_INTERVAL: Duration = Duration::from_secs(1200);
+
+#[derive(Debug, Default)]
+pub(super) struct Audits {
+    /// When the bases were last found complete.
+    listed: Option<BootInstant>,
+    /// True if the last listing had a base of every shard.
+    has_all: bool,
+    /// The requests that this took beyond the first. Listings are that much more seldom.
+    more_pages: u32,
+    /// When everything was last checked.
+    checked: Option<BootInstant>,
+    /// The other owners that had no positions then.
+    unseen: Vec<NodeId>,
+    /// True if one of them had none the time before either. It writes to another folder, or not at all.
+    is_apart: bool,
+    /// The last log object that this node has written.
+    last_log: Option<Log>,
+}
+
+impl Audits {
+    /// Has the next round check everything.
+    pub(super) fn demand(&mut self) {
+        (self.listed, self.checked) = (None, None);
+    }
+}
+
+impl Writer {
+    /// Checks what is due.
+    pub(super) async fn audit(&self, audits: &mut Audits, is_busy: bool) -> Result<(), Failed> {
+        let now = self.parts.seams.clock.now();
+        let is_due = |last: Option<BootInstant>, idle_interval: Duration, times: u32| {
+            last.is_none_or(|last| now.since(last) >= times * if is_busy { BUSY_INTERVAL } else { idle_interval })
+        };
+        if is_due(audits.checked, IDLE_FULL_INTERVAL, 1) {
+            self.write_cluster().await?;
+            self.check_last_log(audits).await?;
+            self.check_owners(audits).await?;
+            audits.checked = Some(now).filter(|_| audits.unseen.is_empty());
+        }
+        if is_due(audits.listed, IDLE_INTERVAL, 1 + audits.more_pages) {
+            match self.check_bases(audits).await? {
+                true => audits.listed = Some(now),
+                false => audits.demand(),
+            }
+        }
+        self.parts.lag.set_complete(audits.has_all && !audits.is_apart);
+        Ok(())
+    }
+
+    /// Checks that the log object before `written` is still there, so that an emptied folder is noticed with the next write.
+    pub(super) async fn confirm_log(&self, audits: &mut Audits, written: Log) -> Result<(), Failed> {
+        self.check_last_log(audits).await?;
+        audits.last_log = Some(written);
+        Ok(())
+    }
+
+    /// Writes the object `cluster`, unless it is there and says the same.
+    async fn write_cluster(&self) -> Result<(), Failed> {
+        let Parts { archive, cluster, shard_table, key_lifetime, keep, interval, .. } = &self.parts;
+        self.location.prepare().await?;
+        let (stored, is_current) = match archive.of_cluster(*cluster).get_with_key::<Cluster>(names::CLUSTER).await {
+            Ok((stored, _, key)) => (stored, self.location.writes_with(key.as_ref())),
+            Err(error) if error.is_of_object() => (Cluster::default(), false),
+            Err(error) => return Err(error.into()),
+        };
+        let mut cluster = Cluster {
+            shards: shard_table.shards(),
+            key_micros: stored.key_micros.clone(),
+            keep_micros: keep.as_micros() as u64,
+            interval_micros: interval.as_micros() as u64,
+        };
+        cluster.key_micros.insert(key_lifetime.as_micros() as u64);
+        if !is_current || cluster != stored {
+            self.location.put(names::CLUSTER, cluster, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_owners(&self, audits: &mut Audits) -> Result<(), Failed> {
+        let mut unseen = self.parts.activity.other_owners();
+        if !unseen.is_empty() {
+            let stored = self.location.list(names::POSITIONS).await?;
+            unseen.retain(|node| !stored.contains(&names::positions(*node)));
+        }
+        audits.is_apart = unseen.iter().any(|node| audits.unseen.contains(node));
+        audits.unseen = unseen;
+        Ok(())
+    }
+
+    async fn check_last_log(&self, audits: &mut Audits) -> Result<(), Failed> {
+        let Some(log) = audits.last_log else { return Ok(()) };
+        let mut relying = self.progress.bases();
+        relying.retain(|(_, base)| base.micros <= log.micros);
+        if !relying.is_empty() && !self.location.has(&log.name()).await? {
+            self.begin_anew(relying, "a log object");
+            audits.last_log = None;
+            audits.demand();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the archive has a base of every shard, and the ones that this node relies on among them.
+    async fn check_bases(&self, audits: &mut Audits) -> Result<bool, Failed> {
+        // Before the listing, which may miss a base that is finished meanwhile.
+        let mut lacking = self.progress.bases();
+        let parts = self.location.list(names::BASES).await?;
+        audits.more_pages = (parts.len() / NAMES_PER_REQUEST) as u32;
+        let bases = whole_bases(parts);
+        lacking.retain(|(shard, taken)| {
+            let mut listed = bases.get(shard).into_iter().flatten();
+            // A base without a time is about to be replaced.
+            taken.micros > 0 && !listed.any(|(base, _)| base.taken_micros == taken.micros)
+        });
+        audits.has_all = (0..self.parts.shard_table.shards()).all(|shard| bases.contains_key(&ShardId(shard)));
+        let is_sound = audits.has_all && lacking.is_empty();
+        self.begin_anew(lacking, "a base");
+        Ok(is_sound)
+    }
+
+    fn begin_anew(&self, mut shards: Vec<(ShardId, Taken)>, missing: &str) {
+        shards.retain(|(shard, base)| self.progress.forget(*shard, *base));
+        shards.iter().for_each(|(shard, _)| self.parts.lag.forget(*shard));
+        if !shards.is_empty() {
+            tracing::error!(
+                url = self.location.url(),
+                shards = shards.len(),
+                "{missing} has vanished from the archive, so shards are archived anew. No rule of the bucket may expire objects \
+                 sooner than after three times archive.keep"
+            );
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The rounds of the writer: each archives the entries that were applied since the one before, and stores how far that is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_node_shard::table::Replica;
+use berth_node_storage::journal;
+use berth_shared::cause::in_one_line;
+use berth_shared::ids::{LogIndex, ShardId};
+use berth_shared::seam::BootInstant;
+
+use super::audit::Audits;
+use super::{Failed, LOOK_INTERVAL, OBJECT_BYTES, Parts, Writer};
+use crate::erasures::Erasures;
+use crate::folder::Positions;
+use crate::index::Mentions;
+use crate::names::{self, Log};
+use crate::objects::Stretch;
+use crate::positions::{HEARTBEAT, Position, Stored};
+
+/// Log bytes read at once.
+const READ_BYTES_MAX: u64 = 4 << 20;
+
+/// What one round leaves for the next.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    /// The positions that the archive has, and since when.
+    stored: Option<(Stored, BootInstant)>,
+    audits: Audits,
+}
+
+struct Draft {
+    log: Log,
+    erasures: Erasures,
+    mentions: Mentions,
+    stretches: Vec<Stretch>,
+    body: Vec<u8>,
+    /// The last entry and the bytes of each shard in the draft.
+    reached: Vec<(ShardId, LogIndex, u64)>,
+}
+
+impl Writer {
+    pub(super) async fn write_logs(&self, rounds: &mut Rounds) {
+        let Parts { seams, interval, activity, .. } = &self.parts;
+        let mut has_failed = false;
+        loop {
+            let others_wrote = activity.others_write();
+            let round = self.round(rounds, false).await;
+            match &round {
+                Ok(()) if has_failed => tracing::info!(url = self.location.url(), "archiving goes on"),
+                Err(error) if !has_failed => {
+                    tracing::error!("writes are not archived until this is mended: {}", in_one_line(error));
+                }
+                _ => {}
+            }
+            has_failed = round.is_err();
+            self.retain();
+            if has_failed {
+                // The folder may be gone when the storage is back.
+                rounds.audits.demand();
+                seams.spawner.sleep(*interval).await;
+            } else {
+                seams.spawner.timeout(*interval, self.has_news(others_wrote)).await;
+            }
+        }
+    }
+
+    /// Returns once there is a shard to take over, or other nodes begin to write.
+    async fn has_news(&self, others_wrote: bool) {
+        loop {
+            self.parts.seams.spawner.sleep(LOOK_INTERVAL).await;
+            if !self.progress.to_take_over().is_empty() || (!others_wrote && self.parts.activity.others_write()) {
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn round(&self, rounds: &mut Rounds, is_last: bool) -> Result<(), Failed> {
+        let Parts { seams, activity, lag, node, shard_table, .. } = &self.parts;
+        self.look();
+        if self.take_over().await? {
+            rounds.audits.demand();
+        }
+        self.look_for_writes().await;
+        let is_busy = activity.others_write() || activity.writes(seams.clock.now());
+        self.audit(&mut rounds.audits, is_busy).await?;
+        let log = Log { micros: seams.clock.wall_micros(), node: *node, part: 0 };
+        let (mut draft, mut whole, when) = (Draft::new(log), Vec::new(), seams.clock.now());
+        for hosted in self.duties() {
+            // Read before the entries, which then include all that it stands for.
+            let Some(observed) = self.progress.observed(hosted.shard.id()) else { continue };
+            let position = self.progress.get(hosted.shard.id());
+            if let Some(position) = position
+                && self.add(&hosted, position, &mut draft).await?
+            {
+                whole.push((hosted.shard.id(), observed));
+            } else if !observed.is_owned {
+                self.progress.release(hosted.shard.id());
+            } else if position.is_some() {
+                self.progress.set(hosted.shard.id(), None);
+            }
+        }
+        self.put(&mut draft).await?;
+        if let Some(part) = draft.log.part.checked_sub(1) {
+            self.confirm_log(&mut rounds.audits, Log { part, ..log }).await?;
+        }
+        if is_busy {
+            // Each owner may have written a log object.
+            self.progress.count_objects(activity.other_owners().len() as u32 + 1);
+        }
+        whole.retain(|(shard, observed)| self.progress.caught_up(*shard, log.micros, *observed));
+        let positions = self.progress.stored(shard_table.shards());
+        let is_due = |since: BootInstant| is_last || is_busy || when.since(since) >= HEARTBEAT;
+        let has_news = rounds.stored.as_ref().map_or(!positions.is_empty(), |(stored, since)| {
+            has_moved(&positions, stored) || (!whole.is_empty() && is_due(*since))
+        });
+        if has_news {
+            self.location.put(&names::positions(*node), positions.clone(), Vec::new()).await?;
+            rounds.stored = Some((positions, when));
+        }
+        for (shard, observed) in whole {
+            if observed.is_owned {
+                lag.archived(shard, when);
+            } else {
+                self.progress.release(shard);
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues from where former owners were. Returns whether there was a shard to take over.
+    async fn take_over(&self) -> Result<bool, Failed> {
+        let new = self.progress.to_take_over();
+        if new.is_empty() {
+            return Ok(false);
+        }
+        let furthest = Positions::read(&self.location).await?.furthest();
+        for shard in new {
+            let position = furthest.get(&shard).copied();
+            if let Some(position) = position {
+                self.parts.lag.read(shard, position.whole_micros.max(position.base.map_or(0, |base| base.micros)));
+            }
+            self.progress.take_over(shard, position.map(Position::inherited));
+        }
+        Ok(true)
+    }
+
+    /// Has the logs keep what is not archived yet. [`Self::write_base`] does so for shards without a position.
+    fn retain(&self) {
+        for hosted in self.parts.shard_table.all() {
+            if hosted.group.term().is_none() {
+                hosted.group.retain_after(None);
+            } else if let Some(position) = self.progress.get(hosted.shard.id()) {
+                hosted.group.retain_after(Some(position.index));
+            }
+        }
+    }
+
+    /// Adds the shard's new entries. Returns false if they do not follow its position, so that it needs a new base.
+    async fn add(&self, hosted: &Arc<Replica>, position: Position, draft: &mut Draft) -> Result<bool, Failed> {
+        let shard = hosted.shard.id();
+        let head = hosted.shard.machine().head().clone();
+        let applied = head.applied.map_or(0, |applied| applied.index);
+        if position.incarnation != head.incarnation {
+            return Ok(false);
+        }
+        let mut next = position.index + 1;
+        while next <= applied {
+            let entries = self.parts.journal.entries_within(shard, next..applied + 1, READ_BYTES_MAX).await?;
+            // Otherwise the log was compacted meanwhile.
+            let Some(last) = entries.last().filter(|_| entries[0].log_id.index == next) else { return Ok(false) };
+            draft.erasures.add_applied(&hosted.shard, &entries).await?;
+            // A replica that is being deleted may not have shown its erasures.
+            if self.parts.shard_table.get(shard).is_none_or(|now| !Arc::ptr_eq(&now, hosted)) {
+                return Ok(false);
+            }
+            draft.mentions.entries(shard, &entries);
+            let rows = journal::rows::write(shard, &entries);
+            let is_last = last.log_id.index == applied;
+            draft.stretches.push(Stretch {
+                shard: shard.0,
+                incarnation: head.incarnation,
+                bytes: rows.len(),
+                hash: is_last.then(|| format!("{:032x}", head.content_hash)),
+                redacted: BTreeMap::new(),
+            });
+            draft.reached.push((shard, last.log_id.index, rows.len() as u64));
+            draft.body.extend_from_slice(&rows);
+            next = last.log_id.index + 1;
+            if draft.body.len() >= OBJECT_BYTES {
+                self.put(draft).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn put(&self, draft: &mut Draft) -> Result<(), Failed> {
+        if draft.stretches.is_empty() {
+            return Ok(());
+        }
+        self.put_marker(&mut draft.erasures).await?;
+        let next = Draft::new(Log { part: draft.log.part + 1, ..draft.log });
+        let Draft { log, mentions, stretches, body, reached, .. } = std::mem::replace(draft, next);
+        self.location.put(&log.name(), stretches, body).await?;
+        for (shard, index, bytes) in reached {
+            self.progress.advance(shard, index, bytes);
+        }
+        self.index(log.name(), mentions).await;
+        Ok(())
+    }
+}
+
+impl Draft {
+    fn new(log: Log) -> Self {
+        let (erasures, mentions) = (Erasures::default(), Mentions::default());
+        Self { log, erasures, mentions, stretches: Vec::new(), body: Vec::new(), reached: Vec::new() }
+    }
+}
+
+/// True if positions differ from the stored ones in more than their times.
+fn has_moved(positions: &Stored, stored: &Stored) -> bool {
+    let place = |(shard, position): (&u16, &Position)| (*shard, position.incarnation, position.index, position.base);
+    !positions.iter().map(place).eq(stored.iter().map(place))
+}

@@ -1,0 +1,258 @@
+//! Archives the shards that this node owns: their entries in a round every few seconds, and beside that one base after the other.
+//! It checks that the archive still has what it wrote, and ends with a last round.
+
+mod audit;
+mod bases;
+mod logs;
+mod rivals;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use berth_node_shard::table::{Replica, ShardTable};
+use berth_node_storage::journal::{Entry, Journal, Payload};
+use berth_node_storage::store;
+use berth_shared::cause::in_one_line;
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::seam::Seams;
+
+use super::erasures::Erasures;
+use super::index::{Mentions, Unindexed};
+use super::positions::Progress;
+use super::{Activity, Error, Lag, Location, maintain, names};
+use logs::Rounds;
+
+/// Size at which an object is closed, before compression.
+const OBJECT_BYTES: usize = 16 << 20;
+/// Interval between looks at the shards that this node owns.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// More new entries than this count as writes without being read.
+const QUIET_ENTRIES_MAX: u64 = 2;
+/// Time limit of the last round.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(10);
+/// Interval between two runs of the maintenance …
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
+/// … and the time before the first one, or after one that has failed.
+const MAINTENANCE_PAUSE: Duration = Duration::from_secs(60);
+
+/// What a [`Writer`] works with.
+#[derive(Debug)]
+pub struct Parts {
+    pub archive: Location,
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    pub journal: Journal,
+    pub shard_table: Arc<ShardTable>,
+    pub lag: Arc<Lag>,
+    pub activity: Arc<Activity>,
+    /// How long idempotency keys of clients are kept.
+    pub key_lifetime: Duration,
+    pub interval: Duration,
+    /// How far back a restore can go.
+    pub keep: Duration,
+    pub seams: Seams,
+}
+
+#[derive(Debug)]
+pub struct Writer {
+    parts: Parts,
+    /// The cluster's folder, with the current key only. So each key has whole bases and logs of its own, and earlier keys can be
+    /// given up.
+    location: Location,
+    progress: Progress,
+    unindexed: Mutex<Unindexed>,
+}
+
+/// The last round has failed.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the node has stopped, but the archive may lack the last writes of {shards} of its shards: {why}. They are on its disk, and \
+     are archived when the shards have an owner again"
+)]
+pub struct Unarchived {
+    shards: usize,
+    why: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Failed {
+    #[error(transparent)]
+    Archive(#[from] Error),
+    #[error("the journal or the archive's folder cannot be used: {0}")]
+    Disk(#[from] std::io::Error),
+    #[error("the store cannot be read: {0}")]
+    Store(#[from] store::Error),
+}
+
+impl Writer {
+    pub fn new(parts: Parts) -> Self {
+        let location = parts.archive.of_cluster(parts.cluster).without_old_keys();
+        Self { parts, location, progress: Progress::default(), unindexed: Mutex::default() }
+    }
+
+    /// Archives until `stop`, and then once more.
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, Result<(), Unarchived>> {
+        Box::pin(self.write_until(stop))
+    }
+
+    async fn write_until(self, stop: CancellationToken) -> Result<(), Unarchived> {
+        let mut rounds = Rounds::default();
+        let work = async {
+            tokio::join!(
+                self.watch(),
+                self.write_logs(&mut rounds),
+                self.write_bases(),
+                self.maintain(),
+                self.watch_rivals()
+            )
+        };
+        stop.run_until_cancelled(Box::pin(work)).await;
+        let why = match self.parts.seams.spawner.timeout(LAST_ROUND_MAX, self.last_round(&mut rounds)).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => in_one_line(&error),
+            None => format!("the storage did not take them within {} s", LAST_ROUND_MAX.as_secs()),
+        };
+        let shards = self.duties().iter().filter(|hosted| !self.is_archived(hosted)).count();
+        if shards == 0 { Ok(()) } else { Err(Unarchived { shards, why }) }
+    }
+
+    async fn last_round(&self, rounds: &mut Rounds) -> Result<(), Failed> {
+        let duties = self.duties();
+        self.round(rounds, true).await?;
+        let lacks_base = |hosted: &&Arc<Replica>| {
+            hosted.group.term().is_some() && self.progress.get(hosted.shard.id()).is_none_or(|at| at.base.is_none())
+        };
+        let lacking: Vec<_> = duties.iter().filter(lacks_base).collect();
+        for hosted in &lacking {
+            self.write_base(hosted).await?;
+        }
+        if !lacking.is_empty() {
+            self.round(rounds, true).await?;
+        }
+        self.put_index(true).await;
+        Ok(())
+    }
+
+    /// Keeps track of the owned shards between rounds: an ownership may end at any moment, and other nodes must hear of writes soon.
+    async fn watch(&self) {
+        loop {
+            self.look_for_writes().await;
+            self.parts.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    fn look(&self) {
+        let Parts { shard_table, seams, .. } = &self.parts;
+        let mut owned = shard_table.all();
+        owned.retain(|hosted| hosted.group.term().is_some());
+        self.progress.own(&owned.iter().map(|hosted| hosted.shard.id()).collect::<Vec<ShardId>>());
+        for hosted in owned {
+            let now_micros = seams.clock.wall_micros();
+            let last = self.parts.journal.log_state(hosted.shard.id()).last;
+            let (is_idle, time_micros) = {
+                let machine = hosted.shard.machine();
+                (machine.head().applied >= last, machine.head().shard_time_micros)
+            };
+            // Without the lease, another node may be writing.
+            if hosted.group.term().is_some_and(|term| hosted.group.holds_lease(term)) {
+                self.progress.observe(hosted.shard.id(), time_micros, is_idle.then_some(now_micros));
+            }
+        }
+    }
+
+    /// Counts this node as writing if an owned shard has writes that the archive lacks.
+    async fn look_for_writes(&self) {
+        let Parts { activity, interval, seams, .. } = &self.parts;
+        for hosted in self.duties().iter().filter(|hosted| hosted.group.term().is_some() && !self.is_archived(hosted)) {
+            if !self.is_quiet(hosted).await {
+                return activity.wrote(seams.clock.now(), *interval);
+            }
+        }
+    }
+
+    /// True if the shard's new entries are only those of elections, or let its time pass, as happens hourly while it has keys.
+    async fn is_quiet(&self, hosted: &Replica) -> bool {
+        let (shard, applied) =
+            (hosted.shard.id(), hosted.shard.machine().head().applied.map_or(0, |applied| applied.index));
+        let position = self.progress.get(shard).filter(|position| position.base.is_some());
+        let Some(position) = position.filter(|position| position.index + QUIET_ENTRIES_MAX >= applied) else {
+            return false;
+        };
+        let entries = self.parts.journal.entries_within(shard, position.index + 1..applied + 1, u64::MAX).await;
+        let is_quiet = |entry: &Entry| match &entry.payload {
+            Payload::Batch(batch) => batch.records().iter().all(|record| record.key.as_str() == "berth/time"),
+            Payload::Blank | Payload::Membership(_) => true,
+        };
+        entries.is_ok_and(|entries| entries.iter().all(is_quiet))
+    }
+
+    /// The replicas that this node owns, or has owned since their last round.
+    fn duties(&self) -> Vec<Arc<Replica>> {
+        self.look();
+        let mut duties = Vec::new();
+        for shard in self.progress.duties() {
+            match self.parts.shard_table.get(shard) {
+                Some(hosted) => duties.push(hosted),
+                None => self.progress.release(shard),
+            }
+        }
+        duties
+    }
+
+    fn is_archived(&self, hosted: &Replica) -> bool {
+        let applied = hosted.shard.machine().head().applied.map_or(0, |applied| applied.index);
+        self.progress
+            .get(hosted.shard.id())
+            .is_some_and(|position| position.base.is_some() && position.index >= applied)
+    }
+
+    async fn put_marker(&self, erasures: &mut Erasures) -> Result<(), Error> {
+        if !erasures.is_empty() {
+            let Seams { clock, random, .. } = &self.parts.seams;
+            let name = names::marker(clock.wall_micros(), random.next_u64());
+            self.location.put(&name, std::mem::take(erasures), Vec::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds an archived object to the next index.
+    async fn index(&self, name: String, mentions: Mentions) {
+        self.unindexed.lock().add(name, mentions, self.parts.seams.clock.wall_micros());
+        self.put_index(false).await;
+    }
+
+    async fn put_index(&self, at_once: bool) {
+        let Seams { clock, random, .. } = &self.parts.seams;
+        if at_once || self.unindexed.lock().is_due(clock.wall_micros()) {
+            let unindexed = std::mem::take(&mut *self.unindexed.lock());
+            let name = names::index(clock.wall_micros(), random.next_u64());
+            if let Err(error) = unindexed.put(&self.location, &name).await {
+                tracing::debug!("an index is not archived: {}", in_one_line(&error));
+            }
+        }
+    }
+
+    /// Maintains the archive, as long as this node leads the system shard.
+    async fn maintain(&self) {
+        let Parts { archive, cluster, keep, seams: Seams { clock, spawner, .. }, .. } = &self.parts;
+        let mut last = None;
+        loop {
+            spawner.sleep(MAINTENANCE_PAUSE).await;
+            let now = clock.now();
+            if self.leads() && last.is_none_or(|last| now.since(last) >= MAINTENANCE_INTERVAL) {
+                match maintain(archive, *cluster, clock.wall_micros(), *keep).await {
+                    Ok(()) => last = Some(now),
+                    Err(error) => tracing::warn!("old or erased data stays in the archive: {}", in_one_line(&error)),
+                }
+            }
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.parts.shard_table.system().is_some_and(|hosted| hosted.group.term().is_some())
+    }
+}

@@ -1,0 +1,57 @@
+//! Looks for other clusters in the archive that would keep `latest` from restoring this one. The leader of the system shard does
+//! that, and reports a high lag while there is one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_shared::cause::in_one_line;
+use berth_shared::ids::ClusterId;
+
+use super::{MAINTENANCE_PAUSE, Parts, Writer};
+use crate::folder::Positions;
+use crate::{Error, search};
+
+/// Interval between listings of the clusters. Those that are known are checked for signs of life at every sixth.
+const INTERVAL: Duration = Duration::from_secs(600);
+const LISTINGS_PER_CHECK: u32 = 6;
+
+/// The last heartbeat of each other cluster.
+type Heartbeats = BTreeMap<ClusterId, u64>;
+
+impl Writer {
+    pub(super) async fn watch_rivals(&self) {
+        let Parts { lag, seams, .. } = &self.parts;
+        let (mut harmless, mut listings) = (Heartbeats::new(), 0);
+        loop {
+            seams.spawner.sleep(MAINTENANCE_PAUSE).await;
+            if !self.leads() {
+                lag.set_obstacle(None);
+                continue;
+            }
+            if let Err(error) = self.look_for_rivals(&mut harmless, listings % LISTINGS_PER_CHECK == 0).await {
+                tracing::debug!("other clusters in the archive cannot be read: {}", in_one_line(&error));
+            }
+            listings += 1;
+            seams.spawner.sleep(INTERVAL.saturating_sub(MAINTENANCE_PAUSE)).await;
+        }
+    }
+
+    /// Reading whole folders takes many requests, so that is left out while their heartbeats are those that were `harmless`.
+    async fn look_for_rivals(&self, harmless: &mut Heartbeats, checks_known: bool) -> Result<(), Error> {
+        let Parts { archive, cluster, lag, .. } = &self.parts;
+        let mut heartbeats = Heartbeats::new();
+        for id in archive.clusters().await?.into_iter().filter(|id| id != cluster) {
+            let micros = match harmless.get(&id).filter(|_| !checks_known) {
+                Some(known) => *known,
+                None => Positions::read(&archive.of_cluster(id)).await?.heartbeat_micros(),
+            };
+            heartbeats.insert(id, micros);
+        }
+        let is_known = heartbeats.is_empty() || heartbeats == *harmless;
+        let obstacle = if is_known { None } else { search::obstacle(archive, *cluster).await? };
+        obstacle.iter().for_each(|obstacle| tracing::error!("{obstacle}"));
+        *harmless = if obstacle.is_none() { heartbeats } else { Heartbeats::new() };
+        lag.set_obstacle(obstacle);
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks a node that starts at a new address. Either its pod has moved, or the data directory is a copy of a running node's,
+//! and two nodes with one id would break each other's promises. So the node first asks at its old address, at the seeds and at
+//! the founding addresses whether its id is in use. It then also waits for gossip before it opens any replica.
+
+use std::collections::BTreeSet;
+
+use berth_shared::peer::{self, Class, Client};
+use berth_shared::seam::Seams;
+use berth_shared::seeds::Seeds;
+use futures_util::future::join_all;
+
+use super::Ask;
+use super::decide::Seen;
+use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX, ask_one};
+use crate::identity::Identity;
+use berth_node_transport::wire::NodeRequest;
+
+/// Fails if the node runs at another address.
+pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -> Result<Identity, Error> {
+    let Some(before) = &identity.moved_from else { return Ok(identity) };
+    let seeds = Seeds::start(&config.seeds, REFRESH_MAX, seams);
+    // After a restart of everything, DNS may be late. The addresses known so far must do then.
+    seams.spawner.timeout(ANSWER_MAX, seeds.asked()).await;
+    let mut addresses: BTreeSet<String> = seeds.current().addresses().into_iter().collect();
+    addresses
+        .extend(identity.record().into_iter().flat_map(|record| &record.members).map(|member| member.address.clone()));
+    addresses.insert(before.clone());
+    addresses.remove(&identity.address);
+    if let Some(address) = find_twin(config, &identity, addresses, seams).await {
+        return Err(Error::Copied { node: identity.node, address });
+    }
+    tracing::info!(node = %identity.node, from = before, to = identity.address, "node address changed");
+    Ok(identity)
+}
+
+/// Finds an address at which another process claims to be this node.
+async fn find_twin(config: &Config, identity: &Identity, addresses: BTreeSet<String>, seams: &Seams) -> Option<String> {
+    let speaker = peer::Identity {
+        role: peer::Role::Node,
+        node: Some(identity.node),
+        cluster: identity.cluster,
+        software: config.software.clone(),
+        credential: config.credential.clone(),
+        versions: config.versions,
+    };
+    let question = peer::encode(&NodeRequest::Bootstrap(Ask::Status));
+    let question = question.inspect_err(|error| tracing::error!(%error, "cannot encode a request")).ok()?;
+    let deadline = seams.clock.now() + ANSWER_MAX;
+    let asked = addresses.into_iter().map(|address| {
+        let client_config = peer::client::Config { connection_wait: ANSWER_MAX, ..peer::client::Config::default() };
+        let client = Client::new(seams.clone(), client_config, address.clone(), Class::Control, speaker.clone(), None);
+        let question = question.clone();
+        async move {
+            let is_us = match ask_one(&client, question, deadline).await {
+                // An answer from this node's own address under another name is not a twin.
+                Seen::Answered(status) => status.node == identity.node && status.address != identity.address,
+                Seen::Silent(_) => false,
+            };
+            is_us.then_some(address)
+        }
+    });
+    join_all(asked).await.into_iter().flatten().next()
+}

@@ -1,0 +1,373 @@
+//! Identity of a data directory: a random node id that is never reused, the one founding record that the node has accepted, and
+//! the one cluster that it has joined. A directory never changes its cluster. Every change is on disk before it takes effect.
+//!
+//! The address may change at any start, as a pod's does when it is rescheduled; other nodes find this one by its id.
+//! [`super::bootstrap`] checks that a directory at a new address is not a copy of one still in use.
+
+use std::io;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{ClusterId, NodeId};
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::Random;
+use serde::{Deserialize, Serialize};
+
+use super::bootstrap::InitRecord;
+use berth_node_storage::disk::Disk;
+use berth_node_transport::hex_ids;
+
+/// Name of the identity file in the data directory.
+pub const FILE: &str = "identity.json";
+/// Version 1 was written by the release that kept one copy of every shard.
+const LAYOUT_VERSION: u32 = 2;
+/// Has a cluster version. Release 0.1.0 would ignore that field, but refuses this layout.
+const LAYOUT_VERSION_WITH_CLUSTER_VERSION: u32 = 3;
+
+/// Content of the identity file, as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    layout_version: u32,
+    #[serde(with = "hex_ids::node")]
+    pub node: NodeId,
+    /// This node's own peer address, as configured for this start.
+    pub address: String,
+    /// The address of the previous start, if it was a different one. Cleared once the node is known not to run there any more.
+    #[serde(skip)]
+    pub(super) moved_from: Option<String>,
+    /// The record that this node has accepted. Once set, only an operator's `--init` replaces it, and nothing after `cluster`
+    /// is set.
+    pub accepted: Option<InitRecord>,
+    /// The cluster that this node has joined. Never changes once set.
+    #[serde(with = "hex_ids::optional_cluster")]
+    pub cluster: Option<ClusterId>,
+    /// True if groups were started on this directory's data. Never changes once set. Without their votes and logs the node
+    /// would break its promises to others, and could not even tell that it had made any (rule R2).
+    ///
+    /// Missing in directories of earlier releases, which set it at their next start.
+    #[serde(default)]
+    pub hosted: bool,
+    /// True if this node has bootstrapped its groups of the first plan. Never changes once set, because a group bootstrapped
+    /// twice would be two groups.
+    #[serde(default)]
+    pub founded: bool,
+    /// True if this node has ever been ready.
+    #[serde(default)]
+    pub was_ready: bool,
+    /// True if the node's groups of the first plan begin with an archive. Until `founded` is set too, they are not whole.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restoring: bool,
+    /// What the founders have agreed to begin with, as this node gossips it; empty if it had no archive to look at.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub beginning: String,
+    /// True if a long opening of the files has begun that is not finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_opening: bool,
+    /// The highest version that the cluster is known to have committed, if it has committed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_version: Option<ClusterVersion>,
+}
+
+/// Role of a node in the cluster that it has joined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// One of the founding members.
+    Member,
+    /// A node that came later and may have no place in the plan yet.
+    Joining,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the data directory's identity cannot be read or written: {0}")]
+    Disk(#[from] io::Error),
+    #[error("{FILE} in the data directory is damaged: {0}")]
+    Damaged(#[from] serde_json::Error),
+    #[error("{file} is there, but {FILE} is missing beside it: put it back, or start with an empty data directory")]
+    Missing { file: String },
+    #[error(
+        "{file} is there, but {FILE} beside it says that this node has joined no cluster: put the right one back, or start \
+         with an empty data directory"
+    )]
+    Foreign { file: String },
+    #[error(
+        "{file} is missing, and {FILE} beside it says that this node has held data: without that data it is not this node any \
+         more; put the file back, or remove the whole data directory and start as a new node"
+    )]
+    Lost { file: String },
+    #[error(
+        "the data directory has layout version 1, of the program that kept one copy of every shard: it cannot be taken over; \
+         start with an empty data directory"
+    )]
+    OneCopy,
+    #[error(
+        "the data directory has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_CLUSTER_VERSION}: start a later release"
+    )]
+    LayoutVersion(u32),
+    #[error("{}", committed.refusal(*supported))]
+    Outdated { committed: ClusterVersion, supported: ClusterVersion },
+    #[error(
+        "the data directory belongs to {what} {stored}, but the configuration says {configured}: this is fixed when a \
+         cluster first starts; start with an empty data directory, or put the configuration back"
+    )]
+    Changed { what: &'static str, stored: String, configured: String },
+}
+
+/// Fields common to all versions of the file.
+#[derive(Deserialize)]
+struct Layout {
+    layout_version: u32,
+}
+
+impl Identity {
+    /// Reads the identity of the data directory, or creates one if the directory is empty. Refuses `data_files` without an
+    /// identity that has joined a cluster, because they belong to another node. Refuses a directory in which one of them is
+    /// missing although groups were started: it no longer holds what the node has promised.
+    pub fn open(disk: &dyn Disk, random: &dyn Random, address: &str, data_files: &[&str]) -> Result<Self, Error> {
+        let data_file = || -> Result<Option<String>, io::Error> {
+            for file in data_files {
+                if disk.holds(file)? {
+                    return Ok(Some(disk.describe(file)));
+                }
+            }
+            Ok(None)
+        };
+        let Some(bytes) = disk.read_small(FILE)? else {
+            if let Some(file) = data_file()? {
+                return Err(Error::Missing { file });
+            }
+            let mut identity = Self::fresh(NodeId(random.next_u64()), address);
+            if planted::is(Bug::ReuseNodeId) {
+                identity.node = NodeId(xxhash_rust::xxh3::xxh3_64(address.as_bytes()));
+            }
+            identity.write(disk)?;
+            return Ok(identity);
+        };
+        match serde_json::from_slice::<Layout>(&bytes)?.layout_version {
+            LAYOUT_VERSION | LAYOUT_VERSION_WITH_CLUSTER_VERSION => {}
+            1 => return Err(Error::OneCopy),
+            other => return Err(Error::LayoutVersion(other)),
+        }
+        let mut stored: Self = serde_json::from_slice(&bytes)?;
+        if stored.address != address {
+            stored.moved_from = Some(std::mem::replace(&mut stored.address, address.to_owned()));
+        }
+        if stored.cluster.is_none()
+            && let Some(file) = data_file()?
+        {
+            return Err(Error::Foreign { file });
+        }
+        for file in data_files {
+            if stored.hosted && !disk.holds(file)? {
+                return Err(Error::Lost { file: disk.describe(file) });
+            }
+        }
+        Ok(stored)
+    }
+
+    /// A node that has accepted nothing.
+    pub(super) fn fresh(node: NodeId, address: &str) -> Self {
+        let address = address.to_owned();
+        Self {
+            layout_version: LAYOUT_VERSION,
+            node,
+            address,
+            moved_from: None,
+            accepted: None,
+            cluster: None,
+            hosted: false,
+            founded: false,
+            was_ready: false,
+            is_restoring: false,
+            beginning: String::new(),
+            is_opening: false,
+            cluster_version: None,
+        }
+    }
+
+    /// Replaces the file atomically. The new content is durable on return. Blocks. A new address is not stored before it is
+    /// settled, so that a start after a crash checks again whether the directory is a copy.
+    pub fn write(&self, disk: &dyn Disk) -> Result<(), Error> {
+        let address = self.moved_from.as_ref().unwrap_or(&self.address).clone();
+        Ok(disk.write_small(FILE, &serde_json::to_vec_pretty(&Self { address, ..self.clone() })?)?)
+    }
+
+    /// True if the address differs from that of the previous start.
+    pub fn has_moved(&self) -> bool {
+        self.moved_from.is_some()
+    }
+
+    /// Accepts the new address for good.
+    pub fn accept_address(&mut self) {
+        self.moved_from = None;
+    }
+
+    /// The highest version that the cluster is known to have committed.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version.unwrap_or(ClusterVersion::FIRST)
+    }
+
+    /// Notes a committed version. Older programs refuse the directory from then on.
+    pub fn raise_cluster_version(&mut self, version: ClusterVersion) {
+        if version > self.cluster_version() {
+            (self.cluster_version, self.layout_version) = (Some(version), LAYOUT_VERSION_WITH_CLUSTER_VERSION);
+        }
+    }
+
+    /// Refuses a program that supports less than the committed version.
+    pub fn check_program(&self, supported: ClusterVersion) -> Result<(), Error> {
+        let committed = self.cluster_version();
+        if committed > supported { Err(Error::Outdated { committed, supported }) } else { Ok(()) }
+    }
+
+    /// Role in the cluster; `None` until the node has joined one.
+    pub fn role(&self) -> Option<Role> {
+        self.cluster.map(|_| if self.record().is_some() { Role::Member } else { Role::Joining })
+    }
+
+    /// The cluster's founding record, if this node is a founding member.
+    pub fn record(&self) -> Option<&InitRecord> {
+        self.accepted.as_ref().filter(|record| Some(record.cluster) == self.cluster)
+    }
+
+    /// Refuses a configuration that contradicts the founding record, or an accepted one that may still found a cluster.
+    pub fn check_settings(&self, shards: u16, replicas: u16) -> Result<(), Error> {
+        let record = if self.cluster.is_some() { self.record() } else { self.accepted.as_ref() };
+        let Some(record) = record else { return Ok(()) };
+        unchanged("a cluster of this many shards:", &record.shards, &shards)?;
+        unchanged("a cluster with this many replicas of each shard:", &record.replicas, &replicas)
+    }
+
+    /// Refuses a configuration whose numbers of shards and replicas differ from the cluster's plan.
+    pub fn check_plan(&self, planned: (u16, u16), configured: (u16, u16)) -> Result<(), Error> {
+        unchanged("a cluster of this many shards:", &planned.0, &configured.0)?;
+        unchanged("a cluster with this many replicas of each shard:", &planned.1, &configured.1)
+    }
+}
+
+fn unchanged<T: PartialEq + ToString>(what: &'static str, stored: &T, configured: &T) -> Result<(), Error> {
+    if stored == configured {
+        return Ok(());
+    }
+    Err(Error::Changed { what, stored: stored.to_string(), configured: configured.to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shared::report::Member;
+    use berth_shared::seam::random::SeededRandom;
+
+    use super::*;
+    use berth_node_storage::disk::SimulatedDisk;
+
+    fn open(disk: &SimulatedDisk, address: &str) -> Result<Identity, Error> {
+        Identity::open(disk, &SeededRandom::new(1), address, &["journal.redb"])
+    }
+
+    fn record(identity: &Identity) -> InitRecord {
+        let member = Member { node: identity.node, address: identity.address.clone() };
+        InitRecord { cluster: ClusterId(7), members: vec![member], shards: 64, replicas: 3 }
+    }
+
+    #[test]
+    fn an_identity_stays_with_its_directory_wherever_that_is_started() {
+        let disk = SimulatedDisk::new();
+        let mut first = open(&disk, "a:1").unwrap();
+        assert_eq!(open(&disk, "a:1").unwrap(), first);
+        assert_eq!(first.role(), None);
+        let moved = open(&disk, "b:1").unwrap();
+        assert_eq!((moved.node, &*moved.address, moved.moved_from.as_deref()), (first.node, "b:1", Some("a:1")));
+        moved.write(&disk).unwrap();
+        let mut moved = open(&disk, "b:1").unwrap();
+        assert!(moved.has_moved(), "other changes do not accept the address");
+        moved.accept_address();
+        moved.write(&disk).unwrap();
+        assert!(!open(&disk, "b:1").unwrap().has_moved());
+        first.accepted = Some(record(&first));
+        assert!(matches!(first.check_settings(32, 3), Err(Error::Changed { .. })), "it may be complete already");
+        first.cluster = Some(ClusterId(7));
+        first.write(&disk).unwrap();
+        assert_eq!(open(&disk, "a:1").unwrap(), first);
+        assert_eq!(first.role(), Some(Role::Member));
+        first.check_settings(64, 3).unwrap();
+        assert!(matches!(first.check_settings(32, 3), Err(Error::Changed { .. })));
+        assert!(matches!(first.check_settings(64, 5), Err(Error::Changed { .. })));
+        first.cluster = Some(ClusterId(8));
+        assert_eq!(first.role(), Some(Role::Joining), "it accepted a record of another cluster");
+        first.check_settings(32, 3).unwrap();
+    }
+
+    #[test]
+    fn data_without_its_identity_is_not_started_on() {
+        let orphan = SimulatedDisk::new();
+        orphan.open("journal.redb").unwrap();
+        assert!(matches!(open(&orphan, "a:1"), Err(Error::Missing { .. })));
+        let disk = SimulatedDisk::new();
+        let identity = open(&disk, "a:1").unwrap();
+        disk.open("journal.redb").unwrap();
+        assert!(matches!(open(&disk, "a:1"), Err(Error::Foreign { .. })));
+        Identity { cluster: Some(ClusterId(1)), ..identity }.write(&disk).unwrap();
+        open(&disk, "a:1").unwrap();
+        disk.write_small(FILE, b"{").unwrap();
+        assert!(matches!(open(&disk, "a:1"), Err(Error::Damaged(_))));
+    }
+
+    #[test]
+    fn a_node_that_has_hosted_groups_is_not_started_without_their_data() {
+        let disk = SimulatedDisk::new();
+        let open = |disk: &SimulatedDisk, files: &[&str]| Identity::open(disk, &SeededRandom::new(1), "a:1", files);
+        let identity = Identity { cluster: Some(ClusterId(1)), ..open(&disk, &[]).unwrap() };
+        identity.write(&disk).unwrap();
+        open(&disk, &["journal.redb", "store.redb"]).unwrap();
+        disk.open("journal.redb").unwrap();
+        disk.open("store.redb").unwrap();
+        Identity { hosted: true, ..identity.clone() }.write(&disk).unwrap();
+        let marked = open(&disk, &["journal.redb", "store.redb"]).unwrap();
+        assert_eq!(marked, Identity { hosted: true, ..identity });
+        for files in [["journal.redb", "other.redb"], ["other.redb", "store.redb"], ["other.redb", "another.redb"]] {
+            let line = open(&disk, &files).unwrap_err().to_string();
+            assert!(line.starts_with("other.redb") && line.contains("remove the whole data directory"), "{line}");
+        }
+    }
+
+    #[test]
+    fn other_layouts_are_refused_with_a_clear_line() {
+        let disk = SimulatedDisk::new();
+        let one_copy = br#"{"layout_version":1,"node":5,"cluster":6,"shards":64,"members":["a:1"],"address":"a:1"}"#;
+        disk.write_small(FILE, one_copy).unwrap();
+        let line = open(&disk, "a:1").unwrap_err().to_string();
+        assert!(line.contains("one copy of every shard") && line.contains("empty data directory"), "{line}");
+        disk.write_small(FILE, br#"{"layout_version":4}"#).unwrap();
+        assert!(matches!(open(&disk, "a:1"), Err(Error::LayoutVersion(4))));
+    }
+
+    /// Stored sample of layout version 3.
+    #[test]
+    fn a_committed_cluster_version_changes_the_layout() {
+        let sample = r#"{"layout_version":3,"node":"00000000000000ab","address":"a:1","accepted":null,"cluster":null,"hosted":false,"founded":false,"was_ready":false,"cluster_version":8}"#;
+        let mut identity = Identity::fresh(NodeId(0xab), "a:1");
+        identity.raise_cluster_version(ClusterVersion::FIRST);
+        assert_eq!(identity, Identity::fresh(NodeId(0xab), "a:1"), "release 0.1.0 still opens it");
+        identity.raise_cluster_version(ClusterVersion(8));
+        assert_eq!(serde_json::to_string(&identity).unwrap(), sample);
+        let disk = SimulatedDisk::new();
+        disk.write_small(FILE, sample.as_bytes()).unwrap();
+        assert_eq!(open(&disk, "a:1").unwrap(), identity);
+    }
+
+    /// Stored sample: directories in use must stay readable.
+    #[test]
+    fn ids_are_written_as_logs_show_them() {
+        let disk = SimulatedDisk::new();
+        let mut identity = Identity::fresh(NodeId(0xab), "a:1");
+        identity.accepted = Some(record(&identity));
+        identity.cluster = Some(ClusterId(7));
+        identity.write(&disk).unwrap();
+        let text = String::from_utf8(disk.read_small(FILE).unwrap().unwrap()).unwrap();
+        let before = r#"{"layout_version":2,"node":"00000000000000ab","address":"a:1","accepted":{"cluster":"00000000000000000000000000000007","members":[{"node":"00000000000000ab","address":"a:1"}],"shards":64,"replicas":3},"cluster":"00000000000000000000000000000007"}"#;
+        let sample = before.replace(r#"7"}"#, r#"7","hosted":false,"founded":false,"was_ready":false}"#);
+        let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+        assert_eq!(parse(&text), parse(&sample));
+        assert_eq!(serde_json::from_str::<Identity>(&sample).unwrap(), identity);
+        assert_eq!(serde_json::from_str::<Identity>(before).unwrap(), identity, "as it was before the marks");
+    }
+}

@@ -1,0 +1,201 @@
+//! Tracks cluster members by gossip. Every node publishes [`GossipState`] about itself, and keeps a list of all members with the
+//! newest facts of each, and of those that have fallen silent. Gossip is only a hint: no safety property depends on it, and its
+//! users must be correct even if it is late, wrong or silent.
+//!
+//! [`Gossip`] is the seam. [`Chitchat`] runs over the connections between nodes; [`Simulated`] is its twin for deterministic
+//! simulations. `view` derives the member list, and `facts` encodes facts.
+
+mod chitchat;
+mod names;
+#[cfg(any(test, feature = "testing"))]
+mod simulated;
+mod state;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod view;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::{ClusterId, NodeId, ShardId, Term};
+use berth_shared::report::{self, Edition, Load, NodeState, Sighting};
+use berth_shared::seam::{BootInstant, Clock, Seams};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use berth_node_transport::peers::Peers;
+
+pub use chitchat::Chitchat;
+#[cfg(any(test, feature = "testing"))]
+pub use simulated::Simulated;
+
+/// Time after which a silent member is dropped from the list. It may still return.
+pub const FORGOTTEN_AFTER: Duration = Duration::from_secs(300);
+/// Time for which another process must be heard with this node's id before this one ends. Facts of this node's previous start
+/// expire sooner.
+const TWIN_MAX: Duration = Duration::from_secs(4);
+/// Time after which a twin would have been found.
+pub const TWIN_FOUND: Duration = Duration::from_secs(7);
+/// Interval of gossip rounds.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Time a leaving node continues, so that others hear its last facts.
+const FAREWELL: Duration = Duration::from_millis(150);
+
+/// Facts that a node publishes about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GossipState {
+    /// Peer address, `host:port`.
+    pub address: String,
+    pub zone: Option<String>,
+    pub state: NodeState,
+    /// Epoch of the newest plan known to the node; 0 for none.
+    pub plan: u64,
+    /// Number of shards led by the node whose voters are not exactly the planned ones, all of them live.
+    pub unsettled: u32,
+    /// Share of the replicas that the node should hold, relative to other nodes.
+    pub weight: NonZeroU32,
+    /// Name and version of the program.
+    pub version: String,
+    pub load: Load,
+    /// True if the node's disk is nearly full.
+    pub disk_is_low: bool,
+    /// True if its shards hold more messages than `shard.agenda_max`.
+    pub agenda_is_full: bool,
+    /// True if the process is about to end. Unless its state is `Leaving`, the node keeps its place in the plan.
+    pub is_stopping: bool,
+    /// The shards that the node owns, each with its term; ascending.
+    pub led: Vec<(ShardId, Term)>,
+    /// The term in which the node leads the system shard, if it does.
+    pub system: Option<Term>,
+    pub archive: ArchiveGossip,
+}
+
+/// What a node says about the archive. Nodes without one, and those of release 0.1.0, say nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveGossip {
+    /// True while the shards that it owns get new entries.
+    pub writes: bool,
+    /// Those shards are archived up to this time, in microseconds since 1970; 0 if that is not known.
+    pub whole_micros: u64,
+    /// What it restores as a founder of the cluster (`app/beginning.rs`); empty if nothing.
+    pub beginning: String,
+}
+
+/// A member of the cluster, as known by this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub node: NodeId,
+    pub facts: Arc<GossipState>,
+    pub edition: Edition,
+    /// When the node was first found silent, and so may be dead.
+    pub suspected: Option<BootInstant>,
+}
+
+/// All members, including this node once it has published facts. Excludes nodes that have been silent for [`FORGOTTEN_AFTER`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// By id.
+    list: BTreeMap<NodeId, Member>,
+}
+
+/// One node's part in gossip. Ends with [`Gossip::stop`].
+pub trait Gossip: Send + Sync + fmt::Debug {
+    /// Replaces the facts that this node publishes.
+    fn publish(&self, facts: GossipState);
+
+    /// Watches the members. The planner selects its candidates from them.
+    fn members(&self) -> watch::Receiver<Arc<Members>>;
+
+    /// Accepts a message from the node at `from`. Does not block; messages beyond the queue's limit are dropped.
+    fn receive(&self, from: &str, message: Bytes);
+
+    /// Publishes the last facts, and gives others a moment to hear them.
+    fn leave(&self, facts: GossipState) -> BoxFuture<'_, ()>;
+
+    fn stop(&self) -> BoxFuture<'_, ()>;
+}
+
+/// An implementation of gossip.
+pub trait Engine: Send + Sync + fmt::Debug {
+    /// Starts to gossip, with these facts.
+    fn join(&self, here: Here, facts: GossipState) -> Arc<dyn Gossip>;
+}
+
+/// Identity and environment of the gossiping node.
+#[derive(Clone, Debug)]
+pub struct Here {
+    pub node: NodeId,
+    pub cluster: ClusterId,
+    /// Peer address, `host:port`.
+    pub address: String,
+    /// Peer addresses to contact first.
+    pub seeds: Vec<String>,
+    pub peers: Peers,
+    /// True if the node had another address at its previous start.
+    pub has_moved: bool,
+    pub seams: Seams,
+}
+
+impl Member {
+    /// True if the node is heard, and has announced neither a drain nor a stop.
+    pub fn stays(&self) -> bool {
+        self.suspected.is_none() && self.facts.state != NodeState::Leaving && !self.facts.is_stopping
+    }
+
+    /// True if the node has ended in good order and owns nothing. Earlier releases do not announce their end; they fall silent.
+    fn has_ended(&self) -> bool {
+        let has_drained = self.facts.state == NodeState::Leaving && self.suspected.is_some();
+        self.facts.led.is_empty() && (self.facts.is_stopping || has_drained)
+    }
+}
+
+impl FromIterator<Member> for Members {
+    fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
+        Self { list: members.into_iter().map(|member| (member.node, member)).collect() }
+    }
+}
+
+impl Members {
+    /// Ascending by id.
+    pub fn iter(&self) -> impl Iterator<Item = &Member> {
+        self.list.values()
+    }
+
+    pub fn get(&self, node: NodeId) -> Option<&Member> {
+        self.list.get(&node)
+    }
+
+    /// Leaves out the nodes that have ended in good order and are not expected back, because the plan does not name them.
+    pub fn without_departed(&self, is_planned: impl Fn(NodeId) -> bool) -> Self {
+        self.iter().filter(|member| !member.has_ended() || is_planned(member.node)).cloned().collect()
+    }
+
+    /// Peer addresses, ascending by id.
+    pub fn addresses(&self) -> Vec<report::Member> {
+        let address = |member: &Member| report::Member { node: member.node, address: member.facts.address.clone() };
+        self.iter().map(address).collect()
+    }
+
+    /// The members in the form used by reports.
+    pub fn sightings(&self, clock: &dyn Clock) -> Vec<Sighting> {
+        let (now, wall) = (clock.now(), clock.wall_micros());
+        let sighting = |member: &Member| Sighting {
+            node: member.node,
+            address: member.facts.address.clone(),
+            edition: member.edition,
+            zone: member.facts.zone.clone(),
+            state: member.facts.state,
+            plan_epoch: member.facts.plan,
+            software: member.facts.version.clone(),
+            load: member.facts.load,
+            led: member.facts.led.len() as u32,
+            suspected_micros: member.suspected.map(|since| wall.saturating_sub(now.since(since).as_micros() as u64)),
+        };
+        self.iter().map(sighting).collect()
+    }
+}

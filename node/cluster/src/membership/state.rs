@@ -1,0 +1,310 @@
+//! Encodes a node's facts as key-value strings. The library transmits only changed ones. Pure. Facts of other nodes are not
+//! trusted: a node whose facts cannot be parsed is not a member.
+//!
+//! | name | value |
+//! | --- | --- |
+//! | `address` | `host:port` |
+//! | `zone` | the zone, or empty |
+//! | `state` | `joining`, `recovering`, `ready` or `leaving` |
+//! | `plan` | epoch of the newest plan known to the node; 0 for none |
+//! | `unsettled` | number of shards led by the node that are not where the plan wants them |
+//! | `weight` | share of the replicas that the node should hold, relative to other nodes; not 0 |
+//! | `version` | name and version of the program |
+//! | `load` | hundredths of a processor, bytes of memory, and requests per second, separated by spaces |
+//! | `disk` | `low` if it is nearly full, else empty; missing in facts of earlier releases |
+//! | `agenda` | `full` if too many messages wait there, else empty; missing in facts of earlier releases |
+//! | `stopping` | `yes` if the process is about to end, else empty; missing in facts of earlier releases |
+//! | `system` | the term in which the node leads the system shard, or empty |
+//! | `archive.writes`, `archive.whole`, `archive.beginning` | `yes`, a time and a text, or empty: see [`ArchiveGossip`]; missing in release 0.1.0 |
+//! | `led.N` | the shards from 1024 × N to 1024 × N + 1023 that the node owns, with their terms |
+//!
+//! `led.N` is base64 without padding of a postcard list of pairs: the distance of the shard from the one after the previous
+//! shard (varint), and the difference of the term from the previous term (zigzag). This takes two or three bytes per shard. A
+//! part holds at most 1,024 shards, 16 KiB in the worst case, so it fits into one message of the library (64 KiB) with any
+//! number of shards.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use berth_shared::ids::{ShardId, Term};
+use berth_shared::report::{Load, NodeState};
+
+use super::{ArchiveGossip, GossipState};
+
+/// Length limits for values from other nodes, in bytes.
+const ADDRESS_BYTES_MAX: usize = 300;
+const WORD_BYTES_MAX: usize = 100;
+const BEGINNING_BYTES_MAX: usize = 300;
+const PART_BYTES_MAX: usize = 20 << 10;
+/// Shards per part.
+const PART_SHARDS: u16 = 1024;
+/// Number of parts, for 16,384 shards.
+const PARTS: u16 = 16;
+
+/// Encodes facts. The names are always the same.
+pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
+    let Load { cpu_percent, resident_bytes, requests_per_second } = facts.load;
+    let ArchiveGossip { writes, whole_micros, beginning } = &facts.archive;
+    let mut texts = vec![
+        ("address".to_owned(), facts.address.clone()),
+        ("zone".to_owned(), facts.zone.clone().unwrap_or_default()),
+        ("state".to_owned(), state_name(facts.state).to_owned()),
+        ("plan".to_owned(), facts.plan.to_string()),
+        ("unsettled".to_owned(), facts.unsettled.to_string()),
+        ("weight".to_owned(), facts.weight.to_string()),
+        ("version".to_owned(), facts.version.clone()),
+        ("load".to_owned(), format!("{cpu_percent} {resident_bytes} {requests_per_second}")),
+        ("disk".to_owned(), if facts.disk_is_low { "low" } else { "" }.to_owned()),
+        ("agenda".to_owned(), if facts.agenda_is_full { "full" } else { "" }.to_owned()),
+        ("stopping".to_owned(), if facts.is_stopping { "yes" } else { "" }.to_owned()),
+        ("system".to_owned(), facts.system.map(|term| term.to_string()).unwrap_or_default()),
+        ("archive.writes".to_owned(), if *writes { "yes" } else { "" }.to_owned()),
+        ("archive.whole".to_owned(), if *whole_micros > 0 { whole_micros.to_string() } else { String::new() }),
+        ("archive.beginning".to_owned(), beginning.clone()),
+    ];
+    let mut parts: BTreeMap<u16, Vec<(ShardId, Term)>> = (0..PARTS).map(|part| (part, Vec::new())).collect();
+    for (shard, term) in &facts.led {
+        if let Some(part) = parts.get_mut(&(shard.0 / PART_SHARDS)) {
+            part.push((*shard, *term));
+        }
+    }
+    texts.extend(parts.into_iter().map(|(part, led)| (format!("led.{part}"), write_part(part, &led))));
+    texts
+}
+
+/// Decodes facts. `None` if a required one is missing or any is invalid.
+pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Option<GossipState> {
+    let texts: BTreeMap<&str, &str> = texts.collect();
+    let word = |name: &str| texts.get(name).copied().filter(|text| is_plain(text, WORD_BYTES_MAX));
+    let mut led = Vec::new();
+    for part in 0..PARTS {
+        if let Some(text) = texts.get(format!("led.{part}").as_str()) {
+            led.extend(read_part(part, text)?);
+        }
+    }
+    let beginning = texts.get("archive.beginning").filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
+    Some(GossipState {
+        address: texts.get("address").filter(|text| is_address(text))?.to_string(),
+        zone: Some(word("zone")?).filter(|zone| !zone.is_empty()).map(str::to_owned),
+        state: state_named(word("state")?)?,
+        plan: word("plan")?.parse().ok()?,
+        unsettled: word("unsettled")?.parse().ok()?,
+        weight: word("weight")?.parse().ok()?,
+        version: word("version")?.to_owned(),
+        load: read_load(word("load")?)?,
+        disk_is_low: word("disk") == Some("low"),
+        agenda_is_full: word("agenda") == Some("full"),
+        is_stopping: word("stopping") == Some("yes"),
+        led,
+        system: Some(word("system")?).filter(|term| !term.is_empty()).map(str::parse).transpose().ok()?,
+        archive: ArchiveGossip {
+            writes: word("archive.writes") == Some("yes"),
+            whole_micros: word("archive.whole").and_then(|micros| micros.parse().ok()).unwrap_or(0),
+            beginning: beginning.copied().unwrap_or_default().to_owned(),
+        },
+    })
+}
+
+/// True if `text` may be a node's address.
+pub(super) fn is_address(text: &str) -> bool {
+    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
+    is_plain(text, ADDRESS_BYTES_MAX)
+        && text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && is_port(port))
+}
+
+/// True if `text` is short enough and safe to log.
+fn is_plain(text: &str, bytes_max: usize) -> bool {
+    text.len() <= bytes_max && !text.chars().any(char::is_control)
+}
+
+fn read_load(text: &str) -> Option<Load> {
+    let mut numbers = text.split(' ');
+    let mut number = || numbers.next()?.parse::<u64>().ok();
+    let (cpu_percent, resident_bytes, requests_per_second) = (u32::try_from(number()?).ok()?, number()?, number()?);
+    numbers.next().is_none().then_some(Load { cpu_percent, resident_bytes, requests_per_second })
+}
+
+fn write_part(part: u16, led: &[(ShardId, Term)]) -> String {
+    let (mut shard, mut term): (u16, Term) = (part * PART_SHARDS, 0);
+    let mut distances: Vec<(u16, i64)> = Vec::with_capacity(led.len());
+    for (next_shard, next_term) in led {
+        distances.push((next_shard.0.wrapping_sub(shard), next_term.wrapping_sub(term).cast_signed()));
+        (shard, term) = (next_shard.0.wrapping_add(1), *next_term);
+    }
+    if distances.is_empty() {
+        return String::new();
+    }
+    // Integers always encode.
+    STANDARD_NO_PAD.encode(postcard::to_stdvec(&distances).unwrap_or_default())
+}
+
+fn read_part(part: u16, text: &str) -> Option<Vec<(ShardId, Term)>> {
+    if text.is_empty() {
+        return Some(Vec::new());
+    }
+    if text.len() > PART_BYTES_MAX {
+        return None;
+    }
+    let bytes = STANDARD_NO_PAD.decode(text).ok()?;
+    let (distances, rest): (Vec<(u16, i64)>, _) = postcard::take_from_bytes(&bytes).ok()?;
+    let (mut shard, mut term): (u16, Term) = (part * PART_SHARDS, 0);
+    let end = shard + PART_SHARDS;
+    let mut led = Vec::with_capacity(distances.len().min(usize::from(PART_SHARDS)));
+    for (shards, terms) in distances {
+        let next = shard.checked_add(shards).filter(|next| *next < end)?;
+        term = term.wrapping_add_signed(terms);
+        led.push((ShardId(next), term));
+        shard = next + 1;
+    }
+    rest.is_empty().then_some(led)
+}
+
+fn state_name(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Joining => "joining",
+        NodeState::Recovering => "recovering",
+        NodeState::Ready => "ready",
+        NodeState::Leaving => "leaving",
+    }
+}
+
+fn state_named(name: &str) -> Option<NodeState> {
+    let all = [NodeState::Joining, NodeState::Recovering, NodeState::Ready, NodeState::Leaving];
+    all.into_iter().find(|state| state_name(*state) == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn facts(led: Vec<(ShardId, Term)>) -> GossipState {
+        GossipState {
+            address: "node-1:7400".to_owned(),
+            zone: Some("a".to_owned()),
+            state: NodeState::Ready,
+            plan: 12,
+            unsettled: 3,
+            weight: NonZeroU32::new(2).unwrap(),
+            version: "berth-node/0.1.0".to_owned(),
+            load: Load { cpu_percent: 130, resident_bytes: 1 << 40, requests_per_second: 25_000 },
+            disk_is_low: true,
+            agenda_is_full: true,
+            is_stopping: true,
+            led,
+            system: None,
+            archive: ArchiveGossip { writes: true, whole_micros: 15, beginning: "b".to_owned() },
+        }
+    }
+
+    fn read_back(texts: &[(String, String)]) -> Option<GossipState> {
+        read(texts.iter().map(|(name, text)| (name.as_str(), text.as_str())))
+    }
+
+    /// Facts written by other releases must stay readable.
+    #[test]
+    fn facts_have_these_texts() {
+        let texts = write(&facts(vec![(ShardId(0), 3), (ShardId(1), 3), (ShardId(9), 2), (ShardId(1025), 1)]));
+        let written: Vec<_> = texts.iter().filter(|(_, text)| !text.is_empty()).collect();
+        let expected = [
+            ("address", "node-1:7400"),
+            ("zone", "a"),
+            ("state", "ready"),
+            ("plan", "12"),
+            ("unsettled", "3"),
+            ("weight", "2"),
+            ("version", "berth-node/0.1.0"),
+            ("load", "130 1099511627776 25000"),
+            ("disk", "low"),
+            ("agenda", "full"),
+            ("stopping", "yes"),
+            ("archive.writes", "yes"),
+            ("archive.whole", "15"),
+            ("archive.beginning", "b"),
+            ("led.0", "AwAGAAAHAQ"),
+            ("led.1", "AQEC"),
+        ];
+        assert_eq!(written.len(), expected.len());
+        for ((name, text), expected) in written.into_iter().zip(expected) {
+            assert_eq!((name.as_str(), text.as_str()), expected);
+        }
+    }
+
+    #[test]
+    fn all_shards_of_the_largest_cluster_fit_whatever_their_terms_are() {
+        let even = facts((0..16_384).map(|shard| (ShardId(shard), 7)).collect());
+        let texts = write(&even);
+        assert!(texts.iter().map(|(_, text)| text.len()).sum::<usize>() < 50_000);
+        assert_eq!(read_back(&texts), Some(even));
+        let wild = facts((0..16_384).map(|shard| (ShardId(shard), if shard % 2 == 0 { 0 } else { 1 << 63 })).collect());
+        let texts = write(&wild);
+        assert!(texts.iter().all(|(_, text)| text.len() <= PART_BYTES_MAX));
+        assert_eq!(read_back(&texts), Some(wild));
+    }
+
+    #[test]
+    fn what_makes_no_sense_is_no_member() {
+        let good = write(&facts(vec![(ShardId(5), 1)]));
+        assert!(read_back(&good).is_some());
+        for (name, text) in [
+            ("address", "node-1"),
+            ("address", "node-1:0"),
+            ("address", "a\nb:1"),
+            ("zone", &"z".repeat(101)),
+            ("state", "asleep"),
+            ("plan", "-1"),
+            ("plan", "18446744073709551616"),
+            ("unsettled", "4294967296"),
+            ("weight", "0"),
+            ("weight", "heavy"),
+            ("version", "a\u{1b}[0m"),
+            ("load", "1 2"),
+            ("load", "1 2 3 4"),
+            ("load", "1 -2 3"),
+            ("led.0", "!"),
+            ("led.0", "AwAG"),
+            ("led.0", "AQEC00"),
+            ("led.1", &write_part(0, &[(ShardId(1024), 1)])),
+            ("led.3", &"A".repeat(PART_BYTES_MAX + 1)),
+        ] {
+            let replaced = |(known, before): &(String, String)| {
+                (known.clone(), if known == name { text.to_owned() } else { before.clone() })
+            };
+            let texts: Vec<_> = good.iter().map(replaced).collect();
+            assert_eq!(read_back(&texts), None, "{name} {text}");
+        }
+        for name in ["address", "zone", "state", "plan", "unsettled", "weight", "version", "load"] {
+            let without: Vec<_> = good.iter().filter(|(known, _)| known != name).cloned().collect();
+            assert_eq!(read_back(&without), None, "without {name}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn facts_read_back(shards in prop::collection::btree_map(0_u16..16_384, any::<u64>(), 0..300)) {
+            let facts = facts(shards.into_iter().map(|(shard, term)| (ShardId(shard), term)).collect());
+            prop_assert_eq!(read_back(&write(&facts)), Some(facts));
+        }
+
+        #[test]
+        fn hostile_texts_never_panic_and_never_name_shards_that_there_are_not(
+            texts in prop::collection::vec((0_u16..20, prop::collection::vec(any::<u8>(), 0..200)), 0..20),
+            address in any::<String>(), load in any::<String>(),
+        ) {
+            let mut all = write(&facts(vec![]));
+            all.extend(texts.iter().map(|(part, bytes)| (format!("led.{part}"), STANDARD_NO_PAD.encode(bytes))));
+            let _ = is_address(&address);
+            if let Some(read) = read_back(&all) {
+                prop_assert!(read.led.iter().all(|(shard, _)| shard.0 < 16_384));
+                prop_assert!(read.led.is_sorted_by(|a, b| a.0 < b.0));
+            }
+            all.push(("address".to_owned(), address));
+            all.push(("load".to_owned(), load));
+            let _ = read_back(&all);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The plan: the nodes that hold a replica of each shard, and the owner among them. A plan is a function of the previous plan
+//! and the current members, because a function of the members alone cannot be both even and stable. Everything here is pure and
+//! deterministic. [`Plan::next`] lists the guarantees. `next` places the replicas by the shares that `shares` computes,
+//! `owners` chooses among them, and both pass shards on along the chains that `chain` finds. `system` places the system shard
+//! separately.
+//!
+//! # Size
+//!
+//! As JSON, a plan is a table of members and, for each shard, the indexes of its replicas in that table. With [`MEMBERS_MAX`]
+//! members, 16,384 shards and 5 replicas, the indexes take at most 22 bytes per shard, 361 kB in all, and a member takes 41
+//! bytes and its address. A host name has at most 253 bytes, so the largest plan has 665 kB. The limit for the state of an
+//! entity is 1 MiB.
+
+mod chain;
+mod next;
+mod owners;
+mod shares;
+mod system;
+
+use std::num::NonZeroU32;
+
+use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::report::Member;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use berth_node_shard::SYSTEM_SHARD;
+use berth_node_transport::hex_ids;
+
+/// Limit on the members of a plan.
+pub const MEMBERS_MAX: usize = 1000;
+
+/// A node on which a plan may place replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    pub member: Member,
+    /// Failure domain: nodes of one zone may fail together. A node without a zone is a zone by itself.
+    pub zone: Option<String>,
+    /// Share of the replicas that the node should hold, relative to the other nodes.
+    pub weight: NonZeroU32,
+}
+
+impl From<Member> for Candidate {
+    fn from(member: Member) -> Self {
+        Self { member, zone: None, weight: NonZeroU32::MIN }
+    }
+}
+
+/// Placement of all shards. Epoch 0 means that there is no plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    /// Number of the plan, from 1.
+    pub epoch: u64,
+    /// Wanted number of replicas per shard. With fewer members, each shard has one on every member.
+    pub replicas: u16,
+    /// All candidates for which the plan was made, with or without replicas. Ascending by id.
+    #[serde(with = "hex_ids::members")]
+    #[schemars(with = "Vec<hex_ids::Row>")]
+    members: Vec<Member>,
+    /// The replicas of each shard as indexes of `members`: the owner first, the others ascending.
+    ///
+    /// Invariant: no row is empty, and its indexes are valid and distinct.
+    shards: Vec<Vec<u16>>,
+    /// The replicas of the system shard, in the same form.
+    system: Vec<u16>,
+}
+
+/// Differences between two plans.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// Replicas on nodes that did not have the shard before. They must be copied.
+    pub replicas: usize,
+    /// Shards that another node owned before.
+    pub owners: usize,
+    /// Replicas of the system shard on nodes that did not have it before.
+    pub system: usize,
+}
+
+impl Plan {
+    /// Makes the first plan of a cluster. Without candidates it has no shards.
+    ///
+    /// The system shard starts on all members, and the first one owns it, because its group is founded before there is a plan.
+    /// The next plan reduces it to as many replicas as any other shard.
+    pub fn first(candidates: &[Candidate], shards: u16, replicas: u16) -> Self {
+        let nothing = Self { replicas, shards: vec![Vec::new(); usize::from(shards)], ..Self::default() };
+        let mut first = nothing.next(candidates).unwrap_or(Self { epoch: 1, replicas, ..Self::default() });
+        first.system = (0..first.members.len()).map(|place| place as u16).collect();
+        first
+    }
+
+    /// Makes the plan after this one for a cluster of these candidates. Everything moves away from other nodes. `None` if
+    /// nothing would change, or without candidates. Their order does not matter. Of more than [`MEMBERS_MAX`] candidates,
+    /// current members are preferred, then the lowest ids.
+    ///
+    /// Guarantees, in order of priority:
+    ///
+    /// 1. Every shard has `replicas` replicas on different nodes, or one on every node if there are fewer.
+    /// 2. Its replicas are in as many zones as possible, with as few in one zone as possible: as even over zones as their
+    ///    numbers of nodes allow, within one.
+    /// 3. Every node holds its share of the replicas, rounded down or up. Shares are proportional to weight, but no node holds
+    ///    a shard twice, and no zone holds more or less than guarantee 2 allows. Nodes limited by this split what the limit
+    ///    leaves them by weight, and the other nodes split the rest by weight. So two nodes of equal weight hold equally many,
+    ///    within one, if there are no zones, if all zones have equally many nodes, or if both are in the same zone.
+    /// 4. Every node owns its share of the shards, proportional to weight, rounded down or up. If a zone or a node is limited
+    ///    by 2 or 3, this may be off by one more.
+    /// 5. Few replicas move: those whose nodes are gone, those that their zone may not keep, those above the share of their
+    ///    node, and those that must make way for them. Then, few owners change. Ties go to the highest rendezvous weight
+    ///    (Thaler and Ravishankar 1998), so that any two nodes share about equally many shards, and the shards of a failed node
+    ///    pass to many others.
+    ///
+    /// The system shard is placed separately and counts towards no share. Guarantees 1 and 2 hold for it too. Then few of its
+    /// replicas move, and its owner stays if it is still there. Weights do not matter to it.
+    ///
+    /// The result is stable: it has no next plan for the same candidates.
+    pub fn next(&self, candidates: &[Candidate]) -> Option<Self> {
+        let candidates = self.chosen(candidates);
+        if candidates.is_empty() || self.shards.is_empty() || self.replicas == 0 {
+            return None;
+        }
+        let place = |before: &u16| {
+            let node = self.members.get(usize::from(*before))?.node;
+            candidates.binary_search_by_key(&node, |candidate| candidate.member.node).ok()
+        };
+        let before = |row: &Vec<u16>| next::Before {
+            replicas: row.iter().filter_map(place).collect(),
+            owner: row.first().and_then(place),
+        };
+        let rows_before: Vec<next::Before> = self.shards.iter().map(before).collect();
+        let row = |places: Vec<usize>| -> Vec<u16> { places.into_iter().map(|place| place as u16).collect() };
+        let shards = next::place(&candidates, &rows_before, self.replicas.into()).into_iter().map(row).collect();
+        let system = row(system::place(&candidates, &before(&self.system), self.replicas.into()));
+        let members: Vec<Member> = candidates.into_iter().map(|candidate| candidate.member).collect();
+        let changes = (&members, &shards, &system) != (&self.members, &self.shards, &self.system);
+        changes.then(|| Self { epoch: self.epoch + 1, replicas: self.replicas, members, shards, system })
+    }
+
+    /// Returns the candidates that fit into a plan, ascending by id, each node once.
+    fn chosen(&self, candidates: &[Candidate]) -> Vec<Candidate> {
+        let mut chosen = candidates.to_vec();
+        chosen.sort_unstable_by(|one, other| one.member.cmp(&other.member));
+        chosen.dedup_by_key(|candidate| candidate.member.node);
+        if chosen.len() > MEMBERS_MAX {
+            let is_member = |node: NodeId| self.members.binary_search_by_key(&node, |member| member.node).is_ok();
+            chosen.sort_by_key(|candidate| !is_member(candidate.member.node));
+            chosen.truncate(MEMBERS_MAX);
+            chosen.sort_unstable_by_key(|candidate| candidate.member.node);
+        }
+        chosen
+    }
+
+    /// Counts the differences from the plan `before`.
+    pub fn changes_since(&self, before: &Self) -> Changes {
+        let copied = |shard: ShardId| {
+            let had = |node: NodeId| before.replicas_of(shard).any(|member| member.node == node);
+            self.replicas_of(shard).filter(|member| !had(member.node)).count()
+        };
+        let mut changes = Changes { system: copied(SYSTEM_SHARD), ..Changes::default() };
+        for shard in (0..self.shards()).map(ShardId) {
+            changes.replicas += copied(shard);
+            let owners = [before, self].map(|plan| plan.owner_of(shard).map(|member| member.node));
+            changes.owners += usize::from(owners[0].is_some() && owners[0] != owners[1]);
+        }
+        changes
+    }
+
+    /// True if a plan that was received or stored is well-formed.
+    pub fn is_sound(&self) -> bool {
+        let sound = |row: &Vec<u16>| {
+            let mut places = row.clone();
+            places.sort_unstable();
+            places.dedup();
+            !row.is_empty() && places.len() == row.len() && row.iter().all(|p| usize::from(*p) < self.members.len())
+        };
+        let is_table =
+            self.members.is_sorted_by(|one, other| one.node < other.node) && self.members.len() <= MEMBERS_MAX;
+        self.epoch > 0 && is_table && self.shards.iter().chain([&self.system]).all(sound)
+    }
+
+    /// True if `node` is one of the members.
+    pub fn names(&self, node: NodeId) -> bool {
+        self.members().iter().any(|member| member.node == node)
+    }
+
+    /// A majority of a shard's copies. Leaving nodes stay in the plan while fewer others remain.
+    pub fn majority(&self) -> usize {
+        usize::from(self.replicas) / 2 + 1
+    }
+
+    /// Number of shards, without the system shard.
+    pub fn shards(&self) -> u16 {
+        self.shards.len() as u16
+    }
+
+    /// The members, ascending by id.
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// The nodes that hold `shard`, the owner first. Empty for an unknown shard. [`SYSTEM_SHARD`] is allowed.
+    pub fn replicas_of(&self, shard: ShardId) -> impl Iterator<Item = &Member> {
+        let row = match shard {
+            SYSTEM_SHARD => &self.system,
+            _ => self.shards.get(usize::from(shard.0)).unwrap_or(const { &Vec::new() }),
+        };
+        row.iter().filter_map(|place| self.members.get(usize::from(*place)))
+    }
+
+    /// The nodes that hold the system shard, the owner first.
+    pub fn system_replicas(&self) -> impl Iterator<Item = &Member> {
+        self.replicas_of(SYSTEM_SHARD)
+    }
+
+    /// The planned owner of `shard`.
+    pub fn owner_of(&self, shard: ShardId) -> Option<&Member> {
+        self.replicas_of(shard).next()
+    }
+
+    /// The shards with a replica on `node`, ascending, which puts the system shard last.
+    pub fn hosted_by(&self, node: NodeId) -> Vec<ShardId> {
+        let hosts = |shard: &ShardId| self.replicas_of(*shard).any(|member| member.node == node);
+        (0..self.shards()).map(ShardId).chain([SYSTEM_SHARD]).filter(hosts).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

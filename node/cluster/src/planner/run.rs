@@ -1,0 +1,191 @@
+//! The planner's task. While its node leads the system shard, it regularly checks whether a new plan is due
+//! ([`super::decide`]), computes it, and has the system shard adopt it. Its state lasts for one term; the next leader starts
+//! from the plan in force.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::{NodeId, Term};
+use berth_shared::seam::Seams;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::decide::{Concerns, Decider, Proposal, Seen};
+use crate::membership::Members;
+use crate::plan::{MEMBERS_MAX, Plan};
+use crate::system;
+use berth_node_entity::Registry;
+use berth_node_shard::Shard;
+use berth_node_shard::executor::Mailbox;
+use berth_node_shard::group::Group;
+
+/// Interval between checks.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// Pause after a plan that was not adopted or could not be read.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the nodes with an established control connection.
+pub type Connected = Arc<dyn Fn() -> Vec<NodeId> + Send + Sync>;
+
+/// A planner's dependencies: this node's replica of the system shard, and its view of other nodes.
+pub struct Planner {
+    pub node: NodeId,
+    /// Time a node may be silent before its replicas are replaced.
+    pub replace_after: Duration,
+    pub shard: Arc<Shard>,
+    pub group: Arc<dyn Group>,
+    pub mailbox: Mailbox,
+    /// The kinds of the system shard.
+    pub registry: Arc<Registry>,
+    pub members: watch::Receiver<Arc<Members>>,
+    pub connected: Connected,
+    /// The newest plan known to this node, from any source.
+    pub newest: watch::Receiver<Option<Arc<Plan>>>,
+    pub seams: Seams,
+}
+
+impl Planner {
+    /// Plans whenever this node leads. Ends with the group.
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.follow_terms())
+    }
+
+    async fn follow_terms(self) {
+        let mut leading = self.group.leading();
+        loop {
+            let term = match leading.wait_for(Option::is_some).await {
+                Ok(term) => *term,
+                Err(_) => return,
+            };
+            tokio::select! {
+                biased;
+                _ = leading.wait_for(|now| *now != term) => {}
+                () = self.lead(term) => {}
+            }
+        }
+    }
+
+    /// Plans for one term. Runs until dropped.
+    async fn lead(&self, term: Option<Term>) {
+        tracing::info!(node = %self.node, ?term, "this node is now the planner");
+        let mut decider = Decider::new(self.node, self.replace_after, self.seams.clock.now());
+        let mut in_force = InForce::default();
+        let mut told = Concerns::default();
+        loop {
+            let mut pause = LOOK_INTERVAL;
+            match in_force.look(&self.shard).await {
+                Ok(Some(plan)) if self.is_forgotten(&plan) => {
+                    self.restore(&plan).await;
+                    pause = RETRY_PAUSE;
+                }
+                Ok(Some(plan)) => {
+                    let proposal = self.decide(&mut decider, &plan);
+                    tell(&mut told, decider.concerns());
+                    if let Some(proposal) = proposal
+                        && let Err(error) = self.adopt(&mut decider, plan, proposal).await
+                    {
+                        tracing::warn!("plan not adopted: {error}");
+                        pause = RETRY_PAUSE;
+                    }
+                }
+                // The first plan is made from the founding record.
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::error!("{error}");
+                    pause = RETRY_PAUSE;
+                }
+            }
+            self.seams.spawner.sleep(pause).await;
+        }
+    }
+
+    /// True if members follow a later plan than the system shard knows. This happens if the shard was recovered from a replica
+    /// that lacked it.
+    fn is_forgotten(&self, in_force: &Plan) -> bool {
+        self.newest.borrow().as_ref().is_some_and(|newest| newest.epoch > in_force.epoch)
+    }
+
+    async fn restore(&self, in_force: &Plan) {
+        let Some(newest) = self.newest.borrow().clone() else { return };
+        let (known, epoch) = (in_force.epoch, newest.epoch);
+        // A follower may just have applied a plan before this leader. Then the command is refused.
+        match system::restore(&newest, &self.mailbox, &self.registry, &self.seams).await {
+            Ok(()) => tracing::warn!(known, epoch, "a plan that members follow is in force again"),
+            Err(error) => tracing::debug!(known, epoch, "a plan that members follow is not put in force: {error}"),
+        }
+    }
+
+    fn decide(&self, decider: &mut Decider, plan: &Plan) -> Option<Proposal> {
+        let members = self.members.borrow().clone();
+        let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
+        decider.decide(Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected })
+    }
+
+    /// Computes the plan after `before` for these candidates, and has it adopted if it differs.
+    async fn adopt(&self, decider: &mut Decider, before: Arc<Plan>, proposal: Proposal) -> Result<(), system::Error> {
+        let Proposal { candidates, reason } = proposal;
+        let (of, from) = (before.clone(), candidates.clone());
+        let next = self.seams.spawner.blocking(move || of.next(&from)).await;
+        let Some(next) = next else {
+            decider.placed(before.epoch, candidates);
+            return Ok(());
+        };
+        let reason = reason.to_string();
+        system::adopt(&next, &reason, &self.mailbox, &self.registry, &self.seams).await?;
+        decider.adopted(next.epoch, candidates, self.seams.clock.now());
+        let changes = next.changes_since(&before);
+        tracing::info!(
+            epoch = next.epoch,
+            members = next.members().len(),
+            replicas_to_copy = changes.replicas,
+            owners_to_change = changes.owners,
+            system_replicas_to_copy = changes.system,
+            "the plan changes: {reason}"
+        );
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Planner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Planner").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+/// The plan applied by the local replica. Read again only after the replica has applied more.
+#[derive(Debug, Default)]
+struct InForce {
+    looked_at: Option<u64>,
+    plan: Option<Arc<Plan>>,
+}
+
+impl InForce {
+    async fn look(&mut self, shard: &Shard) -> Result<Option<Arc<Plan>>, system::Error> {
+        let applied = shard.seen().index;
+        if self.looked_at != Some(applied) {
+            self.plan = system::applied_plan(shard).await?.map(Arc::new);
+            self.looked_at = Some(applied);
+        }
+        Ok(self.plan.clone())
+    }
+}
+
+/// Logs new concerns, each once.
+fn tell(told: &mut Concerns, now: &Concerns) {
+    if told == now {
+        return;
+    }
+    if !now.kept.is_empty() && now.kept != told.kept {
+        tracing::warn!(nodes = ?now.kept, "nodes that want to leave must stay: too few would be left without them");
+    }
+    if now.beyond_max > 0 && told.beyond_max == 0 {
+        let left_out = now.beyond_max;
+        tracing::warn!(
+            left_out,
+            "there are more nodes than the {MEMBERS_MAX} that a plan takes; the last are given nothing"
+        );
+    }
+    told.clone_from(now);
+}

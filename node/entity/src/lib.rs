@@ -1,0 +1,264 @@
+//! The programming model: the definition of a kind of entity, how the owner decides its commands, and how every replica folds
+//! its events. Pure: no clock, randomness, disk, network or async. A shard's executor passes in the time and carries out the
+//! decisions.
+//!
+//! Users implement [`Entity`]; the kinds in [`kinds`] are meant to be copied. [`Registry`] checks an implementation and
+//! turns it into an [`erased::Kind`], the type-erased form that shards work with.
+
+mod describe;
+#[doc(hidden)]
+pub mod erased;
+mod event;
+mod json;
+pub mod kinds;
+mod message;
+mod numbers;
+pub mod registry;
+mod retention;
+#[doc(hidden)]
+pub mod timestamp;
+mod variant;
+#[doc(hidden)]
+pub mod violations;
+
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use berth_types::ids::Version;
+
+pub use berth_types::key::EntityKey;
+pub use message::{Due, Message, Outcome};
+pub use registry::{Happened, Registry};
+pub use retention::Retention;
+pub use timestamp::Timestamp;
+
+/// A kind of entity. The owner of an entity calls [`decide`](Self::decide) with its state and a command. The resulting events
+/// are made durable on a majority of replicas, and every replica folds them with [`evolve`](Self::evolve).
+///
+/// `&self` holds what decisions need and the state does not have, such as a price table. It is often empty.
+///
+/// ```
+/// # mod berth_node { pub use berth_node_entity as entity; }
+/// use berth_node::entity::{Context, Decision, Entity, Registry};
+/// use schemars::JsonSchema;
+/// use serde::{Deserialize, Serialize};
+///
+/// struct Lamp;
+///
+/// #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+/// struct State {
+///     lit: bool,
+/// }
+///
+/// #[derive(Deserialize, JsonSchema)]
+/// #[serde(rename_all = "kebab-case", deny_unknown_fields)]
+/// enum Command {
+///     Toggle,
+/// }
+///
+/// #[derive(Serialize, Deserialize, JsonSchema)]
+/// #[serde(rename_all = "kebab-case")]
+/// enum Event {
+///     Toggled { lit: bool },
+/// }
+///
+/// impl Entity for Lamp {
+///     const KIND: &'static str = "lamp";
+///     type State = State;
+///     type Command = Command;
+///     type Event = Event;
+///     type Reply = bool;
+///     type Rejection = std::convert::Infallible;
+///
+///     fn decide(
+///         &self,
+///         state: &State,
+///         command: &Command,
+///         _context: &Context<'_>,
+///     ) -> Result<Decision<Event, bool>, Self::Rejection> {
+///         match command {
+///             Command::Toggle => Ok(Decision::event(Event::Toggled { lit: !state.lit }).reply(!state.lit)),
+///         }
+///     }
+///
+///     fn evolve(state: &mut State, event: &Event) {
+///         match event {
+///             Event::Toggled { lit } => state.lit = *lit,
+///         }
+///     }
+/// }
+///
+/// let registry = Registry::built_in().add(Lamp)?;
+/// assert!(registry.get("lamp").is_some());
+/// # Ok::<(), berth_node::entity::registry::Error>(())
+/// ```
+pub trait Entity: Send + Sync + 'static {
+    /// `[a-z][a-z0-9-]{0,63}`: the first part of an entity's address, `kind/id`.
+    const KIND: &'static str;
+
+    /// True if commands are refused with a number that would change when stored, because it has more digits than a double holds.
+    /// For kinds that store any JSON as `serde_json::Value`; typed fields define their own range.
+    const REFUSES_ALTERED_NUMBERS: bool = false;
+
+    /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
+    /// the state. States that are stored with another version are ignored, and their entities are folded anew from all events.
+    const STATE_VERSION: u32 = 0;
+
+    /// How long events are kept. What is removed can neither be read nor folded anew, so another
+    /// [`STATE_VERSION`](Self::STATE_VERSION) needs [`upcast_state`](Self::upcast_state).
+    const RETENTION: Retention = Retention::Forever;
+
+    /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients are told
+    /// that there is no such command.
+    const INTERNAL: &'static [&'static str] = &[];
+
+    /// The state on which commands are decided, and the result of a read. `default` is the state before the first event. It
+    /// must survive a round trip through JSON, of at most 1 MiB and a depth of [`STORED_DEPTH_MAX`].
+    type State: Default + Clone + Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static;
+
+    /// An enum. A variant's name is the command in the URL, its fields are the JSON body. Both are checked before the owner
+    /// sees them, so types keep out whatever can never be valid. Further limits of the JSON Schema, from attributes such as
+    /// `#[schemars(length(max = 10))]`, are enforced too, at the cost of parsing each body of this command twice. No command
+    /// may be named `events`. Derive with
+    /// `#[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]`.
+    type Command: DeserializeOwned + JsonSchema + Send + Sync + 'static;
+
+    /// An enum. A variant's name is the event's type, its fields are the event's data. Names that start with `berth-` are
+    /// reserved. Events are kept forever: add variants, and fields with `#[serde(default)]`, and convert those that you rename or
+    /// retype with [`upcast`](Self::upcast). Leave `deny_unknown_fields` off, so that older nodes can fold the events of newer ones.
+    type Event: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static;
+
+    /// The reply to a command, besides version and state. It is kept for retries, so it has at most 16 KiB of JSON.
+    type Reply: Serialize + JsonSchema;
+
+    /// A refusal by the entity.
+    type Rejection: Rejection;
+
+    /// Returns the events that a command causes, or why it is refused. Runs on the owner only, perhaps several times for one
+    /// command (a batch that was not committed is decided again), and must have no side effects. Time comes from `context`.
+    fn decide(
+        &self,
+        state: &Self::State,
+        command: &Self::Command,
+        context: &Context<'_>,
+    ) -> Result<Decision<Self::Event, Self::Reply>, Self::Rejection>;
+
+    /// Folds one event into the state. Runs on every replica and again after every restart, so it must depend on its arguments
+    /// only: an event carries all that folding needs, and nothing is decided here.
+    fn evolve(state: &mut Self::State, event: &Self::Event);
+
+    /// When to call the entity if nothing happens before, and with which command. It follows from the state, so there is no timer
+    /// to name, to cancel or to forget: of several times, return the earliest. An entity is called at most ten times a second. A
+    /// call that is refused, or changes nothing, is not repeated before the next event.
+    fn due(state: &Self::State) -> Option<Due<Self::Command>> {
+        let _ = state;
+        None
+    }
+
+    /// True if an entity in this state may be deleted. One that waits for an answer should stay until it has come: it would otherwise
+    /// reach nobody, or a new entity with the same id.
+    fn deletable(state: &Self::State) -> bool {
+        let _ = state;
+        true
+    }
+
+    /// Converts a stored event that [`Event`](Self::Event) does not read, such as one of a type that is no variant, or with other
+    /// fields. `event_type` and `data` are as they are stored. `None` if it cannot be converted.
+    fn upcast(event_type: &str, data: &serde_json::Value) -> Option<Self::Event> {
+        let _ = (event_type, data);
+        None
+    }
+
+    /// Converts a state of another [`STATE_VERSION`](Self::STATE_VERSION) whose events [`RETENTION`](Self::RETENTION) has removed.
+    /// The result must be what [`evolve`](Self::evolve) would make of those events, because replicas remove them at different
+    /// times. With `None` the entity is not served, and nothing of it is lost.
+    fn upcast_state(version: u32, state: &serde_json::Value) -> Option<Self::State> {
+        let _ = (version, state);
+        None
+    }
+}
+
+/// A refusal that a client can act on. `Display` is the text for people.
+pub trait Rejection: fmt::Display {
+    /// A stable code in the form `[a-z][a-z0-9-]{0,63}`, such as `insufficient-funds`.
+    fn code(&self) -> &'static str;
+}
+
+/// For kinds that never refuse.
+impl Rejection for Infallible {
+    fn code(&self) -> &'static str {
+        match *self {}
+    }
+}
+
+/// The result of a command: events in the order in which they happen, messages to other entities, and a reply. Without events the
+/// entity does not change, and can send nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decision<E, R = ()> {
+    events: Vec<E>,
+    messages: Vec<Message>,
+    reply: R,
+}
+
+impl<E> Decision<E> {
+    /// A decision without events.
+    pub fn no_change() -> Self {
+        Self::events([])
+    }
+
+    pub fn event(event: E) -> Self {
+        Self::events([event])
+    }
+
+    pub fn events(events: impl IntoIterator<Item = E>) -> Self {
+        Self { events: events.into_iter().collect(), messages: Vec::new(), reply: () }
+    }
+}
+
+impl<E, R> Decision<E, R> {
+    /// Sets the reply.
+    pub fn reply<T>(self, reply: T) -> Decision<E, T> {
+        Decision { events: self.events, messages: self.messages, reply }
+    }
+
+    /// Sends a message to another entity, together with the events.
+    #[must_use]
+    pub fn send(mut self, message: Message) -> Self {
+        self.messages.push(message);
+        self
+    }
+
+    pub fn messages(&self) -> &[Message] {
+        &self.messages
+    }
+
+    pub fn into_parts(self) -> (Vec<E>, R) {
+        (self.events, self.reply)
+    }
+}
+
+/// The input of a decision besides state and command.
+#[derive(Clone, Copy, Debug)]
+pub struct Context<'a> {
+    /// Time of the events. Strictly increasing within a shard, across all its owners.
+    pub now: Timestamp,
+    pub key: &'a EntityKey,
+    /// Number of events before this command.
+    pub version: Version,
+    /// The authenticated caller; empty if the cluster runs without authentication.
+    pub principal: &'a str,
+}
+
+/// Limit on the nesting of command bodies. It bounds recursion here and in every client.
+pub const DEPTH_MAX: usize = 64;
+
+/// Limit on the nesting of event data and states. It is above that of bodies, which a kind may wrap, and below the depth that
+/// the parser refuses to read back (128).
+pub const STORED_DEPTH_MAX: usize = 100;

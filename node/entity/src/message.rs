@@ -1,0 +1,86 @@
+//! Messages to other entities, and calls that are due later, as a kind writes them. The node delivers them.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Timestamp;
+
+/// A command for another entity. It is committed together with the events of the [`Decision`](super::Decision) that sends it, and
+/// has its effect once, whatever fails in between. Messages between two entities arrive in the order in which they were sent.
+///
+/// ```
+/// # mod berth_node { pub use berth_node_entity as entity; }
+/// use berth_node::entity::Message;
+/// use serde_json::json;
+///
+/// let withdraw = Message::new("account", "alice", "withdraw", json!({ "amountCents": 500 })).answer("withdrawn");
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Message {
+    #[doc(hidden)]
+    pub kind: String,
+    #[doc(hidden)]
+    pub id: String,
+    #[doc(hidden)]
+    pub command: String,
+    #[doc(hidden)]
+    pub body: Value,
+    #[doc(hidden)]
+    pub answer: Option<String>,
+    #[doc(hidden)]
+    pub at: Option<Timestamp>,
+    #[doc(hidden)]
+    pub if_exists: bool,
+}
+
+impl Message {
+    /// A command for the entity `id` of a kind, with the body that a client would send.
+    pub fn new(kind: impl Into<String>, id: impl Into<String>, command: impl Into<String>, body: Value) -> Self {
+        let (kind, id, command) = (kind.into(), id.into(), command.into());
+        Self { kind, id, command, body, answer: None, at: None, if_exists: false }
+    }
+
+    /// Has this command of the sender called with the outcome. The command has one field, `outcome`, an [`Outcome`].
+    #[must_use]
+    pub fn answer(self, command: impl Into<String>) -> Self {
+        Self { answer: Some(command.into()), ..self }
+    }
+
+    /// Runs the command at this time, or as soon as possible if that is over.
+    #[must_use]
+    pub fn at(self, time: Timestamp) -> Self {
+        Self { at: Some(time), ..self }
+    }
+
+    /// Runs the command only if the entity exists. The answer is otherwise a rejection, `not-found`.
+    #[must_use]
+    pub fn if_exists(self) -> Self {
+        Self { if_exists: true, ..self }
+    }
+}
+
+/// Result of a [`Message`], for the entity that asked for an [answer](Message::answer).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Outcome {
+    /// The command was executed. This is its reply.
+    Accepted(Value),
+    /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, or `failed` for a command
+    /// that an operator has dropped.
+    Rejected(String),
+}
+
+/// When an entity is to be called if nothing happens before, and with what. See [`Entity::due`](super::Entity::due).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Due<C> {
+    pub(crate) at: Timestamp,
+    pub(crate) command: C,
+}
+
+impl<C> Due<C> {
+    pub fn at(time: Timestamp, command: C) -> Self {
+        Self { at: time, command }
+    }
+}

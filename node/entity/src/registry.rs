@@ -1,0 +1,170 @@
+//! The kinds of a node, by name. Kinds that break the rules of the programming model are refused at startup.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use berth_types::event::{EventBody, is_tombstone};
+use berth_types::key;
+
+use super::erased::{self, Erased, Kind, contain, read_event};
+use super::kinds::{Account, Cart, Counter, Document, Reminder, Topic, Transfer};
+use super::{Entity, EntityKey, Message, describe};
+
+/// Reasons why a kind is not added.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "the kind '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
+    )]
+    Name(&'static str),
+    #[error("there are two kinds named {0}")]
+    Duplicate(&'static str),
+    #[error("the kind {kind} breaks the rules: {source}")]
+    Types { kind: &'static str, source: describe::Error },
+    #[error("the initial state of kind {0} does not come back from JSON as it went in")]
+    InitialState(&'static str),
+    #[error(transparent)]
+    Kind(#[from] erased::Error),
+}
+
+/// Kinds by name.
+#[derive(Clone, Default)]
+pub struct Registry {
+    kinds: BTreeMap<&'static str, Arc<dyn Kind>>,
+    reactions: BTreeMap<&'static str, Vec<Reaction>>,
+}
+
+/// Reaction of others to an event.
+type Reaction = Arc<dyn Fn(&EventBody, &EntityKey) -> Result<Vec<Message>, erased::Error> + Send + Sync>;
+
+/// An event of an entity, for [`Registry::on`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Happened<'a, E> {
+    Event(&'a E),
+    /// The entity was deleted.
+    Deleted,
+}
+
+impl Registry {
+    /// A registry without kinds.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The kinds `account`, `cart`, `counter` and `document`.
+    pub fn built_in() -> Self {
+        let add_all = || Self::new().add(Account)?.add(Cart)?.add(Counter)?.add(Document);
+        let added: Result<Self, Error> = add_all();
+        added.expect("the built-in kinds follow the rules, as every test of this crate that starts with them shows")
+    }
+
+    /// The kinds of [`Self::built_in`], `topic` and `transfer`.
+    pub fn shipped() -> Self {
+        let added = Self::built_in().add(Topic).and_then(|kinds| kinds.add(Transfer));
+        added.expect("the shipped kinds follow the rules, as every test of the programs shows")
+    }
+
+    /// The kinds of `berth-node` and `berth`: those of [`Self::shipped`], and `reminder`. Not for other programs: a release may add
+    /// a kind here whose name one of theirs has.
+    #[doc(hidden)]
+    pub fn all_examples() -> Self {
+        Self::shipped().add(Reminder).expect("the examples follow the rules, as every test of the programs shows")
+    }
+
+    /// Lets other entities react to what happens to those of a kind. The messages belong to the same commit; if the function
+    /// panics, the command fails. It is called on the owner, with the entity's key.
+    ///
+    /// ```
+    /// # mod berth_node { pub use berth_node_entity as entity; }
+    /// use berth_node::entity::kinds::cart::{Cart, Event};
+    /// use berth_node::entity::{Happened, Message, Registry};
+    /// use serde_json::json;
+    ///
+    /// let kinds = Registry::built_in().on::<Cart>(|happened, _cart| match happened {
+    ///     Happened::Event(Event::CheckedOut { .. }) => vec![Message::new("counter", "checkouts", "add", json!({}))],
+    ///     _ => Vec::new(),
+    /// });
+    /// ```
+    #[must_use]
+    pub fn on<E: Entity>(
+        mut self,
+        react: impl Fn(Happened<'_, E::Event>, &EntityKey) -> Vec<Message> + Send + Sync + 'static,
+    ) -> Self {
+        let reaction = move |event: &EventBody, key: &EntityKey| {
+            if is_tombstone(&event.event_type) {
+                return contain(E::KIND, "reacting", || react(Happened::Deleted, key));
+            }
+            let event = read_event::<E>(event)?;
+            contain(E::KIND, "reacting", || react(Happened::Event(&event), key))
+        };
+        self.reactions.entry(E::KIND).or_default().push(Arc::new(reaction));
+        self
+    }
+
+    /// Messages of all that react to these events.
+    pub fn react(&self, key: &EntityKey, events: &[EventBody]) -> Result<Vec<Message>, erased::Error> {
+        let Some(reactions) = self.reactions.get(key.kind()) else { return Ok(Vec::new()) };
+        let mut messages = Vec::new();
+        for event in events {
+            for reaction in reactions {
+                messages.extend(reaction(event, key)?);
+            }
+        }
+        messages.iter().try_for_each(|message| erased::check_receiver(key.kind(), message))?;
+        Ok(messages)
+    }
+
+    #[expect(clippy::should_implement_trait, reason = "the operator `+` would say less")]
+    pub fn add<E: Entity>(mut self, entity: E) -> Result<Self, Error> {
+        key::check_kind(E::KIND).map_err(|_| Error::Name(E::KIND))?;
+        if self.kinds.contains_key(E::KIND) {
+            return Err(Error::Duplicate(E::KIND));
+        }
+        let kind = contain(E::KIND, "describing itself", || Erased::new(entity))?;
+        let kind = kind.map_err(|source| Error::Types { kind: E::KIND, source })?;
+        check_initial_state(&kind)?;
+        self.kinds.insert(E::KIND, Arc::new(kind));
+        Ok(self)
+    }
+
+    pub fn get(&self, kind: &str) -> Option<&Arc<dyn Kind>> {
+        self.kinds.get(kind)
+    }
+
+    /// All kinds, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<dyn Kind>> {
+        self.kinds.values()
+    }
+
+    /// The descriptions of all kinds as a JSON array, sorted by name.
+    pub fn descriptions(&self) -> Bytes {
+        let mut json = Vec::with_capacity(2 + self.iter().map(|kind| kind.description().len() + 1).sum::<usize>());
+        json.push(b'[');
+        for (place, kind) in self.iter().enumerate() {
+            if place > 0 {
+                json.push(b',');
+            }
+            json.extend_from_slice(kind.description());
+        }
+        json.push(b']');
+        json.into()
+    }
+}
+
+/// Checks that the initial state survives a round trip through JSON. A state that does not would be lost with the first
+/// snapshot, and the initial one shows most such mistakes.
+fn check_initial_state(kind: &dyn Kind) -> Result<(), Error> {
+    let written = kind.state_json(&kind.initial())?;
+    let again = kind.state_json(&kind.state_from_json(&written)?)?;
+    // Compared as values, because the fields of a hash map come in any order.
+    let value = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json).ok();
+    if value(&written) == value(&again) { Ok(()) } else { Err(Error::InitialState(kind.name())) }
+}
+
+impl std::fmt::Debug for Registry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Registry").field(&self.kinds.keys()).finish()
+    }
+}

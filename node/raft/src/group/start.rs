@@ -1,0 +1,165 @@
+//! Starts a group: prepares its files, connects log, machine and network to the consensus library, and configures that.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use openraft::{Raft, SnapshotPolicy, StepDownPolicy};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use berth_shared::ids::ShardId;
+use berth_shared::planted::{self, Bug};
+
+use crate::acknowledged::Acknowledged;
+use crate::campaign::{Campaigner, FirstCandidate};
+use crate::founding::{check, prepare_replica};
+use crate::group::{RaftGroup, Start, Started};
+use crate::inbox::{Heard, Inbox};
+use crate::leadership::Leadership;
+use crate::needed::Needed;
+use crate::network::Network;
+use crate::staleness::BoundSource;
+use crate::voter_logs::VoterLogs;
+use crate::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, Error, HEARTBEAT, RaftOf, Runtime, log, machine, snapshot};
+
+/// A heartbeat to a member is skipped if an append was sent to it this recently and has been acknowledged.
+const HEARTBEAT_SPARED: Duration = Duration::from_millis(50);
+/// A leader that has lost its quorum pauses its heartbeats for this long, and then tries again for as long. Otherwise members
+/// that hear it, but that it does not hear, could not elect another leader.
+const QUORUM_LOSS_PROBE: Duration = Duration::from_millis(1200);
+/// Entries per append. Their bytes are bounded by what the log reads at once.
+const APPEND_ENTRIES_MAX: u64 = 512;
+/// Head start of a new shard's planned owner in the first election.
+const FIRST_OWNER_AHEAD: Duration = Duration::from_secs(3);
+/// Capacity of each of openraft's queues for a group.
+const GROUP_QUEUE_MAX: u64 = 4096;
+
+impl<R: Runtime> RaftGroup<R> {
+    pub(crate) async fn start(start: Start<'_>) -> Result<Started<R>, Error> {
+        let Start { node, shard, journal, peers, seams, snapshot_turns, voters, first_owner } = start;
+        let id = shard.id();
+        let failed = |reason: String| Error::Start { shard: id, reason };
+        check(&shard, &journal).map_err(failed)?;
+        let started_at = seams.clock.now();
+        let (replica, is_new) = prepare_replica(node, &shard, &journal, voters, &*seams.random)
+            .await
+            .map_err(|error| failed(error.to_string()))?;
+        let known = journal.vote(id).map_or(0, |vote| vote.term);
+        let is_blank = journal.log_state(id).last.is_none() && shard.machine().head().applied.is_none();
+        let (blank_sender, blank) = watch::channel(0);
+        let (sole_voter, ended) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
+        let (voter, bound_source) = (Arc::new(AtomicBool::new(false)), BoundSource::new());
+        let log = log::ShardLog::new(id, journal.clone());
+        let drop_guard = ended.clone().drop_guard();
+        let alone = sole_voter.clone();
+        let machine =
+            machine::ShardMachine::new(replica, shard.clone(), blank_sender, alone, voter.clone(), drop_guard)
+                .map_err(|error| failed(error.to_string()))?;
+        let (acknowledged, needed) = (Arc::new(Acknowledged::new()), Needed::default());
+        let network = Network {
+            shard: id,
+            peers: peers.clone(),
+            seams: seams.clone(),
+            snapshot_turns,
+            acknowledged: acknowledged.clone(),
+            voter_logs: Arc::new(VoterLogs::new(id, journal.clone())),
+            bound_source: bound_source.clone(),
+            needed: needed.clone(),
+            runtime: PhantomData,
+        };
+        let config = Arc::new(config(id).validate().map_err(|error| failed(error.to_string()))?);
+        let raft: RaftOf<R> =
+            Raft::new(replica.0, config, network, log, machine).await.map_err(|error| failed(error.to_string()))?;
+        // Rule R2. It applies to a sole voter too: a leader may go on after it has left the voters, and its lease then rests
+        // on the one that is left.
+        let votes_from =
+            if is_new || planted::is(Bug::VoteAfterRestart) { started_at } else { started_at + ELECTION_TIMEOUT_MAX };
+        let beginning = match (is_new, first_owner) {
+            (true, true) => FirstCandidate::Ours,
+            (true, false) => FirstCandidate::AnothersUntil(started_at + FIRST_OWNER_AHEAD),
+            (false, _) => FirstCandidate::Open,
+        };
+        let leadership = Arc::new(Leadership::new(replica, &raft, acknowledged, sole_voter, &seams));
+        bound_source.begin(leadership.clone(), shard.clone(), seams.clock.clone());
+        let stopping = Arc::new(AtomicBool::new(false));
+        leadership.clone().watch(id, &raft, blank, stopping.clone(), &seams);
+        let heard = Arc::new(Heard::default());
+        let (of, heard_by) = (raft.clone(), heard.clone());
+        let snapshots = snapshot::Receiver::new(shard.clone(), raft.clone(), seams.clone());
+        let (vote_floor, seams_of) = (journal.vote_floor(id), seams.clone());
+        let arrivals = Inbox {
+            shard: id,
+            metrics: of.metrics(),
+            raft: of,
+            votes_from,
+            vote_floor,
+            known,
+            is_blank,
+            is_as_started: !is_blank,
+            heard: heard_by,
+            snapshots,
+            seams: seams_of,
+        };
+        let inbox = arrivals.start();
+        let campaigner = Mutex::new(Campaigner::new(votes_from, beginning));
+        let (metrics, machine) = (raft.server_metrics(), shard);
+        let group = Self {
+            shard: id,
+            node,
+            replica,
+            raft,
+            metrics,
+            machine,
+            journal,
+            peers,
+            leadership,
+            needed,
+            heard,
+            voter,
+            vote_floor,
+            campaigner,
+            met: Mutex::new(None),
+            seams,
+            stopping,
+            ended,
+        };
+        let group = Arc::new(group);
+        Ok(Started { group, inbox })
+    }
+}
+
+fn config(shard: ShardId) -> openraft::Config {
+    let millis = |duration: Duration| duration.as_millis() as u64;
+    openraft::Config {
+        cluster_name: format!("shard {shard}"),
+        heartbeat_interval: millis(HEARTBEAT),
+        heartbeat_min_interval: Some(millis(HEARTBEAT_SPARED)),
+        election_timeout_min: millis(ELECTION_TIMEOUT_MIN),
+        // Also the followers' side of the lease.
+        election_timeout_max: millis(ELECTION_TIMEOUT_MAX),
+        quorum_loss_probe_interval: Some(millis(QUORUM_LOSS_PROBE)),
+        // `tick` replaces ticks.
+        enable_tick: false,
+        enable_elect: false,
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(false),
+        // A member whose disk was restored from an old copy lacks entries that it has acknowledged. Its leader must not fail
+        // because of that, and sends them again.
+        allow_log_reversion: Some(true),
+        removed_leader_step_down: StepDownPolicy::Never,
+        max_payload_entries: APPEND_ENTRIES_MAX,
+        // The leader's disk writes entries while they are sent in any case. With this option each entry would be sent alone,
+        // not together with those that wait beside it.
+        broadcast_submitted_on_append: Some(false),
+        // Snapshots are taken when the journal needs room. What is purged then is counted in bytes, because one entry may
+        // have half a megabyte.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        api_channel_size: Some(GROUP_QUEUE_MAX),
+        notification_channel_size: Some(GROUP_QUEUE_MAX),
+        ..openraft::Config::default()
+    }
+}

@@ -1,0 +1,119 @@
+//! Admission of commands to a decision: answers retries of known keys, and refuses what cannot be decided.
+
+use berth_node_storage::record::{KeyOrigin, Status};
+use berth_node_storage::store::OutcomeRow;
+use berth_shared::ids::Term;
+use berth_shared::message::Response;
+use berth_shared::problem::Code;
+
+use super::{Executor, Loaded};
+use crate::SYSTEM_SHARD;
+use crate::executor::command::Command;
+use crate::state::window::refused_age;
+
+/// Limit on attempts that wait for one running request.
+const JOINED_MAX: usize = 64;
+
+impl Executor {
+    /// Answers commands that need no decision: retries of known keys, and refusals. Returns the others.
+    pub(super) fn admit(&mut self, term: Term, command: Command, loaded: &Loaded) -> Option<Command> {
+        let command = self.admit_message(command)?;
+        if command.errand.as_ref().is_some_and(|errand| errand.received.is_some()) {
+            return Some(command);
+        }
+        let request = command.request;
+        let running = command.scopes().find(|scope| self.speculation.running(scope).is_some());
+        if let Some(running) = running.and_then(|scope| self.speculation.running(&scope)) {
+            if running.fingerprint != request.fingerprint {
+                refuse_reused(command);
+            } else if running.request_id == command.request_id && running.joined.len() < JOINED_MAX {
+                running.joined.push(command);
+            } else {
+                command.answer.refuse(Code::InProgress, "another request with this idempotency key is running");
+            }
+            return None;
+        }
+        let now = self.seams.clock.now();
+        if now > command.deadline {
+            refuse_expired(command);
+            return None;
+        }
+        let known = command.scopes().find_map(|scope| self.shard.machine().window.get(&scope));
+        if let Some(id) = known {
+            match loaded.outcomes.iter().find(|row| (row.lane, row.row) == (id.lane, id.row)) {
+                Some(row) => self.replay(term, command, row),
+                // Left unanswered, because the request was executed. The store has every outcome in the window, unless it is
+                // damaged.
+                None if loaded.rows.contains(&id) => {
+                    tracing::error!(?id, "the store has no outcome for an executed command");
+                }
+                // Stored since the outcomes were read; it is read with the next batch.
+                None => self.again.push_back(command),
+            }
+            return None;
+        }
+        // Timers and the like go on when the window is full. Before the cluster version lets them go without a key, they may
+        // exceed its limit by those of two minutes.
+        if request.origin == KeyOrigin::Internal {
+            return Some(command);
+        }
+        let now_micros = self.next_time();
+        if let Some(detail) = refused_age(request.origin, self.time_for_key(&command, now_micros)) {
+            command.answer.refuse(Code::KeyExpired, detail);
+            return None;
+        }
+        // Expired keys are not counted, though the window forgets them only when the next record is applied: a shard's time
+        // stands still while nothing is applied, so a full window would stay full forever.
+        let keys_max = self.config.window_keys_max.saturating_sub(self.speculation.running_len());
+        let is_full = {
+            let window = &self.shard.machine().window;
+            window.len() >= keys_max && window.len_at(now_micros) >= keys_max
+        };
+        // An expired key of this shard makes room for the next one.
+        let is_node_full = self.shard.id() != SYSTEM_SHARD && self.shard.is_full_of_keys() && {
+            let window = &self.shard.machine().window;
+            window.len_at(now_micros) == window.len()
+        };
+        if is_node_full {
+            command.answer.refuse(Code::Overloaded, "the node remembers as many idempotency keys as it may");
+            return None;
+        }
+        if is_full {
+            command.answer.refuse(Code::Overloaded, "the shard remembers as many idempotency keys as it may");
+            return None;
+        }
+        Some(command)
+    }
+
+    fn replay(&self, term: Term, command: Command, row: &OutcomeRow) {
+        if row.fingerprint != command.request.fingerprint {
+            return refuse_reused(command);
+        }
+        if !self.group.holds_lease(term) {
+            return command.answer.send(Response::WrongOwner { owner: None });
+        }
+        let seen = self.shard.seen();
+        let (outcome, version) = (row.outcome.clone(), row.version);
+        if !command.wants_state || outcome.status != Status::Accepted {
+            return command.answer.outcome(&outcome, version, None, true, seen);
+        }
+        // Outcomes are stored without the state. It is folded again, which may take a while.
+        let shard = self.shard.clone();
+        self.seams.spawner.spawn(async move {
+            match shard.state_at(&command.key, version).await {
+                Ok(Some(state)) => command.answer.outcome(&outcome, version, Some(&state), true, seen),
+                // Its events were removed since, or this program cannot read them. The outcome holds all the same.
+                Ok(None) => command.answer.outcome(&outcome, version, None, true, seen),
+                Err(error) => tracing::error!(%error, "cannot read the store"),
+            }
+        });
+    }
+}
+
+pub(super) fn refuse_expired(command: Command) {
+    command.answer.refuse(Code::Unavailable, "the request's deadline passed before it was decided");
+}
+
+fn refuse_reused(command: Command) {
+    command.answer.refuse(Code::KeyReused, "this idempotency key was used for another request");
+}

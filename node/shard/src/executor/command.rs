@@ -1,0 +1,159 @@
+//! A command in a shard's mailbox, and the channel for its answer.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use berth_node_entity::erased::{self, Kind};
+use berth_node_storage::record::{AgendaChange, Outcome, Received, RequestKey, Scope, Status};
+use berth_shared::ids::{RequestId, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::message::{Executed, Precondition, ReadPosition, Refusal, Response};
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::Traceparent;
+
+use crate::messaging::agenda::Envelope;
+
+/// A decoded command. It is kept until it is answered, because it may have to be decided again.
+pub struct Command {
+    pub key: EntityKey,
+    pub kind: Arc<dyn Kind>,
+    pub action: Action,
+    pub precondition: Precondition,
+    pub principal: String,
+    pub request: RequestKey,
+    /// The scope of the same idempotency key in its other spelling, if it may have been sent before.
+    pub other_scope: Option<Scope>,
+    pub request_id: RequestId,
+    pub attempt: u32,
+    pub wants_state: bool,
+    /// Nobody waits for the answer after this time.
+    pub deadline: BootInstant,
+    pub answer: Answer,
+    /// Set for a command that comes from an agenda.
+    pub errand: Option<Box<Errand>>,
+}
+
+/// The origin of a command that comes from an agenda: a message, or a timer.
+#[derive(Debug, Default)]
+pub struct Errand {
+    /// `None` for a timer.
+    pub envelope: Option<Envelope>,
+    /// Set if the message comes from another shard just now.
+    pub received: Option<Received>,
+    /// The row of this shard's agenda that the command settles.
+    pub settles: Option<Bytes>,
+    /// The record must be later than this, in microseconds since 1970.
+    pub after_micros: u64,
+}
+
+impl Command {
+    /// The scopes under which the command's key may be known.
+    pub fn scopes(&self) -> impl Iterator<Item = Scope> + use<> {
+        [Some(self.request.scope), self.other_scope].into_iter().flatten()
+    }
+}
+
+/// The operation that a command requests.
+#[derive(Debug)]
+pub enum Action {
+    /// One of the kind's own commands.
+    Run(erased::Command),
+    /// Writes a tombstone, unless the entity is deleted already.
+    Delete,
+    /// Writes a tombstone, and removes all events before it.
+    Erase,
+    /// Advances the shard's time past this one, in microseconds since 1970, so that no later event can have it or an earlier
+    /// one. The entity does not change.
+    PassTime(u64),
+    /// Runs the command for which the entity is due.
+    Wake,
+    /// Changes the agenda only.
+    Agenda(Vec<AgendaChange>),
+    /// Gives a message up that was set aside. Its sender learns that it has failed.
+    Discard,
+}
+
+/// The channel for a command's answer. If it is dropped unsent, the caller learns that the outcome is unknown.
+pub struct Answer {
+    send: Box<dyn FnOnce(Response<'_>) + Send>,
+    /// The command's span, if it is exported.
+    trace: Option<Traceparent>,
+}
+
+impl Answer {
+    pub fn new(send: impl FnOnce(Response<'_>) + Send + 'static) -> Self {
+        Self { send: Box::new(send), trace: None }
+    }
+
+    /// Attaches the command's span.
+    pub fn traced(self, trace: Option<Traceparent>) -> Self {
+        Self { trace, ..self }
+    }
+
+    pub fn trace(&self) -> Option<Traceparent> {
+        self.trace
+    }
+
+    pub fn send(self, response: Response<'_>) {
+        (self.send)(response);
+    }
+
+    /// Refuses a command before any decision: it was not applied.
+    pub fn refuse(self, code: Code, detail: &str) {
+        self.send(Response::Refused(Refusal {
+            code,
+            detail,
+            reason: None,
+            current_version: None,
+            replayed: false,
+            seen: None,
+            violations: Vec::new(),
+        }));
+    }
+
+    /// Sends the decided outcome. `version` is the entity's version after the decision.
+    pub fn outcome(
+        self,
+        outcome: &Outcome,
+        version: Version,
+        state: Option<&[u8]>,
+        replayed: bool,
+        seen: ReadPosition,
+    ) {
+        let code = match outcome.status {
+            Status::Accepted => {
+                let reply = &outcome.reply;
+                return self.send(Response::Executed(Executed { version, reply, state, replayed, seen }));
+            }
+            Status::Rejected => Code::Rejected,
+            Status::VersionMismatch => Code::VersionMismatch,
+            Status::TooLarge => Code::TooLarge,
+            Status::NotFound => Code::NotFound,
+        };
+        let reason = std::str::from_utf8(&outcome.reason).ok().filter(|reason| !reason.is_empty());
+        self.send(Response::Refused(Refusal {
+            code,
+            detail: std::str::from_utf8(&outcome.reply).unwrap_or_default(),
+            reason,
+            current_version: (outcome.status == Status::VersionMismatch).then_some(version),
+            replayed,
+            seen: Some(seen),
+            violations: Vec::new(),
+        }));
+    }
+}
+
+impl fmt::Debug for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Answer")
+    }
+}
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Command").field("key", &self.key).field("attempt", &self.attempt).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,156 @@
+//! Decides one command, and adds its record to the batch that is being filled. A command may be decided again, so its action
+//! must stay usable.
+
+use berth_shared::ids::{Term, Version};
+use berth_shared::problem::Code;
+use bytes::Bytes;
+
+use super::{Draft, Executor, Loaded};
+use crate::executor::command::{Action, Command};
+use crate::executor::decide::{Verdict, View, decide};
+use crate::executor::in_flight::Decided;
+use crate::executor::speculation::BatchNumber;
+use crate::messaging::agenda::{Envelope, erasure};
+use crate::state::machine::After;
+use berth_node_entity::{Message, erased};
+use berth_node_storage::record::{Agenda, AgendaChange, KeyOrigin, Record, metadata};
+
+/// The decision of an entity, with all that its record needs.
+struct Decision {
+    verdict: Verdict,
+    base_version: Version,
+    time_micros: u64,
+    agenda: Option<Box<Agenda>>,
+}
+
+/// The fate of a command that gets no decision of its entity.
+pub(super) enum Undecided {
+    /// Only these rows of the agenda change.
+    Rows(Vec<AgendaChange>),
+    /// The entity cannot handle it now. A message is parked, a timer is put off, and a client is refused.
+    Failed(Code, &'static str),
+    Refused(Code, &'static str),
+    /// The entity was passivated since it was loaded, and is read again with the next batch.
+    Passivated,
+}
+
+impl Executor {
+    pub(super) fn decide_one(
+        &mut self,
+        term: Term,
+        batch: BatchNumber,
+        command: Command,
+        loaded: &Loaded,
+        draft: &mut Draft,
+    ) {
+        let Some(mut command) = self.admit(term, command, loaded) else { return };
+        match self.decision(&mut command, loaded) {
+            Ok(decision) => self.record(term, batch, command, decision, draft),
+            Err(Undecided::Rows(rows)) => self.change_agenda(batch, command, rows, draft),
+            Err(Undecided::Failed(code, detail)) => match self.set_aside(&command) {
+                Some(rows) => self.change_agenda(batch, command, rows, draft),
+                None => command.answer.refuse(code, detail),
+            },
+            Err(Undecided::Refused(code, detail)) => command.answer.refuse(code, detail),
+            Err(Undecided::Passivated) => self.again.push_back(command),
+        }
+    }
+
+    fn decision(&mut self, command: &mut Command, loaded: &Loaded) -> Result<Decision, Undecided> {
+        self.check_unsettled(command, loaded)?;
+        if self.is_for_erased(command, loaded) {
+            command.action = Action::Discard;
+        }
+        match &command.action {
+            Action::Agenda(rows) => return Err(Undecided::Rows(rows.clone())),
+            Action::Discard => return Err(Undecided::Rows(Vec::new())),
+            _ => self.check_order(command)?,
+        }
+        let view = self.view(&command.key, loaded).ok_or(Undecided::Passivated)?;
+        let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
+        let time_micros = self.next_time();
+        command.check_time(time_micros)?;
+        if command.is_timer() {
+            self.wake(&view, command, time_micros)?;
+        }
+        if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
+            return Err(Undecided::Refused(Code::InvalidRequest, "the time is not in the past of the entity's shard"));
+        }
+        let decided = decide(&view, command, time_micros).and_then(|mut verdict| {
+            let reactions = self.shard.registry().react(&command.key, &verdict.events)?;
+            check_size(command, &reactions)?;
+            verdict.messages.extend(reactions);
+            Ok(verdict)
+        });
+        let verdict = decided.map_err(|error| {
+            tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
+            Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
+        })?;
+        let version = view.version + verdict.events.len() as Version;
+        self.charge_chain(command, verdict.messages.len());
+        let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
+        let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
+        if matches!(command.action, Action::Erase) && !verdict.events.is_empty() && self.may_hold_messages(loaded) {
+            agenda.get_or_insert_default().rows.push(erasure(time_micros, &command.key));
+        }
+        if let Some(agenda) = &agenda {
+            self.check_room(command, &agenda.rows)?;
+        }
+        Ok(Decision { verdict, base_version: view.version, time_micros, agenda })
+    }
+
+    fn record(&mut self, term: Term, batch: BatchNumber, command: Command, decision: Decision, draft: &mut Draft) {
+        let Decision { verdict, base_version, time_micros, agenda } = decision;
+        let Verdict { outcome, events, state, deleted, json, .. } = verdict;
+        let (version, changed) = (base_version + events.len() as Version, !events.is_empty());
+        let stored = changed
+            || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
+            || matches!(command.action, Action::PassTime(_))
+            || command.attempt > 1
+            || agenda.is_some();
+        if !stored {
+            return self.answer_without_record(term, Decided { command, outcome, version, json });
+        }
+        let next = View { version, deleted, state: state.clone(), json: Some(json.clone()) };
+        self.speculation.record(batch, &command, changed.then_some(next));
+        if let Some(agenda) = &agenda {
+            self.note_rows(batch, &agenda.rows, draft);
+        }
+        let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
+        draft.bytes += outcome.reply.len() + events.iter().map(|event| event.data.len()).sum::<usize>();
+        draft.state_bytes += if changed { json.len() } else { 0 };
+        draft.after.push(changed.then(|| After { state, json: json.clone() }));
+        draft.records.push(Record {
+            key: command.key.clone(),
+            request: command.request,
+            base_version,
+            time_micros,
+            outcome: outcome.clone(),
+            events,
+            metadata,
+            agenda,
+        });
+        draft.decided.push(Decided { command, outcome, version, json });
+    }
+}
+
+/// Reactions have the same limits as a kind's own messages, so that a record stays small enough to replicate.
+fn check_size(command: &Command, reactions: &[Message]) -> Result<(), erased::Error> {
+    let bytes: usize = reactions.iter().map(|message| message.body.to_string().len()).sum();
+    if reactions.len() <= erased::MESSAGES_MAX && bytes <= erased::EVENT_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("reactions send {} messages of {bytes} bytes; the limits are 1,024 and 1 MiB", reactions.len());
+    Err(erased::Error::Message { kind: command.key.kind().to_owned(), message })
+}
+
+fn metadata_of(command: &Command) -> Bytes {
+    let cause = command.envelope().map(Envelope::id).unwrap_or_default();
+    let traceparent = command.trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
+    metadata::encode(&metadata::Fields {
+        principal: command.principal.as_str().into(),
+        cause: cause.into(),
+        traceparent: traceparent.into(),
+    })
+}

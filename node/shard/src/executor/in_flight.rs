@@ -1,0 +1,117 @@
+//! A proposed batch: answers its commands when the group reports the outcome, and notifies the executor.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use berth_node_storage::record::Outcome;
+use berth_shared::ids::Version;
+use berth_shared::message::ReadPosition;
+
+use crate::executor::command::Command;
+use crate::executor::speculation::BatchNumber;
+use crate::group::Proposed;
+use crate::state::machine::{Applied, Verdict};
+
+/// A command and its decision, which must not be shown before it is applied.
+#[derive(Debug)]
+pub struct Decided {
+    pub command: Command,
+    pub outcome: Outcome,
+    pub version: Version,
+    pub json: Bytes,
+}
+
+/// The result of a batch.
+#[derive(Debug)]
+pub struct Finished {
+    pub batch: BatchNumber,
+    /// Set if every record was applied.
+    pub applied: Option<Applied>,
+    /// Commands whose records were dropped or not appended, to be decided again.
+    pub again: Vec<Command>,
+}
+
+/// Answers the commands of a batch once its result is known, and notifies the executor in any case.
+#[derive(Debug)]
+pub struct InFlight {
+    batch: BatchNumber,
+    decided: Abandon,
+    /// Taken when the executor is notified.
+    sender: Option<mpsc::UnboundedSender<Finished>>,
+}
+
+/// Abandons the answers of a batch: its callers learn that the outcome is unknown. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Abandon(Arc<Mutex<Vec<Decided>>>);
+
+impl InFlight {
+    pub fn new(batch: BatchNumber, decided: Vec<Decided>, sender: mpsc::UnboundedSender<Finished>) -> Self {
+        Self { batch, decided: Abandon(Arc::new(Mutex::new(decided))), sender: Some(sender) }
+    }
+
+    pub fn abandon(&self) -> Abandon {
+        self.decided.clone()
+    }
+
+    pub fn finish(mut self, result: Proposed) {
+        let decided = self.decided.take();
+        match result {
+            Proposed::NotLeader => {
+                self.tell(None, decided.into_iter().map(|decided| decided.command).collect());
+            }
+            Proposed::Applied(applied) => {
+                let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
+                let (mut done, mut again) = (Vec::with_capacity(decided.len()), Vec::new());
+                for (decided, verdict) in decided.into_iter().zip(&applied.verdicts) {
+                    match verdict {
+                        Verdict::Applied => done.push(decided),
+                        Verdict::WrongTerm | Verdict::KnownKey | Verdict::WrongBase | Verdict::OutOfOrder => {
+                            again.push(decided.command);
+                        }
+                    }
+                }
+                // The executor learns of it first. Otherwise a caller who repeats an answered request would be told that it is
+                // still running.
+                let is_whole = applied.verdicts.iter().all(|verdict| *verdict == Verdict::Applied);
+                self.tell(is_whole.then_some(applied), again);
+                done.into_iter().for_each(|decided| decided.answer(seen));
+            }
+        }
+    }
+
+    fn tell(&mut self, applied: Option<Applied>, again: Vec<Command>) {
+        if let Some(sender) = self.sender.take() {
+            // The executor is gone only when the node is stopping.
+            let _ = sender.send(Finished { batch: self.batch, applied, again });
+        }
+    }
+}
+
+impl Drop for InFlight {
+    /// A batch that was not finished has an unknown result. Dropping its answers tells the gateways so.
+    fn drop(&mut self) {
+        drop(self.decided.take());
+        self.tell(None, Vec::new());
+    }
+}
+
+impl Abandon {
+    /// Drops the answers unsent. The records may still be applied.
+    pub fn abandon(&self) {
+        drop(self.take());
+    }
+
+    fn take(&self) -> Vec<Decided> {
+        std::mem::take(&mut *self.0.lock())
+    }
+}
+
+impl Decided {
+    pub fn answer(self, seen: ReadPosition) {
+        let state = self.command.wants_state.then_some(&self.json[..]);
+        self.command.answer.outcome(&self.outcome, self.version, state, false, seen);
+    }
+}

@@ -1,0 +1,87 @@
+//! Reads from the store what a round of decisions needs, so that deciding itself never waits.
+
+use std::collections::BTreeSet;
+
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use super::Executor;
+use crate::executor::command::Action;
+use crate::executor::decide::View;
+use crate::messaging::agenda::Rows;
+use crate::state::entities::Resident;
+use crate::state::window::RowId;
+use berth_node_storage::store::{self, OutcomeRow, StoredEvent};
+
+impl Executor {
+    /// Returns the entity on which the next decision must be based; `None` if it is not in memory.
+    pub(super) fn view(&self, key: &EntityKey, loaded: &Loaded) -> Option<Result<View, &'static str>> {
+        if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::DropBaseVersionCheck)) {
+            return Some(Ok(view.clone()));
+        }
+        let resident = self.shard.resident(key).or_else(|| loaded.entities.get(key).cloned())?;
+        let Some(state) = resident.state else {
+            return Some(Err("this node cannot read the entity's history"));
+        };
+        Some(Ok(View { version: resident.version, deleted: resident.deleted, state, json: resident.json }))
+    }
+
+    /// Reads from the store what the next `count` commands need and memory does not have.
+    pub(super) async fn load(&mut self, count: usize) -> Result<Loaded, store::Error> {
+        let mut keys: Vec<EntityKey> = Vec::new();
+        let mut rows: Vec<RowId> = Vec::new();
+        {
+            let machine = self.shard.machine();
+            for command in self.again.iter().take(count) {
+                rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
+                let key = &command.key;
+                if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
+                    keys.push(key.clone());
+                }
+            }
+        }
+        let settled = self.again.iter().take(count).filter_map(|command| command.settles().cloned());
+        let settled: Vec<Bytes> = settled.collect();
+        let erases = self.again.iter().take(count).any(|command| matches!(command.action, Action::Erase));
+        let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
+        if keys.is_empty() && rows.is_empty() && settled.is_empty() {
+            return Ok(Loaded { has_due, ..Loaded::default() });
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        let entities = self.shard.load(keys).await?;
+        let outcomes = if rows.is_empty() { Vec::new() } else { self.shard.outcomes(rows.clone()).await? };
+        let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
+        let erased = self.load_erasures(count).await?;
+        Ok(Loaded { entities, rows, outcomes, agenda, has_due, erased })
+    }
+
+    async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
+        let waited = self.again.iter().take(count).filter(|command| command.has_waited());
+        let receivers: BTreeSet<EntityKey> = waited.map(|command| command.key.clone()).collect();
+        let mut erased = HashMap::new();
+        for key in receivers {
+            let first = self.shard.events_within(&key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
+            erased.extend(first.filter(StoredEvent::is_erasure).map(|first| (key, first.time_micros)));
+        }
+        Ok(erased)
+    }
+}
+
+/// Data read from the store for one round of decisions. Entities are as new as the machine's at the time of the read, and
+/// cannot have changed since: only this task proposes, and speculation has the changes in flight.
+#[derive(Default)]
+pub(super) struct Loaded {
+    entities: HashMap<EntityKey, Resident>,
+    /// The requested outcomes; `outcomes` has those that were found.
+    pub(super) rows: Vec<RowId>,
+    pub(super) outcomes: Vec<OutcomeRow>,
+    /// The rows of the agenda that commands settle, as far as they exist.
+    pub(super) agenda: HashMap<Bytes, Bytes>,
+    /// True if the due lane has rows. Read for erasures only.
+    pub(super) has_due: bool,
+    /// When the receivers of parked and postponed messages were erased, if they were.
+    pub(super) erased: HashMap<EntityKey, u64>,
+}

@@ -1,0 +1,406 @@
+//! The executor of a shard: one task that decides its commands in order, ahead of what is durable, and proposes the decisions
+//! in batches. It answers a command only after the machine has applied everything that the answer rests on.
+//!
+//! It enforces these rules. W1: one task per shard proposes, in the order of decisions, fenced by its term. W2: any refusal,
+//! drop or change of leadership voids everything decided ahead. W3: it decides only in a term whose blank entry is applied. W4:
+//! an outcome without events waits for every record it was decided on, and for a confirmed leadership.
+
+mod admission;
+pub mod command;
+pub mod decide;
+mod deciding;
+mod errands;
+pub mod in_flight;
+mod loading;
+pub mod pause;
+pub mod speculation;
+mod timing;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use berth_node_storage::record::{Batch, KeyOrigin, Record};
+use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::ids::Term;
+use berth_shared::message::{ReadPosition, Response};
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Role, Tracing};
+
+use crate::Shard;
+use crate::executor::command::Command;
+use crate::executor::in_flight::{Abandon, Decided, Finished, InFlight};
+use crate::executor::pause::{Pause, Pausing};
+use crate::executor::speculation::{BatchNumber, Speculation};
+use crate::group::{Group, Proposed};
+use crate::metrics::Batches;
+use crate::state::machine::{After, Applied};
+use crate::state::time::{ShardTime, SharedTrust, Trust};
+use admission::refuse_expired;
+use loading::Loaded;
+
+/// Limit on records per batch; more wait for the next one.
+const BATCH_RECORDS_MAX: usize = 256;
+/// A batch is closed once its events and replies exceed this.
+const BATCH_BYTES_MAX: usize = 512 * 1024;
+/// A batch is closed once its states, which are kept until it is applied, exceed this.
+const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Limit on outcomes that wait for batches in flight. At the limit no more commands are decided.
+const WAITING_MAX: usize = 4096;
+/// Time without commands after which an owner looks for expired keys.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which an owner that must not decide checks its lease and refuses expired commands.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Limit on commands that wait for a shard; more are refused as overloaded.
+    pub mailbox_max: usize,
+    /// Limit on batches that are proposed and not yet applied, per shard.
+    pub batches_in_flight_max: usize,
+    /// Limit on remembered idempotency keys per shard. More are refused as overloaded; none is forgotten early.
+    pub window_keys_max: usize,
+    /// Number of shards in the cluster.
+    pub shards: u16,
+    /// Decides which formats batches may have.
+    pub version: Committed,
+    /// Decides whether the shard's time may jump to the node's clock.
+    pub clock_trust: Arc<SharedTrust>,
+}
+
+impl Config {
+    /// The configuration of a shard outside a cluster, as in tests: all formats are on, and the clock is trusted.
+    pub fn standalone(mailbox_max: usize, window_keys_max: usize) -> Self {
+        let (version, clock_trust) =
+            (Committed::new(ClusterVersion::NEWEST), Arc::new(SharedTrust::new(Trust::Checked)));
+        Self { mailbox_max, batches_in_flight_max: 4, window_keys_max, shards: 1, version, clock_trust }
+    }
+}
+
+/// The queue of commands to an executor.
+pub type Mailbox = mpsc::Sender<Command>;
+
+/// A running executor. It ends when the last mailbox is dropped, or its group ends.
+#[derive(Clone, Debug)]
+pub struct Handle {
+    pub mailbox: Mailbox,
+    /// Messages and timers have a queue of their own, so that busy clients do not keep them out.
+    pub errands: Mailbox,
+    pub pause: Pause,
+}
+
+pub struct Executor {
+    config: Config,
+    shard: Arc<Shard>,
+    group: Arc<dyn Group>,
+    batches: Batches,
+    seams: Seams,
+    leading: watch::Receiver<Option<Term>>,
+    mailbox: mpsc::Receiver<Command>,
+    errands: mpsc::Receiver<Command>,
+    pausing: Pausing,
+    /// Bounded by the batches in flight.
+    finished: mpsc::UnboundedReceiver<Finished>,
+    finished_sender: mpsc::UnboundedSender<Finished>,
+    term: Option<Term>,
+    speculation: Speculation,
+    /// Set while decisions wait for the batches in flight to settle, after one of them was not applied in full.
+    settling: bool,
+    /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
+    /// waited, and one mailbox.
+    again: VecDeque<Command>,
+    /// Outcomes without events that rest on a batch in flight, in the order of decisions.
+    waiting: VecDeque<Waiting>,
+    /// The unsent answers of each batch in flight, abandoned when leadership changes.
+    in_flight: VecDeque<(BatchNumber, Abandon)>,
+    last_batch: BatchNumber,
+    time: ShardTime,
+}
+
+struct Waiting {
+    rests_on: BatchNumber,
+    decided: Decided,
+}
+
+/// The batch that is being filled.
+#[derive(Default)]
+struct Draft {
+    records: Vec<Record>,
+    after: Vec<Option<After>>,
+    decided: Vec<Decided>,
+    bytes: usize,
+    state_bytes: usize,
+}
+
+impl Executor {
+    pub fn start(config: Config, shard: Arc<Shard>, group: Arc<dyn Group>, batches: Batches, seams: Seams) -> Handle {
+        let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
+        let (errands_sender, errands) = mpsc::channel(config.mailbox_max);
+        let (pause, pausing) = pause::channel();
+        let (finished_sender, finished) = mpsc::unbounded_channel();
+        let executor = Self {
+            config,
+            shard,
+            leading: group.leading(),
+            group,
+            batches,
+            seams: seams.clone(),
+            mailbox,
+            errands,
+            pausing,
+            finished,
+            finished_sender,
+            term: None,
+            speculation: Speculation::default(),
+            settling: false,
+            again: VecDeque::new(),
+            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            last_batch: BatchNumber::default(),
+            time: ShardTime::new(seams.clock.now(), 0),
+        };
+        seams.spawner.spawn(executor.run());
+        Handle { mailbox: mailbox_sender, errands: errands_sender, pause }
+    }
+
+    async fn run(mut self) {
+        let (mut received, spawner) = (Vec::with_capacity(BATCH_RECORDS_MAX), self.seams.spawner);
+        self.leadership_changed();
+        loop {
+            let has_settled = self.speculation.in_flight_len() == 0 && self.waiting.is_empty();
+            let is_paused = self.pausing.is_paused(has_settled);
+            let may_decide = self.term.is_none()
+                || (!is_paused
+                    && !self.settling
+                    && self.waiting.len() < WAITING_MAX
+                    && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
+            let decides_again = may_decide && !self.again.is_empty();
+            // Biased, so that commands to be decided again never delay the news on which their decision must rest.
+            tokio::select! {
+                biased;
+                changed = self.leading.changed() => {
+                    if changed.is_err() { return }
+                    self.leadership_changed();
+                }
+                Some(finished) = self.finished.recv() => self.batch_finished(finished),
+                () = self.pausing.changed() => {}
+                () = std::future::ready(()), if decides_again => self.decide_next().await,
+                count = self.mailbox.recv_many(&mut received, BATCH_RECORDS_MAX), if may_decide => {
+                    if count == 0 { return }
+                    // Decided in the next round, after the news that came before these commands: one of them may repeat a
+                    // request that was answered meanwhile.
+                    self.again.extend(received.drain(..));
+                    self.take_errands();
+                }
+                Some(command) = self.errands.recv(), if may_decide => {
+                    self.again.push_back(command);
+                    self.take_errands();
+                }
+                () = spawner.sleep(SWEEP_INTERVAL), if !may_decide => self.sweep_queue(),
+                () = spawner.sleep(IDLE_INTERVAL), if may_decide => self.let_time_pass().await,
+            }
+        }
+    }
+
+    fn take_errands(&mut self) {
+        let waiting = std::iter::from_fn(|| self.errands.try_recv().ok());
+        self.again.extend(waiting.take(BATCH_RECORDS_MAX / 2));
+    }
+
+    /// Starts a new term without speculation. Everything of earlier terms is settled by then, because this node leads only once
+    /// it has applied its own blank entry.
+    ///
+    /// The answers in flight are abandoned at once: the group may keep its callbacks for as long as a partition lasts, while
+    /// the gateways could already learn the outcome from the next owner.
+    fn leadership_changed(&mut self) {
+        self.term = *self.leading.borrow_and_update();
+        self.time = ShardTime::new(self.seams.clock.now(), self.shard.time_micros());
+        if !planted::is(Bug::DecideOnLeftovers) {
+            self.discard_speculation();
+        }
+        self.in_flight.drain(..).for_each(|(_, answers)| answers.abandon());
+        // Joined attempts wrote nothing themselves, and their gateway remembers that an earlier attempt is unsettled.
+        let joined = if self.term.is_some() { self.speculation.settle_all() } else { self.speculation.part_joined() };
+        self.again.extend(joined);
+        if self.term.is_some() {
+            self.settling = false;
+        }
+    }
+
+    /// Voids everything decided ahead (rule W2). Outcomes that rested on it are decided again.
+    fn discard_speculation(&mut self) {
+        self.speculation.discard_views();
+        self.shard.machine().discard_expected();
+        self.again.extend(self.waiting.drain(..).map(|waiting| waiting.decided.command));
+    }
+
+    fn batch_finished(&mut self, finished: Finished) {
+        let Finished { batch, applied, again } = finished;
+        if planted::is(Bug::DecideOnLeftovers) && !self.in_flight.iter().any(|(number, _)| *number == batch) {
+            return;
+        }
+        if planted::is(Bug::DecideOnLeftovers) && !again.is_empty() {
+            // Otherwise it would be decided on the same state again, forever.
+            self.discard_speculation();
+        }
+        self.in_flight.retain(|(number, _)| *number != batch);
+        let joined = self.speculation.finished(batch);
+        self.again.extend(again);
+        self.again.extend(joined);
+        match applied {
+            Some(applied) => self.release(batch, &applied),
+            None => {
+                self.discard_speculation();
+                self.settling = true;
+            }
+        }
+        if self.speculation.in_flight_len() == 0 {
+            self.settling = false;
+        }
+    }
+
+    /// Answers the outcomes that rested on `batch`, if this node holds the lease; otherwise they are decided again.
+    fn release(&mut self, batch: BatchNumber, applied: &Applied) {
+        let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
+        let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
+        while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.rests_on <= batch) {
+            if leads {
+                waiting.decided.answer(seen);
+            } else {
+                self.again.push_back(waiting.decided.command);
+            }
+        }
+    }
+
+    /// Refuses waiting commands while the owner must not decide. Without a lease it refuses all of them: waiting for a batch that
+    /// cannot be applied would leave callers in doubt about commands that were never looked at. With a lease it refuses only
+    /// expired ones, so that they do not keep others out of the queue.
+    fn sweep_queue(&mut self) {
+        self.take_errands();
+        let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
+        // However often this runs, it takes no more than one mailbox into `again`.
+        while (!leads || self.again.len() < self.config.mailbox_max)
+            && let Ok(command) = self.mailbox.try_recv()
+        {
+            self.again.push_back(command);
+        }
+        if !leads {
+            return self.refuse_undecided();
+        }
+        let now = self.seams.clock.now();
+        for command in std::mem::take(&mut self.again) {
+            if now > command.deadline {
+                refuse_expired(command);
+            } else {
+                self.again.push_back(command);
+            }
+        }
+    }
+
+    fn refuse_undecided(&mut self) {
+        self.again.drain(..).for_each(|command| command.answer.send(Response::WrongOwner { owner: None }));
+    }
+
+    async fn decide_next(&mut self) {
+        let Some(term) = self.term.filter(|term| self.group.holds_lease(*term)) else {
+            return self.refuse_undecided();
+        };
+        let count = self.again.len().min(BATCH_RECORDS_MAX);
+        let loaded = match self.load(count).await {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
+                let refused = self.again.drain(..count);
+                return refused
+                    .for_each(|command| command.answer.refuse(Code::Unavailable, "the node cannot read its store"));
+            }
+        };
+        if *self.leading.borrow() != Some(term) {
+            // Leadership changed while entities were read.
+            return self.leadership_changed();
+        }
+        if !self.read_clock() {
+            let detail = "the node waits for another node to confirm its clock";
+            return self.again.drain(..count).for_each(|command| command.answer.refuse(Code::Unavailable, detail));
+        }
+        let batch = BatchNumber(self.last_batch.0 + 1);
+        let mut draft = Draft::default();
+        for _ in 0..count {
+            if draft.bytes > BATCH_BYTES_MAX || draft.state_bytes > BATCH_STATE_BYTES_MAX {
+                break;
+            }
+            let Some(command) = self.again.pop_front() else { break };
+            self.decide_one(term, batch, command, &loaded, &mut draft);
+        }
+        if !draft.records.is_empty() {
+            self.last_batch = batch;
+            self.propose(term, batch, draft).await;
+        } else if self.is_record_overdue() {
+            // Commands that write nothing keep the shard from being idle.
+            self.let_time_pass().await;
+        }
+    }
+
+    fn answer_without_record(&mut self, term: Term, decided: Decided) {
+        match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
+            Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
+            None if self.group.holds_lease(term) => {
+                let seen = self.shard.seen();
+                decided.answer(seen);
+            }
+            None => decided.command.answer.send(Response::WrongOwner { owner: None }),
+        }
+    }
+
+    async fn propose(&mut self, term: Term, number: BatchNumber, mut draft: Draft) {
+        if planted::is(Bug::AcknowledgeBeforeCommit) {
+            let seen = self.shard.seen();
+            draft.decided.drain(..).for_each(|decided| decided.answer(seen));
+        }
+        self.batches.records.record(draft.records.len() as f64);
+        // The first traced command of a batch shows the commit in its trace.
+        let traced = draft.decided.iter().find_map(|decided| decided.command.answer.trace());
+        let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
+        let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
+        let batch = Arc::new(batch);
+        self.shard.machine().expect(batch.clone(), draft.after);
+        self.speculation.proposed(number);
+        let sender = self.finished_sender.clone();
+        let in_flight = InFlight::new(number, draft.decided, sender);
+        self.in_flight.push_back((number, in_flight.abandon()));
+        let (commit_seconds, clock) = (self.batches.commit_seconds.clone(), self.seams.clock.clone());
+        let proposed_at = clock.now();
+        let done = move |result| {
+            drop(commit);
+            if matches!(result, Proposed::Applied(_)) {
+                commit_seconds.record(clock.now().since(proposed_at).as_secs_f64());
+            }
+            in_flight.finish(result);
+        };
+        self.group.propose(term, batch, Box::new(done)).await;
+    }
+
+    /// Encodes records in the newest format that the cluster has committed.
+    fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
+        if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
+            let has_keys = self.speculation.in_flight_len() > 0 || !self.shard.machine().window.is_empty();
+            return Batch::after_gap(term, self.time.gap().filter(|_| has_keys), records);
+        }
+        for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
+            // Such a key is kept for the shortest time.
+            record.request.origin = KeyOrigin::Gateway { created_micros: 0 };
+        }
+        Batch::new(term, records)
+    }
+}
+
+impl fmt::Debug for Executor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Executor").field("shard", &self.shard.id()).field("term", &self.term).finish_non_exhaustive()
+    }
+}

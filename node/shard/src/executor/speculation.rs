@@ -1,0 +1,160 @@
+//! Decisions of the owner that are not applied yet: entities ahead of the machine, running idempotency keys, and batches in
+//! flight. Pure; owned by the executor's task.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use berth_node_storage::record::{AgendaChange, Fingerprint, MessageNumber, Received, Scope};
+use berth_shared::ids::{RequestId, ShardId};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+
+use crate::executor::command::Command;
+use crate::executor::decide::View;
+use crate::messaging::agenda::{self, Agenda};
+
+/// Number of a batch, counted from 1 over the life of the executor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct BatchNumber(pub u64);
+
+#[derive(Debug, Default)]
+pub struct Speculation {
+    /// Entities as they will be once everything in flight is applied, each with the last batch that changes it.
+    ahead: HashMap<EntityKey, (BatchNumber, View)>,
+    /// Bounded by batches in flight × records per batch.
+    running: HashMap<Scope, Running>,
+    in_flight: VecDeque<BatchNumber>,
+    /// The last message of each shard that is decided and not applied yet.
+    received: HashMap<ShardId, (BatchNumber, MessageNumber)>,
+    /// Parked and due rows of the agenda that are changed in flight: the last batch that does so, and whether they exist then.
+    rows: BTreeMap<Bytes, (BatchNumber, bool)>,
+    /// Keys of each batch in flight, to be released together.
+    keys: HashMap<BatchNumber, Vec<(Scope, EntityKey)>>,
+}
+
+/// A request whose record is proposed and not yet applied.
+#[derive(Debug)]
+pub struct Running {
+    pub fingerprint: Fingerprint,
+    pub request_id: RequestId,
+    /// Later attempts of the same request, which are answered after it. Bounded per request.
+    pub joined: Vec<Command>,
+}
+
+impl Speculation {
+    pub fn view(&self, key: &EntityKey) -> Option<&View> {
+        self.ahead.get(key).map(|(_, view)| view)
+    }
+
+    /// The batch on which an outcome decided on this entity rests.
+    pub fn rests_on(&self, key: &EntityKey) -> Option<BatchNumber> {
+        self.ahead.get(key).map(|(batch, _)| *batch)
+    }
+
+    pub fn running(&mut self, scope: &Scope) -> Option<&mut Running> {
+        self.running.get_mut(scope)
+    }
+
+    pub fn running_len(&self) -> usize {
+        self.running.len()
+    }
+
+    pub fn in_flight_len(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// The last message of `from` that is decided ahead.
+    pub fn received(&self, from: ShardId) -> Option<MessageNumber> {
+        self.received.get(&from).map(|(_, number)| *number)
+    }
+
+    /// Notes that `batch` changes these rows of the agenda.
+    pub fn change_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange]) {
+        let own = rows.iter().filter(|change| agenda::read_sent(&change.key).is_none());
+        self.rows.extend(own.map(|change| (change.key.clone(), (batch, change.row.is_some()))));
+    }
+
+    /// The time of the entity's last erasure in flight.
+    pub fn erased_micros(&self, entity: &EntityKey) -> Option<u64> {
+        // Theirs is the last lane.
+        let mut erasures = self.rows.keys().rev().map_while(|key| agenda::read_erasure(key));
+        erasures.find(|(erased, _)| erased == entity).map(|(_, micros)| micros)
+    }
+
+    pub fn changes_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// Whether a row exists once everything in flight is applied; `None` if nothing in flight changes it.
+    pub fn has_row(&self, key: &[u8]) -> Option<bool> {
+        self.rows.get(key).map(|(_, exists)| *exists)
+    }
+
+    /// The first key of a parked message that begins with `prefix`, once everything in flight is applied.
+    pub fn first_parked(&self, applied: &Agenda, prefix: &[u8]) -> Option<Bytes> {
+        let kept = applied.parked_under(prefix).find(|key| self.has_row(key) != Some(false));
+        let ahead = self.rows.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let added = ahead.take_while(|(key, _)| key.starts_with(prefix)).find(|(_, (_, exists))| *exists);
+        kept.into_iter().chain(added.map(|(key, _)| key)).min().cloned()
+    }
+
+    /// Records a decision in `batch`: later decisions see `view`, and later attempts see the key as running.
+    pub fn record(&mut self, batch: BatchNumber, command: &Command, view: Option<View>) {
+        if let Some(view) = view {
+            self.ahead.insert(command.key.clone(), (batch, view));
+        }
+        if let Some(Received { from, number, .. }) = command.errand.as_ref().and_then(|errand| errand.received) {
+            self.received.insert(from, (batch, number));
+        }
+        let request = &command.request;
+        let running = Running { fingerprint: request.fingerprint, request_id: command.request_id, joined: Vec::new() };
+        self.running.insert(request.scope, running);
+        self.keys.entry(batch).or_default().push((request.scope, command.key.clone()));
+    }
+
+    pub fn proposed(&mut self, batch: BatchNumber) {
+        self.in_flight.push_back(batch);
+    }
+
+    /// Removes a batch that has ended, with a known result or not. Returns the attempts that had joined its requests.
+    pub fn finished(&mut self, batch: BatchNumber) -> Vec<Command> {
+        self.in_flight.retain(|b| *b != batch);
+        self.received.retain(|_, (last, _)| *last != batch);
+        self.rows.retain(|_, (last, _)| *last != batch);
+        let mut joined = Vec::new();
+        for (scope, key) in self.keys.remove(&batch).unwrap_or_default() {
+            if let Some(running) = self.running.remove(&scope) {
+                joined.extend(running.joined);
+            }
+            if self.ahead.get(&key).is_some_and(|(last, _)| *last == batch) {
+                self.ahead.remove(&key);
+            }
+        }
+        joined
+    }
+
+    /// Voids everything decided ahead (rule W2). Running keys and rows stay, because their records may still be applied.
+    pub fn discard_views(&mut self) {
+        self.ahead.clear();
+        self.received.clear();
+    }
+
+    /// Removes and returns the joined attempts. The requests that they had joined keep running.
+    pub fn part_joined(&mut self) -> Vec<Command> {
+        self.running.values_mut().flat_map(|running| running.joined.drain(..)).collect()
+    }
+
+    /// Called once everything proposed in earlier terms is applied or truncated. Returns the joined attempts.
+    pub fn settle_all(&mut self) -> Vec<Command> {
+        if !planted::is(Bug::DecideOnLeftovers) {
+            self.discard_views();
+        }
+        self.in_flight.clear();
+        self.keys.clear();
+        self.rows.clear();
+        self.running.drain().flat_map(|(_, running)| running.joined).collect()
+    }
+}

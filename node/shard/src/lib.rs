@@ -1,0 +1,414 @@
+//! One shard on one node: its state machine, its entities in memory, and its reads of the store. The executor decides on it,
+//! the consensus group applies to it, readers read it. It knows neither sockets nor the consensus library.
+
+pub mod executor;
+pub mod group;
+pub mod maintenance;
+pub mod messaging;
+pub mod metrics;
+pub mod reads;
+pub mod state;
+pub mod table;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use berth_node_entity::Registry;
+use berth_node_storage::record::{AgendaChange, Batch, MEMORY_LANE_MAX};
+use berth_node_storage::store::{self, Changes, OutcomeRow, SnapshotReader, Staging, Store};
+use berth_shared::ids::{LogId, ShardId, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::message::ReadPosition;
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::Seams;
+use messaging::agenda;
+use reads::waiting::Waiting;
+use state::entities::{LoadTicket, Resident};
+use state::machine::{Applied, Machine};
+use state::refold::{self, Read};
+use state::residency::Residency;
+use state::window::{RowId, Window};
+
+/// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
+pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
+
+/// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
+const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;
+
+/// A shard, shared by all its users on this node. None of its locks is held across an await.
+#[derive(Debug)]
+pub struct Shard {
+    id: ShardId,
+    registry: Arc<Registry>,
+    store: Store,
+    seams: Seams,
+    machine: Mutex<Machine>,
+    residency: Arc<Residency>,
+    /// Requests that wait until more is applied.
+    waiting: Arc<Waiting>,
+    /// The memory that was last reported to [`Residency`].
+    reported_bytes: AtomicUsize,
+    /// The same for idempotency keys.
+    reported_keys: AtomicUsize,
+    /// When the least recently used resident was last used; `u64::MAX` without residents.
+    oldest_use: AtomicU64,
+    /// True if the disks of its nodes are too full for commands.
+    lacks_room: AtomicBool,
+    /// See [`refold`].
+    outdated_kinds: Mutex<BTreeSet<String>>,
+    refolding: tokio::sync::Mutex<()>,
+    /// Notified when something is sent, or due.
+    agenda_changed: Notify,
+}
+
+impl Shard {
+    /// Opens the shard as the store has it. Blocks while it reads the index of the idempotency window.
+    pub fn open(
+        id: ShardId,
+        registry: Arc<Registry>,
+        store: Store,
+        residency: Arc<Residency>,
+        seams: Seams,
+    ) -> Result<Arc<Self>, store::Error> {
+        let mut rows = Vec::new();
+        store.outcomes(id, &mut |row| rows.push(row))?;
+        let head = store.shard_head(id).unwrap_or_default();
+        let mut agenda = agenda::Agenda::default();
+        for lane in 1..=MEMORY_LANE_MAX {
+            let mut after = Bytes::new();
+            loop {
+                let page = store.agenda_within(id, &[lane], &after, usize::MAX, AGENDA_PAGE_BYTES_MAX)?;
+                let Some((last, _)) = page.last() else { break };
+                after = last.clone();
+                for (key, row) in page {
+                    agenda.apply(&AgendaChange { key, row: Some(row) });
+                }
+            }
+        }
+        let machine = Machine::new(id, registry.clone(), head, rows.into_iter().collect(), agenda);
+        let shard = Arc::new(Self {
+            id,
+            registry,
+            store,
+            seams,
+            machine: Mutex::new(machine),
+            residency: residency.clone(),
+            waiting: Arc::default(),
+            reported_bytes: AtomicUsize::new(0),
+            reported_keys: AtomicUsize::new(0),
+            oldest_use: AtomicU64::new(u64::MAX),
+            lacks_room: AtomicBool::new(false),
+            outdated_kinds: Mutex::default(),
+            refolding: tokio::sync::Mutex::default(),
+            agenda_changed: Notify::new(),
+        });
+        residency.register(&shard);
+        shard.report(&shard.machine());
+        Ok(shard)
+    }
+
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.registry
+    }
+
+    /// Locks the machine. Hold the lock only briefly, and never across an await.
+    pub fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.machine.lock()
+    }
+
+    /// The part of the shard's history that a read made now includes.
+    pub fn seen(&self) -> ReadPosition {
+        let machine = self.machine();
+        let head = machine.head();
+        ReadPosition { incarnation: head.incarnation, index: head.applied.map_or(0, |applied| applied.index) }
+    }
+
+    /// The shard's time. Every record still to be applied has a later one.
+    pub fn time_micros(&self) -> u64 {
+        self.machine().head().shard_time_micros
+    }
+
+    /// Requests that wait until more is applied.
+    pub fn waiting(&self) -> &Arc<Waiting> {
+        &self.waiting
+    }
+
+    /// True if the node remembers as many idempotency keys as it may.
+    pub fn is_full_of_keys(&self) -> bool {
+        self.residency.is_full_of_keys()
+    }
+
+    /// True if the disks of the shard's nodes are too full for commands.
+    pub fn lacks_room(&self) -> bool {
+        self.lacks_room.load(Ordering::Relaxed)
+    }
+
+    pub fn set_lacks_room(&self, lacks_room: bool) {
+        self.lacks_room.store(lacks_room, Ordering::Relaxed);
+    }
+
+    fn seams(&self) -> &Seams {
+        &self.seams
+    }
+
+    /// Returns the entity if it is in memory.
+    pub fn resident(&self, key: &EntityKey) -> Option<Resident> {
+        let mut machine = self.machine();
+        let resident = machine.entities.touch(key, self.residency.tick())?.clone();
+        self.report(&machine);
+        Some(resident)
+    }
+
+    /// Caches the JSON of an entity's state.
+    pub fn keep_json(&self, key: &EntityKey, version: Version, json: &Bytes) {
+        {
+            let mut machine = self.machine();
+            machine.entities.keep_json(key, version, json);
+            self.report(&machine);
+        }
+        self.residency.enforce();
+    }
+
+    /// Loads entities into memory, and returns their current state. Cancel-safe.
+    pub async fn load(&self, keys: Vec<EntityKey>) -> Result<HashMap<EntityKey, Resident>, store::Error> {
+        let mut loaded = HashMap::with_capacity(keys.len());
+        let mut missing = keys;
+        // Held while states are folded anew: others that want them find them in the store afterwards.
+        let mut refolding = None;
+        while !missing.is_empty() {
+            let announced = Announced::new(self, missing);
+            let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
+            let (store, registry, id, wanted) = (self.store.clone(), self.registry.clone(), self.id, keys.clone());
+            let read = self.blocking(move || refold::read(&store, &registry, id, &wanted)).await?;
+            if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
+                drop(announced);
+                refolding = Some(self.refolding.lock().await);
+                self.store.room().await?;
+                missing = keys;
+                continue;
+            }
+            let (mut residents, mut renewed) = (Vec::with_capacity(read.len()), Vec::new());
+            for (key, read) in keys.iter().zip(read) {
+                residents.push(match read {
+                    Read::Current(resident) => resident,
+                    Read::Outdated { version, deleted } => {
+                        renewed.push(key.clone());
+                        self.refold(key, version, deleted).await?
+                    }
+                });
+            }
+            let loads = announced.into_loads();
+            let mut machine = self.machine();
+            let mut overtaken = Vec::new();
+            for ((key, ticket), resident) in loads.into_iter().zip(residents) {
+                if machine.entities.finish_load(&key, ticket, Some(resident.clone()), self.residency.tick()) {
+                    let newest = machine.entities.peek(&key).cloned().unwrap_or(resident);
+                    loaded.insert(key, newest);
+                } else if let Some(newest) = machine.entities.peek(&key) {
+                    loaded.insert(key.clone(), newest.clone());
+                } else {
+                    overtaken.push(key);
+                }
+            }
+            if let Some(changes) = machine.take_due_snapshots(renewed, self.residency.tick())
+                && let Err(error) = self.store.write_now(changes)
+            {
+                // While a snapshot is installed, which replaces these states. The loaded entities are right all the same.
+                tracing::debug!(shard = %self.id, %error, "states that were folded anew are not stored");
+            }
+            self.report(&machine);
+            drop(machine);
+            missing = overtaken;
+        }
+        self.residency.enforce();
+        Ok(loaded)
+    }
+
+    /// Reads stored outcomes. Those that have expired meanwhile are left out.
+    pub async fn outcomes(&self, rows: Vec<RowId>) -> Result<Vec<OutcomeRow>, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let read = self.blocking(move || {
+            let outcomes = rows.iter().filter_map(|row| store.outcome(id, row.lane, row.row).transpose());
+            outcomes.collect()
+        });
+        read.await
+    }
+
+    /// Applies a batch. Afterwards its changes are readable, and queued in the store.
+    pub async fn apply(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
+        self.store.room().await.map_err(io::Error::other)?;
+        // Only this task applies, so a loaded entity stays current even if it is passivated again meanwhile. A resident entity
+        // may be passivated during a load, and is then loaded in the next turn. There are few turns, because loaded entities
+        // are kept here.
+        let mut loaded = HashMap::new();
+        let applied = loop {
+            let missing = {
+                let mut machine = self.machine();
+                let mut missing = machine.missing(batch);
+                missing.retain(|key| !loaded.contains_key(key));
+                if missing.is_empty() {
+                    for (key, resident) in loaded {
+                        if machine.entities.peek(&key).is_none() {
+                            machine.entities.put(key, resident, self.residency.tick());
+                        }
+                    }
+                    let (applied, changes) = machine.apply(log_id, batch, self.residency.tick());
+                    self.hand_over(changes)?;
+                    self.report(&machine);
+                    break applied;
+                }
+                missing
+            };
+            loaded.extend(self.load(missing).await.map_err(io::Error::other)?);
+        };
+        self.residency.enforce();
+        if batch.records().iter().any(|record| record.agenda.is_some()) {
+            self.agenda_changed.notify_waiters();
+        }
+        if batch.incarnation().is_some() {
+            self.waiting.wake_all();
+        } else {
+            let changed = batch.records().iter().filter(|record| !record.events.is_empty());
+            self.waiting.applied(log_id.index, changed.map(|record| &record.key));
+        }
+        Ok(applied)
+    }
+
+    pub async fn apply_blank(&self, log_id: LogId) -> io::Result<()> {
+        self.store.room().await.map_err(io::Error::other)?;
+        {
+            let mut machine = self.machine();
+            let changes = machine.apply_blank(log_id);
+            self.hand_over(changes)?;
+        }
+        self.waiting.applied(log_id.index, std::iter::empty());
+        Ok(())
+    }
+
+    pub async fn apply_membership(&self, log_id: LogId, membership: Bytes) -> io::Result<()> {
+        self.store.room().await.map_err(io::Error::other)?;
+        {
+            let mut machine = self.machine();
+            let changes = machine.apply_membership(log_id, membership);
+            self.hand_over(changes)?;
+        }
+        self.waiting.applied(log_id.index, std::iter::empty());
+        Ok(())
+    }
+
+    /// Reads a snapshot of the shard from the store, to be sent to another replica.
+    pub async fn snapshot(&self) -> Result<SnapshotReader, store::Error> {
+        self.store.snapshot(self.id).await
+    }
+
+    /// Starts receiving a snapshot from another replica; see [`Self::install`].
+    pub async fn stage(&self) -> Result<Staging, store::Error> {
+        self.store.stage(self.id).await
+    }
+
+    /// Replaces all data of the shard by a snapshot that was received completely. Nothing changes until the store has it on
+    /// disk. Then store, head, window and residents change at one moment, and running loads are repeated, so that nobody sees a
+    /// mixture. Nothing may be applied until this has returned.
+    pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
+        let states = staging.states().clone();
+        let mut installed = staging.commit().await?;
+        let mut window: Window = installed.take_outcomes().into_iter().collect();
+        if planted::is(Bug::ForgetKeysInSnapshots) {
+            window = Window::default();
+        }
+        {
+            let mut machine = self.machine();
+            let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
+            if planted::is(Bug::ForgetAgendaInSnapshots) {
+                agenda = agenda::Agenda::default();
+            }
+            machine.reset(installed.publish(), window, agenda);
+            self.agenda_changed.notify_waiters();
+            self.report(&machine);
+        }
+        self.note_installed(&states);
+        self.waiting.wake_all();
+        Ok(())
+    }
+
+    /// Makes everything applied durable in the store.
+    pub async fn checkpoint(&self) -> io::Result<()> {
+        self.store.checkpoint_shard(self.id).await.map_err(io::Error::other)
+    }
+
+    /// Runs a read of the store on a thread that may block.
+    async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
+        self.residency.read(self.seams.spawner, read).await
+    }
+
+    /// Queues changes in the store. Called under the machine's lock, so that an entity can be passivated only once the store
+    /// can return it.
+    fn hand_over(&self, changes: Changes) -> io::Result<()> {
+        self.store.write_now(changes).map_err(io::Error::other)
+    }
+
+    /// Reports this shard's memory to the node's budget.
+    fn report(&self, machine: &Machine) {
+        let bytes = machine.entities.bytes();
+        let before = self.reported_bytes.swap(bytes, Ordering::Relaxed);
+        self.residency.changed(before, bytes);
+        let keys = machine.window.len();
+        self.residency.keys_changed(self.reported_keys.swap(keys, Ordering::Relaxed), keys);
+        self.oldest_use.store(machine.entities.oldest_use().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+}
+
+/// Loads that are registered and not finished. Dropping this cancels them.
+struct Announced<'a> {
+    shard: &'a Shard,
+    loads: Vec<(EntityKey, LoadTicket)>,
+}
+
+impl<'a> Announced<'a> {
+    fn new(shard: &'a Shard, keys: Vec<EntityKey>) -> Self {
+        let mut machine = shard.machine();
+        let announce = |key: EntityKey| {
+            let ticket = machine.entities.begin_load(&key);
+            (key, ticket)
+        };
+        let loads = keys.into_iter().map(announce).collect();
+        drop(machine);
+        Self { shard, loads }
+    }
+
+    fn into_loads(mut self) -> Vec<(EntityKey, LoadTicket)> {
+        std::mem::take(&mut self.loads)
+    }
+}
+
+impl Drop for Announced<'_> {
+    fn drop(&mut self) {
+        // Loads that were taken out are finished by the caller, who may hold the machine's lock.
+        if self.loads.is_empty() {
+            return;
+        }
+        let mut machine = self.shard.machine();
+        for (key, ticket) in self.loads.drain(..) {
+            machine.entities.finish_load(&key, ticket, None, 0);
+        }
+    }
+}
+
+impl Drop for Shard {
+    /// Returns the shard's memory to the node's budget.
+    fn drop(&mut self) {
+        self.residency.changed(*self.reported_bytes.get_mut(), 0);
+        self.residency.keys_changed(*self.reported_keys.get_mut(), 0);
+    }
+}

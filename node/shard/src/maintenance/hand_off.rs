@@ -1,0 +1,77 @@
+//! Hands a shard over to another of its replicas, with only a short pause for clients: accepted commands are answered here, and
+//! new ones wait. A hand-off does not start if it is bound to fail, its preparation has little time, and after any failure
+//! decisions continue here.
+
+use std::time::Duration;
+
+use berth_shared::ids::{NodeId, Term};
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::{BootInstant, Seams};
+
+use crate::executor::pause::Pause;
+use crate::group::{Group, Observed};
+
+/// A replica that has been silent for longer is not offered leadership. Heartbeats come four times as often.
+const ANSWERED_MAX: Duration = Duration::from_millis(400);
+/// Limit on the entries that the target may lack. They are sent while decisions are paused.
+const BEHIND_MAX: u64 = 256;
+/// Limit on the pause of decisions before leadership is offered.
+const PREPARATION_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("this node does not own the shard, or not any more")]
+    NotOwner,
+    #[error("node {0} is no voter of the group")]
+    NotVoter(NodeId),
+    #[error("node {0} was not heard of lately")]
+    Silent(NodeId),
+    #[error("node {0} lacks too many entries")]
+    Behind(NodeId),
+    #[error("what was decided was not applied within {PREPARATION_MAX:?}")]
+    NotSettled,
+    #[error("node {0} did not answer in time that it has everything")]
+    NotReached(NodeId),
+    #[error("node {0} did not take the leadership that it was offered")]
+    NotTaken(NodeId),
+}
+
+/// Makes `to` the owner of the shard that this node owns. Once `to` is known to lead, returns how long decisions were paused.
+/// Ends by itself within some two seconds. Callers should not drop it, because only this call takes back an offer.
+pub async fn hand_off(group: &dyn Group, pause: &Pause, to: NodeId, seams: &Seams) -> Result<Duration, Error> {
+    let observed = group.observe().ok_or(Error::NotOwner)?;
+    check(&observed, to, seams.clock.now())?;
+    let term = observed.term;
+    let begun = seams.clock.now();
+    let left = || PREPARATION_MAX.saturating_sub(seams.clock.now().since(begun));
+    let paused = seams.spawner.timeout(left(), pause.begin()).await.ok_or(Error::NotSettled)?;
+    let paused = paused.ok_or(Error::NotOwner)?;
+    match seams.spawner.timeout(left(), group.reach(term, to)).await {
+        _ if planted::is(Bug::SkipCatchUp) => {}
+        Some(true) => {}
+        Some(false) if group.term() != Some(term) => return Err(Error::NotOwner),
+        Some(false) | None => return Err(Error::NotReached(to)),
+    }
+    let taken = group.transfer(to).await;
+    let pause = seams.clock.now().since(begun);
+    drop(paused);
+    if taken && leads(group, to, term) { Ok(pause) } else { Err(Error::NotTaken(to)) }
+}
+
+fn leads(group: &dyn Group, node: NodeId, after: Term) -> bool {
+    let status = group.status();
+    status.leader == Some(node) && status.term > after
+}
+
+/// Checks that the offer is likely to be accepted.
+fn check(observed: &Observed, to: NodeId, now: BootInstant) -> Result<(), Error> {
+    let follower = observed.followers.get(&to).filter(|_| observed.is_voter(to)).ok_or(Error::NotVoter(to))?;
+    if follower.answered.is_none_or(|answered| now.since(answered) > ANSWERED_MAX) {
+        return Err(Error::Silent(to));
+    }
+    match observed.behind(to).unwrap_or(u64::MAX) {
+        _ if planted::is(Bug::SkipCatchUp) => Ok(()),
+        0..=BEHIND_MAX => Ok(()),
+        _ => Err(Error::Behind(to)),
+    }
+}

@@ -1,0 +1,56 @@
+//! Preloads entities before a hand-off. The owner names the most recently used ones, and the next owner loads them into memory.
+//! Recently written ones are there already, because every replica applies them.
+
+use berth_node_storage::store;
+use berth_shared::key::EntityKey;
+
+use crate::Shard;
+
+/// Entities loaded per read of the store. They may exceed the node's budget for a moment.
+const WARMED_AT_ONCE: usize = 16;
+/// Warming may fill one part in this many of the node's memory budget; more would evict entities of other shards.
+const WARMED_SHARE: usize = 8;
+
+impl Shard {
+    /// The most recently used entities in memory, newest first. Costs O(`count`).
+    pub fn busiest(&self, count: usize) -> Vec<EntityKey> {
+        self.machine().entities.busiest(count)
+    }
+
+    /// Loads `keys`, which [`Self::busiest`] of another replica returned, and marks them as used in that order. Stops once they
+    /// take an eighth of the node's budget. Returns how many of them are in memory. Commands, reads and applying continue
+    /// meanwhile.
+    pub async fn warm(&self, keys: &[EntityKey]) -> Result<usize, store::Error> {
+        let bytes_max = self.residency.bytes_max() / WARMED_SHARE;
+        let (mut warmed, mut bytes) = (0, 0);
+        for keys in keys.chunks(WARMED_AT_ONCE) {
+            if bytes >= bytes_max {
+                break;
+            }
+            let mut missing = keys.to_vec();
+            {
+                let machine = self.machine();
+                missing.retain(|key| machine.entities.peek(key).is_none());
+            }
+            if !missing.is_empty() {
+                self.load(missing).await?;
+            }
+            let machine = self.machine();
+            let more = keys.iter().map(|key| machine.entities.bytes_of(key)).sum::<usize>();
+            if more == 0 {
+                // The budget has passivated them again at once.
+                break;
+            }
+            bytes += more;
+            warmed += keys.len();
+        }
+        {
+            let mut machine = self.machine();
+            for key in keys[..warmed].iter().rev() {
+                machine.entities.touch(key, self.residency.tick());
+            }
+            self.report(&machine);
+        }
+        Ok(warmed)
+    }
+}

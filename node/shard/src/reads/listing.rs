@@ -1,0 +1,122 @@
+//! Lists the entities of a kind in the shards that this node owns, by id. A request is processed in bounded reads of the store,
+//! on threads that may block.
+
+mod merge;
+
+use berth_node_storage::store::{self, Span};
+use berth_shared::ids::{ShardId, Term};
+use berth_shared::message::ReadPosition;
+use berth_shared::seam::BootInstant;
+
+use crate::reads::reader::Reader;
+
+pub use merge::{Entry, Merge};
+
+/// Rows per slice. Other reads get their turn between slices.
+const SLICE_ROWS: usize = 2048;
+/// Shards per read of the store.
+const SHARDS_AT_ONCE: usize = 128;
+/// Limits on the rows of one shard per read.
+const STRETCH_ROWS_MAX: usize = 256;
+const STRETCH_ROWS_MIN: usize = 4;
+/// Limit on the rows read per request, besides some for each of its shards. Deleted entities have rows too.
+const ROWS_MAX: usize = 64 * 1024;
+/// Enough to read every shard at least once, wherever its entities are.
+const ROWS_PER_SHARD: usize = 4 * STRETCH_ROWS_MIN;
+/// A response is cut once its ids exceed this.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// Selects the entities to list.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    pub span: Span,
+    /// Only entities after this id are listed; empty for all.
+    pub after: String,
+    pub limit: usize,
+}
+
+/// A page of the listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// Ascending by id.
+    pub entries: Vec<Entry>,
+    /// There may be more after this id, and none is missing up to it.
+    pub more_after: Option<String>,
+    /// Shards that are not listed, because this node does not own them, or did not throughout the listing.
+    pub not_owned: Vec<ShardId>,
+    /// For each of the other shards, how much of its history the page may include.
+    pub seen: Vec<(ShardId, ReadPosition)>,
+}
+
+/// Lists the entities of the shards that this node owns, until `until` at most. It includes everything applied before the call,
+/// and may include changes made meanwhile.
+pub async fn list(readers: Vec<Reader>, wanted: Wanted, until: BootInstant) -> Result<Part, store::Error> {
+    let mut not_owned = Vec::new();
+    let mut owned: Vec<(Reader, Term)> = Vec::with_capacity(readers.len());
+    for reader in readers {
+        match reader.owned_in() {
+            Some(term) => owned.push((reader, term)),
+            None => not_owned.push(reader.shard.id),
+        }
+    }
+    let Some((first, _)) = owned.first() else { return Ok(Part { not_owned, ..Part::default() }) };
+    let shard = first.shard.clone();
+    let clock = &shard.seams.clock;
+    let mut state = State::new(owned.iter().map(|(reader, _)| reader.shard.id).collect(), wanted);
+    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.listings.acquire()).await;
+    while turn.is_some() && !state.is_done() && clock.now() < until {
+        let store = shard.store.clone();
+        state = shard.blocking(move || state.slice(&store)).await?;
+    }
+    let (mut entries, more_after) = state.merge.finish();
+    // Taken after the reads, because they may include what was applied meanwhile.
+    let seen: Vec<ReadPosition> = owned.iter().map(|(reader, _)| reader.shard.seen()).collect();
+    // As with a read of one entity, the result counts only if no other node can have led meanwhile.
+    let still_owned: Vec<bool> = owned.iter().map(|(reader, term)| reader.owned_in() == Some(*term)).collect();
+    entries.retain(|entry| still_owned[entry.source]);
+    let lost = owned.iter().zip(&still_owned).filter(|(_, owned)| !**owned);
+    not_owned.extend(lost.map(|((reader, _), _)| reader.shard.id));
+    let seen = owned.iter().zip(seen).zip(&still_owned).filter(|(_, owned)| **owned);
+    let seen = seen.map(|(((reader, _), seen), _)| (reader.shard.id, seen)).collect();
+    Ok(Part { entries, more_after, not_owned, seen })
+}
+
+/// A listing in progress.
+struct State {
+    shards: Vec<ShardId>,
+    span: Span,
+    merge: Merge,
+    rows_left: usize,
+    rows_per_stretch: usize,
+}
+
+impl State {
+    fn new(shards: Vec<ShardId>, wanted: Wanted) -> Self {
+        let Wanted { span, after, limit } = wanted;
+        let merge = Merge::new(shards.len(), &after, limit, BYTES_MAX);
+        // Twice each shard's part in a listing of evenly spread entities.
+        let even = 2 * limit / shards.len().max(1) + STRETCH_ROWS_MIN;
+        let rows_left = ROWS_MAX + ROWS_PER_SHARD * shards.len();
+        Self { shards, span, merge, rows_left, rows_per_stretch: even.min(STRETCH_ROWS_MAX) }
+    }
+
+    fn is_done(&self) -> bool {
+        self.rows_left == 0 || self.merge.wants(1).is_empty()
+    }
+
+    /// Reads the next slice. Blocks.
+    fn slice(mut self, store: &store::Store) -> Result<Self, store::Error> {
+        let mut rows = 0;
+        while rows < SLICE_ROWS && !self.is_done() {
+            let wants = self.merge.wants((SLICE_ROWS / self.rows_per_stretch).clamp(1, SHARDS_AT_ONCE));
+            let starts: Vec<_> = wants.into_iter().map(|(source, after)| (self.shards[source], after)).collect();
+            let stretches = store.list(&self.span, &starts, self.rows_per_stretch)?;
+            // A shard without entities costs a row too.
+            let looked: usize = stretches.iter().map(|stretch| stretch.rows.max(1)).sum();
+            self.merge.add(stretches);
+            rows += looked;
+            self.rows_left = self.rows_left.saturating_sub(looked);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,195 @@
+//! Reads at the owner: from memory, under a lease that is checked again after the read (rule R1), or after a quorum has
+//! confirmed the leadership (rule R4, ReadIndex), which relies on no clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use berth_node_entity::{Registry, Timestamp};
+use berth_node_storage::store::{self, EventsPage};
+use berth_shared::ids::{Term, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::message::{Consistency, Moment, ReadPosition};
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::BootInstant;
+
+use crate::Shard;
+use crate::group::Group;
+use crate::reads::history::{PAGE_BYTES_MAX, Past};
+use crate::reads::polling::Poll;
+use crate::state::entities::{JSON_BYTES_MIN, Resident};
+
+/// Reads one shard.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    pub shard: Arc<Shard>,
+    pub group: Arc<dyn Group>,
+    pub registry: Arc<Registry>,
+}
+
+/// The state of an entity at a version.
+#[derive(Clone, Debug)]
+pub struct EntityState {
+    pub version: Version,
+    /// JSON.
+    pub state: Bytes,
+    pub seen: ReadPosition,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("this node does not own the shard")]
+    NotOwner,
+    #[error("no quorum confirmed in time that this node owns the shard")]
+    Unconfirmed,
+    #[error("this replica did not reach in time what the client has seen")]
+    Behind,
+    #[error("the entity has no events")]
+    NotFound,
+    #[error("the entity was deleted")]
+    Deleted,
+    #[error("earlier events were removed: the entity's history begins with version {version}, of {time}")]
+    Removed { version: Version, time: Timestamp },
+    #[error("this node cannot read the entity's history")]
+    Unreadable,
+    #[error("the history up to there is too long to be folded within the deadline")]
+    Late,
+    #[error(transparent)]
+    Store(#[from] store::Error),
+}
+
+/// The guarantee on which a read rests.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Warrant {
+    /// The lease: while it lasts, no other node can lead. It must still last after the read.
+    Lease(Term),
+    /// A quorum has confirmed this term after the read was requested, and everything committed by then is applied. The read
+    /// cannot be stale, whoever leads meanwhile. Checking that this node still leads in the term is only a cheap proof that the
+    /// replica was not replaced during the read.
+    Quorum(Term),
+    /// Only that the replica may answer, before and after the read. One that is deleted meanwhile would miss data that it had.
+    Replica,
+}
+
+impl Reader {
+    /// Reads the state if the entity is in memory; `None` if it must be loaded.
+    pub fn try_read(&self, key: &EntityKey) -> Option<Result<EntityState, Error>> {
+        let warrant = match self.lease() {
+            Ok(warrant) => warrant,
+            Err(error) => return Some(Err(error)),
+        };
+        let resident = self.shard.resident(key)?;
+        Some(self.answer(warrant, key, resident))
+    }
+
+    pub async fn read(&self, key: &EntityKey) -> Result<EntityState, Error> {
+        if let Some(answer) = self.try_read(key) {
+            return answer;
+        }
+        let warrant = self.lease()?;
+        self.load(warrant, key).await
+    }
+
+    /// Reads the state after a quorum has confirmed that this node leads.
+    pub async fn read_strict(&self, key: &EntityKey) -> Result<EntityState, Error> {
+        let warrant = self.quorum().await?;
+        match self.shard.resident(key) {
+            Some(resident) => self.answer(warrant, key, resident),
+            None => self.load(warrant, key).await,
+        }
+    }
+
+    /// Returns at most `limit` events after `after`, and how much of the shard's history they include. Never waits for more.
+    pub async fn events(
+        &self,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        consistency: Consistency,
+    ) -> Result<(EventsPage, ReadPosition), Error> {
+        let (bytes_max, wait, patience) = (PAGE_BYTES_MAX, Duration::ZERO, Duration::ZERO);
+        let polled = self.poll(key, &Poll { after, limit, bytes_max, consistency, wait, patience }).await?;
+        Ok((polled.page, polled.seen))
+    }
+
+    /// Reads an earlier state. For a state at a time, the caller must ensure that the shard's time has passed it.
+    pub async fn past(
+        &self,
+        key: &EntityKey,
+        moment: Moment,
+        consistency: Consistency,
+        deadline: BootInstant,
+    ) -> Result<EntityState, Error> {
+        let warrant = self.warrant(consistency, Duration::ZERO).await?;
+        let past = self.shard.past(key, moment, deadline).await?;
+        let seen = self.shard.seen();
+        self.check(warrant)?;
+        match past {
+            Past::State { version, json } => Ok(EntityState { version, state: json, seen }),
+            Past::NotYet => Err(Error::NotFound),
+            Past::Removed(version, time) => Err(Error::Removed { version, time }),
+            Past::Deleted => Err(Error::Deleted),
+            Past::Unreadable => Err(Error::Unreadable),
+            Past::Late => Err(Error::Late),
+        }
+    }
+
+    /// The term in which this node owns the shard, if it holds the lease.
+    pub fn owned_in(&self) -> Option<Term> {
+        self.group.term().filter(|term| self.group.holds_lease(*term))
+    }
+
+    pub(crate) async fn load(&self, warrant: Warrant, key: &EntityKey) -> Result<EntityState, Error> {
+        let mut loaded = self.shard.load(vec![key.clone()]).await?;
+        let resident = loaded.remove(key).ok_or(Error::NotFound)?;
+        self.answer(warrant, key, resident)
+    }
+
+    pub(crate) fn answer(&self, warrant: Warrant, key: &EntityKey, resident: Resident) -> Result<EntityState, Error> {
+        let seen = self.shard.seen();
+        if resident.version == 0 {
+            self.check(warrant)?;
+            return Err(Error::NotFound);
+        }
+        if resident.deleted {
+            self.check(warrant)?;
+            return Err(Error::Deleted);
+        }
+        let state = match resident.json {
+            Some(json) => json,
+            None => {
+                let kind = self.registry.get(key.kind()).ok_or(Error::Unreadable)?;
+                let state = resident.state.ok_or(Error::Unreadable)?;
+                let json = kind.state_json(&state).map_err(|_| Error::Unreadable)?;
+                if json.len() >= JSON_BYTES_MIN {
+                    self.shard.keep_json(key, resident.version, &json);
+                }
+                json
+            }
+        };
+        self.check(warrant)?;
+        Ok(EntityState { version: resident.version, state, seen })
+    }
+
+    pub(crate) fn lease(&self) -> Result<Warrant, Error> {
+        let warrant = Warrant::Lease(self.group.term().ok_or(Error::NotOwner)?);
+        self.check(warrant)?;
+        Ok(warrant)
+    }
+
+    pub(crate) async fn quorum(&self) -> Result<Warrant, Error> {
+        let term = self.group.term().ok_or(Error::NotOwner)?;
+        if self.group.confirm(term).await { Ok(Warrant::Quorum(term)) } else { Err(Error::Unconfirmed) }
+    }
+
+    pub(crate) fn check(&self, warrant: Warrant) -> Result<(), Error> {
+        let holds = match warrant {
+            Warrant::Lease(term) if planted::is(Bug::ReadWithoutLease) => self.group.term() == Some(term),
+            Warrant::Lease(term) => self.group.holds_lease(term),
+            Warrant::Quorum(term) => self.group.term() == Some(term),
+            Warrant::Replica => !self.shard.waiting().is_closed() && self.group.staleness().is_some(),
+        };
+        if holds { Ok(()) } else { Err(Error::NotOwner) }
+    }
+}

@@ -1,0 +1,281 @@
+//! LRU cache of a shard's entities. Pure: an entity is passivated by dropping it, because the store has everything that was
+//! applied.
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use lru::LruCache;
+
+use berth_node_entity::erased::State;
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+
+/// An entity in memory, as of the last applied record. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Resident {
+    pub version: Version,
+    pub deleted: bool,
+    /// `None` if this program cannot fold the entity's events, because it does not know the kind or cannot read an event.
+    pub state: Option<State>,
+    /// The state as JSON, built on first use at this version, if it has at least [`JSON_BYTES_MIN`].
+    pub json: Option<Bytes>,
+    /// Bytes of JSON from which the state was folded: an earlier state and the events after it.
+    pub folded_bytes: usize,
+    /// Events since the last stored snapshot.
+    pub unsnapshotted: Unsnapshotted,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unsnapshotted {
+    pub events: u32,
+    pub bytes: u64,
+}
+
+/// Estimated memory of a resident beyond its key and state: map entry, list node, reference counts.
+const OVERHEAD_BYTES: usize = 320;
+/// Shorter JSON is not cached: it takes more memory than state, and no longer to make than to find.
+pub(crate) const JSON_BYTES_MIN: usize = 256;
+
+impl Resident {
+    pub fn absent(state: Option<State>) -> Self {
+        let unsnapshotted = Unsnapshotted::default();
+        Self { version: 0, deleted: false, state, json: None, folded_bytes: 0, unsnapshotted }
+    }
+
+    /// Estimates the resident's memory. Typed state and cached JSON each count as much as the JSON. Without JSON, the size of
+    /// what the state was folded from is used.
+    fn weight(&self, key: &EntityKey) -> usize {
+        let json = self.json.as_ref().map_or(self.folded_bytes, Bytes::len);
+        OVERHEAD_BYTES + key.as_str().len() + 2 * json
+    }
+
+    fn without_short_json(mut self) -> Self {
+        if let Some(json) = self.json.take_if(|json| json.len() < JSON_BYTES_MIN) {
+            self.folded_bytes = json.len();
+        }
+        self
+    }
+}
+
+#[derive(Debug)]
+pub struct Entities {
+    /// Bounded in bytes over all shards of the node, by [`crate::state::residency`].
+    residents: LruCache<EntityKey, Slot>,
+    bytes: usize,
+    /// Invariant: has every entity that is being read from the store, and counts the changes applied to it meanwhile, because a
+    /// read that began before a change may miss it.
+    loads: HashMap<EntityKey, Loads>,
+}
+
+/// The number of changes to an entity when a load of it began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoadTicket {
+    changes: u64,
+}
+
+#[derive(Debug)]
+struct Slot {
+    resident: Resident,
+    weight: usize,
+    used_at: u64,
+}
+
+#[derive(Debug, Default)]
+struct Loads {
+    readers: usize,
+    /// Changes since the first of these readers began.
+    changes: u64,
+}
+
+impl Default for Entities {
+    fn default() -> Self {
+        Self { residents: LruCache::unbounded(), bytes: 0, loads: HashMap::new() }
+    }
+}
+
+impl Entities {
+    /// Returns the resident, and marks it as used at `tick`.
+    pub fn touch(&mut self, key: &EntityKey, tick: u64) -> Option<&mut Resident> {
+        let slot = self.residents.get_mut(key)?;
+        slot.used_at = tick;
+        Some(&mut slot.resident)
+    }
+
+    pub fn peek(&self, key: &EntityKey) -> Option<&Resident> {
+        self.residents.peek(key).map(|slot| &slot.resident)
+    }
+
+    pub fn put(&mut self, key: EntityKey, resident: Resident, tick: u64) {
+        if let Some(loads) = self.loads.get_mut(&key) {
+            loads.changes += 1;
+        }
+        let resident = resident.without_short_json();
+        let weight = resident.weight(&key);
+        self.bytes += weight;
+        if let Some((_, old)) = self.residents.push(key, Slot { resident, weight, used_at: tick }) {
+            self.bytes -= old.weight;
+        }
+    }
+
+    /// Caches the JSON of the state at `version`, if that is the resident's version.
+    pub fn keep_json(&mut self, key: &EntityKey, version: Version, json: &Bytes) {
+        let Some(slot) = self.residents.peek_mut(key) else { return };
+        if slot.resident.version != version || slot.resident.json.is_some() {
+            return;
+        }
+        slot.resident.json = Some(json.clone());
+        let weight = slot.resident.weight(key);
+        self.bytes = self.bytes - slot.weight + weight;
+        slot.weight = weight;
+    }
+
+    /// Registers a read of `key` from the store.
+    pub fn begin_load(&mut self, key: &EntityKey) -> LoadTicket {
+        let loads = self.loads.entry(key.clone()).or_default();
+        loads.readers += 1;
+        LoadTicket { changes: loads.changes }
+    }
+
+    /// Caches a loaded entity, unless it is resident already or was changed during the load. Returns whether the load is still
+    /// current; if not, the caller must look again.
+    pub fn finish_load(&mut self, key: &EntityKey, ticket: LoadTicket, loaded: Option<Resident>, tick: u64) -> bool {
+        let Some(loads) = self.loads.get_mut(key) else { return false };
+        loads.readers -= 1;
+        let spoilt = loads.changes != ticket.changes;
+        if loads.readers == 0 {
+            self.loads.remove(key);
+        }
+        let Some(resident) = loaded.filter(|_| !spoilt) else { return !spoilt };
+        if !self.residents.contains(key) {
+            let weight = resident.weight(key);
+            self.bytes += weight;
+            self.residents.push(key.clone(), Slot { resident, weight, used_at: tick });
+        }
+        true
+    }
+
+    /// The most recently used residents, newest first. Costs O(`count`).
+    pub fn busiest(&self, count: usize) -> Vec<EntityKey> {
+        self.residents.iter().take(count).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Estimated memory of the entity; 0 if it is not resident.
+    pub fn bytes_of(&self, key: &EntityKey) -> usize {
+        self.residents.peek(key).map_or(0, |slot| slot.weight)
+    }
+
+    /// When the least recently used resident was last used.
+    pub fn oldest_use(&self) -> Option<u64> {
+        self.residents.peek_lru().map(|(_, slot)| slot.used_at)
+    }
+
+    /// Passivates the least recently used resident. Returns the bytes freed.
+    pub fn passivate_oldest(&mut self) -> Option<usize> {
+        let (_, slot) = self.residents.pop_lru()?;
+        self.bytes -= slot.weight;
+        Some(slot.weight)
+    }
+
+    /// Passivates all residents, because the store's content was replaced. Loads in progress become outdated, too.
+    pub fn clear(&mut self) {
+        self.residents.clear();
+        self.bytes = 0;
+        for loads in self.loads.values_mut() {
+            loads.changes += 1;
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Number of residents.
+    pub fn len(&self) -> usize {
+        self.residents.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.residents.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(id: &str) -> EntityKey {
+        EntityKey::new("counter", id).unwrap()
+    }
+
+    fn at(version: Version) -> Resident {
+        Resident { version, ..Resident::absent(None) }
+    }
+
+    #[test]
+    fn the_least_recently_used_is_passivated_and_the_bytes_add_up() {
+        let mut entities = Entities::default();
+        entities.put(key("a"), at(1), 1);
+        entities.put(key("b"), at(1), 2);
+        entities.touch(&key("a"), 3);
+        assert_eq!(entities.oldest_use(), Some(2));
+        entities.passivate_oldest();
+        assert!(entities.peek(&key("b")).is_none() && entities.peek(&key("a")).is_some());
+        entities.put(key("a"), at(2), 4);
+        entities.keep_json(&key("a"), 1, &Bytes::from_static(b"an older version"));
+        assert!(entities.peek(&key("a")).unwrap().json.is_none());
+        entities.passivate_oldest();
+        assert_eq!((entities.bytes(), entities.len()), (0, 0));
+    }
+
+    #[test]
+    fn the_busiest_are_the_most_recently_used() {
+        let mut entities = Entities::default();
+        for (tick, id) in (1..).zip(["a", "b", "c", "d"]) {
+            entities.put(key(id), at(1), tick);
+        }
+        entities.touch(&key("b"), 5);
+        assert_eq!(entities.busiest(3), [key("b"), key("d"), key("c")]);
+        assert_eq!((entities.busiest(0).len(), entities.busiest(9).len()), (0, 4));
+        let sum: usize = entities.busiest(9).iter().map(|key| entities.bytes_of(key)).sum();
+        assert_eq!((sum, entities.bytes_of(&key("e"))), (entities.bytes(), 0));
+    }
+
+    #[test]
+    fn a_load_that_a_record_overtook_is_not_taken_in() {
+        let mut entities = Entities::default();
+        let ticket = entities.begin_load(&key("a"));
+        entities.put(key("a"), at(5), 1);
+        entities.passivate_oldest();
+        assert!(!entities.finish_load(&key("a"), ticket, Some(at(4)), 2), "the caller must look again");
+        assert!(entities.peek(&key("a")).is_none());
+        let ticket = entities.begin_load(&key("a"));
+        assert!(entities.finish_load(&key("a"), ticket, Some(at(5)), 3));
+        assert_eq!(entities.peek(&key("a")).map(|r| r.version), Some(5));
+    }
+
+    #[test]
+    fn nothing_that_was_loaded_before_a_snapshot_is_there_after_it() {
+        let mut entities = Entities::default();
+        entities.put(key("a"), at(5), 1);
+        let early = entities.begin_load(&key("b"));
+        entities.clear();
+        assert_eq!((entities.bytes(), entities.len(), entities.oldest_use()), (0, 0, None));
+        let late = entities.begin_load(&key("b"));
+        assert!(!entities.finish_load(&key("b"), early, Some(at(1)), 2), "it may be of the former content");
+        assert!(entities.peek(&key("b")).is_none());
+        assert!(entities.finish_load(&key("b"), late, Some(at(9)), 3));
+        assert_eq!(entities.peek(&key("b")).map(|resident| resident.version), Some(9));
+    }
+
+    #[test]
+    fn a_load_that_began_after_the_record_is_taken_in_although_an_earlier_one_still_runs() {
+        let mut entities = Entities::default();
+        let early = entities.begin_load(&key("a"));
+        entities.put(key("a"), at(5), 1);
+        entities.passivate_oldest();
+        let late = entities.begin_load(&key("a"));
+        assert!(entities.finish_load(&key("a"), late, Some(at(5)), 2), "or readers that overlap would look for ever");
+        entities.passivate_oldest();
+        assert!(!entities.finish_load(&key("a"), early, Some(at(4)), 3));
+        assert!(entities.peek(&key("a")).is_none() && entities.loads.is_empty());
+    }
+}

@@ -1,0 +1,430 @@
+//! The state machine of a shard: applies log entries with the same result on every replica. Pure: no clock, randomness, I/O or
+//! tasks. Time comes from the records, and the caller loads missing entities first.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::State;
+use berth_node_storage::record::{
+    AgendaChange, Batch, EventBody, Outcome, Received, Record, is_tombstone, received_row,
+};
+use berth_node_storage::store::{
+    Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEntity, StoredEvent,
+};
+use berth_shared::ids::{LogId, ShardId, Term};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+
+use crate::messaging::agenda::Agenda;
+use crate::state::entities::{Entities, Resident, Unsnapshotted};
+use crate::state::summary::fold_stored;
+use crate::state::window::{RowId, Window, expires_micros, lane_of};
+
+/// The result of applying one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Applied,
+    /// Decided in another term than that of its log entry: another owner may have written in between.
+    WrongTerm,
+    /// Its idempotency key already has an outcome.
+    KnownKey,
+    /// Its entity is not at the version on which it was decided.
+    WrongBase,
+    /// It is a message, and another one was received since the one that it follows.
+    OutOfOrder,
+}
+
+/// The result of applying one batch.
+#[derive(Clone, Debug)]
+pub struct Applied {
+    pub log_id: LogId,
+    pub incarnation: u32,
+    /// One per record, in order.
+    pub verdicts: SmallVec<[Verdict; 4]>,
+}
+
+/// An entity's state after a record, as the owner computed it when it decided.
+#[derive(Clone, Debug)]
+pub struct After {
+    pub state: State,
+    pub json: Bytes,
+}
+
+/// The replicated state of one shard, and its entities in memory.
+#[derive(Debug)]
+pub struct Machine {
+    shard: ShardId,
+    registry: Arc<Registry>,
+    head: ShardHead,
+    /// Content hashes after the last entries, so that replicas some entries apart can be compared.
+    recent: VecDeque<HashMark>,
+    pub window: Window,
+    pub entities: Entities,
+    pub agenda: Agenda,
+    /// States that the owner computed while deciding the batches in flight, in order, which saves folding their events again.
+    /// Bounded by the executor's batches in flight.
+    ///
+    /// Invariant: cleared at the first dropped record, because later states may rest on it.
+    expected: VecDeque<(Arc<Batch>, Vec<Option<After>>)>,
+}
+
+/// A snapshot of an entity is stored when folding would take longer than reading it: after this many events …
+pub(crate) const SNAPSHOT_EVENTS: u32 = 256;
+/// … or once the events since the last one have this many bytes, and twice those of the state.
+const SNAPSHOT_BYTES_MIN: u64 = 4096;
+/// Content hashes are kept for comparison at log indexes that are multiples of this.
+const HASH_MARK_INTERVAL: u64 = 1024;
+/// Two replicas can be compared at the index of the one behind if they are at most this many entries apart.
+const RECENT_HASHES: usize = 32;
+
+impl Machine {
+    pub fn new(shard: ShardId, registry: Arc<Registry>, head: ShardHead, mut window: Window, agenda: Agenda) -> Self {
+        window.extensions.clone_from(&agenda.extensions);
+        let (recent, entities, expected) = (VecDeque::new(), Entities::default(), VecDeque::new());
+        Self { shard, registry, head, recent, window, entities, agenda, expected }
+    }
+
+    pub fn recent_hashes(&self) -> impl Iterator<Item = HashMark> {
+        self.recent.iter().copied()
+    }
+
+    pub fn head(&self) -> &ShardHead {
+        &self.head
+    }
+
+    /// Restarts from an installed snapshot, and discards everything in memory.
+    pub fn reset(&mut self, head: ShardHead, window: Window, agenda: Agenda) {
+        self.head = head;
+        self.window = window;
+        self.window.extensions.clone_from(&agenda.extensions);
+        self.agenda = agenda;
+        self.entities.clear();
+        self.expected.clear();
+    }
+
+    /// Takes the states that the owner computed for a batch, just before it is proposed.
+    pub fn expect(&mut self, batch: Arc<Batch>, after: Vec<Option<After>>) {
+        self.expected.push_back((batch, after));
+    }
+
+    /// Discards the states that the owner has computed ahead.
+    pub fn discard_expected(&mut self) {
+        self.expected.clear();
+    }
+
+    /// Entities that must be in memory before `batch` can be applied.
+    pub fn missing(&self, batch: &Batch) -> Vec<EntityKey> {
+        let mut missing: Vec<EntityKey> = Vec::new();
+        for record in batch.records() {
+            if self.entities.peek(&record.key).is_none() && !missing.contains(&record.key) {
+                missing.push(record.key.clone());
+            }
+        }
+        missing
+    }
+
+    /// Applies an entry without records, such as the blank entry of a new term.
+    pub fn apply_blank(&mut self, log_id: LogId) -> Changes {
+        self.advance(log_id);
+        self.changes(Vec::new(), Vec::new(), RowBounds::default())
+    }
+
+    /// Applies a membership change, in the consensus adapter's encoding.
+    pub fn apply_membership(&mut self, log_id: LogId, membership: Bytes) -> Changes {
+        self.head.membership = Membership { log_id: Some(log_id), bytes: membership };
+        self.apply_blank(log_id)
+    }
+
+    /// Applies the records that pass the checks of rule W1, and drops the others without a trace. Entities must be in memory.
+    pub fn apply(&mut self, log_id: LogId, batch: &Arc<Batch>, tick: u64) -> (Applied, Changes) {
+        let mut after = match self.expected.front() {
+            Some((expected, _)) if Arc::ptr_eq(expected, batch) => self.expected.pop_front().map(|(_, after)| after),
+            _ => {
+                self.expected.clear();
+                None
+            }
+        };
+        let mut verdicts = SmallVec::new();
+        let mut entities: Vec<EntityChange> = Vec::with_capacity(batch.records().len());
+        let mut outcomes = Vec::with_capacity(batch.records().len());
+        let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch));
+        let mut time = self.head.shard_time_micros;
+        for (position, record) in batch.records().iter().enumerate() {
+            let verdict = self.check(log_id, batch, record);
+            verdicts.push(verdict);
+            if verdict != Verdict::Applied {
+                after = None;
+                self.expected.clear();
+                continue;
+            }
+            time = time.max(record.time_micros);
+            let known = after.as_mut().and_then(|after| after.get_mut(position)).and_then(Option::take);
+            if !record.events.is_empty() {
+                self.evolve(record, known, tick, &mut entities);
+            }
+            if record.has_key() {
+                outcomes.push(self.remember(log_id, position, record));
+            }
+            if let Some(agenda) = &record.agenda {
+                let received = agenda.received.map(|received| received_row(received.from, received.number));
+                for change in agenda.rows.iter().cloned().chain(received) {
+                    self.agenda.apply(&change);
+                    rows.push(change);
+                }
+            }
+            self.head.content_hash = self.head.content_hash.wrapping_add(content_hash(record));
+        }
+        if let Some(incarnation) = batch.incarnation() {
+            self.begin_incarnation(log_id, batch.decision_term(), incarnation);
+        }
+        self.head.shard_time_micros = time;
+        let expired = self.window.expire(time);
+        self.advance(log_id);
+        let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
+        (applied, Changes { agenda: rows, ..self.changes(entities, outcomes, expired) })
+    }
+
+    /// Moves the shard's time over the batch's gap without ageing any key, and returns the row that stores this. An owner repeats
+    /// a gap until it is applied, so only the part that lies ahead counts.
+    fn pass_gap(&mut self, log_id: LogId, batch: &Batch) -> Option<AgendaChange> {
+        let time_micros = self.head.shard_time_micros;
+        let gap = batch.gap().filter(|gap| batch.decision_term() == log_id.term && gap.to_micros > time_micros)?;
+        self.head.shard_time_micros = gap.to_micros;
+        let row = self.window.extend(log_id.index, gap.to_micros - gap.from_micros.max(time_micros))?;
+        self.agenda.apply(&row);
+        Some(row)
+    }
+
+    /// Starts an incarnation, after an operator has recovered the shard without its quorum. Incarnations never decrease. The
+    /// content hash includes them, so that replicas from before and after a recovery differ.
+    fn begin_incarnation(&mut self, log_id: LogId, decision_term: Term, incarnation: u32) {
+        if decision_term == log_id.term && incarnation > self.head.incarnation {
+            self.head.incarnation = incarnation;
+            let sum = xxh3_128_with_seed(&incarnation.to_le_bytes(), mix(&[log_id.term, log_id.index]));
+            self.head.content_hash = self.head.content_hash.wrapping_add(sum);
+        }
+    }
+
+    fn check(&self, log_id: LogId, batch: &Batch, record: &Record) -> Verdict {
+        if batch.decision_term() != log_id.term {
+            return Verdict::WrongTerm;
+        }
+        match record.received() {
+            Some(_) if planted::is(Bug::ReceiveTwice) => {}
+            Some(Received { from, previous, .. }) if self.agenda.received(from) != previous => {
+                return Verdict::OutOfOrder;
+            }
+            None if record.has_key() && self.window.get(&record.request.scope).is_some() => return Verdict::KnownKey,
+            _ => {}
+        }
+        let version = self.entities.peek(&record.key).map(|resident| resident.version);
+        let is_as_decided_on = version == Some(record.base_version) || planted::is(Bug::DropBaseVersionCheck);
+        if is_as_decided_on { Verdict::Applied } else { Verdict::WrongBase }
+    }
+
+    fn evolve(&mut self, record: &Record, known: Option<After>, tick: u64, changes: &mut Vec<EntityChange>) {
+        let Some(resident) = self.entities.touch(&record.key, tick) else { return };
+        let mut next = Resident {
+            version: record.version(),
+            deleted: record.deletes(),
+            state: None,
+            json: None,
+            folded_bytes: resident.json.as_ref().map_or(resident.folded_bytes, Bytes::len),
+            unsnapshotted: resident.unsnapshotted,
+        };
+        let event_bytes = record.events.iter().map(|event| event.data.len()).sum::<usize>();
+        match known {
+            Some(after) => {
+                next.state = Some(after.state);
+                next.json = Some(after.json);
+            }
+            None => {
+                let events = record.events.iter().cloned();
+                next.state = resident.state.take().and_then(|state| fold(&self.registry, &record.key, state, events));
+            }
+        }
+        next.unsnapshotted.events += record.events.len() as u32;
+        next.unsnapshotted.bytes += event_bytes as u64;
+        next.folded_bytes += event_bytes;
+        let snapshot = snapshot_if_due(&self.registry, &record.key, &mut next);
+        let versions = record.base_version + 1..;
+        let events = record.events.iter().zip(versions).map(|(event, version)| StoredEvent {
+            version,
+            time_micros: record.time_micros,
+            event_type: event.event_type.clone(),
+            data: event.data.clone(),
+            metadata: record.metadata.clone(),
+        });
+        changes.push(EntityChange {
+            key: record.key.clone(),
+            version: next.version,
+            deleted: next.deleted && !planted::is(Bug::LoseTombstone),
+            events: events.collect(),
+            snapshot,
+            beginning: None,
+        });
+        if let Some(change) = changes.last_mut() {
+            change.beginning = change.events.last().filter(|event| event.is_beginning()).cloned();
+        }
+        self.entities.put(record.key.clone(), next, tick);
+    }
+
+    /// Takes snapshots of those residents that are due for one although nothing was applied to them.
+    pub fn take_due_snapshots(&mut self, keys: Vec<EntityKey>, tick: u64) -> Option<Changes> {
+        let mut entities = Vec::new();
+        for key in keys {
+            let Some(mut resident) = self.entities.peek(&key).cloned() else { continue };
+            let Some(snapshot) = snapshot_if_due(&self.registry, &key, &mut resident) else { continue };
+            let (version, deleted) = (resident.version, resident.deleted);
+            self.entities.put(key.clone(), resident, tick);
+            entities.push(EntityChange {
+                key,
+                version,
+                deleted,
+                events: Vec::new(),
+                snapshot: Some(snapshot),
+                beginning: None,
+            });
+        }
+        (!entities.is_empty()).then(|| self.changes(entities, Vec::new(), RowBounds::default()))
+    }
+
+    /// Lets the history of a resident begin with this event.
+    pub fn begin_history(&self, key: &EntityKey, beginning: StoredEvent) -> Option<Changes> {
+        let Resident { version, deleted, .. } = *self.entities.peek(key)?;
+        let (events, snapshot, beginning) = (Vec::new(), None, Some(beginning));
+        let change = EntityChange { key: key.clone(), version, deleted, events, snapshot, beginning };
+        Some(self.changes(vec![change], Vec::new(), RowBounds::default()))
+    }
+
+    fn remember(&mut self, log_id: LogId, position: usize, record: &Record) -> OutcomeRow {
+        let lane = lane_of(record.request.origin);
+        let id = RowId::new(lane, log_id.index, position);
+        let expires_micros = expires_micros(record.request.origin, record.time_micros);
+        self.window.insert(id, record.request.scope, expires_micros);
+        OutcomeRow {
+            lane,
+            row: id.row,
+            scope: record.request.scope,
+            fingerprint: record.request.fingerprint,
+            expires_micros,
+            version: record.version(),
+            outcome: record.outcome.clone(),
+        }
+    }
+
+    fn advance(&mut self, log_id: LogId) {
+        self.head.applied = Some(log_id);
+        if self.recent.len() == RECENT_HASHES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(HashMark { index: log_id.index, content_hash: self.head.content_hash });
+        if log_id.index.is_multiple_of(HASH_MARK_INTERVAL) {
+            let mark = HashMark { index: log_id.index, content_hash: self.head.content_hash };
+            self.head.hash_marks.push(mark);
+        }
+    }
+
+    fn changes(&self, entities: Vec<EntityChange>, outcomes: Vec<OutcomeRow>, expired: RowBounds) -> Changes {
+        Changes { shard: self.shard, head: self.head.clone(), entities, outcomes, expired, agenda: Vec::new() }
+    }
+}
+
+/// Rehydrates a stored entity: folds its events onto its snapshot.
+pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<StoredEntity>) -> Resident {
+    let initial = registry.get(key.kind()).map(|kind| kind.initial());
+    let Some(stored) = stored else {
+        return Resident::absent(initial);
+    };
+    let start = match &stored.snapshot {
+        None => initial,
+        Some(snapshot) => registry.get(key.kind()).and_then(|kind| {
+            let read = kind.state_from_json(&snapshot.state);
+            read.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an entity snapshot")).ok()
+        }),
+    };
+    let unsnapshotted = Unsnapshotted {
+        events: stored.events.len() as u32,
+        bytes: stored.events.iter().map(|e| e.data.len() as u64).sum(),
+    };
+    let state = start.and_then(|start| fold_stored(registry, key, start, &stored.events));
+    let folded_bytes = stored.snapshot.map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
+    let (version, deleted) = (stored.version, stored.deleted);
+    Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted }
+}
+
+/// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
+pub fn fold(
+    registry: &Registry,
+    key: &EntityKey,
+    start: State,
+    events: impl IntoIterator<Item = EventBody>,
+) -> Option<State> {
+    let kind = registry.get(key.kind())?;
+    let mut state = start;
+    for event in events {
+        if is_tombstone(&event.event_type) {
+            state = kind.initial();
+            continue;
+        }
+        let evolved = kind.evolve(state, &event);
+        state = evolved.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()?;
+    }
+    Some(state)
+}
+
+/// Returns a snapshot if one is due. Snapshots bound how many events a rehydration folds, and never change what is read.
+fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident) -> Option<Snapshot> {
+    let debt = resident.unsnapshotted;
+    if debt.events < SNAPSHOT_EVENTS && debt.bytes < SNAPSHOT_BYTES_MIN {
+        return None;
+    }
+    if resident.json.is_none() {
+        resident.json = resident.state.as_ref().and_then(|s| registry.get(key.kind())?.state_json(s).ok());
+    }
+    let json = resident.json.clone()?;
+    if debt.events < SNAPSHOT_EVENTS && debt.bytes < 2 * json.len() as u64 {
+        return None;
+    }
+    resident.unsnapshotted = Unsnapshotted::default();
+    let state_version = registry.get(key.kind())?.state_version();
+    Some(Snapshot { version: resident.version, state: json, state_version })
+}
+
+/// Returns a record's part of its shard's content hash, over outcome and events (xxh3, 128 bits). The parts are summed, so
+/// their order does not matter.
+pub fn content_hash(record: &Record) -> u128 {
+    let key = record.key.hash64();
+    let Outcome { status, reply, .. } = &record.outcome;
+    let scope = u64::from_le_bytes(record.request.scope.0[..8].try_into().unwrap_or_default());
+    let mut sum = xxh3_128_with_seed(reply, mix(&[key, scope, record.base_version, *status as u64]));
+    if !record.metadata.is_empty() {
+        sum = sum
+            .wrapping_add(xxh3_128_with_seed(&record.metadata, mix(&[key, record.base_version, record.time_micros])));
+    }
+    for AgendaChange { key: row_key, row } in record.agenda.iter().flat_map(|agenda| &agenda.rows) {
+        let seed = mix(&[key, record.time_micros, xxhash_rust::xxh3::xxh3_64(row_key), u64::from(row.is_some())]);
+        sum = sum.wrapping_add(xxh3_128_with_seed(row.as_deref().unwrap_or_default(), seed));
+    }
+    for (position, event) in record.events.iter().enumerate() {
+        let version = record.base_version + 1 + position as u64;
+        let event_type = xxhash_rust::xxh3::xxh3_64(&event.event_type);
+        sum = sum.wrapping_add(xxh3_128_with_seed(&event.data, mix(&[key, version, record.time_micros, event_type])));
+    }
+    sum
+}
+
+/// Combines numbers into one seed; each step is the finalizer of SplitMix64 (Steele, Lea and Flood 2014).
+fn mix(numbers: &[u64]) -> u64 {
+    numbers.iter().fold(0x9e37_79b9_7f4a_7c15, |seed, number| {
+        let mut z = seed ^ number;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (z ^ (z >> 31)).wrapping_add(0x9e37_79b9_7f4a_7c15)
+    })
+}

@@ -1,0 +1,11 @@
+//! What every replica derives from the log: the state machine, entities in memory, idempotency keys and the shard's time.
+
+pub mod entities;
+pub mod extensions;
+pub mod incarnation;
+pub mod machine;
+pub(crate) mod refold;
+pub mod residency;
+pub(crate) mod summary;
+pub mod time;
+pub mod window;

@@ -1,0 +1,103 @@
+//! States of another version than their kind: after a release has changed `State` or `evolve`, stored states are ignored, and
+//! their entities are folded anew from all events. That happens when an entity is next needed, and to all others in the
+//! background ([`Shard::renew_states`]). The new state is stored at once, so that it happens once.
+
+use std::collections::BTreeSet;
+
+use berth_node_entity::Registry;
+use berth_node_storage::store::{self, Snapshot, Span, Store};
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::EntityKey;
+
+use crate::Shard;
+use crate::state::entities::{Resident, Unsnapshotted};
+use crate::state::machine::{SNAPSHOT_EVENTS, rehydrate};
+
+/// Entities renewed per step.
+const RENEWED_AT_ONCE: usize = 64;
+
+/// An entity as read from the store.
+#[derive(Clone, Debug)]
+pub(crate) enum Read {
+    Current(Resident),
+    /// Its state is of another version than its kind.
+    Outdated {
+        version: Version,
+        deleted: bool,
+    },
+}
+
+/// True if the program's kind can go on from `snapshot`.
+pub(crate) fn is_current(registry: &Registry, key: &EntityKey, snapshot: &Snapshot) -> bool {
+    registry.get(key.kind()).is_none_or(|kind| kind.state_version() == snapshot.state_version)
+}
+
+/// Reads entities from the store, and rehydrates those whose state is current. Blocks.
+pub(crate) fn read(
+    store: &Store,
+    registry: &Registry,
+    shard: ShardId,
+    keys: &[EntityKey],
+) -> Result<Vec<Read>, store::Error> {
+    let read = keys.iter().zip(store.entities(shard, keys)?).map(|(key, stored)| match stored {
+        Some(stored) if stored.snapshot.as_ref().is_some_and(|snapshot| !is_current(registry, key, snapshot)) => {
+            Read::Outdated { version: stored.version, deleted: stored.deleted }
+        }
+        stored => Read::Current(rehydrate(registry, key, stored)),
+    });
+    Ok(read.collect())
+}
+
+impl Shard {
+    /// Folds all events of an entity up to `version`. Takes a while if they are many.
+    pub(crate) async fn refold(
+        &self,
+        key: &EntityKey,
+        version: Version,
+        deleted: bool,
+    ) -> Result<Resident, store::Error> {
+        let state = self.fold_all(key, version).await?;
+        let kind = self.registry.get(key.kind());
+        let json = kind.zip(state.as_ref()).and_then(|(kind, state)| kind.state_json(state).ok());
+        let folded_bytes = json.as_ref().map_or(0, bytes::Bytes::len);
+        // A snapshot is due, whatever the number of events.
+        let events = u32::try_from(version).unwrap_or(u32::MAX).max(SNAPSHOT_EVENTS);
+        Ok(Resident { version, deleted, state, json, folded_bytes, unsnapshotted: Unsnapshotted { events, bytes: 0 } })
+    }
+
+    /// Renews the stored states of some entities of `kind`, those after the id `after`, if they are of another version than the
+    /// kind. Returns the id after which to continue; `None` at the end.
+    pub async fn renew_states(&self, kind: &str, after: String) -> Result<Option<String>, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let span = Span { kind: kind.to_owned(), prefix: String::new() };
+        let listed = self.blocking(move || store.list(&span, &[(id, after)], RENEWED_AT_ONCE)).await?;
+        let Some(page) = listed.into_iter().next() else { return Ok(None) };
+        let keys = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok());
+        self.load(keys.collect()).await?;
+        Ok(page.more_after)
+    }
+
+    /// Kinds of which the shard may have states of other versions.
+    pub fn outdated_kinds(&self) -> BTreeSet<String> {
+        self.outdated_kinds.lock().clone()
+    }
+
+    /// Notes whether the shard may have states of other versions than this kind's.
+    pub fn set_outdated(&self, kind: &str, is_outdated: bool) {
+        let mut kinds = self.outdated_kinds.lock();
+        if is_outdated {
+            kinds.insert(kind.to_owned());
+        } else {
+            kinds.remove(kind);
+        }
+    }
+
+    /// Notes the kinds whose states another node has stored with another version.
+    pub(crate) fn note_installed(&self, states: &BTreeSet<(String, u32)>) {
+        for (kind, version) in states {
+            if self.registry.get(kind).is_some_and(|known| known.state_version() != *version) {
+                self.set_outdated(kind, true);
+            }
+        }
+    }
+}

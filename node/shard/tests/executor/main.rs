@@ -1,0 +1,22 @@
+//! Executor, reader and residents of a shard, on a consensus group that the test controls step by step: proposals wait until
+//! they are applied, refused, lost, or applied later, and leadership and lease come and go.
+
+mod asking;
+#[expect(dead_code, reason = "the tests of replication use the rest")]
+mod scripted;
+
+mod deleting;
+mod deliveries;
+mod limits;
+mod listing;
+mod messages;
+mod past;
+mod pauses;
+mod pipelining;
+mod polls;
+mod reads;
+mod refusals;
+mod retries;
+mod terms;
+mod timers;
+mod unknown;

@@ -1,0 +1,121 @@
+//! Compares this node's wall clock with those of the other nodes, and has [`NodeClock`] go by the result. Also finds shards whose
+//! time is ahead of that clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::NodeId;
+use berth_shared::peer::{self, Class};
+use berth_shared::seam::{Clock, Seams};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use crate::app::context::NodeContext;
+use crate::cluster::clock::{Choice, Comparison, NodeClock, Reading, are_near, origin};
+use crate::shard::state::time::{Trust, is_ahead};
+use crate::shard::table::ShardTable;
+use crate::transport::wire::NodeRequest;
+
+/// Interval between comparisons while the node's clock is confirmed.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks whether the clock was stepped, and between comparisons while it is off.
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between comparisons before the first result, for which commands may be waiting.
+const FIRST_INTERVAL: Duration = Duration::from_millis(25);
+/// Time limit for a node's answer, and for the first answer of any node after the start.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// The same seams with the node's chosen time.
+pub(crate) fn corrected(seams: &Seams, clock: &Arc<NodeClock>) -> Seams {
+    Seams { clock: clock.clone(), ..seams.clone() }
+}
+
+pub(crate) async fn watch(context: Arc<NodeContext>, seams: Seams) {
+    let (clock, started) = (&context.clock, seams.clock.now());
+    let (mut was_off, mut was_ahead) = (false, false);
+    loop {
+        compare(&context, &seams).await;
+        let seconds = clock.correction_micros() / 1_000_000;
+        match (std::mem::replace(&mut was_off, seconds != 0), seconds != 0) {
+            (true, false) => tracing::info!("the clock agrees with those of the other nodes again"),
+            (false, true) => tracing::error!(seconds, "the clock is off; the node goes by those of the others"),
+            _ => {}
+        }
+        let ahead = ahead_notice(&context.shard_table, clock);
+        if let Some(notice) = ahead.as_ref().filter(|_| !was_ahead) {
+            tracing::warn!("{notice}");
+        }
+        was_ahead = ahead.is_some();
+        let compared = seams.clock.now();
+        if clock.trust.get() != Trust::Checked {
+            if compared.since(started) >= ANSWER_MAX {
+                clock.trust.set(Trust::Isolated);
+            }
+            seams.spawner.sleep(FIRST_INTERVAL).await;
+            continue;
+        }
+        let is_confirmed = || clock.agreed().is_some_and(|agreed| are_near(agreed, clock.own()));
+        seams.spawner.sleep(STEP_INTERVAL).await;
+        while is_confirmed() && seams.clock.now().since(compared) < INTERVAL {
+            seams.spawner.sleep(STEP_INTERVAL).await;
+        }
+    }
+}
+
+/// Asks all connected nodes, and takes the time that follows from their answers.
+async fn compare(context: &NodeContext, seams: &Seams) {
+    let (clock, us) = (&context.clock, context.identity.node);
+    let choose = |others: &[Reading]| {
+        let stored = context.shard_table.all().iter().map(|hosted| hosted.shard.time_micros()).max().unwrap_or(0);
+        let is_only_member =
+            context.plans.newest().is_some_and(|plan| plan.members().iter().all(|member| member.node == us));
+        let stored = origin(stored, seams.clock.now());
+        Comparison { own: clock.own(), agreed: clock.agreed(), others, is_only_member, stored }.choose()
+    };
+    let mut asked: FuturesUnordered<_> =
+        context.peers.connected().into_iter().map(|node| ask(context, seams, node)).collect();
+    let mut others = Vec::new();
+    while let Some(answer) = asked.next().await {
+        others.extend(answer);
+        // Commands do not wait for a node that hangs, if another has confirmed the clock.
+        if clock.trust.get() != Trust::Checked
+            && let choice @ Choice::Agreed(_) = choose(&others)
+        {
+            clock.take(choice);
+        }
+    }
+    clock.take(choose(&others));
+}
+
+async fn ask(context: &NodeContext, seams: &Seams, node: NodeId) -> Option<Reading> {
+    let knows_agreed = context.peers.version(node)? > ClusterVersion::FIRST;
+    let payload = peer::encode(&if knows_agreed { NodeRequest::Clocks } else { NodeRequest::Clock }).ok()?;
+    let asked = seams.clock.now();
+    let answer = context.peers.call(node, Class::Control, payload, asked + ANSWER_MAX).await.ok()?;
+    let read_at = asked + seams.clock.now().since(asked) / 2;
+    let (wall, agreed): (u64, Option<u64>) =
+        if knows_agreed { peer::decode(&answer).ok()? } else { (peer::decode(&answer).ok()?, None) };
+    Some(Reading { wall: origin(wall, read_at), agreed: agreed.map(|agreed| origin(agreed, read_at)) })
+}
+
+/// Counts the shards that this node owns and whose time is ahead of its clock. Also returns the largest lead.
+pub(crate) fn shards_ahead(table: &ShardTable, clock: &NodeClock) -> (usize, Duration) {
+    let now = clock.wall_micros();
+    let owned = table.all().into_iter().filter(|hosted| hosted.group.term().is_some());
+    let times = owned.map(|hosted| hosted.shard.time_micros()).filter(|time| is_ahead(*time, now));
+    let (count, latest) = times.fold((0, now), |(count, latest), time| (count + 1, latest.max(time)));
+    (count, Duration::from_micros(latest - now))
+}
+
+/// A sentence for `berth status`, if the time of a shard is ahead.
+pub(crate) fn ahead_notice(table: &ShardTable, clock: &NodeClock) -> Option<String> {
+    let (shards, lead) = shards_ahead(table, clock);
+    (shards > 0).then(|| {
+        format!(
+            "the time of {shards} of its shards is up to {} s ahead of its clock. Commands are served, but events are dated \
+             in the future until the clock has caught up. Check the clocks of all nodes",
+            lead.as_secs()
+        )
+    })
+}

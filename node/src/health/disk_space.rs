@@ -1,0 +1,195 @@
+//! Watches the free space on the disks, and keeps a cluster readable when they fill up. A node whose disk is full ends. So the
+//! owner of a shard refuses commands before a majority of its nodes would, and accepts them again when there is room.
+//!
+//! The refusal takes effect with a delay, which fast writes must not turn into a full disk. So changes that are still in memory
+//! count as written, a node looks more often the less room it has, and it slows down writes that would use up its room before
+//! the other nodes can hear of it.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_shared::ids::NodeId;
+use berth_shared::seam::{BootInstant, Seams};
+
+use crate::app::context::NodeContext;
+use crate::cluster::membership::Members;
+use crate::disk::{Disk, Space};
+use crate::store::Statistics;
+
+/// Bounds of the interval between looks.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// Writes of this speed use up no more than the room between two looks.
+const BYTES_PER_SECOND_MAX: f64 = 1e9;
+/// Bytes on the disk per byte of a change, at most: the store's pages may be half empty, and the journal has it too.
+const STORE_BYTES_PER_BYTE: u64 = 2;
+const DISK_BYTES_PER_BYTE: f64 = 3.0;
+/// Time within which the other nodes hear that a disk is low.
+const NEWS_DELAY: Duration = Duration::from_secs(1);
+
+/// Judges a disk from one look to the next. Pure.
+#[derive(Debug, Default)]
+struct Gauge {
+    /// True if less than the reserve is left once the store has written what it holds.
+    is_low: bool,
+    /// True if writes at their present speed would reach far into the reserve within [`NEWS_DELAY`].
+    is_too_fast: bool,
+    /// Bytes of changes in about the last [`NEWS_DELAY`]; older ones fade out.
+    recent_bytes: f64,
+    /// Time of the last look, and the store's count of queued bytes then.
+    last: Option<(BootInstant, u64)>,
+}
+
+/// Looks at this node's disk until dropped. `reserve` is the space that is kept free. `announce` tells the other nodes at once.
+pub(crate) async fn watch(
+    context: Arc<NodeContext>,
+    disk: Weak<dyn Disk>,
+    reserve: u64,
+    announce: impl Fn(),
+    seams: Seams,
+) {
+    let (mut gauge, trend) = (Gauge::default(), Arc::default());
+    context.notices.of_disk(disk.clone(), reserve, Arc::clone(&trend));
+    let (mut members, mut decided) = (context.gossip.members(), None);
+    loop {
+        let disk = disk.clone();
+        let space = seams.spawner.blocking(move || disk.upgrade().and_then(|disk| disk.space().ok())).await;
+        let (now, mut interval) = (seams.clock.now(), INTERVAL_MAX);
+        if let Some(space) = space {
+            trend.lock().note(now, space.free);
+            let (was_low, free) = (gauge.is_low, space.free);
+            interval = gauge.look(now, space, reserve, &context.store.statistics());
+            match (was_low, gauge.is_low) {
+                (false, true) => tracing::error!(free, "the disk is nearly full"),
+                (true, false) => tracing::info!(free, "the disk has room again"),
+                _ => {}
+            }
+            let lacks_room = gauge.is_low || gauge.is_too_fast;
+            if context.disk_is_low.swap(lacks_room, Ordering::Relaxed) != lacks_room {
+                announce();
+            }
+        }
+        let low = low_nodes(&members.borrow());
+        let facts = (gauge.is_low, gauge.is_too_fast, low.clone());
+        // Going through all shards is too much work for every look.
+        if decided.as_ref().is_none_or(|(at, before)| *before != facts || now.since(*at) >= INTERVAL_MAX / 2) {
+            refuse_or_accept(&context, &gauge);
+            decided = Some((now, facts));
+        }
+        let news = async { members.wait_for(|members| low_nodes(members) != low).await.is_ok() };
+        if seams.spawner.timeout(interval, news).await == Some(false) {
+            // Gossip has stopped, and so does the node.
+            return;
+        }
+    }
+}
+
+fn low_nodes(members: &Members) -> Vec<NodeId> {
+    members.iter().filter(|member| member.facts.disk_is_low).map(|member| member.node).collect()
+}
+
+impl Gauge {
+    /// Takes in a look at the disk and the store, and returns the time until the next one.
+    fn look(&mut self, now: BootInstant, space: Space, reserve: u64, store: &Statistics) -> Duration {
+        if let Some((at, queued)) = self.last.replace((now, store.bytes_queued)) {
+            let kept = (-now.since(at).div_duration_f64(NEWS_DELAY)).exp();
+            self.recent_bytes = self.recent_bytes * kept + (store.bytes_queued - queued) as f64;
+        }
+        let free = space.free.saturating_sub(STORE_BYTES_PER_BYTE * store.pending_bytes);
+        self.is_low = is_low_on(Space { free, ..space }, reserve, self.is_low);
+        let reserve = space.reserve(reserve);
+        if reserve == 0 {
+            return INTERVAL_MAX;
+        }
+        // Never less than half of the reserve, so that slow writes go on where only this disk of three is low.
+        let room = (free.saturating_sub(reserve) + reserve / 2) as f64;
+        self.is_too_fast = self.recent_bytes * DISK_BYTES_PER_BYTE > room;
+        Duration::from_secs_f64((room / BYTES_PER_SECOND_MAX).min(INTERVAL_MAX.as_secs_f64())).max(INTERVAL_MIN)
+    }
+}
+
+/// A disk that was low must have a quarter more than the reserve, so that the answer does not change all the time.
+pub(crate) fn is_low_on(space: Space, reserve: u64, was_low: bool) -> bool {
+    let reserve = space.reserve(reserve);
+    space.free < if was_low { reserve + reserve / 4 } else { reserve }
+}
+
+fn refuse_or_accept(context: &NodeContext, gauge: &Gauge) {
+    let members = context.gossip.members().borrow().clone();
+    let room = |node: &NodeId| match members.get(*node) {
+        _ if *node == context.identity.node => Some(!gauge.is_low),
+        Some(member) if member.suspected.is_none() => Some(!member.facts.disk_is_low),
+        _ => None,
+    };
+    for hosted in context.shard_table.all() {
+        let voters = hosted.group.status().voters;
+        hosted.shard.set_lacks_room(gauge.is_too_fast || lacks_majority(voters.iter().map(room)));
+    }
+}
+
+/// True if a disk is low, and those with room are no majority. `None` stands for a silent node, which cannot help out.
+fn lacks_majority(room: impl Iterator<Item = Option<bool>>) -> bool {
+    let room: Vec<Option<bool>> = room.collect();
+    let with_room = room.iter().filter(|room| **room == Some(true)).count();
+    room.contains(&Some(false)) && with_room <= room.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_full_disk_of_three_stops_no_writes() {
+        let (room, low, silent) = (Some(true), Some(false), None);
+        for (voters, is_lacking) in [
+            (&[room][..], false),
+            (&[low], true),
+            (&[room, low], true),
+            (&[room, room, low], false),
+            (&[room, low, low], true),
+            (&[room, low, silent], true),
+            (&[room, silent, silent], false),
+            (&[room, room, room, low, low], false),
+        ] {
+            assert_eq!(lacks_majority(voters.iter().copied()), is_lacking, "{voters:?}");
+        }
+    }
+
+    /// Writes at a steady speed for a minute whenever the gauge allows it. A low disk stops them only after [`NEWS_DELAY`], as
+    /// in a cluster. Returns the least free space, and the megabytes that were taken.
+    fn write(megabytes_per_second: u64, free: u64, reserve: u64) -> (u64, u64) {
+        let (mut gauge, mut store) = (Gauge::default(), Statistics::default());
+        let (mut now, mut space, mut low_since) = (BootInstant(0), Space { free, total: u64::MAX }, None);
+        while now.since(BootInstant(0)) < Duration::from_mins(1) {
+            let interval = gauge.look(now, space, reserve, &store);
+            low_since = low_since.or(Some(now)).filter(|_| gauge.is_low);
+            if !gauge.is_too_fast && low_since.is_none_or(|since| now.since(since) < NEWS_DELAY) {
+                let bytes = megabytes_per_second * interval.as_micros() as u64;
+                store.bytes_queued += bytes;
+                space.free = space.free.saturating_sub(2 * bytes);
+            }
+            now = now + interval;
+        }
+        (space.free / 1_000_000, store.bytes_queued / 1_000_000)
+    }
+
+    #[test]
+    fn writes_of_any_speed_stop_near_the_reserve() {
+        for speed in [10, 100, 300] {
+            let (free, _) = write(speed, 900_000_000, 45_000_000);
+            assert!((20..=45).contains(&free), "{free} MB are left at {speed} MB/s");
+        }
+        assert_eq!(write(300, 100_000_000_000, 512_000_000).1, 18_000, "a disk with room slows nothing down");
+        assert_eq!(write(300, 900_000_000, 0).1, 18_000, "no reserve, no refusals");
+    }
+
+    #[test]
+    fn a_disk_is_low_below_the_reserve_until_it_has_some_more() {
+        let space = |free| Space { free, total: 100_000 };
+        let low = [(999, false), (1000, false), (1249, true), (1250, true)];
+        let low = low.map(|(free, was_low)| is_low_on(space(free), 1000, was_low));
+        assert_eq!(low, [true, false, true, false]);
+        assert!(!is_low_on(Space { free: 600, total: 10_000 }, 1000, false), "a twentieth of a small disk is enough");
+    }
+}

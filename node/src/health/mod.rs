@@ -1,0 +1,10 @@
+//! Watches a node's disk, clock and replicas, and reports what it finds as notices and gauges.
+
+pub(crate) mod clocks;
+pub(crate) mod conflicts;
+pub(crate) mod disk_space;
+pub(crate) mod disk_trend;
+pub(crate) mod gather;
+pub(crate) mod journal_marks;
+pub(crate) mod notices;
+pub(crate) mod observe;

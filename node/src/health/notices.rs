@@ -1,0 +1,193 @@
+//! Notices for operators about this node's disk, clock, keys, messages and archive, as `berth status` shows them.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use berth_shared::auth::Guard;
+use berth_shared::ids::ClusterId;
+use berth_shared::seam::Seams;
+use parking_lot::Mutex;
+
+use super::clocks;
+use super::disk_space;
+use super::disk_trend::Trend;
+use crate::app::agendas;
+use crate::app::context::NodeContext;
+use crate::app::drain;
+use crate::archive::Lag;
+use crate::cluster::clock::NodeClock;
+use crate::cluster::incarnations::Incarnations;
+use crate::cluster::reconcile::OlderCopies;
+use crate::config::ShardConfig;
+use crate::disk::Disk;
+use crate::recovery::survey::{ADMIN_PORT_IS, Named};
+use crate::replicas::sees_quorum;
+use crate::shard::group::Status;
+use crate::shard::table::ShardTable;
+
+type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
+/// Sentences about this node. Each is made when it is asked for.
+#[derive(Default)]
+pub(crate) struct Notices(Mutex<Vec<Source>>);
+
+impl Notices {
+    pub(crate) fn all(&self) -> Vec<String> {
+        self.0.lock().iter().filter_map(|source| source()).collect()
+    }
+
+    pub(crate) fn of_disk(&self, disk: Weak<dyn Disk>, reserve: u64, trend: Arc<Mutex<Trend>>) {
+        self.0.lock().push(Box::new(move || {
+            let now = disk.upgrade()?.space().ok()?;
+            if disk_space::is_low_on(now, reserve, false) {
+                return Some(format!("its disk is nearly full: {} MB are free", now.free / 1_000_000));
+            }
+            let left = trend.lock().full_in()?;
+            Some(format!("its disk will be full in about {} hours, if it goes on like this", left.as_secs() / 3600))
+        }));
+    }
+
+    pub(crate) fn of_keys(&self, guard: &Arc<Guard>) {
+        let guard = guard.clone();
+        self.0.lock().push(Box::new(move || guard.faults().first().map(ToString::to_string)));
+    }
+
+    pub(crate) fn of_clock(&self, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
+        let of = clock.clone();
+        self.0.lock().push(Box::new(move || {
+            let seconds = of.correction_micros() / 1_000_000;
+            let way = if seconds > 0 { "behind" } else { "ahead" };
+            (seconds != 0).then(|| format!("its clock is {} s {way}; it goes by those of the others", seconds.abs()))
+        }));
+        let (clock, table) = (clock.clone(), shard_table.clone());
+        self.0.lock().push(Box::new(move || clocks::ahead_notice(&table, &clock)));
+    }
+
+    pub(crate) fn of_stuck_replicas(&self, shard_table: &Arc<ShardTable>) {
+        type IsStuck = fn(&Status) -> bool;
+        let causes: [(IsStuck, &str); 2] = [
+            (
+                |status| status.is_contradicted,
+                "has acknowledged writes that the owner lacks, because a node has started from an older copy of its disk. Copy \
+                 this node's data directory, which may have the only copy of them, before you empty it",
+            ),
+            (
+                |status| status.is_below_floor && status.leader.is_none() && !status.voters.is_empty(),
+                "has lost entries, and waits for a node that has them. If there is none, run `berth recover`",
+            ),
+        ];
+        for (is_stuck, consequence) in causes {
+            let table = shard_table.clone();
+            self.0.lock().push(Box::new(move || {
+                let mut stuck =
+                    table.all().into_iter().chain(table.system()).filter(|hosted| is_stuck(&hosted.group.status()));
+                let first = Named(stuck.next()?.shard.id());
+                let others =
+                    Some(stuck.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
+                Some(format!("its replica of {first}{} {consequence}", others.unwrap_or_default()))
+            }));
+        }
+    }
+
+    /// `berth status` takes the address for `berth recover` from this notice.
+    pub(crate) fn of_lost_quorums(&self, shard_table: &Arc<ShardTable>, admin_url: &str) {
+        let (table, admin_url) = (shard_table.clone(), admin_url.to_owned());
+        self.0.lock().push(Box::new(move || {
+            let hosted = table.all().into_iter().chain(table.system());
+            let lost = hosted.filter(|hosted| !hosted.group.status().voters.is_empty() && !sees_quorum(hosted)).count();
+            (lost > 0).then(|| format!("it reaches no quorum for {lost} of its replicas{ADMIN_PORT_IS}{admin_url}"))
+        }));
+    }
+
+    pub(crate) fn of_installation(&self, installation: Option<ClusterId>, cluster: ClusterId) {
+        if installation.is_some_and(|installation| !installation.fits(cluster)) {
+            self.0.lock().push(Box::new(|| {
+                let notice = "its data was written under another cluster.id, so gateways and new nodes with the configured one \
+                              are refused. Put the former id back, or remove the id from all nodes and gateways";
+                Some(notice.to_owned())
+            }));
+        }
+    }
+
+    pub(crate) fn of_stop(&self) {
+        self.0.lock().push(Box::new(|| Some("it is about to stop, and hands over its shards".to_owned())));
+    }
+
+    pub(crate) fn of_incarnations(&self, incarnations: &Arc<Incarnations>) {
+        let incarnations = incarnations.clone();
+        self.0.lock().push(Box::new(move || incarnations.notice()));
+    }
+
+    pub(crate) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig) {
+        let (table, keys_max) = (shard_table.clone(), config.window_keys_max);
+        self.0.lock().push(Box::new(move || {
+            let setting = table.all().iter().find_map(|hosted| match hosted.shard.is_full_of_keys() {
+                true => Some("shard.keys_size"),
+                false => (hosted.shard.machine().window.len() >= keys_max).then_some("shard.window_keys_max"),
+            })?;
+            Some(format!(
+                "it remembers as many idempotency keys as it may, so commands get 429 until some expire: raise {setting}, or \
+                 shorten shard.key_lifetime for later keys"
+            ))
+        }));
+    }
+
+    pub(crate) fn of_messages(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, seams: &Seams) {
+        let config = config.clone();
+        let (table, clock) = (shard_table.clone(), seams.clock.clone());
+        self.0.lock().push(Box::new(move || agendas::notice(&table, &config, clock.wall_micros())));
+    }
+
+    /// Returns the record from which the notice is made.
+    pub(crate) fn of_older_copies(&self, seams: &Seams) -> Arc<OlderCopies> {
+        let older_copies = Arc::new(OlderCopies::default());
+        let (found, clock) = (older_copies.clone(), seams.clock.clone());
+        self.0.lock().push(Box::new(move || found.notice(clock.now())));
+        older_copies
+    }
+
+    pub(crate) fn of_drain(&self, context: Weak<NodeContext>) {
+        self.0.lock().push(Box::new(move || drain::obstacle(&*context.upgrade()?)));
+    }
+
+    pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {
+        let (of, lag) = (lag.clone(), lag.clone());
+        self.0.lock().push(Box::new(move || of.obstacle()));
+        self.0.lock().push(Box::new(move || {
+            Some(match lag.known() {
+                Some(lag) => format!("the archive lacks its writes of the last {} s", lag.as_secs()),
+                None => "the archive may lack all writes of some shards; if that stays so, check that all nodes reach the same archive.url".to_owned(),
+            })
+        }));
+    }
+}
+
+/// The URL of the admin port that is bound to `bound`. A port on all interfaces gets the host of the node's peer address.
+pub(crate) fn admin_url(bound: &str, peer_address: &str, is_encrypted: bool) -> String {
+    let scheme = if is_encrypted { "https" } else { "http" };
+    match (bound.parse::<SocketAddr>(), peer_address.rsplit_once(':')) {
+        (Ok(bound), Some((host, _))) if bound.ip().is_unspecified() => {
+            format!("{scheme}://{host}:{}", bound.port())
+        }
+        _ => format!("{scheme}://{bound}"),
+    }
+}
+
+impl fmt::Debug for Notices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Notices").field(&self.all()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_admin_url_names_a_host_that_others_can_reach() {
+        assert_eq!(admin_url("0.0.0.0:7490", "node-1.berth:7400", true), "https://node-1.berth:7490");
+        assert_eq!(admin_url("[::]:7490", "[fd00::1]:7400", false), "http://[fd00::1]:7490");
+        assert_eq!(admin_url("127.0.0.1:9", "10.0.0.1:7400", false), "http://127.0.0.1:9");
+    }
+}

@@ -1,0 +1,114 @@
+//! Gauges of a node's parts, read on scrape.
+
+use std::sync::Arc;
+
+use berth_shared::cluster_version::Committed;
+use berth_shared::seam::Seams;
+
+use super::conflicts::Conflicts;
+use crate::app::agendas;
+use crate::archive::{Lag, Requests};
+use crate::cluster::clock::NodeClock;
+use crate::cluster::reconcile::Moves;
+use crate::journal::Journal;
+use crate::metrics::Metrics;
+use crate::service::backlog::Backlog;
+use crate::service::owners::Owners;
+use crate::shard::state::residency::Residency;
+use crate::shard::table::ShardTable;
+use crate::store::Store;
+
+pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
+    let page = &metrics.page;
+    let of = journal.clone();
+    page.observed_gauge("berth_node_journal_live_bytes", "Bytes of live journal rows.", &[], move || {
+        of.live_bytes() as f64
+    });
+    let of = journal.clone();
+    page.observed_gauge("berth_node_journal_file_bytes", "Size of the journal's files.", &[], move || {
+        of.file_bytes() as f64
+    });
+    let of = store.clone();
+    let help = "Size of the store's file.";
+    page.observed_gauge("berth_node_store_file_bytes", help, &[], move || of.statistics().file_bytes as f64);
+    let of = store.clone();
+    let help = "Bytes of applied changes that wait to be written to the store.";
+    page.observed_gauge("berth_node_store_queued_bytes", help, &[], move || of.statistics().queued_bytes as f64);
+}
+
+pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<ShardTable>) {
+    let page = &metrics.page;
+    let of = owners.clone();
+    page.observed_gauge("berth_node_owned_shards", "Shards this node owns.", &[], move || of.owned().len() as f64);
+    let of = owners.clone();
+    let help = "How often this node has become the owner of a shard, by an election or a hand-off, since it started.";
+    page.observed_gauge("berth_node_terms_led", help, &[], move || of.terms_led() as f64);
+    let of = shard_table.clone();
+    let help = "Shards of which this node hosts a replica.";
+    page.observed_gauge("berth_node_hosted_shards", help, &[], move || of.all().len() as f64);
+}
+
+pub(crate) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &Seams) {
+    let (of, clock) = (shard_table.clone(), seams.clock.clone());
+    let help = "Age of the oldest message between entities that the receiver's node did not take so far.";
+    let oldest = move || agendas::figures(&of, clock.wall_micros()).0;
+    metrics.page.observed_gauge("berth_node_message_delay_seconds", help, &[], oldest);
+    let (of, clock) = (shard_table.clone(), seams.clock.clone());
+    let help = "Messages between entities that their receivers cannot handle. See /v1/agenda on the admin port.";
+    let parked = move || agendas::figures(&of, clock.wall_micros()).1;
+    metrics.page.observed_gauge("berth_node_parked_messages", help, &[], parked);
+}
+
+pub(crate) fn clock(metrics: &Metrics, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {
+    let (clock, table) = (clock.clone(), shard_table.clone());
+    let help = "How far the time of a shard that this node owns is ahead of its clock; 0 below 30 seconds.";
+    let lead = move || super::clocks::shards_ahead(&table, &clock).1.as_secs_f64();
+    metrics.page.observed_gauge("berth_node_shard_time_ahead_seconds", help, &[], lead);
+}
+
+pub(crate) fn version(metrics: &Metrics, committed: &Committed) {
+    let (committed, help) = (committed.clone(), "The cluster version that this node knows to be committed.");
+    metrics.page.observed_gauge("berth_node_cluster_version", help, &[], move || f64::from(committed.get().0));
+}
+
+pub(crate) fn backlog(metrics: &Metrics, backlog: &Backlog) {
+    let of = backlog.clone();
+    let help = "Memory for commands that are not answered yet.";
+    metrics.page.observed_gauge("berth_node_waiting_command_bytes", help, &[], move || of.bytes() as f64);
+}
+
+pub(crate) fn moves(metrics: &Metrics, moves: &Arc<Moves>) {
+    let of = moves.clone();
+    let help = "Shards that this node owns and that are on their way to where the plan wants them.";
+    metrics.page.observed_gauge("berth_node_moving_shards", help, &[], move || of.len() as f64);
+}
+
+pub(crate) fn conflicts(metrics: &Metrics, conflicts: &Arc<Conflicts>) {
+    let of = conflicts.clone();
+    let help = "Shards with a replica here that two nodes lead in one term, or whose replicas differ. It must be 0.";
+    metrics.page.observed_gauge("berth_node_conflicting_shards", help, &[], move || of.len() as f64);
+}
+
+pub(crate) fn archive(metrics: &Metrics, lag: &Arc<Lag>) {
+    let lag = Arc::downgrade(lag);
+    let seconds = move || lag.upgrade().map_or(0.0, |lag| lag.at_most().as_secs_f64());
+    let help = "Seconds of the newest writes that would be lost with all disks, because they are not archived yet.";
+    metrics.page.observed_gauge("berth_node_archive_lag_seconds", help, &[], seconds);
+}
+
+pub(crate) fn archive_requests(metrics: &Metrics) -> Arc<Requests> {
+    let help = "Requests to the archive's storage, without retries.";
+    let [get, put, list, delete] = ["get", "put", "list", "delete"]
+        .map(|kind| metrics.page.counter("berth_node_archive_requests_total", help, &[("kind", kind)]));
+    Arc::new(Requests { get, put, list, delete })
+}
+
+pub(crate) fn residency(metrics: &Metrics, residency: &Arc<Residency>) {
+    let page = &metrics.page;
+    let of = residency.clone();
+    let help = "Estimated bytes of entities in memory.";
+    page.observed_gauge("berth_node_resident_bytes", help, &[], move || of.bytes() as f64);
+    let of = residency.clone();
+    let help = "Entities dropped from memory since the start.";
+    page.observed_gauge("berth_node_passivated_entities", help, &[], move || of.passivated() as f64);
+}

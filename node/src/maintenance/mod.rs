@@ -1,0 +1,8 @@
+//! Background tasks that keep a node's data and its knowledge of the cluster up to date.
+
+pub(crate) mod compaction;
+pub(crate) mod incarnations;
+pub(crate) mod renewal;
+pub(crate) mod retention;
+pub(crate) mod system_shard;
+pub(crate) mod version;

@@ -1,0 +1,56 @@
+//! Tasks of a node that hosts the system shard: it follows the plan, requests the first one when the cluster is founded, and
+//! makes new plans while it leads.
+
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use berth_shared::seam::Seams;
+
+use crate::app::context::NodeContext;
+use crate::cluster::planner::Planner;
+use crate::cluster::system;
+use crate::config::Config;
+use crate::shard::table::Replica;
+
+/// Runs these tasks for each replica of the system shard that is hosted here, until dropped.
+pub(crate) async fn run(context: Arc<NodeContext>, config: Config, seams: Seams) {
+    let mut system = context.shard_table.watch_system();
+    loop {
+        let hosted = system.borrow_and_update().clone();
+        // Cancelled when this replica is gone or replaced.
+        let while_hosted = CancellationToken::new();
+        let _end = while_hosted.clone().drop_guard();
+        if let Some(hosted) = hosted {
+            begin(&context, &config, &hosted, &seams, &while_hosted);
+        }
+        if system.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn begin(context: &Arc<NodeContext>, config: &Config, hosted: &Arc<Replica>, seams: &Seams, until: &CancellationToken) {
+    system::follow(hosted.shard.clone(), context.plans.clone(), seams, until.clone());
+    let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry().clone());
+    if let Some(record) = context.identity.record().filter(|_| !context.identity.founded).cloned() {
+        let plan = context.plans.watch();
+        let (group, mailbox, registry) = (group.clone(), mailbox.clone(), registry.clone());
+        let make_first = system::initialise(record, group, mailbox, registry, plan, seams.clone(), until.clone());
+        seams.spawner.spawn(make_first);
+    }
+    let peers = context.peers.clone();
+    let planner = Planner {
+        node: context.identity.node,
+        replace_after: config.cluster.replace_after.0,
+        shard: hosted.shard.clone(),
+        group,
+        mailbox,
+        registry,
+        members: context.gossip.members(),
+        connected: Arc::new(move || peers.connected()),
+        newest: context.plans.watch(),
+        seams: seams.clone(),
+    };
+    seams.spawner.spawn(until.clone().run_until_cancelled_owned(planner.run()));
+}

@@ -1,0 +1,109 @@
+//! Takes messages between entities to the nodes that own their receivers.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{NodeId, ShardId, Term};
+use berth_shared::peer::{self, Class};
+use berth_shared::seam::Seams;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
+
+use crate::cluster::incarnations::Incarnations;
+use crate::cluster::membership::Gossip;
+use crate::cluster::plans::Plans;
+use crate::record::Delivery;
+use crate::service::deliveries;
+use crate::service::owners::Owners;
+use crate::shard::messaging::courier::{self, Arrived};
+use crate::shard::table::ShardTable;
+use crate::transport::peers::Peers;
+use crate::transport::wire::NodeRequest;
+
+/// Limit on the wait for one node.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(crate) struct Outlet {
+    pub(crate) owners: Arc<Owners>,
+    pub(crate) gossip: Arc<dyn Gossip>,
+    pub(crate) plans: Plans,
+    pub(crate) shard_table: Arc<ShardTable>,
+    pub(crate) incarnations: Arc<Incarnations>,
+    pub(crate) peers: Peers,
+    pub(crate) seams: Seams,
+}
+
+impl courier::Outlet for Outlet {
+    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
+        let outlet = self.clone();
+        Box::pin(async move {
+            let term = outlet.shard_table.get(delivery.from)?.group.term();
+            let term = term.filter(|term| outlet.incarnations.is_current(delivery.from, *term))?;
+            for node in outlet.candidates(delivery.to) {
+                if let Some(last) = outlet.deliver_to(node, term, &delivery).await {
+                    return Some(last);
+                }
+            }
+            None
+        })
+    }
+
+    fn term(&self, shard: ShardId) -> Option<Term> {
+        self.owner(shard).map(|(term, _)| term)
+    }
+}
+
+impl Outlet {
+    /// The latest owner that this node's replica or gossip knows of.
+    fn owner(&self, shard: ShardId) -> Option<(Term, NodeId)> {
+        let members = self.gossip.members().borrow().clone();
+        let heard = members.iter().filter_map(|member| {
+            let led = &member.facts.led;
+            led.binary_search_by_key(&shard, |(shard, _)| *shard).ok().map(|at| (led[at].1, member.node))
+        });
+        heard.chain(self.owners.owner(shard).map(|owner| (owner.term, owner.node))).max()
+    }
+
+    /// The node that owns the shard as far as is known, and then those that may own it by now.
+    fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
+        let known = self.owner(shard).map(|(_, node)| node);
+        let plan = self.plans.newest();
+        let planned = plan.iter().flat_map(|plan| plan.owner_of(shard).into_iter().chain(plan.replicas_of(shard)));
+        let mut candidates: Vec<NodeId> = Vec::new();
+        for node in known.into_iter().chain(planned.map(|member| member.node)) {
+            if !candidates.contains(&node) {
+                candidates.push(node);
+            }
+        }
+        candidates
+    }
+
+    /// Delivers as the owner of the sending shard in `term`. A confirmation by an outlived owner counts as no answer.
+    async fn deliver_to(&self, node: NodeId, term: Term, delivery: &Delivery) -> Option<Arrived> {
+        let (to, delivery) = (delivery.to, delivery.clone());
+        let (receiver_term, arrived) = if node == self.owners.node() {
+            deliveries::receive(&self.shard_table, &self.incarnations, term, delivery).await?
+        } else if self.peers.version(node) == Some(ClusterVersion::FIRST) {
+            let arrived = self.call(node, &NodeRequest::Deliver(delivery)).await?;
+            (deliveries::gossiped_term(&self.gossip.members().borrow(), node, to), arrived)
+        } else {
+            self.call(node, &NodeRequest::DeliverInTerm { term, delivery }).await?
+        };
+        self.incarnations.is_current(to, receiver_term).then_some(arrived)
+    }
+
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest<'_>) -> Option<T> {
+        let payload = peer::encode(request).ok()?;
+        let answer = self.peers.call(node, Class::Data, payload, self.seams.clock.now() + TIMEOUT).await.ok()?;
+        peer::decode::<Option<T>>(&answer).ok()?
+    }
+}
+
+impl fmt::Debug for Outlet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Outlet")
+    }
+}

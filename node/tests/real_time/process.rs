@@ -1,0 +1,326 @@
+//! The program: it starts from file and environment, serves its admin port, ends when told to, and reports in one line what
+//! keeps it from starting.
+
+use std::fs::Permissions;
+use std::io::{BufRead, BufReader, Lines};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use berth_shared::seam::Seams;
+use berth_shared::seam::network::Listener;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::{Call, Caller};
+
+/// Far more than anything here takes, so that a program that hangs fails its test.
+const TIMEOUT: Duration = Duration::from_mins(2);
+const PAUSE: Duration = Duration::from_millis(10);
+
+fn program(data: &Path) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_berth-node"));
+    command
+        .env_clear()
+        .env("BERTH_DATA_DIR", data)
+        .env("BERTH_LISTEN", "127.0.0.1:0")
+        .env("BERTH_ADVERTISE", "node-1:7400")
+        .env("BERTH_ADMIN_LISTEN", "127.0.0.1:0")
+        .env("BERTH_TELEMETRY__FORMAT", "json")
+        .stdin(Stdio::null())
+        .stderr(Stdio::piped());
+    command
+}
+
+/// A running program, which is killed at the end of its test.
+struct Running {
+    seams: Seams,
+    child: Child,
+    log: Option<Lines<BufReader<ChildStderr>>>,
+}
+
+impl Running {
+    fn start(command: &mut Command) -> Self {
+        let mut child = command.spawn().unwrap();
+        let log = BufReader::new(child.stderr.take().unwrap()).lines();
+        Self { seams: Seams::system(), child, log: Some(log) }
+    }
+
+    /// Returns the next log line with this message.
+    async fn logged(&mut self, message: &'static str) -> Value {
+        let mut log = self.log.take().unwrap();
+        let find = move || {
+            let parsed =
+                log.by_ref().map_while(Result::ok).filter_map(|line| serde_json::from_str::<Value>(&line).ok());
+            let found = parsed.into_iter().find(|line| line["message"] == message);
+            (found, log)
+        };
+        let spawner = self.seams.spawner;
+        let found = spawner.timeout(TIMEOUT, spawner.blocking(find)).await;
+        let (line, log) = found.expect("the program says nothing");
+        self.log = Some(log);
+        line.unwrap_or_else(|| panic!("the program ended without saying {message:?}"))
+    }
+
+    fn signal(&self, name: &str) {
+        // The shell's own `kill`, because not every machine has the program.
+        let sent = Command::new("sh").arg("-c").arg(format!("kill -{name} {}", self.child.id())).status().unwrap();
+        assert!(sent.success());
+    }
+
+    async fn ended(&mut self) -> ExitStatus {
+        let start = self.seams.clock.now();
+        while self.seams.clock.now().since(start) < TIMEOUT {
+            if let Some(status) = self.child.try_wait().unwrap() {
+                return status;
+            }
+            self.seams.spawner.sleep(PAUSE).await;
+        }
+        panic!("the program does not end");
+    }
+
+    /// Returns status line and body.
+    async fn get(&self, address: &str, path: &str) -> (String, String) {
+        let ask = async {
+            let mut stream = self.seams.network.connect(address).await.unwrap();
+            let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).await.unwrap();
+            answer
+        };
+        let answer = self.seams.spawner.timeout(TIMEOUT, ask).await.expect("no answer");
+        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        (head.lines().next().unwrap().to_owned(), body.to_owned())
+    }
+
+    async fn becomes_ready(&self, admin: &str) {
+        let start = self.seams.clock.now();
+        while self.get(admin, "/readyz").await.0 != "HTTP/1.1 200 OK" {
+            assert!(self.seams.clock.now().since(start) < TIMEOUT, "the node does not become ready");
+            self.seams.spawner.sleep(PAUSE).await;
+        }
+    }
+}
+
+impl Running {
+    /// Waits until the line of the metric `name` ends with `value`.
+    async fn shows(&self, admin: &str, name: &str, value: &str) {
+        let start = self.seams.clock.now();
+        loop {
+            let (status, page) = self.get(admin, "/metrics").await;
+            assert_eq!(status, "HTTP/1.1 200 OK");
+            let line = page.lines().find(|line| line.starts_with(name)).expect("the metric");
+            if line.ends_with(value) {
+                return;
+            }
+            assert!(self.seams.clock.now().since(start) < TIMEOUT, "{line}");
+            self.seams.spawner.sleep(PAUSE).await;
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Fails only if the program has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_from_file_and_environment_and_ends_when_told_to() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, file) = (folder.path().join("data"), folder.path().join("node.toml"));
+    let text = "data_dir = \"/nowhere/at/all\"\n[cluster]\nshards = 4\n";
+    #[expect(clippy::disallowed_methods, reason = "the file is the test's own")]
+    std::fs::write(&file, text).unwrap();
+    for signal in ["TERM", "INT"] {
+        let mut node = Running::start(program(&data).arg("--config").arg(&file));
+        let admin = node.logged("node started").await["admin"].as_str().unwrap().to_owned();
+        let hosts = node.logged("node hosts its shards").await;
+        assert_eq!(hosts["shards"], 4, "as the file says");
+        node.becomes_ready(&admin).await;
+        assert_eq!(node.get(&admin, "/livez").await.0, "HTTP/1.1 200 OK");
+        let (_, page) = node.get(&admin, "/metrics").await;
+        let line = page.lines().find(|line| line.starts_with("berth_node_commands_total{")).unwrap();
+        // Prometheus has a label `instance` of its own.
+        let label = |name: &str| line.split([',', '{', '}']).find_map(|label| label.strip_prefix(name));
+        assert!(label("instance=").is_some() && label("node=") == label("instance="), "{line}");
+        // Its shards have a leader, which owns them once the first entry of its term is applied.
+        node.shows(&admin, "berth_node_owned_shards{", " 4").await;
+        assert_eq!(node.get(&admin, "/nowhere").await.0, "HTTP/1.1 404 Not Found");
+        if signal == "TERM" {
+            // The node drains first, and waits briefly for a successor, unless it is told a second time.
+            node.signal(signal);
+            node.logged("draining the node").await;
+            assert_eq!(node.get(&admin, "/readyz").await.0, "HTTP/1.1 503 Service Unavailable");
+            node.shows(&admin, "berth_node_owned_shards{", " 4").await;
+        }
+        node.signal(signal);
+        assert_eq!(node.ended().await.code(), Some(0));
+        node.logged("node stopped").await;
+    }
+    assert!(data.join("identity.json").exists(), "as the environment says");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_waits_for_its_seeds_ends_when_told_to() {
+    let folder = tempfile::tempdir().unwrap();
+    // Nothing listens on these ports.
+    let seeds = "node-1:7400,127.0.0.1:1,127.0.0.1:2";
+    let mut command = program(folder.path());
+    let mut node = Running::start(command.env("BERTH_CLUSTER__SEEDS", seeds).env("BERTH_CLUSTER__EXPECT", "3"));
+    node.logged("looking for the cluster").await;
+    node.signal("TERM");
+    assert_eq!(node.ended().await.code(), Some(0));
+    node.logged("node stopped").await;
+}
+
+fn refusal(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    message
+}
+
+/// Checks that the message is a single line, which names the program and has each of `parts` once.
+fn assert_one_clear_line(message: &str, parts: &[&str]) {
+    assert_eq!(message.lines().count(), 1, "{message}");
+    assert!(message.starts_with("berth-node: "), "{message}");
+    assert!(parts.iter().all(|part| message.matches(part).count() == 1), "{message}");
+}
+
+#[test]
+fn a_bad_configuration_is_one_clear_line_and_a_failure() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, file) = (folder.path().join("data"), folder.path().join("bad.toml"));
+    #[expect(clippy::disallowed_methods, reason = "the file is the test's own")]
+    std::fs::write(&file, "[journal\n").unwrap();
+    let with = |name: &str, value: &str| refusal(program(&data).env(name, value));
+    assert_one_clear_line(&with("BERTH_CLUSTER__SHARDS", "0"), &["1 to 16384", "BERTH_CLUSTER__SHARDS"]);
+    assert_one_clear_line(&with("BERTH_COLOUR", "red"), &["colour is not a key", "BERTH_COLOUR"]);
+    assert_one_clear_line(&with("BERTH_CLUSTER__SEEDS", "a:1,a:1"), &["cluster.seeds", "different addresses"]);
+    assert_one_clear_line(&with("BERTH_CONFIG", "/nowhere.toml"), &["cannot read", "/nowhere.toml", "No such file"]);
+    let message = refusal(program(&data).arg("--config").arg(&file));
+    assert_one_clear_line(&message, &["bad.toml is not valid TOML"]);
+    #[expect(clippy::disallowed_methods, reason = "the file is the test's own")]
+    std::fs::write(&file, "[peer]\nother_secret = 1234567890123456\n").unwrap();
+    let message = refusal(program(&data).arg("--config").arg(&file));
+    assert_one_clear_line(&message, &["peer.other_secret", "not shown", "texts in quotes"]);
+    assert!(!message.contains("123"), "{message}");
+    let mut open = program(&data);
+    open.env_remove("BERTH_ADVERTISE").env("BERTH_LISTEN", "0.0.0.0:7400").env("BERTH_ADMIN_LISTEN", "0.0.0.0:7490");
+    let message = refusal(open.env("BERTH_CLUSTER__SEEDS", "nodes:7400"));
+    assert_one_clear_line(&message, &["advertise: ", "admin_auth.mode: ", "peer.security: ", "cluster.expect: "]);
+    assert!(!data.exists(), "nothing was begun");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_is_closed_to_other_users_and_a_secret_that_they_can_read_is_told() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, file) = (folder.path().join("data"), folder.path().join("node.toml"));
+    let change = |path: &Path, mode: u32| {
+        std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+    };
+    let files = || {
+        let entries = std::fs::read_dir(&data).unwrap();
+        entries.map(|entry| entry.unwrap().path()).collect::<Vec<PathBuf>>()
+    };
+    let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
+    #[expect(clippy::disallowed_methods, reason = "the file is the test's own")]
+    std::fs::write(&file, "[peer]\nsecret = \"0123456789abcdef\"\n[cluster]\nshards = 1\n").unwrap();
+    change(&file, 0o644);
+    let told = format!("{} holds a secret, and every user of this machine can read it: chmod o-r", file.display());
+    for _ in 0..2 {
+        let mut node = Running::start(program(&data).arg("--config").arg(&file));
+        node.logged(told.clone().leak()).await;
+        node.logged("node hosts its shards").await;
+        assert_eq!(mode(&data), 0o700);
+        assert!(files().len() > 2 && files().iter().all(|file| mode(file) == 0o600), "{:?}", files());
+        drop(node);
+        // As earlier releases left it.
+        files().iter().for_each(|file| change(file, 0o644));
+        change(&data, 0o755);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_keeps_a_node_from_starting_is_one_clear_line_and_a_failure() {
+    let folder = tempfile::tempdir().unwrap();
+    let quiet = |data: &Path| {
+        let mut command = program(data);
+        command.env("BERTH_TELEMETRY__FILTER", "error").env("BERTH_CLUSTER__SHARDS", "4");
+        command
+    };
+    #[expect(clippy::disallowed_methods, reason = "a port that is really taken")]
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().to_string();
+    for key in ["BERTH_LISTEN", "BERTH_ADMIN_LISTEN"] {
+        let message = refusal(quiet(&folder.path().join(key)).env(key, &port));
+        assert_one_clear_line(&message, &["cannot listen on", &port, "in use"]);
+    }
+
+    let data = folder.path().join("data");
+    let mut node = Running::start(quiet(&data).env("BERTH_TELEMETRY__FILTER", "info"));
+    node.logged("node hosts its shards").await;
+    let message = refusal(&mut quiet(&data));
+    assert_one_clear_line(&message, &[data.to_str().unwrap(), "in use by another process"]);
+    drop(node);
+    let message = refusal(quiet(&data).env("BERTH_CLUSTER__SHARDS", "8"));
+    assert_one_clear_line(&message, &["this many shards: 4", "the configuration says 8"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_end_after_the_name_of_the_data_folder_does_not_count() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, ended) = (folder.path().join("data"), folder.path().join("data\r"));
+    let mut command = program(&ended);
+    let mut node = Running::start(&mut command);
+    node.logged("node started").await;
+    drop(node);
+    assert!(data.join("identity.json").exists() && !ended.exists());
+    // A directory made by a release that did not ignore the line end is still used.
+    #[expect(clippy::disallowed_methods, reason = "the folder is the test's own")]
+    std::fs::rename(&data, &ended).unwrap();
+    let mut node = Running::start(&mut command);
+    node.logged("node started").await;
+    assert!(ended.exists() && !data.exists());
+}
+
+/// Receives spans by HTTP until it has seen all of `wanted`.
+async fn collected(mut listener: Box<dyn Listener>, wanted: &[&str]) {
+    let mut received = Vec::new();
+    loop {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let mut piece = vec![0; 64 * 1024];
+        while let Ok(length @ 1..) = stream.read(&mut piece).await {
+            received.extend_from_slice(&piece[..length]);
+            if wanted.iter().all(|text| received.windows(text.len()).any(|part| part == text.as_bytes())) {
+                return;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spans_go_where_the_variables_of_opentelemetry_say() {
+    let (seams, folder) = (Seams::system(), tempfile::tempdir().unwrap());
+    let collector = seams.network.listen("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", collector.local_address().unwrap());
+    // A free port.
+    let listen = seams.network.listen("127.0.0.1:0").await.unwrap().local_address().unwrap();
+    let mut node = Running::start(
+        program(folder.path())
+            .env("BERTH_LISTEN", &listen)
+            .env("BERTH_CLUSTER__SHARDS", "1")
+            .env("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint)
+            .env("OTEL_RESOURCE_ATTRIBUTES", "team=carts"),
+    );
+    let admin = node.logged("node started").await["admin"].as_str().unwrap().to_owned();
+    node.becomes_ready(&admin).await;
+    Caller::at(&seams, &listen, 1).execute(&Call::new("counter", "a", "add", "{}", "k")).await.unwrap();
+    let wanted = ["POST /v1/traces", "berth-node", "node-1:7400", "carts", "execute"];
+    seams.spawner.timeout(TIMEOUT, collected(collector, &wanted)).await.expect("no spans of the node");
+}

@@ -1,0 +1,8 @@
+//! Whole nodes under wrong clocks, in updates between releases, in restarts and drains, after recoveries, and on older copies of their disks.
+
+mod clocks;
+mod cluster;
+mod fence;
+mod older_copies;
+mod stops;
+mod versions;

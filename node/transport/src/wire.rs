@@ -1,0 +1,124 @@
+//! Requests between nodes, encoded with postcard. They share the protocol with gateways' requests; the peer's role
+//! distinguishes them. The type of each answer is named beside its request.
+//!
+//! A change to these types changes the wire format: it needs a new [`berth_shared::cluster_version::ClusterVersion`].
+
+use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::report::Member;
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::hex_ids;
+use berth_node_storage::record::Delivery;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum NodeRequest<'a> {
+    /// For the replica `to` of `shard` only, not for another one that may have replaced it. Request and answer are in the
+    /// consensus adapter's encoding.
+    Raft { to: ReplicaId, shard: ShardId, message: &'a [u8] },
+    /// Answered with [`berth_node_cluster::bootstrap::Status`].
+    Bootstrap(Ask),
+    /// Answered with [`berth_shared::report::NodeReport`].
+    Report,
+    /// A message of the gossip library, from the node with the peer address `from`. Answered with nothing.
+    Gossip { from: &'a str, message: &'a [u8] },
+    /// Answered with the newest plan that the node knows, as `Option<`[`berth_node_cluster::plan::Plan`]`>`.
+    Plan,
+    /// Open a replica of `shard` for the leader of `term`, as planned in this epoch or a later one. Answered with
+    /// [`berth_node_cluster::reconcile::Admission`].
+    Host { shard: ShardId, epoch: u64, term: Term },
+    /// Preload these entities, given by kind and id. Answered with nothing, once that is done.
+    Warm { shard: ShardId, keys: Vec<(String, String)> },
+    /// Return the members of the shard's group, as confirmed by a quorum. Answered with an `Option` of
+    /// [`berth_node_shard::group::ConfirmedMembership`].
+    Members { shard: ShardId },
+    /// Report the replicas of these shards, for a recovery. Answered with a list of [`crate::recovery::survey::Holding`],
+    /// without the shards of which the node has no data.
+    Holdings { shards: Vec<ShardId> },
+    /// Return what operators should know of the node, as a list of texts.
+    Notices,
+    /// Give these messages to the entities of a shard that the node owns. Answered with an `Option` of
+    /// [`berth_node_shard::messaging::courier::Arrived`]. Used with nodes of version 7 only, because it names no term.
+    Deliver(Delivery),
+    /// Return the node's wall clock, in microseconds since 1970.
+    Clock,
+    // The requests below exist since version 8.
+    /// Answered with [`berth_shared::cluster_version::VersionReport`].
+    Version,
+    /// Like `Deliver`, from the owner of the sending shard in `term`. Answered with an `Option` of the receiving owner's term and
+    /// [`berth_node_shard::messaging::courier::Arrived`].
+    DeliverInTerm { term: Term, delivery: Delivery },
+    /// Return the node's wall clock, and an `Option` of the time on which it has agreed with other nodes.
+    Clocks,
+    /// Return a term of the latest incarnation of `shard` that the node knows.
+    Incarnation { shard: ShardId },
+    /// Answered with [`JournalProgress`].
+    JournalProgress,
+}
+
+/// How far a node's journal has come, counted in batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalProgress {
+    /// Differs for each start of the node.
+    pub start: u64,
+    /// The count at that start.
+    pub opened: u64,
+    /// A count that is durable by now.
+    pub reached: u64,
+}
+
+/// Bootstrap request; see [`berth_node_cluster::bootstrap`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    Status,
+    /// Asks to accept this record. `force` replaces a record that was accepted but not joined.
+    Propose {
+        record: InitRecord,
+        force: bool,
+    },
+}
+
+/// Founding record of a cluster. Each member accepts it once and persists that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InitRecord {
+    #[serde(with = "hex_ids::cluster")]
+    #[schemars(with = "String")]
+    pub cluster: ClusterId,
+    /// Ascending by id.
+    #[serde(with = "hex_ids::members")]
+    #[schemars(with = "Vec<hex_ids::Row>")]
+    pub members: Vec<Member>,
+    pub shards: u16,
+    pub replicas: u16,
+}
+
+impl InitRecord {
+    /// True if `node` is a member.
+    pub fn names(&self, node: NodeId) -> bool {
+        self.members.iter().any(|member| member.node == node)
+    }
+}
+
+/// Encodes a [`NodeRequest::Raft`] together with its message, so that entries are copied only once.
+pub fn encode_raft<T: Serialize>(to: ReplicaId, shard: ShardId, message: &T) -> Result<Bytes, postcard::Error> {
+    let message_bytes = postcard::experimental::serialized_size(message)?;
+    // The variant's number, its fields, and the length prefix of the message.
+    let head = (0_u32, to, shard, message_bytes as u64);
+    berth_shared::peer::encode_with_capacity(&(head, message), 32 + message_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_encoded_in_place_is_the_same_as_one_encoded_before() {
+        for message in [vec![], vec!["a"], vec!["some text"; 1000]] {
+            let bytes = postcard::to_stdvec(&message).unwrap();
+            let (to, shard) = (ReplicaId(u64::MAX - 3), ShardId(40_000));
+            let whole = berth_shared::peer::encode(&NodeRequest::Raft { to, shard, message: &bytes }).unwrap();
+            assert_eq!(encode_raft(to, shard, &message).unwrap(), whole);
+        }
+    }
+}
