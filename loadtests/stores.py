@@ -33,7 +33,7 @@ from chaos.network import Loopback
 
 COUNTERS = [f"counter/c{number}" for number in range(12)]
 METER = "meter/m"
-# A node removes old events this long after its start (node/src/app/retention.rs).
+# A node removes old events this long after its start (node/src/maintenance/retention.rs).
 TRIM_SECONDS = 900
 STORAGE_TEST = "archive::storage::tests::a_real_server_lists_and_deletes_in_bulk"
 
@@ -300,7 +300,7 @@ def main() -> int:
     parser.add_argument("--programs", default=f"{ROOT}/target/release", help="folder with Berth's programs and examples/retention")
     parser.add_argument("--minio", default="minio", help="MinIO's server, if it is not on the path")
     parser.add_argument("--azurite", default="azurite-blob", help="Azurite's blob service, if it is not on the path")
-    parser.add_argument("--unit-tests", help="for `bulk`: the executable that `cargo test -p berth-node --lib --no-run` names")
+    parser.add_argument("--unit-tests", help="for `bulk`: the executable that `cargo test -p berth-node-archive --lib --no-run` names")
     parser.add_argument("--store", action="append", choices=STORES, help="only this store; may be repeated")
     parser.add_argument("--scenario", action="append", choices=[it.__name__ for it in SCENARIOS], help="only this scenario")
     options = parser.parse_args()

@@ -10,7 +10,7 @@ import subprocess
 BALLAST = "ballast"
 # The journal's first segment, the only one that is written to during a scenario.
 JOURNAL, STORE = "log.0", "store.redb"
-# Damage to the newest bytes of a log cannot be told from a torn write (node/src/journal/mod.rs).
+# Damage to the newest bytes of a log cannot be told from a torn write (node/storage/src/journal/mod.rs).
 NEWEST_BYTES = 64 << 10
 # The only byte of a store that the journal alone guards: it says which of the last two commits is newer (ARCHITECTURE.md,
 # Durability).

@@ -9,7 +9,9 @@ pub mod admin;
 pub mod app;
 #[doc(hidden)]
 pub mod config;
+mod error;
 mod health;
+mod links;
 mod maintenance;
 #[doc(hidden)]
 pub mod metrics;
@@ -21,6 +23,7 @@ mod replicas;
 pub mod report;
 #[doc(hidden)]
 pub mod service;
+mod stored_identity;
 #[doc(hidden)]
 pub mod threads;
 

@@ -1,7 +1,7 @@
 //! The parts of a node that has joined a cluster, shared by its tasks.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::peer;
 use berth_shared::report::{Load, NodeState};
+use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
 
 use super::Error;
@@ -25,28 +26,31 @@ use crate::cluster::reconcile::Moves;
 use crate::cluster::system;
 use crate::cluster::version::NodeVersions;
 use crate::config::{Config, SOFTWARE};
-use crate::disk::Disk;
 use crate::health::clocks;
 use crate::health::conflicts::Conflicts;
 use crate::health::disk_space;
+use crate::health::gather::Gatherer;
 use crate::health::notices::Notices;
 use crate::health::observe;
 use crate::journal::{self, Journal};
+use crate::links::Links;
 use crate::raft::Groups;
 use crate::replica_files;
 use crate::replicas::outlet::Outlet;
-use crate::replicas::{Parts, Replicas};
+use crate::replicas::repair::Repair;
+use crate::replicas::{Parts, Replicas, recover};
 use crate::report::{About, Reporter};
 use crate::service::owners::Owners;
 use crate::shard::executor;
 use crate::shard::state::residency::Residency;
 use crate::shard::table::{Replica, ShardTable};
 use crate::store::{self, Store};
+use crate::stored_identity::StoredIdentity;
 use crate::transport::peers::Peers;
 
 #[derive(Debug)]
 pub(crate) struct NodeContext {
-    /// As of joining the cluster; `marks` has later changes.
+    /// As of joining the cluster; `stored_identity` has later changes.
     pub(crate) identity: Identity,
     pub(crate) cluster: ClusterId,
     pub(crate) journal: Journal,
@@ -78,15 +82,7 @@ pub(crate) struct NodeContext {
     pub(crate) archive_facts: Mutex<membership::ArchiveGossip>,
     pub(crate) store: Store,
     pub(crate) residency: Arc<Residency>,
-    marks: Marks,
-}
-
-/// The identity as the data directory has it.
-#[derive(Debug)]
-struct Marks {
-    /// Weak, so that the data directory is unlocked when the node's handle drops the disk.
-    disk: Weak<dyn Disk>,
-    identity: Mutex<Identity>,
+    pub(crate) stored_identity: Arc<StoredIdentity>,
 }
 
 impl NodeContext {
@@ -113,17 +109,30 @@ impl NodeContext {
         all.iter().chain(&system).filter(is_unsettled).count() as u32
     }
 
-    /// Changes the persisted identity. The change is on disk when this returns. Blocks.
-    pub(crate) fn mark(&self, change: impl FnOnce(&mut Identity)) -> Result<(), Error> {
-        let mut identity = self.marks.identity.lock();
-        let mut changed = identity.clone();
-        change(&mut changed);
-        if changed != *identity {
-            let Some(disk) = self.marks.disk.upgrade() else { return Ok(()) };
-            changed.write(&*disk)?;
-            *identity = changed;
+    pub(crate) fn links(&self) -> Links {
+        Links {
+            node: self.identity.node,
+            gossip: self.gossip.clone(),
+            peers: self.peers.clone(),
+            plans: self.plans.clone(),
+            shard_table: self.shard_table.clone(),
         }
-        Ok(())
+    }
+
+    pub(crate) fn gatherer(&self, seams: &Seams) -> Gatherer {
+        Gatherer { reporter: self.reporter.clone(), peers: self.peers.clone(), seams: seams.clone() }
+    }
+
+    pub(crate) fn recovery(&self) -> recover::Context {
+        recover::Context {
+            links: self.links(),
+            address: self.identity.address.clone(),
+            journal: self.journal.clone(),
+            store: self.store.clone(),
+            owners: self.owners.clone(),
+            replicas: self.replicas.clone(),
+            incarnations: self.incarnations.clone(),
+        }
     }
 }
 
@@ -204,7 +213,7 @@ impl Node {
             seams: clocks::corrected(seams, &clock),
         };
         let replicas = Replicas::new(parts, is_restoring);
-        let marks = Marks { disk: Arc::downgrade(&self.disk), identity: Mutex::new(identity.clone()) };
+        let stored_identity = Arc::new(StoredIdentity::new(&self.disk, identity.clone()));
         Ok(Arc::new(NodeContext {
             is_integrated: AtomicBool::new(false),
             disk_is_low,
@@ -231,7 +240,7 @@ impl Node {
             groups,
             store,
             residency,
-            marks,
+            stored_identity,
         }))
     }
 
@@ -242,7 +251,7 @@ impl Node {
         let store = Store::open(&*self.disk, journal_barrier(&journal), store_config(config), seams.clone()).await?;
         journal.set_checkpoints(store.checkpoints());
         replica_files::finish_deletions(&journal, &store).await?;
-        self.repair(&journal, &store).await?;
+        Repair { config, identity: &self.identity, registry: &self.registry, seams }.run(&journal, &store).await?;
         Ok((journal, store))
     }
 

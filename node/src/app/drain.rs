@@ -44,7 +44,8 @@ impl Node {
 /// Marks the node as leaving.
 fn begin(context: &Arc<NodeContext>, stage: &watch::Sender<Stage>) {
     context.leaves.store(true, Ordering::Relaxed);
-    context.notices.of_drain(Arc::downgrade(context));
+    let weak = Arc::downgrade(context);
+    context.notices.of_drain(move || obstacle(&*weak.upgrade()?));
     tracing::info!(node = %context.identity.node, replicas = context.replica_count(), "draining the node");
     // Wakes those who watch the stage; they announce the new state.
     stage.send_modify(|_| {});

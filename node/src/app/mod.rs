@@ -1,125 +1,50 @@
-//! Wires the modules of a node together, and shuts them down in order. They meet nowhere else.
+//! Wires the modules of a node together, and takes it through its lifecycle: start, drain and shutdown. No other module imports
+//! this one.
 
 pub(crate) mod agendas;
-pub(crate) mod announce;
-pub(crate) mod archive;
+mod announce;
+mod archive;
 mod archiving;
 mod beginning;
-pub(crate) mod context;
-pub(crate) mod drain;
+mod context;
+mod drain;
 mod foreign_files;
 mod hand_over;
 mod opening;
 mod readiness;
-pub(crate) mod stages;
+mod stages;
 
-use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use berth_shared::auth::{self, Guard};
+use berth_shared::auth::Guard;
 use berth_shared::cluster_view::Gathered;
 use berth_shared::ids::{NodeId, ShardId};
-use berth_shared::peer::security;
 use berth_shared::recovery_view::{RecoveredView, RecoveryView};
 use berth_shared::report::{NodeReport, NodeState};
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
-use berth_shared::telemetry::{self, Tracing};
+use berth_shared::telemetry::Tracing;
 use berth_shared::tls::PortTls;
-use berth_shared::watched;
 
 use crate::admin::recovery::Refusal;
 use crate::admin::{self, Admin};
-use crate::cluster::bootstrap;
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership;
 use crate::config::{ClusterConfig, Config};
 use crate::disk::Disk;
-use crate::entity::{Registry, registry};
-use crate::health::{gather, notices};
+use crate::entity::Registry;
+use crate::health::notices;
 use crate::journal;
 use crate::metrics::{Metrics, REFUSALS};
-use crate::raft;
-use crate::recovery;
-use crate::replica_files;
 use crate::replicas::recover;
 use crate::store;
 use stages::{Node, Stage};
 
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Identity(#[from] identity::Error),
-    #[error(transparent)]
-    Bootstrap(#[from] bootstrap::Error),
-    #[error(transparent)]
-    Journal(#[from] journal::Error),
-    #[error("the store cannot be opened: {0}")]
-    Store(#[from] store::Error),
-    #[error(transparent)]
-    ReplicaFiles(#[from] replica_files::Error),
-    #[error("entries that the store lacks cannot be recovered from the journal's files: {0}")]
-    Repair(io::Error),
-    #[error(
-        "{shard} has lost its entries {first} to {last}: they are in neither the store nor the journal (shards with such a \
-         gap: {shards}). If store.redb was replaced by an older copy, put the right one back. If other nodes serve every \
-         shard, start this one with an empty data directory. Otherwise copy the directory, and start once with \
-         store.accept_loss = true: the node then fetches these shards from other nodes, and `berth recover` continues those \
-         that no node has in full"
-    )]
-    EntriesLost { shards: usize, shard: recovery::survey::Named, first: u64, last: u64 },
-    #[error(transparent)]
-    Raft(#[from] raft::Error),
-    #[error(transparent)]
-    Recovery(#[from] recovery::Error),
-    #[error(transparent)]
-    Telemetry(#[from] telemetry::Error),
-    #[error(transparent)]
-    Peer(#[from] security::Error),
-    #[error("admin_tls: {0}")]
-    Tls(#[from] watched::Error),
-    #[error("admin_auth: {0}")]
-    Auth(#[from] auth::Error),
-    #[error("cannot listen on {address}: {source}")]
-    Listen { address: String, source: io::Error },
-    #[error(transparent)]
-    Archive(#[from] crate::archive::Error),
-    #[error(transparent)]
-    Incomplete(#[from] crate::archive::Incomplete),
-    #[error("the archive cannot be restored: {0}")]
-    Restore(#[from] crate::archive::Failed),
-    #[error("archive.restore names a time, and the archive {0} is empty")]
-    NothingArchived(String),
-    #[error(
-        "archive.restore_from: there is no archive at {0}. Check its spelling, and that the folder is mounted. Only the \
-         cluster's own archive.url may be empty"
-    )]
-    NoArchive(String),
-    #[error(
-        "this node finds {found} at {url}, but node {node} has found {other}. All nodes must see the same archive: check that all \
-         have its folder mounted, and the same [archive] with `restore`. To begin with something else, delete the data of all \
-         nodes"
-    )]
-    OtherBeginning { url: String, found: String, node: NodeId, other: String },
-    #[error(
-        "the archive {0} has another cluster than a moment ago: name the right one's folder in archive.restore_from"
-    )]
-    ArchiveChanged(String),
-    #[error(transparent)]
-    Unarchived(#[from] crate::archive::writer::Unarchived),
-    #[error(
-        "a restore was interrupted here, and must end first: set archive.restore as it was, or delete the data of all nodes"
-    )]
-    Interrupted,
-    #[error("the kinds of the system shard: {0}")]
-    Kinds(#[from] registry::Error),
-    #[error("the task that runs the node panicked")]
-    Panicked,
-}
+pub use crate::error::Error;
 
 /// A started node: its ports are bound, and it joins its cluster and opens its shards in the background. Dropping the handle
 /// leaves the node running; [`Handle::shutdown`] stops it.
@@ -311,7 +236,9 @@ fn shown(
         let (context, seams) = (of.borrow().context().cloned(), asking.clone());
         Box::pin(async move {
             match context {
-                Some(context) => gather::gather(&context, &seams, admin::GATHER_MAX).await,
+                Some(context) => {
+                    context.gatherer(&seams).gather(&context.notices, &context.versions, admin::GATHER_MAX).await
+                }
                 None => Gathered::default(),
             }
         })
@@ -337,14 +264,14 @@ struct Recovery {
 impl admin::recovery::Recovery for Recovery {
     fn survey(&self) -> BoxFuture<'static, Option<RecoveryView>> {
         let (context, seams) = (self.stage.borrow().context().cloned(), self.seams.clone());
-        Box::pin(async move { Some(recover::survey(&*context?, &seams).await) })
+        Box::pin(async move { Some(recover::survey(&context?.recovery(), &seams).await) })
     }
 
     fn recover(&self, shard: ShardId, confirm: String) -> BoxFuture<'static, Result<RecoveredView, Refusal>> {
         let (context, seams) = (self.stage.borrow().context().cloned(), self.seams.clone());
         Box::pin(async move {
             let context = context.ok_or(Refusal::NotHosted)?;
-            recover::recover(&context, &seams, shard, &confirm).await
+            recover::recover(&context.recovery(), &seams, shard, &confirm).await
         })
     }
 }

@@ -34,17 +34,8 @@ use crate::cluster::system;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::entity::Registry;
-use crate::health::clocks;
-use crate::health::conflicts;
-use crate::health::disk_space;
-use crate::health::journal_marks;
-use crate::health::observe;
-use crate::maintenance::compaction;
-use crate::maintenance::incarnations;
-use crate::maintenance::renewal;
-use crate::maintenance::retention;
-use crate::maintenance::system_shard;
-use crate::maintenance::version;
+use crate::health::{clocks, conflicts, disk_space, journal_marks, observe};
+use crate::maintenance::{compaction, incarnations, renewal, retention, system_shard, version};
 use crate::metrics::Metrics;
 use crate::replica_files;
 use crate::service::Service;
@@ -183,7 +174,12 @@ impl Node {
         self.stage.send_replace(Stage::Joined(context.clone()));
         self.announce(&context);
         self.while_running(self.drain_when_asked(&context));
-        self.while_running(system_shard::run(context.clone(), self.config.clone(), self.seams.clone()));
+        self.while_running(system_shard::run(
+            context.links(),
+            context.identity.clone(),
+            self.config.clone(),
+            self.seams.clone(),
+        ));
         tracing::info!(node = %context.identity.node, cluster = %context.cluster, ?role, "node belongs to a cluster");
         if context.identity.has_moved() {
             // If the data directory is a copy of a running node's, gossip ends this process within that time.
@@ -193,10 +189,7 @@ impl Node {
             }
             self.mark(&context, Identity::accept_address).await?;
         }
-        self.while_running(clocks::watch(context.clone(), self.seams.clone()));
-        self.while_running(version::run(context.clone(), self.seams.clone()));
-        self.while_running(incarnations::follow(context.clone(), self.seams.clone()));
-        self.while_running(incarnations::store(context.clone(), Arc::downgrade(&self.disk), self.seams.clone()));
+        self.follow_cluster(&context);
         self.take_up(&context).await?;
         let Some(()) = self.shutdown.run_until_cancelled(self.found(&context, &archives)).await.transpose()? else {
             return Ok(());
@@ -209,12 +202,7 @@ impl Node {
         let (shard_table, trust) = (context.shard_table.clone(), context.clock.trust.clone());
         self.while_running(retention::run(self.registry.clone(), shard_table, trust, self.seams.clone()));
         running.archiving = self.archive(&context, &archives);
-        let (disk, reserve) = (Arc::downgrade(&self.disk), self.config.store.reserve.0);
-        let stage = self.stage.clone();
-        // Wakes the announcer, which watches the stage.
-        let announce = move || stage.send_modify(|_| {});
-        self.while_running(disk_space::watch(context.clone(), disk, reserve, announce, self.seams.clone()));
-        self.while_running(conflicts::watch(context.clone(), self.seams.clone()));
+        self.watch_health(&context);
         self.reconcile(&context);
         self.while_running(readiness::run(context.clone(), self.stage.clone(), self.seams.clone()));
         self.shutdown.cancelled().await;
@@ -230,8 +218,38 @@ impl Node {
         context: &Arc<NodeContext>,
         change: impl FnOnce(&mut Identity) + Send + 'static,
     ) -> Result<(), Error> {
-        let of = context.clone();
-        self.seams.spawner.blocking(move || of.mark(change)).await
+        let identity = context.stored_identity.clone();
+        Ok(self.seams.spawner.blocking(move || identity.change(change)).await?)
+    }
+
+    /// Starts the tasks that follow the cluster's time, its version and the incarnations of its shards.
+    fn follow_cluster(&self, context: &NodeContext) {
+        let seams = &self.seams;
+        self.while_running(clocks::watch(context.links(), context.clock.clone(), seams.clone()));
+        let is_founding = context.identity.record().is_some() && !context.identity.founded;
+        let (versions, identity) = (context.versions.clone(), context.stored_identity.clone());
+        self.while_running(version::run(context.links(), versions, identity, is_founding, seams.clone()));
+        let known = &context.incarnations;
+        self.while_running(incarnations::follow(context.links(), known.clone(), seams.clone()));
+        self.while_running(incarnations::store(known.clone(), Arc::downgrade(&self.disk), seams.clone()));
+    }
+
+    /// Starts the tasks that watch for a full disk, and for replicas that contradict each other.
+    fn watch_health(&self, context: &NodeContext) {
+        let (seams, stage) = (&self.seams, self.stage.clone());
+        let watched = disk_space::Watched {
+            disk: Arc::downgrade(&self.disk),
+            store: context.store.clone(),
+            reserve: self.config.store.reserve.0,
+            is_low: context.disk_is_low.clone(),
+            trend: Arc::default(),
+        };
+        context.notices.of_disk(watched.disk.clone(), watched.reserve, watched.trend.clone());
+        // Wakes the announcer, which watches the stage.
+        let announce = move || stage.send_modify(|_| {});
+        self.while_running(disk_space::watch(context.links(), watched, announce, seams.clone()));
+        let (found, gatherer) = (context.conflicts.clone(), context.gatherer(seams));
+        self.while_running(conflicts::watch(context.links(), found, gatherer, seams.clone()));
     }
 
     /// Keeps this node's facts in gossip current, and follows those of the others: their addresses and the plan.
@@ -393,7 +411,7 @@ impl Node {
         let (members, moves, metrics) = (context.gossip.members(), context.moves.clone(), self.metrics.moves.clone());
         let older_copies = context.notices.of_older_copies(&seams);
         let disk = Arc::downgrade(&self.disk);
-        self.while_running(journal_marks::watch(context.clone(), older_copies.clone(), disk, seams.clone()));
+        self.while_running(journal_marks::watch(context.links(), older_copies.clone(), disk, seams.clone()));
         self.while_running(
             Reconciler { node, shard_table, plan, members, peers, moves, older_copies, metrics, seams }.run(),
         );

@@ -11,8 +11,8 @@ use berth_shared::seam::{Clock, Seams};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use crate::app::context::NodeContext;
 use crate::cluster::clock::{Choice, Comparison, NodeClock, Reading, are_near, origin};
+use crate::links::Links;
 use crate::shard::state::time::{Trust, is_ahead};
 use crate::shard::table::ShardTable;
 use crate::transport::wire::NodeRequest;
@@ -31,18 +31,18 @@ pub(crate) fn corrected(seams: &Seams, clock: &Arc<NodeClock>) -> Seams {
     Seams { clock: clock.clone(), ..seams.clone() }
 }
 
-pub(crate) async fn watch(context: Arc<NodeContext>, seams: Seams) {
-    let (clock, started) = (&context.clock, seams.clock.now());
+pub(crate) async fn watch(links: Links, clock: Arc<NodeClock>, seams: Seams) {
+    let (clock, started) = (&*clock, seams.clock.now());
     let (mut was_off, mut was_ahead) = (false, false);
     loop {
-        compare(&context, &seams).await;
+        compare(&links, clock, &seams).await;
         let seconds = clock.correction_micros() / 1_000_000;
         match (std::mem::replace(&mut was_off, seconds != 0), seconds != 0) {
             (true, false) => tracing::info!("the clock agrees with those of the other nodes again"),
             (false, true) => tracing::error!(seconds, "the clock is off; the node goes by those of the others"),
             _ => {}
         }
-        let ahead = ahead_notice(&context.shard_table, clock);
+        let ahead = ahead_notice(&links.shard_table, clock);
         if let Some(notice) = ahead.as_ref().filter(|_| !was_ahead) {
             tracing::warn!("{notice}");
         }
@@ -64,17 +64,17 @@ pub(crate) async fn watch(context: Arc<NodeContext>, seams: Seams) {
 }
 
 /// Asks all connected nodes, and takes the time that follows from their answers.
-async fn compare(context: &NodeContext, seams: &Seams) {
-    let (clock, us) = (&context.clock, context.identity.node);
+async fn compare(links: &Links, clock: &NodeClock, seams: &Seams) {
+    let us = links.node;
     let choose = |others: &[Reading]| {
-        let stored = context.shard_table.all().iter().map(|hosted| hosted.shard.time_micros()).max().unwrap_or(0);
+        let stored = links.shard_table.all().iter().map(|hosted| hosted.shard.time_micros()).max().unwrap_or(0);
         let is_only_member =
-            context.plans.newest().is_some_and(|plan| plan.members().iter().all(|member| member.node == us));
+            links.plans.newest().is_some_and(|plan| plan.members().iter().all(|member| member.node == us));
         let stored = origin(stored, seams.clock.now());
         Comparison { own: clock.own(), agreed: clock.agreed(), others, is_only_member, stored }.choose()
     };
     let mut asked: FuturesUnordered<_> =
-        context.peers.connected().into_iter().map(|node| ask(context, seams, node)).collect();
+        links.peers.connected().into_iter().map(|node| ask(links, seams, node)).collect();
     let mut others = Vec::new();
     while let Some(answer) = asked.next().await {
         others.extend(answer);
@@ -88,11 +88,11 @@ async fn compare(context: &NodeContext, seams: &Seams) {
     clock.take(choose(&others));
 }
 
-async fn ask(context: &NodeContext, seams: &Seams, node: NodeId) -> Option<Reading> {
-    let knows_agreed = context.peers.version(node)? > ClusterVersion::FIRST;
+async fn ask(links: &Links, seams: &Seams, node: NodeId) -> Option<Reading> {
+    let knows_agreed = links.peers.version(node)? > ClusterVersion::FIRST;
     let payload = peer::encode(&if knows_agreed { NodeRequest::Clocks } else { NodeRequest::Clock }).ok()?;
     let asked = seams.clock.now();
-    let answer = context.peers.call(node, Class::Control, payload, asked + ANSWER_MAX).await.ok()?;
+    let answer = links.peers.call(node, Class::Control, payload, asked + ANSWER_MAX).await.ok()?;
     let read_at = asked + seams.clock.now().since(asked) / 2;
     let (wall, agreed): (u64, Option<u64>) =
         if knows_agreed { peer::decode(&answer).ok()? } else { (peer::decode(&answer).ok()?, None) };

@@ -12,8 +12,8 @@ use berth_shared::cluster_view::{Conflict, Gathered};
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::seam::Seams;
 
-use super::gather;
-use crate::app::context::NodeContext;
+use super::gather::Gatherer;
+use crate::links::Links;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for the other nodes to report.
@@ -56,17 +56,17 @@ impl Conflicts {
 }
 
 /// Checks for conflicts until dropped.
-pub(crate) async fn watch(context: Arc<NodeContext>, seams: Seams) {
+pub(crate) async fn watch(links: Links, conflicts: Arc<Conflicts>, gatherer: Gatherer, seams: Seams) {
     loop {
         seams.spawner.sleep(INTERVAL).await;
-        let hosted = context.shard_table.all().into_iter().chain(context.shard_table.system());
+        let hosted = links.shard_table.all().into_iter().chain(links.shard_table.system());
         let members = |hosted: Arc<crate::shard::table::Replica>| {
             let status = hosted.group.status();
             status.voters.into_iter().chain(status.learners)
         };
         let members: BTreeSet<NodeId> = hosted.flat_map(members).collect();
-        let gathered = gather::gather_from(&context, &seams, ANSWER_MAX, |node| members.contains(&node)).await;
-        context.conflicts.take(&gathered, context.identity.node, &members);
+        let gathered = gatherer.gather_from(ANSWER_MAX, |node| members.contains(&node)).await;
+        conflicts.take(&gathered, links.node, &members);
     }
 }
 

@@ -5,17 +5,19 @@
 //! count as written, a node looks more often the less room it has, and it slows down writes that would use up its room before
 //! the other nodes can hear of it.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use berth_shared::ids::NodeId;
 use berth_shared::seam::{BootInstant, Seams};
+use parking_lot::Mutex;
 
-use crate::app::context::NodeContext;
+use super::disk_trend::Trend;
 use crate::cluster::membership::Members;
 use crate::disk::{Disk, Space};
-use crate::store::Statistics;
+use crate::links::Links;
+use crate::store::{Statistics, Store};
 
 /// Bounds of the interval between looks.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -41,17 +43,21 @@ struct Gauge {
     last: Option<(BootInstant, u64)>,
 }
 
-/// Looks at this node's disk until dropped. `reserve` is the space that is kept free. `announce` tells the other nodes at once.
-pub(crate) async fn watch(
-    context: Arc<NodeContext>,
-    disk: Weak<dyn Disk>,
-    reserve: u64,
-    announce: impl Fn(),
-    seams: Seams,
-) {
-    let (mut gauge, trend) = (Gauge::default(), Arc::default());
-    context.notices.of_disk(disk.clone(), reserve, Arc::clone(&trend));
-    let (mut members, mut decided) = (context.gossip.members(), None);
+/// The disk to watch, and where the findings go.
+pub(crate) struct Watched {
+    pub(crate) disk: Weak<dyn Disk>,
+    pub(crate) store: Store,
+    /// Space that is kept free.
+    pub(crate) reserve: u64,
+    pub(crate) is_low: Arc<AtomicBool>,
+    pub(crate) trend: Arc<Mutex<Trend>>,
+}
+
+/// Looks at this node's disk until dropped. `announce` tells the other nodes at once.
+pub(crate) async fn watch(links: Links, watched: Watched, announce: impl Fn(), seams: Seams) {
+    let Watched { disk, store, reserve, is_low, trend } = watched;
+    let mut gauge = Gauge::default();
+    let (mut members, mut decided) = (links.gossip.members(), None);
     loop {
         let disk = disk.clone();
         let space = seams.spawner.blocking(move || disk.upgrade().and_then(|disk| disk.space().ok())).await;
@@ -59,14 +65,14 @@ pub(crate) async fn watch(
         if let Some(space) = space {
             trend.lock().note(now, space.free);
             let (was_low, free) = (gauge.is_low, space.free);
-            interval = gauge.look(now, space, reserve, &context.store.statistics());
+            interval = gauge.look(now, space, reserve, &store.statistics());
             match (was_low, gauge.is_low) {
                 (false, true) => tracing::error!(free, "the disk is nearly full"),
                 (true, false) => tracing::info!(free, "the disk has room again"),
                 _ => {}
             }
             let lacks_room = gauge.is_low || gauge.is_too_fast;
-            if context.disk_is_low.swap(lacks_room, Ordering::Relaxed) != lacks_room {
+            if is_low.swap(lacks_room, Ordering::Relaxed) != lacks_room {
                 announce();
             }
         }
@@ -74,7 +80,7 @@ pub(crate) async fn watch(
         let facts = (gauge.is_low, gauge.is_too_fast, low.clone());
         // Going through all shards is too much work for every look.
         if decided.as_ref().is_none_or(|(at, before)| *before != facts || now.since(*at) >= INTERVAL_MAX / 2) {
-            refuse_or_accept(&context, &gauge);
+            refuse_or_accept(&links, &gauge);
             decided = Some((now, facts));
         }
         let news = async { members.wait_for(|members| low_nodes(members) != low).await.is_ok() };
@@ -115,14 +121,14 @@ pub(crate) fn is_low_on(space: Space, reserve: u64, was_low: bool) -> bool {
     space.free < if was_low { reserve + reserve / 4 } else { reserve }
 }
 
-fn refuse_or_accept(context: &NodeContext, gauge: &Gauge) {
-    let members = context.gossip.members().borrow().clone();
+fn refuse_or_accept(links: &Links, gauge: &Gauge) {
+    let members = links.gossip.members().borrow().clone();
     let room = |node: &NodeId| match members.get(*node) {
-        _ if *node == context.identity.node => Some(!gauge.is_low),
+        _ if *node == links.node => Some(!gauge.is_low),
         Some(member) if member.suspected.is_none() => Some(!member.facts.disk_is_low),
         _ => None,
     };
-    for hosted in context.shard_table.all() {
+    for hosted in links.shard_table.all() {
         let voters = hosted.group.status().voters;
         hosted.shard.set_lacks_room(gauge.is_too_fast || lacks_majority(voters.iter().map(room)));
     }

@@ -1,5 +1,6 @@
 //! Collects the reports of all nodes for the admin port.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,64 +11,69 @@ use berth_shared::peer::{self, Class};
 use berth_shared::report::{Member, NodeReport};
 use berth_shared::seam::Seams;
 
-use crate::app::context::NodeContext;
-use crate::cluster::version;
+use super::notices::Notices;
+use crate::cluster::version::{self, NodeVersions};
+use crate::report::Reporter;
+use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
 
-/// Collects the reports of all nodes, and what they say of themselves. A node that does not answer within `time` is listed as
-/// silent.
-pub(crate) async fn gather(context: &NodeContext, seams: &Seams, time: Duration) -> Gathered {
-    let members = context.reporter.report().members;
-    let said = members.iter().map(|member| async move {
-        let notices = match member.node == context.identity.node {
-            true => context.notices.all(),
-            false => ask_notices(context, seams, time, member).await,
-        };
-        notices.into_iter().map(|notice| format!("{}: {notice}", member.address)).collect::<Vec<_>>()
-    });
-    let versions = members.iter().map(|member| async move {
-        let report = match member.node == context.identity.node {
-            true => context.versions.report(),
-            false => version::ask(&context.peers, member.node, seams.clock.now() + time).await?,
-        };
-        Some((member.address.clone(), report))
-    });
-    let (gathered, said, versions) =
-        tokio::join!(gather_from(context, seams, time, |_| true), join_all(said), join_all(versions));
-    Gathered { notices: said.concat(), versions: versions.into_iter().flatten().collect(), ..gathered }
+pub(crate) struct Gatherer {
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) peers: Peers,
+    pub(crate) seams: Seams,
 }
 
-/// Collects the reports of the nodes selected by `is_asked`, and of this node.
-pub(crate) async fn gather_from(
-    context: &NodeContext,
-    seams: &Seams,
-    time: Duration,
-    is_asked: impl Fn(NodeId) -> bool,
-) -> Gathered {
-    let own = context.reporter.report();
-    let others = own.members.iter().filter(|member| member.node != own.node && is_asked(member.node));
-    let asked = others
-        .map(|member| async move { ask(context, seams, time, member).await.ok_or_else(|| member.address.clone()) });
-    let mut gathered = Gathered::default();
-    for answer in join_all(asked).await {
-        match answer {
-            Ok(report) => gathered.reports.push(report),
-            Err(address) => gathered.silent.push(address),
-        }
+impl Gatherer {
+    /// Collects the reports of all nodes, and what they say of themselves. A node that does not answer within `time` is listed as
+    /// silent.
+    pub(crate) async fn gather(&self, notices: &Notices, versions: &NodeVersions, time: Duration) -> Gathered {
+        let NodeReport { node: own, members, .. } = self.reporter.report();
+        let said = members.iter().map(|member| async move {
+            let notices = match member.node == own {
+                true => notices.all(),
+                false => self.ask_notices(time, member).await,
+            };
+            notices.into_iter().map(|notice| format!("{}: {notice}", member.address)).collect::<Vec<_>>()
+        });
+        let versions = members.iter().map(|member| async move {
+            let report = match member.node == own {
+                true => versions.report(),
+                false => version::ask(&self.peers, member.node, self.seams.clock.now() + time).await?,
+            };
+            Some((member.address.clone(), report))
+        });
+        let (gathered, said, versions) =
+            tokio::join!(self.gather_from(time, |_| true), join_all(said), join_all(versions));
+        Gathered { notices: said.concat(), versions: versions.into_iter().flatten().collect(), ..gathered }
     }
-    gathered.reports.push(own);
-    gathered
-}
 
-async fn ask_notices(context: &NodeContext, seams: &Seams, time: Duration, member: &Member) -> Vec<String> {
-    let Ok(payload) = peer::encode(&NodeRequest::Notices) else { return Vec::new() };
-    let answer = context.peers.call(member.node, Class::Control, payload, seams.clock.now() + time).await;
-    answer.ok().and_then(|answer| peer::decode(&answer).ok()).unwrap_or_default()
-}
+    /// Collects the reports of the nodes selected by `is_asked`, and of this node.
+    pub(crate) async fn gather_from(&self, time: Duration, is_asked: impl Fn(NodeId) -> bool) -> Gathered {
+        let own = self.reporter.report();
+        let others = own.members.iter().filter(|member| member.node != own.node && is_asked(member.node));
+        let asked =
+            others.map(|member| async move { self.ask(time, member).await.ok_or_else(|| member.address.clone()) });
+        let mut gathered = Gathered::default();
+        for answer in join_all(asked).await {
+            match answer {
+                Ok(report) => gathered.reports.push(report),
+                Err(address) => gathered.silent.push(address),
+            }
+        }
+        gathered.reports.push(own);
+        gathered
+    }
 
-async fn ask(context: &NodeContext, seams: &Seams, time: Duration, member: &Member) -> Option<NodeReport> {
-    let payload = peer::encode(&NodeRequest::Report).ok()?;
-    let deadline = seams.clock.now() + time;
-    let answer = context.peers.call(member.node, Class::Control, payload, deadline).await.ok()?;
-    peer::decode(&answer).inspect_err(|error| tracing::warn!(%error, "cannot decode a node's report")).ok()
+    async fn ask_notices(&self, time: Duration, member: &Member) -> Vec<String> {
+        let Ok(payload) = peer::encode(&NodeRequest::Notices) else { return Vec::new() };
+        let answer = self.peers.call(member.node, Class::Control, payload, self.seams.clock.now() + time).await;
+        answer.ok().and_then(|answer| peer::decode(&answer).ok()).unwrap_or_default()
+    }
+
+    async fn ask(&self, time: Duration, member: &Member) -> Option<NodeReport> {
+        let payload = peer::encode(&NodeRequest::Report).ok()?;
+        let deadline = self.seams.clock.now() + time;
+        let answer = self.peers.call(member.node, Class::Control, payload, deadline).await.ok()?;
+        peer::decode(&answer).inspect_err(|error| tracing::warn!(%error, "cannot decode a node's report")).ok()
+    }
 }

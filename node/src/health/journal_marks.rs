@@ -14,9 +14,9 @@ use berth_shared::seam::Seams;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::app::context::NodeContext;
 use crate::cluster::reconcile::OlderCopies;
 use crate::disk::Disk;
+use crate::links::Links;
 use crate::transport::wire::{JournalProgress, NodeRequest};
 
 /// A JSON object with a [`Mark`] for each node id.
@@ -36,14 +36,14 @@ struct Mark {
 /// Bounded by the members of the plan.
 type Marks = BTreeMap<String, Mark>;
 
-pub(crate) async fn watch(context: Arc<NodeContext>, older: Arc<OlderCopies>, disk: Weak<dyn Disk>, seams: Seams) {
+pub(crate) async fn watch(links: Links, older: Arc<OlderCopies>, disk: Weak<dyn Disk>, seams: Seams) {
     let reads = disk.clone();
     let mut marks = seams.spawner.blocking(move || read(&reads)).await;
     loop {
         let before = marks.clone();
         let nodes: Vec<NodeId> =
-            context.plans.newest().iter().flat_map(|plan| plan.members()).map(|member| member.node).collect();
-        let answers = join_all(nodes.iter().map(|node| ask(&context, *node, &seams))).await;
+            links.plans.newest().iter().flat_map(|plan| plan.members()).map(|member| member.node).collect();
+        let answers = join_all(nodes.iter().map(|node| ask(&links, *node, &seams))).await;
         for (node, progress) in nodes.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer?))) {
             let JournalProgress { start, opened, reached } = progress;
             let known = marks.insert(node.to_string(), Mark { start, reached });
@@ -62,10 +62,10 @@ pub(crate) async fn watch(context: Arc<NodeContext>, older: Arc<OlderCopies>, di
     }
 }
 
-async fn ask(context: &NodeContext, node: NodeId, seams: &Seams) -> Option<JournalProgress> {
-    context.peers.version(node).filter(|version| *version > ClusterVersion::FIRST)?;
+async fn ask(links: &Links, node: NodeId, seams: &Seams) -> Option<JournalProgress> {
+    links.peers.version(node).filter(|version| *version > ClusterVersion::FIRST)?;
     let payload = peer::encode(&NodeRequest::JournalProgress).ok()?;
-    let answer = context.peers.call(node, Class::Control, payload, seams.clock.now() + ANSWER_MAX).await.ok()?;
+    let answer = links.peers.call(node, Class::Control, payload, seams.clock.now() + ANSWER_MAX).await.ok()?;
     peer::decode(&answer).ok()
 }
 

@@ -13,8 +13,6 @@ use super::clocks;
 use super::disk_space;
 use super::disk_trend::Trend;
 use crate::app::agendas;
-use crate::app::context::NodeContext;
-use crate::app::drain;
 use crate::archive::Lag;
 use crate::cluster::clock::NodeClock;
 use crate::cluster::incarnations::Incarnations;
@@ -147,8 +145,8 @@ impl Notices {
         older_copies
     }
 
-    pub(crate) fn of_drain(&self, context: Weak<NodeContext>) {
-        self.0.lock().push(Box::new(move || drain::obstacle(&*context.upgrade()?)));
+    pub(crate) fn of_drain(&self, obstacle: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        self.0.lock().push(Box::new(obstacle));
     }
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {

@@ -10,8 +10,9 @@ use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 use futures_util::future::join_all;
 
-use crate::app::context::NodeContext;
+use crate::cluster::incarnations::Incarnations;
 use crate::disk::Disk;
+use crate::links::Links;
 use crate::transport::wire::NodeRequest;
 
 /// Least time between two passes over gossip, and between two writes of the file.
@@ -22,12 +23,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Notes the terms in which nodes say that they own shards, until gossip ends.
-pub(crate) async fn follow(context: Arc<NodeContext>, seams: Seams) {
-    let mut members = context.gossip.members();
+pub(crate) async fn follow(links: Links, incarnations: Arc<Incarnations>, seams: Seams) {
+    let mut members = links.gossip.members();
     loop {
         let heard = members.borrow_and_update().clone();
         for (shard, term) in heard.iter().flat_map(|member| &member.facts.led) {
-            context.incarnations.note(*shard, *term);
+            incarnations.note(*shard, *term);
         }
         seams.spawner.sleep(PAUSE).await;
         if members.changed().await.is_err() {
@@ -37,14 +38,14 @@ pub(crate) async fn follow(context: Arc<NodeContext>, seams: Seams) {
 }
 
 /// Stores each change, until dropped.
-pub(crate) async fn store(context: Arc<NodeContext>, disk: Weak<dyn Disk>, seams: Seams) {
+pub(crate) async fn store(incarnations: Arc<Incarnations>, disk: Weak<dyn Disk>, seams: Seams) {
     loop {
-        context.incarnations.changed.notified().await;
-        let (incarnations, disk) = (context.incarnations.clone(), disk.clone());
-        let store = move || disk.upgrade().map_or(Ok(()), |disk| incarnations.store(&*disk));
+        incarnations.changed.notified().await;
+        let (stored, disk) = (incarnations.clone(), disk.clone());
+        let store = move || disk.upgrade().map_or(Ok(()), |disk| stored.store(&*disk));
         if let Err(error) = seams.spawner.blocking(store).await {
             tracing::warn!(%error, "cannot store the incarnations of shards; it is tried again");
-            context.incarnations.changed.notify_one();
+            incarnations.changed.notify_one();
             seams.spawner.sleep(RETRY_PAUSE).await;
         }
         seams.spawner.sleep(PAUSE).await;
@@ -53,13 +54,13 @@ pub(crate) async fn store(context: Arc<NodeContext>, disk: Weak<dyn Disk>, seams
 
 /// Returns a term of the latest incarnation of `shard` that any connected node knows. A recovery must begin a later one, even
 /// from a replica that has missed the recovery before, or those nodes would refuse its messages.
-pub(crate) async fn latest(context: &NodeContext, shard: ShardId, seams: &Seams) -> Term {
+pub(crate) async fn latest(links: &Links, incarnations: &Incarnations, shard: ShardId, seams: &Seams) -> Term {
     let ask = async |node: NodeId| {
-        context.peers.version(node).filter(|version| *version > ClusterVersion::FIRST)?;
+        links.peers.version(node).filter(|version| *version > ClusterVersion::FIRST)?;
         let payload = peer::encode(&NodeRequest::Incarnation { shard }).ok()?;
-        let answer = context.peers.call(node, Class::Control, payload, seams.clock.now() + ANSWER_MAX).await.ok()?;
+        let answer = links.peers.call(node, Class::Control, payload, seams.clock.now() + ANSWER_MAX).await.ok()?;
         peer::decode::<Term>(&answer).ok()
     };
-    let answers = join_all(context.peers.connected().into_iter().map(ask)).await;
-    answers.into_iter().flatten().fold(context.incarnations.latest(shard), Term::max)
+    let answers = join_all(links.peers.connected().into_iter().map(ask)).await;
+    answers.into_iter().flatten().fold(incarnations.latest(shard), Term::max)
 }

@@ -7,22 +7,23 @@ use tokio_util::sync::CancellationToken;
 
 use berth_shared::seam::Seams;
 
-use crate::app::context::NodeContext;
+use crate::cluster::identity::Identity;
 use crate::cluster::planner::Planner;
 use crate::cluster::system;
 use crate::config::Config;
+use crate::links::Links;
 use crate::shard::table::Replica;
 
 /// Runs these tasks for each replica of the system shard that is hosted here, until dropped.
-pub(crate) async fn run(context: Arc<NodeContext>, config: Config, seams: Seams) {
-    let mut system = context.shard_table.watch_system();
+pub(crate) async fn run(links: Links, identity: Identity, config: Config, seams: Seams) {
+    let mut system = links.shard_table.watch_system();
     loop {
         let hosted = system.borrow_and_update().clone();
         // Cancelled when this replica is gone or replaced.
         let while_hosted = CancellationToken::new();
         let _end = while_hosted.clone().drop_guard();
         if let Some(hosted) = hosted {
-            begin(&context, &config, &hosted, &seams, &while_hosted);
+            begin(&links, &identity, &config, &hosted, &seams, &while_hosted);
         }
         if system.changed().await.is_err() {
             return;
@@ -30,26 +31,33 @@ pub(crate) async fn run(context: Arc<NodeContext>, config: Config, seams: Seams)
     }
 }
 
-fn begin(context: &Arc<NodeContext>, config: &Config, hosted: &Arc<Replica>, seams: &Seams, until: &CancellationToken) {
-    system::follow(hosted.shard.clone(), context.plans.clone(), seams, until.clone());
+fn begin(
+    links: &Links,
+    identity: &Identity,
+    config: &Config,
+    hosted: &Arc<Replica>,
+    seams: &Seams,
+    until: &CancellationToken,
+) {
+    system::follow(hosted.shard.clone(), links.plans.clone(), seams, until.clone());
     let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry().clone());
-    if let Some(record) = context.identity.record().filter(|_| !context.identity.founded).cloned() {
-        let plan = context.plans.watch();
+    if let Some(record) = identity.record().filter(|_| !identity.founded).cloned() {
+        let plan = links.plans.watch();
         let (group, mailbox, registry) = (group.clone(), mailbox.clone(), registry.clone());
         let make_first = system::initialise(record, group, mailbox, registry, plan, seams.clone(), until.clone());
         seams.spawner.spawn(make_first);
     }
-    let peers = context.peers.clone();
+    let peers = links.peers.clone();
     let planner = Planner {
-        node: context.identity.node,
+        node: links.node,
         replace_after: config.cluster.replace_after.0,
         shard: hosted.shard.clone(),
         group,
         mailbox,
         registry,
-        members: context.gossip.members(),
+        members: links.gossip.members(),
         connected: Arc::new(move || peers.connected()),
-        newest: context.plans.watch(),
+        newest: links.plans.watch(),
         seams: seams.clone(),
     };
     seams.spawner.spawn(until.clone().run_until_cancelled_owned(planner.run()));

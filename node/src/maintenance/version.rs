@@ -10,10 +10,11 @@ use berth_shared::ids::NodeId;
 use berth_shared::seam::Seams;
 use futures_util::future::join_all;
 
-use crate::app::context::NodeContext;
 use crate::cluster::plan::Plan;
 use crate::cluster::system;
-use crate::cluster::version::{self, SETTLE_TIME, Settling};
+use crate::cluster::version::{self, NodeVersions, SETTLE_TIME, Settling};
+use crate::links::Links;
+use crate::stored_identity::StoredIdentity;
 
 /// The pause between rounds grows from the first to the longest, so that a new cluster has its version almost at once.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -21,17 +22,21 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time limit for a node's report.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(context: Arc<NodeContext>, seams: Seams) {
-    let versions = &context.versions;
-    // A cluster that is founded now has no earlier gateways to wait for, and no update to reverse.
-    let is_founding = context.identity.record().is_some() && !context.identity.founded;
+/// A cluster that `is_founding` has no older gateways to wait for, and no update to reverse.
+pub(crate) async fn run(
+    links: Links,
+    versions: Arc<NodeVersions>,
+    identity: Arc<StoredIdentity>,
+    is_founding: bool,
+    seams: Seams,
+) {
     let (mut settling, mut pause) = (Settling::default(), FIRST_PAUSE);
-    let Ok(()) = context.plans.watch().wait_for(Option::is_some).await.map(drop) else { return };
+    let Ok(()) = links.plans.watch().wait_for(Option::is_some).await.map(drop) else { return };
     while versions.committed.get() < versions.supported {
-        let Some(plan) = context.plans.newest() else { return };
-        let system = context.shard_table.system();
+        let Some(plan) = links.plans.newest() else { return };
+        let system = links.shard_table.system();
         let leader = system.as_ref().filter(|system| system.group.term().is_some());
-        let reports = ask_all(&context, &plan, leader.is_some(), &seams).await;
+        let reports = ask_all(&links, &versions, &plan, leader.is_some(), &seams).await;
         let settle_time = if is_founding && pause < PAUSE_MAX { Duration::ZERO } else { SETTLE_TIME };
         // A node that does not lead has not asked everybody, so its wait begins when it leads.
         let settled = settling.observe(if leader.is_some() { &reports } else { &[] }, seams.clock.now(), settle_time);
@@ -48,7 +53,7 @@ pub(crate) async fn run(context: Arc<NodeContext>, seams: Seams) {
             }
         }
         if let Some(committed) = committed.filter(|committed| !versions.committed.allows(*committed)) {
-            adopt(&context, committed, &seams).await;
+            adopt(&identity, &versions, committed, &seams).await;
         }
         seams.spawner.sleep(pause).await;
         pause = (pause + pause / 2).min(PAUSE_MAX);
@@ -56,26 +61,32 @@ pub(crate) async fn run(context: Arc<NodeContext>, seams: Seams) {
 }
 
 /// The leader asks every node that is planned or live. Other nodes ask only those of the system shard, which learn first.
-async fn ask_all(context: &NodeContext, plan: &Plan, leads: bool, seams: &Seams) -> Vec<Option<VersionReport>> {
+async fn ask_all(
+    links: &Links,
+    versions: &NodeVersions,
+    plan: &Plan,
+    leads: bool,
+    seams: &Seams,
+) -> Vec<Option<VersionReport>> {
     let mut nodes: BTreeSet<NodeId> = plan.system_replicas().map(|member| member.node).collect();
     if leads {
-        let heard = context.gossip.members().borrow().clone();
+        let heard = links.gossip.members().borrow().clone();
         nodes.extend(heard.iter().filter(|member| member.suspected.is_none()).map(|member| member.node));
         nodes.extend(plan.members().iter().map(|member| member.node));
     }
-    nodes.remove(&context.identity.node);
+    nodes.remove(&links.node);
     let deadline = seams.clock.now() + ANSWER_MAX;
-    let mut reports = join_all(nodes.into_iter().map(|node| version::ask(&context.peers, node, deadline))).await;
-    reports.push(Some(context.versions.report()));
+    let mut reports = join_all(nodes.into_iter().map(|node| version::ask(&links.peers, node, deadline))).await;
+    reports.push(Some(versions.report()));
     reports
 }
 
 /// Stores a committed version in the data directory, and then switches its formats on.
-async fn adopt(context: &Arc<NodeContext>, version: ClusterVersion, seams: &Seams) {
-    let of = context.clone();
-    match seams.spawner.blocking(move || of.mark(|identity| identity.raise_cluster_version(version))).await {
+async fn adopt(identity: &Arc<StoredIdentity>, versions: &NodeVersions, version: ClusterVersion, seams: &Seams) {
+    let of = identity.clone();
+    match seams.spawner.blocking(move || of.change(|identity| identity.raise_cluster_version(version))).await {
         Ok(()) => {
-            context.versions.committed.raise(version);
+            versions.committed.raise(version);
             tracing::info!(%version, "the cluster has committed a new version, which needs {}", version.programs());
         }
         Err(error) => tracing::error!(%version, "cannot store the cluster version: {error}"),

@@ -18,10 +18,10 @@ use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::report::Member;
 use berth_shared::seam::{BootInstant, Seams};
 
-use crate::app::Error;
 use crate::cluster::plan::Plan;
 use crate::cluster::reconcile::Admission;
 use crate::entity::Registry;
+use crate::error::Error;
 use crate::journal::Journal;
 use crate::metrics::Batches;
 use crate::raft::Groups;

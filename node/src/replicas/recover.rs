@@ -14,18 +14,35 @@ use berth_shared::recovery_view::{LostShard, MessageRisks, OtherReplica, Recover
 use berth_shared::seam::Seams;
 
 use crate::admin::recovery::{Refusal, path_name};
-use crate::app::context::NodeContext;
+use crate::cluster::incarnations::Incarnations;
+use crate::error::Error;
+use crate::journal::Journal;
+use crate::links::Links;
 use crate::recovery::messages::{self, Positions};
 use crate::recovery::survey::{Holding, Obstacle, cannot_elect, obstacle, phrase};
 use crate::recovery::{self, Survivor};
-use crate::replicas::sees_quorum;
+use crate::replicas::{Replicas, sees_quorum};
+use crate::service::owners::Owners;
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::group::Status;
 use crate::shard::table::Replica;
+use crate::store::Store;
 use crate::transport::wire::NodeRequest;
 
 /// Time limit for other nodes to report their replicas.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// The parts of a node that a recovery uses.
+pub(crate) struct Context {
+    pub(crate) links: Links,
+    /// This node's peer address.
+    pub(crate) address: String,
+    pub(crate) journal: Journal,
+    pub(crate) store: Store,
+    pub(crate) owners: Arc<Owners>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) incarnations: Arc<Incarnations>,
+}
 
 /// Replicas reported by other nodes, and the nodes that did not answer.
 struct Asked {
@@ -40,8 +57,8 @@ struct Found {
 }
 
 /// Lists all shards that have a replica here and no quorum, the system shard first.
-pub(crate) async fn survey(context: &NodeContext, seams: &Seams) -> RecoveryView {
-    let hosted = context.shard_table.system().into_iter().chain(context.shard_table.all());
+pub(crate) async fn survey(context: &Context, seams: &Seams) -> RecoveryView {
+    let hosted = context.links.shard_table.system().into_iter().chain(context.links.shard_table.all());
     let lost: Vec<Arc<Replica>> = hosted.filter(|hosted| !hosted.group.is_serving()).collect();
     let asked = ask_all(context, seams, &lost).await;
     let (mut shards, mut recoverable) = (Vec::new(), BTreeSet::new());
@@ -59,16 +76,16 @@ pub(crate) async fn survey(context: &NodeContext, seams: &Seams) -> RecoveryView
     }
     let silent = asked.silent.iter().map(|node| address(context, *node).unwrap_or_else(|| node.to_string())).collect();
     let messages = Some(message_risks(context, &recoverable).await);
-    RecoveryView { node: context.identity.node, address: context.identity.address.clone(), shards, silent, messages }
+    RecoveryView { node: context.links.node, address: context.address.clone(), shards, silent, messages }
 }
 
 /// Compares the local replicas that survive: those that can be recovered here, and those of shards that serve.
-async fn message_risks(context: &NodeContext, recoverable: &BTreeSet<ShardId>) -> MessageRisks {
+async fn message_risks(context: &Context, recoverable: &BTreeSet<ShardId>) -> MessageRisks {
     if recoverable.iter().all(|shard| *shard == SYSTEM_SHARD) {
         return MessageRisks::default();
     }
     let mut replicas = BTreeMap::new();
-    for hosted in context.shard_table.all() {
+    for hosted in context.links.shard_table.all() {
         let shard = hosted.shard.id();
         let is_recovered = recoverable.contains(&shard);
         if is_recovered || hosted.group.is_serving() {
@@ -78,18 +95,18 @@ async fn message_risks(context: &NodeContext, recoverable: &BTreeSet<ShardId>) -
             }
         }
     }
-    messages::risks(&replicas, context.shard_table.shards())
+    messages::risks(&replicas, context.links.shard_table.shards())
 }
 
 /// Recovers one shard, if it has lost its quorum, no other replica has more of it, and `confirm` names what is lost.
 pub(crate) async fn recover(
-    context: &NodeContext,
+    context: &Context,
     seams: &Seams,
     shard: ShardId,
     confirm: &str,
 ) -> Result<RecoveredView, Refusal> {
-    let node = context.identity.node;
-    let hosted = context.shard_table.any(shard).ok_or(Refusal::NotHosted)?;
+    let node = context.links.node;
+    let hosted = context.links.shard_table.any(shard).ok_or(Refusal::NotHosted)?;
     let asked = ask_all(context, seams, std::slice::from_ref(&hosted)).await;
     let found = match find(context, &hosted, &asked).await {
         Err(recovery::Error::Absent(_)) => return Err(Refusal::NotHosted),
@@ -104,8 +121,8 @@ pub(crate) async fn recover(
     if confirm != expected {
         return Err(Refusal::Confirm(expected));
     }
-    let known = crate::maintenance::incarnations::latest(context, shard, seams).await;
-    match context.replicas.recover(shard, &context.identity.address, last, known).await {
+    let known = crate::maintenance::incarnations::latest(&context.links, &context.incarnations, shard, seams).await;
+    match context.replicas.recover(shard, &context.address, last, known).await {
         Ok(Some(recovered)) => Ok(RecoveredView {
             shard: path_name(shard),
             node,
@@ -115,32 +132,32 @@ pub(crate) async fn recover(
         }),
         Ok(None) => Err(Refusal::Busy),
         // The replica has received more entries since the survey.
-        Err(crate::app::Error::Recovery(recovery::Error::Changed { found, .. })) => {
+        Err(Error::Recovery(recovery::Error::Changed { found, .. })) => {
             Err(Refusal::Confirm(phrase(shard, node, found)))
         }
         Err(error) => Err(Refusal::Failed(error.to_string())),
     }
 }
 
-async fn find(context: &NodeContext, hosted: &Replica, asked: &Asked) -> Result<Found, recovery::Error> {
+async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Found, recovery::Error> {
     let shard = hosted.shard.id();
     let survivor = recovery::survivor(&context.journal, &context.store, shard).await?;
     let Survivor { last, incarnation, .. } = survivor;
     let ours = Holding { shard, last, incarnation, sees_quorum: sees_quorum(hosted) };
-    let mut holdings = vec![(context.identity.node, ours)];
+    let mut holdings = vec![(context.links.node, ours)];
     holdings.extend(asked.held.get(&shard).into_iter().flatten());
     let has_owner = hosted.group.is_serving() || leader_among(context, shard, |_| true).is_some();
     if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
     }
     let led_by_silent = leader_among(context, shard, |node| asked.silent.contains(&node));
-    let obstacle = obstacle(context.identity.node, &holdings[0].1, &holdings[1..], led_by_silent);
+    let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent);
     Ok(Found { survivor, obstacle })
 }
 
 /// Finds a selected node that, by gossip, is live and leads the shard.
-fn leader_among(context: &NodeContext, shard: ShardId, is_selected: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-    let members = context.gossip.members().borrow().clone();
+fn leader_among(context: &Context, shard: ShardId, is_selected: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let members = context.links.gossip.members().borrow().clone();
     let mut live = members.iter().filter(|member| member.suspected.is_none() && is_selected(member.node));
     let leads = live.find(|member| match shard {
         SYSTEM_SHARD => member.facts.system.is_some(),
@@ -151,9 +168,9 @@ fn leader_among(context: &NodeContext, shard: ShardId, is_selected: impl Fn(Node
 
 /// Asks all nodes that are connected, known or members of a group. A replica that is far behind may not know the current
 /// members.
-async fn ask_all(context: &NodeContext, seams: &Seams, lost: &[Arc<Replica>]) -> Asked {
+async fn ask_all(context: &Context, seams: &Seams, lost: &[Arc<Replica>]) -> Asked {
     let shards: Vec<ShardId> = lost.iter().map(|hosted| hosted.shard.id()).collect();
-    let mut nodes: BTreeSet<NodeId> = context.peers.connected().into_iter().collect();
+    let mut nodes: BTreeSet<NodeId> = context.links.peers.connected().into_iter().collect();
     if shards.is_empty() {
         return Asked { held: BTreeMap::new(), silent: BTreeSet::new() };
     }
@@ -161,13 +178,13 @@ async fn ask_all(context: &NodeContext, seams: &Seams, lost: &[Arc<Replica>]) ->
     for status in lost.iter().map(|hosted| hosted.group.status()) {
         nodes.extend(status.voters.into_iter().chain(status.learners));
     }
-    nodes.remove(&context.identity.node);
+    nodes.remove(&context.links.node);
     let request = peer::encode(&NodeRequest::Holdings { shards });
     let deadline = seams.clock.now() + ANSWER_MAX;
     let ask = |node: NodeId| {
         let request = request.clone();
         async move {
-            let answer = context.peers.call(node, Class::Control, request.ok()?, deadline).await.ok()?;
+            let answer = context.links.peers.call(node, Class::Control, request.ok()?, deadline).await.ok()?;
             peer::decode::<Vec<Holding>>(&answer).ok()
         }
     };
@@ -185,10 +202,10 @@ async fn ask_all(context: &NodeContext, seams: &Seams, lost: &[Arc<Replica>]) ->
     asked
 }
 
-fn shown(context: &NodeContext, shard: ShardId, status: &Status, found: &Found, asked: &Asked) -> LostShard {
+fn shown(context: &Context, shard: ShardId, status: &Status, found: &Found, asked: &Asked) -> LostShard {
     let Found { survivor, obstacle } = found;
-    let connected = context.peers.connected();
-    let is_missing = |node: &&NodeId| **node != context.identity.node && connected.binary_search(node).is_err();
+    let connected = context.links.peers.connected();
+    let is_missing = |node: &&NodeId| **node != context.links.node && connected.binary_search(node).is_err();
     let other = |(node, holding): &(NodeId, Holding)| OtherReplica {
         node: *node,
         address: address(context, *node),
@@ -206,10 +223,10 @@ fn shown(context: &NodeContext, shard: ShardId, status: &Status, found: &Found, 
         missing: status.voters.iter().filter(is_missing).copied().collect(),
         others: asked.held.get(&shard).into_iter().flatten().map(other).collect(),
         obstacle: obstacle.map(|obstacle| obstacle.to_string()),
-        confirm: obstacle.is_none().then(|| phrase(shard, context.identity.node, survivor.last)),
+        confirm: obstacle.is_none().then(|| phrase(shard, context.links.node, survivor.last)),
     }
 }
 
-fn address(context: &NodeContext, node: NodeId) -> Option<String> {
+fn address(context: &Context, node: NodeId) -> Option<String> {
     context.owners.members().into_iter().find(|member| member.node == node).map(|member| member.address)
 }

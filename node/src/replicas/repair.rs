@@ -6,20 +6,31 @@
 //! instead drops its log, and continues from its store: it catches up from another replica, or waits for a recovery.
 
 use std::io;
+use std::sync::Arc;
 
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::Seams;
 
-use crate::app::Error;
-use crate::app::stages::Node;
+use crate::cluster::identity::Identity;
 use crate::cluster::system;
+use crate::config::Config;
+use crate::entity::Registry;
+use crate::error::Error;
 use crate::journal::{Gap, Journal, Payload, Salvaged};
 use crate::recovery::survey::Named;
 use crate::shard::state::residency::Residency;
 use crate::shard::{SYSTEM_SHARD, Shard};
 use crate::store::Store;
 
-impl Node {
-    pub(crate) async fn repair(&self, journal: &Journal, store: &Store) -> Result<(), Error> {
+pub(crate) struct Repair<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) identity: &'a Identity,
+    pub(crate) registry: &'a Arc<Registry>,
+    pub(crate) seams: &'a Seams,
+}
+
+impl Repair<'_> {
+    pub(crate) async fn run(&self, journal: &Journal, store: &Store) -> Result<(), Error> {
         if planted::is(Bug::PurgeBeforeCheckpoint) || planted::is(Bug::PurgePastCheckpoint) {
             return Ok(());
         }

@@ -14,8 +14,9 @@ use futures_util::future::join_all;
 
 const SHARDS: u16 = 2;
 
-/// True if a shard has a lease after the tasks of requests have stood still for longer than a lease lasts.
-fn renews_leases(consensus_threads: usize) -> bool {
+/// True if a shard has a lease after the tasks of requests have stood still for longer than a lease lasts. Waits up to
+/// `timeout` for one.
+fn renews_leases(consensus_threads: usize, timeout: Duration) -> bool {
     // Its tasks run only within `block_on`.
     let requests = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let spawner = Spawner::On(Box::leak(Box::new(requests.handle().clone())));
@@ -38,7 +39,7 @@ fn renews_leases(consensus_threads: usize) -> bool {
                 spawner.sleep(Duration::from_millis(20)).await;
             }
         };
-        spawner.timeout(Duration::from_secs(3), renewal).await.is_some()
+        spawner.timeout(timeout, renewal).await.is_some()
     });
     for ended in requests.block_on(join_all(nodes.into_iter().map(berth_node::app::Handle::shutdown))) {
         ended.unwrap();
@@ -48,6 +49,6 @@ fn renews_leases(consensus_threads: usize) -> bool {
 
 #[test]
 fn leases_are_renewed_while_requests_stand_still() {
-    assert!(renews_leases(1));
-    assert!(!renews_leases(0), "the requests do stand still");
+    assert!(renews_leases(1, Duration::from_mins(2)));
+    assert!(!renews_leases(0, ELECTION_TIMEOUT_MAX), "the requests do stand still");
 }

@@ -1,0 +1,82 @@
+//! Errors that keep a node from starting, or end it.
+
+use std::io;
+
+use berth_shared::ids::NodeId;
+use berth_shared::peer::security;
+use berth_shared::{auth, telemetry, watched};
+
+use crate::cluster::{bootstrap, identity};
+use crate::entity::registry;
+use crate::{journal, raft, recovery, replica_files, store};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Identity(#[from] identity::Error),
+    #[error(transparent)]
+    Bootstrap(#[from] bootstrap::Error),
+    #[error(transparent)]
+    Journal(#[from] journal::Error),
+    #[error("the store cannot be opened: {0}")]
+    Store(#[from] store::Error),
+    #[error(transparent)]
+    ReplicaFiles(#[from] replica_files::Error),
+    #[error("entries that the store lacks cannot be recovered from the journal's files: {0}")]
+    Repair(io::Error),
+    #[error(
+        "{shard} has lost its entries {first} to {last}: they are in neither the store nor the journal (shards with such a \
+         gap: {shards}). If store.redb was replaced by an older copy, put the right one back. If other nodes serve every \
+         shard, start this one with an empty data directory. Otherwise copy the directory, and start once with \
+         store.accept_loss = true: the node then fetches these shards from other nodes, and `berth recover` continues those \
+         that no node has in full"
+    )]
+    EntriesLost { shards: usize, shard: recovery::survey::Named, first: u64, last: u64 },
+    #[error(transparent)]
+    Raft(#[from] raft::Error),
+    #[error(transparent)]
+    Recovery(#[from] recovery::Error),
+    #[error(transparent)]
+    Telemetry(#[from] telemetry::Error),
+    #[error(transparent)]
+    Peer(#[from] security::Error),
+    #[error("admin_tls: {0}")]
+    Tls(#[from] watched::Error),
+    #[error("admin_auth: {0}")]
+    Auth(#[from] auth::Error),
+    #[error("cannot listen on {address}: {source}")]
+    Listen { address: String, source: io::Error },
+    #[error(transparent)]
+    Archive(#[from] crate::archive::Error),
+    #[error(transparent)]
+    Incomplete(#[from] crate::archive::Incomplete),
+    #[error("the archive cannot be restored: {0}")]
+    Restore(#[from] crate::archive::Failed),
+    #[error("archive.restore names a time, and the archive {0} is empty")]
+    NothingArchived(String),
+    #[error(
+        "archive.restore_from: there is no archive at {0}. Check its spelling, and that the folder is mounted. Only the \
+         cluster's own archive.url may be empty"
+    )]
+    NoArchive(String),
+    #[error(
+        "this node finds {found} at {url}, but node {node} has found {other}. All nodes must see the same archive: check that all \
+         have its folder mounted, and the same [archive] with `restore`. To begin with something else, delete the data of all \
+         nodes"
+    )]
+    OtherBeginning { url: String, found: String, node: NodeId, other: String },
+    #[error(
+        "the archive {0} has another cluster than a moment ago: name the right one's folder in archive.restore_from"
+    )]
+    ArchiveChanged(String),
+    #[error(transparent)]
+    Unarchived(#[from] crate::archive::writer::Unarchived),
+    #[error(
+        "a restore was interrupted here, and must end first: set archive.restore as it was, or delete the data of all nodes"
+    )]
+    Interrupted,
+    #[error("the kinds of the system shard: {0}")]
+    Kinds(#[from] registry::Error),
+    #[error("the task that runs the node panicked")]
+    Panicked,
+}
