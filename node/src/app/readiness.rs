@@ -50,7 +50,9 @@ pub(crate) async fn run(context: Arc<NodeContext>, stage: watch::Sender<Stage>, 
         until_integrated(&context, is_new, &seams).await;
         if std::mem::take(&mut is_new) {
             let of = context.clone();
-            if let Err(error) = seams.spawner.blocking(move || of.stored_identity.change(|identity| identity.was_ready = true)).await {
+            if let Err(error) =
+                seams.spawner.blocking(move || of.stored_identity.change(|identity| identity.was_ready = true)).await
+            {
                 tracing::error!("cannot store that the node was ready: {error}");
             }
         }
