@@ -296,7 +296,7 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
         let settled = async {
             loop {
                 let text = printed(&["status", "--address", address]).await;
-                if text.contains("The cluster waits for nothing.") && text.contains("cluster version 8") {
+                if text.contains("The cluster waits for nothing.") && text.contains("cluster version 9") {
                     return text;
                 }
             }
@@ -304,7 +304,7 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
         let text = Seams::system().spawner.timeout(TIMEOUT, settled).await.expect("the cluster does not settle");
         let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
         assert!(
-            title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1, cluster version 8"),
+            title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1, cluster version 9"),
             "{text}"
         );
         assert!(headings.starts_with("node ") && headings.ends_with(" owns  holds"), "{text}");
