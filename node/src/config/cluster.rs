@@ -1,0 +1,98 @@
+//! The section `[cluster]`: how nodes find each other, found a cluster, and move replicas.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_shared::config::{self, HumanDuration, Validate, allow, within};
+use berth_shared::seam::network::is_name;
+use serde::{Deserialize, Serialize};
+
+/// Limit on the seeds, and on the nodes that `expect` may ask for.
+const SEEDS_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterConfig {
+    /// Name of the installation, the same on every node. Nodes and gateways of other installations are refused.
+    pub id: Option<String>,
+    /// Peer addresses of the first nodes, or DNS names that resolve to them, the same on every node. Empty: this node alone.
+    pub seeds: Vec<String>,
+    /// Fresh nodes needed to found a cluster. Default: all seeds. Required if a seed is a DNS name.
+    pub expect: Option<u16>,
+    /// Number of shards, fixed when the cluster is founded. 1 to 16,384.
+    pub shards: u16,
+    /// Replicas per shard, fixed when the cluster is founded: 1, 3 or 5. A smaller cluster has one on each node.
+    pub replicas: u16,
+    /// Time a node may be silent before its replicas are replaced.
+    pub replace_after: HumanDuration,
+    /// Limit on replicas that move to this node at the same time. 1 to 100.
+    pub moves_per_node: usize,
+    /// Time a drain may take before the node logs that it is late. The drain continues.
+    pub drain_deadline: HumanDuration,
+    /// Drains the node on SIGTERM. Otherwise it exits at once, with all data on its disk.
+    pub leave_on_sigterm: bool,
+    /// Time a draining node waits for a successor if no other node stays.
+    pub successor_wait: HumanDuration,
+    /// Members of a cluster founded by an operator (`--init --members`). Set by the command line only.
+    #[serde(skip)]
+    pub init: Option<Vec<String>>,
+}
+
+impl Default for ClusterConfig {
+    fn default() -> Self {
+        let replace_after = HumanDuration(Duration::from_secs(30));
+        let drain_deadline = HumanDuration(Duration::from_secs(600));
+        let (shards, replicas, moves_per_node) = (64, 3, 2);
+        Self {
+            id: None,
+            seeds: Vec::new(),
+            expect: None,
+            shards,
+            replicas,
+            replace_after,
+            moves_per_node,
+            drain_deadline,
+            leave_on_sigterm: true,
+            successor_wait: HumanDuration(Duration::from_secs(7)),
+            init: None,
+        }
+    }
+}
+
+impl Validate for ClusterConfig {
+    fn validate(&self) -> Result<(), config::Error> {
+        config::installation("id", self.id.as_deref())?;
+        within("shards", self.shards, 1..=16_384)?;
+        // An even number tolerates no more failures than one replica fewer, and needs one more acknowledgement.
+        allow([1, 3, 5].contains(&self.replicas), "replicas", self.replicas, "1, 3 and 5")?;
+        let seconds = |n| HumanDuration(Duration::from_secs(n));
+        within("replace_after", self.replace_after, seconds(1)..=seconds(7 * 24 * 3600))?;
+        within("moves_per_node", self.moves_per_node, 1..=100)?;
+        within("drain_deadline", self.drain_deadline, seconds(1)..=seconds(7 * 24 * 3600))?;
+        within("successor_wait", self.successor_wait, seconds(0)..=seconds(7 * 24 * 3600))?;
+        config::addresses("seeds", &self.seeds)?;
+        let distinct: BTreeSet<&String> = self.seeds.iter().collect();
+        let is_list = distinct.len() == self.seeds.len() && self.seeds.len() <= SEEDS_MAX;
+        let lists = format!("lists of at most {SEEDS_MAX} different addresses");
+        allow(is_list, "seeds", format!("{:?}", self.seeds), lists)?;
+        let name = self.seeds.iter().find(|seed| is_name(seed));
+        // With half of the seeds or fewer, each half could found a cluster.
+        let least = self.seeds.len().max(1) as u16 / 2 + 1;
+        let most = if name.is_some() { SEEDS_MAX as u16 } else { self.seeds.len().max(1) as u16 };
+        match (self.expect, name) {
+            (Some(expect), _) => {
+                let up_to = if name.is_some() { "" } else { " up to all of them" };
+                let numbers = format!("numbers over half of the seeds{up_to}: {least} to {most}");
+                allow((least..=most).contains(&expect), "expect", expect, numbers)
+            }
+            (None, Some(name)) => {
+                let numbers = format!(
+                    "numbers of nodes that a first start waits for, {least} to {most}, because {name:?} among the seeds is \
+                     a name, which may have any number of addresses"
+                );
+                allow(false, "expect", "no value", numbers)
+            }
+            (None, None) => Ok(()),
+        }
+    }
+}

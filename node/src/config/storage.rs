@@ -1,0 +1,84 @@
+//! The sections `[journal]` and `[store]`: caches, queues and intervals of the files on a node's disk.
+
+use std::time::Duration;
+
+use berth_shared::config::{self, ByteSize, HumanDuration, Validate, within};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct JournalConfig {
+    /// Page cache while an earlier release's journal is imported.
+    pub cache_size: ByteSize,
+    /// Memory for recent entries, so that applying them needs no disk read.
+    pub tail_size: ByteSize,
+    /// Limit on bytes queued for the disk. Writers wait for room.
+    pub queue_size: ByteSize,
+    /// Live bytes at which commands are refused. Compaction begins at half of them, or at 64 MiB if that is less.
+    pub live_size: ByteSize,
+}
+
+impl Default for JournalConfig {
+    fn default() -> Self {
+        Self {
+            cache_size: ByteSize(16 << 20),
+            tail_size: ByteSize(32 << 20),
+            queue_size: ByteSize(32 << 20),
+            live_size: ByteSize(512 << 20),
+        }
+    }
+}
+
+impl Validate for JournalConfig {
+    fn validate(&self) -> Result<(), config::Error> {
+        within("cache_size", self.cache_size, ByteSize(1 << 20)..=ByteSize(1 << 36))?;
+        within("tail_size", self.tail_size, ByteSize(1 << 20)..=ByteSize(1 << 36))?;
+        within("queue_size", self.queue_size, ByteSize(1 << 20)..=ByteSize(1 << 36))?;
+        within("live_size", self.live_size, ByteSize(1 << 20)..=ByteSize(1 << 40))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct StoreConfig {
+    /// Page cache of the storage engine.
+    pub cache_size: ByteSize,
+    /// Memory for applied changes that are not in the file yet. Writers wait for room.
+    pub queue_size: ByteSize,
+    /// Free space on the disk below which commands are refused.
+    pub reserve: ByteSize,
+    /// Maximum age of applied changes before they are written to the file.
+    pub flush_interval: HumanDuration,
+    /// Maximum age of changes before a checkpoint makes them durable.
+    pub checkpoint_interval: HumanDuration,
+    /// Starts even if a replica has lost entries between its store and its journal. It then drops its journal.
+    pub accept_loss: bool,
+    /// Vacuums the file at this interval, however small or full it is. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_vacuum_interval: Option<Duration>,
+}
+
+impl Default for StoreConfig {
+    fn default() -> Self {
+        Self {
+            cache_size: ByteSize(32 << 20),
+            queue_size: ByteSize(32 << 20),
+            reserve: ByteSize(512 << 20),
+            flush_interval: HumanDuration(Duration::from_secs(1)),
+            checkpoint_interval: HumanDuration(Duration::from_secs(5)),
+            accept_loss: false,
+            forced_vacuum_interval: None,
+        }
+    }
+}
+
+impl Validate for StoreConfig {
+    fn validate(&self) -> Result<(), config::Error> {
+        within("cache_size", self.cache_size, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
+        within("queue_size", self.queue_size, ByteSize(1 << 20)..=ByteSize(1 << 36))?;
+        within("reserve", self.reserve, ByteSize(0)..=ByteSize(1 << 40))?;
+        let milliseconds = |n| HumanDuration(Duration::from_millis(n));
+        within("flush_interval", self.flush_interval, milliseconds(1)..=milliseconds(10_000))?;
+        within("checkpoint_interval", self.checkpoint_interval, milliseconds(10)..=milliseconds(3_600_000))
+    }
+}
