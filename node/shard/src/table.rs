@@ -10,7 +10,7 @@ use berth_shared::ids::ShardId;
 use crate::executor::Mailbox;
 use crate::executor::pause::Pause;
 use crate::group::Group;
-use crate::messaging::errand::Errands;
+use crate::messaging::mailbox::InternalMailbox;
 use crate::reads::reader::Reader;
 use crate::{SYSTEM_SHARD, Shard};
 
@@ -22,7 +22,7 @@ pub struct Replica {
     pub reader: Reader,
     pub mailbox: Mailbox,
     /// For messages and timers.
-    pub errands: Errands,
+    pub internal: InternalMailbox,
     /// Pauses the executor's decisions.
     pub pause: Pause,
 }

@@ -1,5 +1,6 @@
-//! Admin calls for messages between entities: those that wait, and those that their receiver cannot handle.
+//! Admin calls for messages between entities: pending, parked and postponed ones.
 
+use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -20,6 +21,20 @@ pub struct AgendaView {
     pub parked: Vec<ParkedView>,
     /// Number of parked messages; `parked` lists the first ones of each shard.
     pub parked_count: usize,
+    /// The causes with the most parked messages.
+    pub parked_causes: Vec<CauseView>,
+    /// Number of messages that wait for their time.
+    pub postponed_count: usize,
+    pub postponed_causes: Vec<CauseView>,
+    /// The size of all these messages, as `shard.agenda_max` counts it.
+    pub bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct CauseView {
+    /// A kind and a command, such as `account:deposit`, or `loop-` and the number of a chain that has reached a limit.
+    pub cause: String,
+    pub messages: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -44,6 +59,21 @@ pub struct ParkedView {
     /// The receiver.
     pub to: String,
     pub command: String,
+    pub cause: String,
+}
+
+/// Why a shard holds a message that it has received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    Parked,
+    Postponed,
+}
+
+/// The result of dropping the messages of one cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DroppedCause {
+    pub dropped: usize,
+    pub remaining: usize,
 }
 
 /// Operations behind the admin calls.
@@ -53,6 +83,9 @@ pub trait Agendas: Send + Sync {
     /// Runs the message again, or drops it, which its sender learns as the rejection `failed`. `None` if this node has no such
     /// message, else whether it is done with.
     fn settle(&self, id: String, is_dropped: bool) -> BoxFuture<'static, Result<Option<bool>, store::Error>>;
+
+    /// Drops all messages of a cause; `None` if this node has none.
+    fn drop_cause(&self, held: Held, cause: String) -> BoxFuture<'static, Option<DroppedCause>>;
 }
 
 pub(super) async fn survey(State(admin): State<Admin>) -> Response {
@@ -65,6 +98,45 @@ pub(super) async fn retry(State(admin): State<Admin>, Path(id): Path<String>, ur
 
 pub(super) async fn discard(State(admin): State<Admin>, Path(id): Path<String>, uri: Uri) -> Response {
     settle(&admin, id, true, &uri).await
+}
+
+/// The cause in a path, or why it cannot be decoded.
+type Cause = Result<Path<String>, PathRejection>;
+
+pub(super) async fn drop_parked(State(admin): State<Admin>, cause: Cause, uri: Uri) -> Response {
+    drop_cause(&admin, Held::Parked, cause, &uri).await
+}
+
+pub(super) async fn drop_postponed(State(admin): State<Admin>, cause: Cause, uri: Uri) -> Response {
+    drop_cause(&admin, Held::Postponed, cause, &uri).await
+}
+
+async fn drop_cause(admin: &Admin, held: Held, cause: Cause, uri: &Uri) -> Response {
+    let Ok(Path(cause)) = cause else {
+        let head = (StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request");
+        return admin.problem(head, "the cause is not valid UTF-8; copy it from GET /v1/agenda", uri);
+    };
+    let word = match held {
+        Held::Parked => "parked",
+        Held::Postponed => "postponed",
+    };
+    match admin.agendas.drop_cause(held, cause.clone()).await {
+        Some(DroppedCause { dropped, remaining: 0 }) => json(serde_json::json!({ "cause": cause, "dropped": dropped })),
+        Some(DroppedCause { dropped, remaining }) => {
+            let detail = format!(
+                "{dropped} messages were dropped, but {remaining} remain, because more have arrived or a shard was unavailable; \
+                 repeat the call on each node that lists the cause"
+            );
+            admin.problem((StatusCode::CONFLICT, "not-handled", "Conflict"), &detail, uri)
+        }
+        None => {
+            let detail = format!(
+                "the shards that this node owns have no {word} message with the cause {cause:?}; GET /v1/agenda lists their \
+                 causes under {word}Causes"
+            );
+            admin.problem((StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found"), &detail, uri)
+        }
+    }
 }
 
 async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Response {

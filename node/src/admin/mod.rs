@@ -15,7 +15,7 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use berth_shared::auth::Guard;
 use berth_shared::cluster_view::Gathered;
 use berth_shared::http_port;
@@ -117,6 +117,8 @@ fn router(admin: Admin) -> Router {
         .route("/v1/recovery/{shard}", post(recovery::recover))
         .route("/v1/agenda", get(agenda::survey))
         .route("/v1/agenda/{id}", post(agenda::retry).delete(agenda::discard))
+        .route("/v1/agenda/parked/{cause}", delete(agenda::drop_parked))
+        .route("/v1/agenda/postponed/{cause}", delete(agenda::drop_postponed))
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
@@ -192,6 +194,9 @@ async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
     let refusal = (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed");
     let (why, allowed) = match uri.path() {
         "/drain" | "/v1/cluster/drain" => ("a node is drained with POST", "POST"),
+        path if path.starts_with("/v1/agenda/parked/") || path.starts_with("/v1/agenda/postponed/") => {
+            ("the messages of a cause are dropped with DELETE", "DELETE")
+        }
         path if path.starts_with("/v1/agenda/") => {
             ("a message is tried again with POST, and dropped with DELETE", "POST, DELETE")
         }

@@ -1,22 +1,28 @@
-//! Shows operators what the shards of this node have to do with others, and lets them decide about messages that are set aside.
+//! Shows operators the messages of the shards that this node owns, and lets them retry or drop messages.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
 use tokio::sync::watch;
 
 use super::context::NodeContext;
 use super::stages::Stage;
-use crate::admin::agenda::{self, AgendaView, ParkedView, WaitingView};
-use crate::config::ShardConfig;
-use crate::shard::messaging::agenda::{Envelope, Rows, is_parked};
+use crate::admin::agenda::{self, AgendaView, CauseView, DroppedCause, Held, ParkedView};
+use crate::health::messages::{owned, totals, waiting};
+use crate::shard::messaging::agenda::{Agenda, Envelope, Rows, Tally, is_parked};
+use crate::shard::messaging::dropping::drop_messages;
 use crate::shard::table::{Replica, ShardTable};
 use crate::store;
 
-/// Messages that are shown per shard.
+/// Limit on the parked messages that are shown per shard, and on the causes that are shown.
 const SHOWN_MAX: usize = 100;
+/// Shards whose messages are dropped at the same time.
+const DROPPING_SHARDS_MAX: usize = 8;
 
 pub(crate) struct Agendas {
     pub(crate) stage: watch::Receiver<Stage>,
@@ -33,10 +39,18 @@ impl agenda::Agendas for Agendas {
     fn survey(&self) -> BoxFuture<'static, AgendaView> {
         let (table, now) = (self.shard_table(), self.seams.clock.wall_micros());
         Box::pin(async move {
-            let mut view = AgendaView::default();
-            for hosted in table.iter().flat_map(|table| owned(table)) {
-                view.waiting.extend(waiting(&hosted, now));
-                view.parked_count += hosted.shard.machine().agenda.parked();
+            let Some(table) = table else { return AgendaView::default() };
+            let totals = totals(&table);
+            let mut view = AgendaView {
+                waiting: waiting(&table, now),
+                parked: Vec::new(),
+                parked_count: totals.parked,
+                parked_causes: largest_causes(&table, Held::Parked),
+                postponed_count: totals.postponed,
+                postponed_causes: largest_causes(&table, Held::Postponed),
+                bytes: totals.bytes,
+            };
+            for hosted in owned(&table) {
                 view.parked.extend(parked(&hosted).await);
             }
             view
@@ -50,13 +64,25 @@ impl agenda::Agendas for Agendas {
             let rows = hosted.shard.agenda_rows(vec![key.into()]).await?;
             let Some((key, row)) = rows.into_iter().next() else { return Ok(None) };
             let done = match is_dropped {
-                true => hosted.errands.discard(&key, &row),
-                false => hosted.errands.again(&key, &row),
+                true => hosted.internal.discard(&key, &row).await,
+                false => hosted.internal.again(&key, &row),
             };
             Ok(Some(match done {
                 Some(done) => done.await == Ok(true),
                 None => false,
             }))
+        })
+    }
+
+    fn drop_cause(&self, held: Held, cause: String) -> BoxFuture<'static, Option<DroppedCause>> {
+        let table = self.shard_table();
+        Box::pin(async move {
+            let shards: Vec<_> = owned(&*table?).map(|hosted| drop_cause(hosted, held, &cause)).collect();
+            let shards: Vec<_> = stream::iter(shards).buffer_unordered(DROPPING_SHARDS_MAX).collect().await;
+            shards.into_iter().flatten().reduce(|sum, shard| DroppedCause {
+                dropped: sum.dropped + shard.dropped,
+                remaining: sum.remaining + shard.remaining,
+            })
         })
     }
 }
@@ -68,22 +94,47 @@ fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Replica>, Vec<u8>)> {
     Some((owned(table).find(|hosted| hosted.shard.id() == shard)?, key))
 }
 
-fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Replica>> + use<> {
-    table.all().into_iter().filter(|hosted| hosted.group.term().is_some())
+/// The number of messages of each cause, in the shards that this node owns.
+fn causes(table: &ShardTable, held: Held) -> BTreeMap<Arc<str>, usize> {
+    let mut causes = BTreeMap::new();
+    for hosted in owned(table) {
+        for (cause, messages) in tally(&hosted.shard.machine().agenda, held).into_iter().flat_map(Tally::causes) {
+            *causes.entry(cause.clone()).or_default() += messages;
+        }
+    }
+    causes
 }
 
-fn waiting(hosted: &Replica, now_micros: u64) -> Vec<WaitingView> {
-    let machine = hosted.shard.machine();
-    let waiting = machine.agenda.pending.iter().filter_map(|(to, pending)| {
-        Some(WaitingView {
-            shard: hosted.shard.id().0,
-            to: to.0,
-            seconds: now_micros.saturating_sub(pending.since_micros()?) / 1_000_000,
-            messages: pending.messages(),
-            bytes: pending.bytes(),
-        })
-    });
-    waiting.collect()
+fn largest_causes(table: &ShardTable, held: Held) -> Vec<CauseView> {
+    let mut causes = Vec::from_iter(causes(table, held));
+    causes.sort_by_key(|(_, messages)| Reverse(*messages));
+    causes
+        .iter()
+        .take(SHOWN_MAX)
+        .map(|(cause, messages)| CauseView { cause: cause.to_string(), messages: *messages })
+        .collect()
+}
+
+fn tally(agenda: &Agenda, held: Held) -> Option<&Tally> {
+    match held {
+        Held::Parked => Some(agenda.parked_tally()),
+        Held::Postponed => agenda.postponed_tally(),
+    }
+}
+
+/// Drops the messages of a cause in one shard; `None` if it has none.
+async fn drop_cause(hosted: Arc<Replica>, held: Held, cause: &str) -> Option<DroppedCause> {
+    let count = || tally(&hosted.shard.machine().agenda, held)?.causes().get(cause).copied();
+    let before = count()?;
+    let lane = match held {
+        Held::Parked => Rows::parked(&[]),
+        Held::Postponed => Rows::due(),
+    };
+    let has_cause = |_: &[u8], row: &[u8]| Envelope::read(row).is_some_and(|envelope| envelope.cause() == cause);
+    let dropped = drop_messages(&hosted.shard, &hosted.internal, lane, has_cause).await.messages;
+    // A node that has lost the shard no longer has its current count.
+    let remaining = if hosted.group.term().is_some() { count().unwrap_or(0) } else { before.saturating_sub(dropped) };
+    Some(DroppedCause { dropped, remaining })
 }
 
 async fn parked(hosted: &Replica) -> Vec<ParkedView> {
@@ -97,16 +148,12 @@ async fn parked(hosted: &Replica) -> Vec<ParkedView> {
         shown.extend(read.map(|(key, envelope)| ParkedView {
             id: format!("{}-{}", hosted.shard.id(), hex(key)),
             message: envelope.id(),
+            cause: envelope.cause(),
             to: envelope.to,
             command: envelope.command,
         }));
     }
     shown
-}
-
-/// True if the shards that this node owns hold as many messages as they may.
-pub(crate) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
-    owned(table).map(|hosted| hosted.shard.machine().agenda.bytes()).sum::<usize>() >= config.agenda_max.as_usize()
 }
 
 /// Stops new work that sends while any live node is full. Messages never wait for room, so a shard between clients and an absent
@@ -118,35 +165,6 @@ pub(crate) fn apply_back_pressure(context: &NodeContext, is_full_here: bool) {
     for hosted in context.shard_table.all() {
         hosted.shard.machine().agenda.is_congested = is_congested;
     }
-}
-
-/// A sentence for `berth status`, if messages are held up.
-pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
-    let mut parts = Vec::new();
-    if !config.agenda {
-        parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
-    }
-    if is_full(table, config) {
-        parts.push("shard.agenda_max is reached, so commands that send are refused".to_owned());
-    }
-    let waiting: Vec<_> = owned(table).flat_map(|hosted| waiting(&hosted, now_micros)).collect();
-    let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
-    if let Some(WaitingView { to, seconds: seconds @ 1.., .. }) = oldest {
-        let pending: usize = waiting.iter().map(|waiting| waiting.messages).sum();
-        parts.push(format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
-    }
-    let parked: usize = owned(table).map(|hosted| hosted.shard.machine().agenda.parked()).sum();
-    if parked > 0 {
-        parts.push(format!("{parked} messages cannot be handled by their receivers"));
-    }
-    (!parts.is_empty()).then(|| format!("{}: see /v1/agenda on its admin port", parts.join("; ")))
-}
-
-/// Age of the oldest message that an owner did not take, and the number of those that are set aside.
-pub(crate) fn figures(table: &ShardTable, now_micros: u64) -> (f64, f64) {
-    let oldest = owned(table).flat_map(|hosted| waiting(&hosted, now_micros)).map(|waiting| waiting.seconds).max();
-    let parked: usize = owned(table).map(|hosted| hosted.shard.machine().agenda.parked()).sum();
-    (oldest.unwrap_or(0) as f64, parked as f64)
 }
 
 fn hex(bytes: &[u8]) -> String {

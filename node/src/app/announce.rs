@@ -17,6 +17,7 @@ use super::stages::Stage;
 use crate::cluster::membership::{GossipState, Members};
 use crate::cluster::plan::Plan;
 use crate::config::{Config, SOFTWARE};
+use crate::health::messages;
 use crate::metrics::Metrics;
 use crate::shard::group::Status;
 
@@ -83,7 +84,7 @@ pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         version: SOFTWARE.to_owned(),
         load,
         disk_is_low: context.disk_is_low.load(Ordering::Relaxed),
-        agenda_is_full: agendas::is_full(&context.shard_table, &config.shard),
+        agenda_is_full: messages::is_full(&context.shard_table, &config.shard),
         is_stopping: context.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         led: context.owners.led(),
         system: context.shard_table.system().and_then(|system| system.group.term()),

@@ -36,7 +36,7 @@ use crate::journal::{self, Journal};
 use crate::links::Links;
 use crate::raft::Groups;
 use crate::replica_files;
-use crate::replicas::outlet::Outlet;
+use crate::replicas::message_transport::PeerTransport;
 use crate::replicas::repair::Repair;
 use crate::replicas::{Parts, Replicas, recover};
 use crate::report::{About, Reporter};
@@ -184,7 +184,7 @@ impl Node {
         notices.of_incarnations(&incarnations);
         notices.of_lost_quorums(&shard_table, &self.admin_url);
         notices.of_installation(config.bootstrap().installation, cluster);
-        let outlet = Outlet {
+        let message_transport = PeerTransport {
             incarnations: incarnations.clone(),
             gossip: gossip.clone(),
             owners: owners.clone(),
@@ -205,7 +205,7 @@ impl Node {
             owners: owners.clone(),
             shard_table: shard_table.clone(),
             peers: peers.clone(),
-            outlet: Arc::new(outlet),
+            message_transport: Arc::new(message_transport),
             runs_agenda: config.shard.agenda,
             batches: self.metrics.batches.clone(),
             moves_max: config.cluster.moves_per_node,
@@ -393,5 +393,6 @@ fn executor_config(config: &Config, versions: &NodeVersions, clock: &NodeClock) 
         shards: config.cluster.shards,
         version: versions.committed.clone(),
         clock_trust: clock.trust.clone(),
+        chains: Arc::default(),
     }
 }

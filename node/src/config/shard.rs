@@ -19,7 +19,7 @@ pub struct ShardConfig {
     pub mailbox_max: usize,
     /// If false, messages are parked instead of run, and timers are put off.
     pub agenda: bool,
-    /// Limit on pending and parked messages, per node. Beyond it, all nodes refuse commands that send.
+    /// Limit on pending, parked and postponed messages, per node. Beyond it, all nodes refuse commands that send.
     pub agenda_max: ByteSize,
     /// Limit on unanswered commands, per entity. Further ones are refused as overloaded.
     pub entity_queue_max: usize,

@@ -6,5 +6,6 @@ pub(crate) mod disk_space;
 pub(crate) mod disk_trend;
 pub(crate) mod gather;
 pub(crate) mod journal_marks;
+pub(crate) mod messages;
 pub(crate) mod notices;
 pub(crate) mod observe;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::clocks;
 use super::disk_space;
 use super::disk_trend::Trend;
-use crate::app::agendas;
+use super::messages;
 use crate::archive::Lag;
 use crate::cluster::clock::NodeClock;
 use crate::cluster::incarnations::Incarnations;
@@ -134,7 +134,7 @@ impl Notices {
     pub(crate) fn of_messages(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, seams: &Seams) {
         let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
-        self.0.lock().push(Box::new(move || agendas::notice(&table, &config, clock.wall_micros())));
+        self.0.lock().push(Box::new(move || messages::notice(&table, &config, clock.wall_micros())));
     }
 
     /// Returns the record from which the notice is made.

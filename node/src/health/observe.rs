@@ -6,7 +6,7 @@ use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
 
 use super::conflicts::Conflicts;
-use crate::app::agendas;
+use super::messages;
 use crate::archive::{Lag, Requests};
 use crate::cluster::clock::NodeClock;
 use crate::cluster::reconcile::Moves;
@@ -51,12 +51,20 @@ pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<
 pub(crate) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &Seams) {
     let (of, clock) = (shard_table.clone(), seams.clock.clone());
     let help = "Age of the oldest message between entities that the receiver's node did not take so far.";
-    let oldest = move || agendas::figures(&of, clock.wall_micros()).0;
+    let oldest = move || messages::delay_seconds(&of, clock.wall_micros()) as f64;
     metrics.page.observed_gauge("berth_node_message_delay_seconds", help, &[], oldest);
-    let (of, clock) = (shard_table.clone(), seams.clock.clone());
+    let of = shard_table.clone();
     let help = "Messages between entities that their receivers cannot handle. See /v1/agenda on the admin port.";
-    let parked = move || agendas::figures(&of, clock.wall_micros()).1;
+    let parked = move || messages::totals(&of).parked as f64;
     metrics.page.observed_gauge("berth_node_parked_messages", help, &[], parked);
+    let of = shard_table.clone();
+    let help = "Messages between entities that wait for their time.";
+    let postponed = move || messages::totals(&of).postponed as f64;
+    metrics.page.observed_gauge("berth_node_postponed_messages", help, &[], postponed);
+    let of = shard_table.clone();
+    let help = "Size of the pending, parked and postponed messages, as shard.agenda_max counts it.";
+    let bytes = move || messages::totals(&of).bytes as f64;
+    metrics.page.observed_gauge("berth_node_agenda_bytes", help, &[], bytes);
 }
 
 pub(crate) fn clock(metrics: &Metrics, clock: &Arc<NodeClock>, shard_table: &Arc<ShardTable>) {

@@ -2,7 +2,7 @@
 //! request.
 
 pub(crate) mod claims;
-pub(crate) mod outlet;
+pub(crate) mod message_transport;
 pub(crate) mod recover;
 pub(crate) mod repair;
 
@@ -30,8 +30,8 @@ use crate::recovery::{self, Recovered};
 use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
 use crate::shard::executor::{self, Executor};
-use crate::shard::messaging::courier::{self, Courier, Outlet};
-use crate::shard::messaging::errand::Errands;
+use crate::shard::messaging::mailbox::InternalMailbox;
+use crate::shard::messaging::relay::{MessageTransport, OutboxRelay};
 use crate::shard::reads::reader::Reader;
 use crate::shard::state::incarnation::is_of_earlier_incarnation;
 use crate::shard::state::residency::Residency;
@@ -55,7 +55,7 @@ pub(crate) struct Parts {
     pub(crate) shard_table: Arc<ShardTable>,
     pub(crate) peers: Peers,
     /// Takes messages to other shards.
-    pub(crate) outlet: Arc<dyn Outlet>,
+    pub(crate) message_transport: Arc<dyn MessageTransport>,
     /// The setting `shard.agenda`.
     pub(crate) runs_agenda: bool,
     pub(crate) batches: Batches,
@@ -125,22 +125,22 @@ impl Replicas {
         let voters: Vec<(NodeId, String)> = voters.iter().map(|m| (m.node, m.address.clone())).collect();
         let group = groups.start(shard.clone(), journal.clone(), &voters, is_first).await?;
         let batches = self.parts.batches.clone();
-        let executor::Handle { mailbox, errands, pause } =
+        let executor::Handle { mailbox, internal, pause } =
             Executor::start(executor.clone(), shard.clone(), group.clone(), batches, seams.clone());
-        let errands = Errands {
+        let internal = InternalMailbox {
             registry: registry.clone(),
-            mailbox: errands,
+            sender: internal,
             seams: seams.clone(),
             runs_kinds: self.parts.runs_agenda,
         };
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry };
         if id != SYSTEM_SHARD {
             self.parts.owners.follow(shard.clone(), &group, seams);
-            let (shard, errands, outlet) = (shard.clone(), errands.clone(), self.parts.outlet.clone());
-            seams.spawner.spawn(courier::run(Courier { shard, errands, outlet }, group.clone()));
+            let (shard, internal, transport) = (shard.clone(), internal.clone(), self.parts.message_transport.clone());
+            seams.spawner.spawn(OutboxRelay { shard, internal, transport }.run(group.clone()));
         }
         self.opened.lock().insert(id, seams.clock.now());
-        self.parts.shard_table.add(Replica { shard, group, reader, mailbox, errands, pause });
+        self.parts.shard_table.add(Replica { shard, group, reader, mailbox, internal, pause });
         Ok(())
     }
 

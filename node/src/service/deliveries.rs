@@ -5,7 +5,8 @@ use berth_shared::ids::{NodeId, ShardId, Term};
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::Members;
 use crate::record::Delivery;
-use crate::shard::messaging::courier::{self, Arrived};
+use crate::shard::messaging::receiving;
+use crate::shard::messaging::relay::Arrived;
 use crate::shard::table::ShardTable;
 
 /// The term in which `node` says by gossip that it owns `shard`, or 0. It stands in for the term that nodes of release 0.1.0 do
@@ -28,5 +29,5 @@ pub async fn receive(
     if !incarnations.is_current(delivery.to, term) || !incarnations.is_current(delivery.from, sender_term) {
         return None;
     }
-    Some((term, courier::receive(&hosted, delivery).await?))
+    Some((term, receiving::receive(&hosted, delivery).await?))
 }

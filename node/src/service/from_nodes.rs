@@ -10,7 +10,7 @@ use berth_shared::peer::{self, Incoming, Reply};
 
 use super::{Service, deliveries};
 use crate::record::Delivery;
-use crate::shard::messaging::courier::Arrived;
+use crate::shard::messaging::relay::Arrived;
 use crate::transport::wire::{JournalProgress, NodeRequest};
 
 /// Limit on entities preloaded per request.

@@ -233,7 +233,7 @@ impl Service {
         let other_scope = (execute.attempt > 1)
             .then(|| Scope::new(execute.principal, &key, &idempotency_key::other_spelling(execute.idempotency_key)));
         let command = Command {
-            errand: None,
+            internal: None,
             key,
             kind: kind.clone(),
             action,

@@ -95,7 +95,7 @@ impl Service {
         });
         let request_id = RequestId(self.seams.random.next_u128());
         let command = Command {
-            errand: None,
+            internal: None,
             kind,
             action: Action::PassTime(time_micros),
             precondition: Precondition::None,

@@ -410,7 +410,7 @@ pub(crate) fn command(seams: &Seams, registry: &Registry, number: u64, ask: &Ask
     let made_now = KeyOrigin::Gateway { created_micros: seams.clock.wall_micros() };
     let origin = ask.origin.unwrap_or(if ask.key.is_some() { KeyOrigin::Client } else { made_now });
     let command = Command {
-        errand: None,
+        internal: None,
         kind: kind.clone(),
         action: ask.action(kind.as_ref()),
         precondition: ask.precondition.clone(),

@@ -158,6 +158,7 @@ async fn only_an_administrator_changes_something_and_probes_need_no_credential()
         ("GET", "/v1/recovery", "reader-key", "200 OK"),
         ("POST", "/drain", "reader-key", "403 Forbidden"),
         ("POST", "/v1/recovery/0", "reader-key", "403 Forbidden"),
+        ("DELETE", "/v1/agenda/parked/counter:add", "reader-key", "403 Forbidden"),
         ("GET", "/v1/cluster", "admin-key", "200 OK"),
         ("POST", "/v1/recovery/0", "admin-key", "400 Bad Request"),
         ("POST", "/drain", "admin-key", "202 Accepted"),
@@ -304,6 +305,83 @@ async fn an_operator_stops_the_agenda_and_drops_a_message() {
         assert_eq!(serde_json::from_slice::<Value>(state).unwrap()["reason"], reason);
     }
     assert!(transfer("more").await);
+    node.shutdown().await.unwrap();
+}
+
+/// Starts a node on which each event of the counter `a` sends `messages`.
+async fn start_sending(seams: &Seams, messages: Vec<Message>) -> (app::Handle, Caller) {
+    let kinds = Registry::built_in()
+        .on::<Counter>(move |_, counter| if counter.id() == "a" { messages.clone() } else { Vec::new() });
+    let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
+    config.cluster.shards = 4;
+    config.shard.agenda_max.0 = 64 << 10;
+    config.shard.mailbox_max = 32;
+    (support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), seams).await, Caller::new(seams, 4))
+}
+
+async fn is_accepted(caller: &Caller, key: &str) -> bool {
+    matches!(
+        decode(&caller.execute(&Call::new("counter", "a", "add", "{}", key)).await.unwrap()),
+        Response::Executed(_)
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_drops_the_parked_messages_of_one_cause() {
+    let seams = Seams::simulated(1);
+    let mut messages: Vec<_> =
+        (0..600).map(|id| Message::new("counter", (id % 2).to_string(), "fly", json!({}))).collect();
+    messages.extend((2..10).map(|id| Message::new("counter", id.to_string(), "fly", json!({}))));
+    messages.extend([Message::new("counter", "0", "add", json!({})), Message::new("boat", "b", "fly", json!({}))]);
+    let (node, caller) = start_sending(&seams, messages).await;
+    assert!(is_accepted(&caller, "1").await);
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    let causes = json(&seams, "/v1/agenda").await["parkedCauses"].take();
+    assert_eq!(
+        (&causes[0], causes.as_array().unwrap().len()),
+        (&json!({ "cause": "counter:fly", "messages": 608 }), 3)
+    );
+
+    let path = "/v1/agenda/parked/counter:fly";
+    assert!(get(&seams, "GET", path).await.1.contains("allow: DELETE"));
+    let (status, _, body) = get(&seams, "DELETE", path).await;
+    assert_eq!((status.as_str(), body.as_str()), ("HTTP/1.1 200 OK", r#"{"cause":"counter:fly","dropped":608}"#));
+    let (status, _, body) = get(&seams, "DELETE", path).await;
+    assert!(status.contains("404") && body.contains("no parked message with the cause"), "{status} {body}");
+    assert!(get(&seams, "DELETE", "/v1/agenda/parked/%ff").await.0.contains("400"));
+
+    seams.spawner.sleep(Duration::from_secs(10)).await;
+    let agenda = json(&seams, "/v1/agenda").await;
+    assert_eq!((&agenda["parkedCount"], &agenda["parked"][0]["cause"]), (&1.into(), &"boat:fly".into()));
+    let answer = caller.read("counter", "0").await.unwrap();
+    assert!(matches!(decode(&answer), Response::State { .. }), "the message behind the dropped ones has run");
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn postponed_messages_are_bounded_and_shown() {
+    let seams = Seams::simulated(1);
+    let later = Timestamp::from_micros(seams.clock.wall_micros() + 3_600_000_000);
+    let messages = (0..64).map(|id| Message::new("counter", id.to_string(), "add", json!({})).at(later)).collect();
+    let (node, caller) = start_sending(&seams, messages).await;
+    assert!(is_accepted(&caller, "1").await);
+    seams.spawner.sleep(Duration::from_secs(3)).await;
+    assert!(!is_accepted(&caller, "2").await, "64 postponed messages count as 64 KiB");
+    let agenda = json(&seams, "/v1/agenda").await;
+    assert_eq!((&agenda["postponedCount"], &agenda["bytes"]), (&64.into(), &65_536.into()));
+    assert_eq!(agenda["postponedCauses"], json!([{ "cause": "counter:add", "messages": 64 }]));
+    let page = get(&seams, "GET", "/metrics").await.2;
+    assert!(
+        page.lines().any(|line| line.starts_with("berth_node_postponed_messages") && line.contains(" 64")),
+        "{page}"
+    );
+    let cluster = json(&seams, "/v1/cluster").await.to_string();
+    assert!(cluster.contains("64 postponed messages take 100 %"), "{cluster}");
+
+    assert!(get(&seams, "DELETE", "/v1/agenda/parked/counter:add").await.0.contains("404"));
+    assert!(get(&seams, "DELETE", "/v1/agenda/postponed/counter:add").await.2.contains(r#""dropped":64"#));
+    seams.spawner.sleep(Duration::from_secs(3)).await;
+    assert!(is_accepted(&caller, "3").await);
     node.shutdown().await.unwrap();
 }
 

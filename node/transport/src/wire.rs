@@ -39,7 +39,7 @@ pub enum NodeRequest<'a> {
     /// Return what operators should know of the node, as a list of texts.
     Notices,
     /// Give these messages to the entities of a shard that the node owns. Answered with an `Option` of
-    /// [`berth_node_shard::messaging::courier::Arrived`]. Used with nodes of version 7 only, because it names no term.
+    /// [`berth_node_shard::messaging::relay::Arrived`]. Used with nodes of version 7 only, because it names no term.
     Deliver(Delivery),
     /// Return the node's wall clock, in microseconds since 1970.
     Clock,
@@ -47,7 +47,7 @@ pub enum NodeRequest<'a> {
     /// Answered with [`berth_shared::cluster_version::VersionReport`].
     Version,
     /// Like `Deliver`, from the owner of the sending shard in `term`. Answered with an `Option` of the receiving owner's term and
-    /// [`berth_node_shard::messaging::courier::Arrived`].
+    /// [`berth_node_shard::messaging::relay::Arrived`].
     DeliverInTerm { term: Term, delivery: Delivery },
     /// Return the node's wall clock, and an `Option` of the time on which it has agreed with other nodes.
     Clocks,

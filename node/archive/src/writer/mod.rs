@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_storage::journal::{Entry, Journal, Payload};
+use berth_node_storage::record::SystemRecord;
 use berth_node_storage::store;
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
@@ -184,7 +185,7 @@ impl Writer {
         };
         let entries = self.parts.journal.entries_within(shard, position.index + 1..applied + 1, u64::MAX).await;
         let is_quiet = |entry: &Entry| match &entry.payload {
-            Payload::Batch(batch) => batch.records().iter().all(|record| record.key.as_str() == "berth/time"),
+            Payload::Batch(batch) => batch.records().iter().all(|record| record.system() == Some(SystemRecord::Time)),
             Payload::Blank | Payload::Membership(_) => true,
         };
         entries.is_ok_and(|entries| entries.iter().all(is_quiet))

@@ -127,7 +127,7 @@ pub(super) async fn ask(
         let _ = sender.send(outcome);
     });
     let command = Command {
-        errand: None,
+        internal: None,
         request: RequestKey {
             scope: Scope::new("", &key, &idempotency_key(&body)),
             fingerprint: Fingerprint::new(name, &body, b""),

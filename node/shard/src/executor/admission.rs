@@ -6,9 +6,10 @@ use berth_shared::ids::Term;
 use berth_shared::message::Response;
 use berth_shared::problem::Code;
 
+use super::internal::OUT_OF_ORDER;
 use super::{Executor, Loaded};
 use crate::SYSTEM_SHARD;
-use crate::executor::command::Command;
+use crate::executor::command::{Answer, Command};
 use crate::state::window::refused_age;
 
 /// Limit on attempts that wait for one running request.
@@ -17,9 +18,12 @@ const JOINED_MAX: usize = 64;
 impl Executor {
     /// Answers commands that need no decision: retries of known keys, and refusals. Returns the others.
     pub(super) fn admit(&mut self, term: Term, command: Command, loaded: &Loaded) -> Option<Command> {
-        let command = self.admit_message(command)?;
-        if command.errand.as_ref().is_some_and(|errand| errand.received.is_some()) {
-            return Some(command);
+        if let Some(received) = command.received() {
+            if self.is_next_message(received) {
+                return Some(command);
+            }
+            command.answer.refuse(Code::InProgress, OUT_OF_ORDER);
+            return None;
         }
         let request = command.request;
         let running = command.scopes().find(|scope| self.speculation.running(scope).is_some());
@@ -35,7 +39,7 @@ impl Executor {
         }
         let now = self.seams.clock.now();
         if now > command.deadline {
-            refuse_expired(command);
+            refuse_expired(command.answer);
             return None;
         }
         let known = command.scopes().find_map(|scope| self.shard.machine().window.get(&scope));
@@ -48,7 +52,7 @@ impl Executor {
                     tracing::error!(?id, "the store has no outcome for an executed command");
                 }
                 // Stored since the outcomes were read; it is read with the next batch.
-                None => self.again.push_back(command),
+                None => self.again.push_back(command.into()),
             }
             return None;
         }
@@ -110,8 +114,8 @@ impl Executor {
     }
 }
 
-pub(super) fn refuse_expired(command: Command) {
-    command.answer.refuse(Code::Unavailable, "the request's deadline passed before it was decided");
+pub(super) fn refuse_expired(answer: Answer) {
+    answer.refuse(Code::Unavailable, "the request's deadline passed before it was decided");
 }
 
 fn refuse_reused(command: Command) {

@@ -3,10 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use berth_node_entity::erased::{self, Kind};
-use berth_node_storage::record::{AgendaChange, Outcome, Received, RequestKey, Scope, Status};
+use berth_node_storage::record::{Outcome, Received, RequestKey, Scope, Status};
 use berth_shared::ids::{RequestId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Executed, Precondition, ReadPosition, Refusal, Response};
@@ -15,6 +13,7 @@ use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
 
 use crate::messaging::agenda::Envelope;
+use crate::messaging::internal::InternalCommand;
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
 pub struct Command {
@@ -32,27 +31,26 @@ pub struct Command {
     /// Nobody waits for the answer after this time.
     pub deadline: BootInstant,
     pub answer: Answer,
-    /// Set for a command that comes from an agenda.
-    pub errand: Option<Box<Errand>>,
-}
-
-/// The origin of a command that comes from an agenda: a message, or a timer.
-#[derive(Debug, Default)]
-pub struct Errand {
-    /// `None` for a timer.
-    pub envelope: Option<Envelope>,
-    /// Set if the message comes from another shard just now.
-    pub received: Option<Received>,
-    /// The row of this shard's agenda that the command settles.
-    pub settles: Option<Bytes>,
-    /// The record must be later than this, in microseconds since 1970.
-    pub after_micros: u64,
+    /// Set for a message or a timer.
+    pub internal: Option<Box<InternalCommand>>,
 }
 
 impl Command {
     /// The scopes under which the command's key may be known.
     pub fn scopes(&self) -> impl Iterator<Item = Scope> + use<> {
         [Some(self.request.scope), self.other_scope].into_iter().flatten()
+    }
+
+    pub(super) fn envelope(&self) -> Option<&Envelope> {
+        self.internal.as_ref()?.envelope()
+    }
+
+    pub(super) fn received(&self) -> Option<Received> {
+        self.internal.as_ref()?.received()
+    }
+
+    pub(super) fn is_timer(&self) -> bool {
+        matches!(self.internal.as_deref(), Some(InternalCommand::Timer { .. }))
     }
 }
 
@@ -70,10 +68,6 @@ pub enum Action {
     PassTime(u64),
     /// Runs the command for which the entity is due.
     Wake,
-    /// Changes the agenda only.
-    Agenda(Vec<AgendaChange>),
-    /// Gives a message up that was set aside. Its sender learns that it has failed.
-    Discard,
 }
 
 /// The channel for a command's answer. If it is dropped unsent, the caller learns that the outcome is unknown.
@@ -95,6 +89,11 @@ impl Answer {
 
     pub fn trace(&self) -> Option<Traceparent> {
         self.trace
+    }
+
+    /// The command's span, if it is recorded.
+    pub(super) fn sampled_trace(&self) -> Option<Traceparent> {
+        self.trace.filter(|trace| trace.is_sampled())
     }
 
     pub fn send(self, response: Response<'_>) {

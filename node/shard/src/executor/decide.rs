@@ -64,10 +64,8 @@ pub fn decide(view: &View, command: &Command, time_micros: u64) -> Result<Verdic
         Action::Run(run) => run,
         Action::Delete if !view.deleted => return delete(command, EventBody::tombstone()),
         Action::Erase => return delete(command, EventBody::erasure()),
-        // The last three are decided by their executor.
-        Action::Delete | Action::PassTime(_) | Action::Wake | Action::Agenda(_) | Action::Discard => {
-            return unchanged(view, command);
-        }
+        // The executor replaces `Wake` by the command that is due.
+        Action::Delete | Action::PassTime(_) | Action::Wake => return unchanged(view, command),
     };
     let context = Context {
         now: Timestamp::from_micros(time_micros),
@@ -99,18 +97,13 @@ fn delete(command: &Command, event: EventBody) -> Result<Verdict, erased::Error>
     let state = command.kind.initial();
     let json = command.kind.state_json(&state)?;
     let events = smallvec![event];
-    Ok(Verdict { outcome: done(), events, state, deleted: true, json, messages: Vec::new() })
+    Ok(Verdict { outcome: Outcome::done(), events, state, deleted: true, json, messages: Vec::new() })
 }
 
 fn unchanged(view: &View, command: &Command) -> Result<Verdict, erased::Error> {
     let json = view_json(view, command)?;
     let (state, deleted) = (view.state.clone(), view.deleted);
-    Ok(Verdict { outcome: done(), events: SmallVec::new(), state, deleted, json, messages: Vec::new() })
-}
-
-/// An accepted outcome without a reply.
-fn done() -> Outcome {
-    Outcome { status: Status::Accepted, reply: Bytes::from_static(b"null"), reason: Bytes::new() }
+    Ok(Verdict { outcome: Outcome::done(), events: SmallVec::new(), state, deleted, json, messages: Vec::new() })
 }
 
 fn view_json(view: &View, command: &Command) -> Result<Bytes, erased::Error> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
-use crate::executor::in_flight::Decided;
+use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
 use crate::messaging::agenda::{Envelope, erasure};
 use crate::state::machine::After;
@@ -27,6 +27,8 @@ struct Decision {
 pub(super) enum Undecided {
     /// Only these rows of the agenda change.
     Rows(Vec<AgendaChange>),
+    /// The message is dropped, and its sender is told.
+    Discarded,
     /// The entity cannot handle it now. A message is parked, a timer is put off, and a client is refused.
     Failed(Code, &'static str),
     Refused(Code, &'static str),
@@ -46,25 +48,14 @@ impl Executor {
         let Some(mut command) = self.admit(term, command, loaded) else { return };
         match self.decision(&mut command, loaded) {
             Ok(decision) => self.record(term, batch, command, decision, draft),
-            Err(Undecided::Rows(rows)) => self.change_agenda(batch, command, rows, draft),
-            Err(Undecided::Failed(code, detail)) => match self.set_aside(&command) {
-                Some(rows) => self.change_agenda(batch, command, rows, draft),
-                None => command.answer.refuse(code, detail),
-            },
-            Err(Undecided::Refused(code, detail)) => command.answer.refuse(code, detail),
-            Err(Undecided::Passivated) => self.again.push_back(command),
+            Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
         }
     }
 
     fn decision(&mut self, command: &mut Command, loaded: &Loaded) -> Result<Decision, Undecided> {
-        self.check_unsettled(command, loaded)?;
-        if self.is_for_erased(command, loaded) {
-            command.action = Action::Discard;
-        }
-        match &command.action {
-            Action::Agenda(rows) => return Err(Undecided::Rows(rows.clone())),
-            Action::Discard => return Err(Undecided::Rows(Vec::new())),
-            _ => self.check_order(command)?,
+        if let Some(internal) = &command.internal {
+            self.check_row(internal, loaded)?;
+            self.check_order(internal)?;
         }
         let view = self.view(&command.key, loaded).ok_or(Undecided::Passivated)?;
         let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
@@ -87,9 +78,9 @@ impl Executor {
             Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
         })?;
         let version = view.version + verdict.events.len() as Version;
-        self.charge_chain(command, verdict.messages.len());
         let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
         let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
+        self.check_chain(command, verdict.messages.len())?;
         if matches!(command.action, Action::Erase) && !verdict.events.is_empty() && self.may_hold_messages(loaded) {
             agenda.get_or_insert_default().rows.push(erasure(time_micros, &command.key));
         }
@@ -130,7 +121,7 @@ impl Executor {
             metadata,
             agenda,
         });
-        draft.decided.push(Decided { command, outcome, version, json });
+        draft.decided.push(Recorded::Entity(Decided { command, outcome, version, json }));
     }
 }
 
@@ -147,7 +138,7 @@ fn check_size(command: &Command, reactions: &[Message]) -> Result<(), erased::Er
 
 fn metadata_of(command: &Command) -> Bytes {
     let cause = command.envelope().map(Envelope::id).unwrap_or_default();
-    let traceparent = command.trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
+    let traceparent = command.answer.sampled_trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
     metadata::encode(&metadata::Fields {
         principal: command.principal.as_str().into(),
         cause: cause.into(),

@@ -9,8 +9,10 @@ use tokio::sync::mpsc;
 use berth_node_storage::record::Outcome;
 use berth_shared::ids::Version;
 use berth_shared::message::ReadPosition;
+use berth_shared::telemetry::Traceparent;
 
 use crate::executor::command::Command;
+use crate::executor::queued::Queued;
 use crate::executor::speculation::BatchNumber;
 use crate::group::Proposed;
 use crate::state::machine::{Applied, Verdict};
@@ -24,6 +26,14 @@ pub struct Decided {
     pub json: Bytes,
 }
 
+/// A command that has a record in a batch.
+#[derive(Debug)]
+pub enum Recorded {
+    Entity(Decided),
+    /// Its record only changes the agenda.
+    System(Queued),
+}
+
 /// The result of a batch.
 #[derive(Debug)]
 pub struct Finished {
@@ -31,7 +41,7 @@ pub struct Finished {
     /// Set if every record was applied.
     pub applied: Option<Applied>,
     /// Commands whose records were dropped or not appended, to be decided again.
-    pub again: Vec<Command>,
+    pub again: Vec<Queued>,
 }
 
 /// Answers the commands of a batch once its result is known, and notifies the executor in any case.
@@ -45,10 +55,10 @@ pub struct InFlight {
 
 /// Abandons the answers of a batch: its callers learn that the outcome is unknown. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Abandon(Arc<Mutex<Vec<Decided>>>);
+pub struct Abandon(Arc<Mutex<Vec<Recorded>>>);
 
 impl InFlight {
-    pub fn new(batch: BatchNumber, decided: Vec<Decided>, sender: mpsc::UnboundedSender<Finished>) -> Self {
+    pub fn new(batch: BatchNumber, decided: Vec<Recorded>, sender: mpsc::UnboundedSender<Finished>) -> Self {
         Self { batch, decided: Abandon(Arc::new(Mutex::new(decided))), sender: Some(sender) }
     }
 
@@ -60,7 +70,7 @@ impl InFlight {
         let decided = self.decided.take();
         match result {
             Proposed::NotLeader => {
-                self.tell(None, decided.into_iter().map(|decided| decided.command).collect());
+                self.tell(None, decided.into_iter().map(Recorded::into_queued).collect());
             }
             Proposed::Applied(applied) => {
                 let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
@@ -69,7 +79,7 @@ impl InFlight {
                     match verdict {
                         Verdict::Applied => done.push(decided),
                         Verdict::WrongTerm | Verdict::KnownKey | Verdict::WrongBase | Verdict::OutOfOrder => {
-                            again.push(decided.command);
+                            again.push(decided.into_queued());
                         }
                     }
                 }
@@ -82,7 +92,7 @@ impl InFlight {
         }
     }
 
-    fn tell(&mut self, applied: Option<Applied>, again: Vec<Command>) {
+    fn tell(&mut self, applied: Option<Applied>, again: Vec<Queued>) {
         if let Some(sender) = self.sender.take() {
             // The executor is gone only when the node is stopping.
             let _ = sender.send(Finished { batch: self.batch, applied, again });
@@ -104,8 +114,31 @@ impl Abandon {
         drop(self.take());
     }
 
-    fn take(&self) -> Vec<Decided> {
+    fn take(&self) -> Vec<Recorded> {
         std::mem::take(&mut *self.0.lock())
+    }
+}
+
+impl Recorded {
+    pub fn answer(self, seen: ReadPosition) {
+        match self {
+            Self::Entity(decided) => decided.answer(seen),
+            Self::System(queued) => queued.into_answer().outcome(&Outcome::done(), 0, None, false, seen),
+        }
+    }
+
+    pub fn trace(&self) -> Option<Traceparent> {
+        match self {
+            Self::Entity(decided) => decided.command.answer.trace(),
+            Self::System(queued) => queued.answer().trace(),
+        }
+    }
+
+    fn into_queued(self) -> Queued {
+        match self {
+            Self::Entity(decided) => decided.command.into(),
+            Self::System(queued) => queued,
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 use super::Executor;
 use crate::executor::command::Action;
 use crate::executor::decide::View;
+use crate::executor::queued::Queued;
 use crate::messaging::agenda::Rows;
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
@@ -34,7 +35,7 @@ impl Executor {
         let mut rows: Vec<RowId> = Vec::new();
         {
             let machine = self.shard.machine();
-            for command in self.again.iter().take(count) {
+            for command in self.again.iter().take(count).filter_map(Queued::command) {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
                 let key = &command.key;
                 if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
@@ -42,9 +43,14 @@ impl Executor {
                 }
             }
         }
-        let settled = self.again.iter().take(count).filter_map(|command| command.settles().cloned());
+        let settled = self.again.iter().take(count).filter_map(|queued| queued.internal()?.settles().cloned());
         let settled: Vec<Bytes> = settled.collect();
-        let erases = self.again.iter().take(count).any(|command| matches!(command.action, Action::Erase));
+        let erases = self
+            .again
+            .iter()
+            .take(count)
+            .filter_map(Queued::command)
+            .any(|command| matches!(command.action, Action::Erase));
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
         if keys.is_empty() && rows.is_empty() && settled.is_empty() {
             return Ok(Loaded { has_due, ..Loaded::default() });
@@ -59,8 +65,8 @@ impl Executor {
     }
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
-        let waited = self.again.iter().take(count).filter(|command| command.has_waited());
-        let receivers: BTreeSet<EntityKey> = waited.map(|command| command.key.clone()).collect();
+        let waited = self.again.iter().take(count).filter_map(|queued| queued.internal()?.retried_receiver());
+        let receivers: BTreeSet<EntityKey> = waited.collect();
         let mut erased = HashMap::new();
         for key in receivers {
             let first = self.shard.events_within(&key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());

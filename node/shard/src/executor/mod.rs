@@ -9,10 +9,12 @@ mod admission;
 pub mod command;
 pub mod decide;
 mod deciding;
-mod errands;
+mod effects;
 pub mod in_flight;
+mod internal;
 mod loading;
 pub mod pause;
+pub mod queued;
 pub mod speculation;
 mod timing;
 
@@ -34,10 +36,12 @@ use berth_shared::telemetry::{Role, Tracing};
 
 use crate::Shard;
 use crate::executor::command::Command;
-use crate::executor::in_flight::{Abandon, Decided, Finished, InFlight};
+use crate::executor::in_flight::{Abandon, Decided, Finished, InFlight, Recorded};
 use crate::executor::pause::{Pause, Pausing};
+use crate::executor::queued::Queued;
 use crate::executor::speculation::{BatchNumber, Speculation};
 use crate::group::{Group, Proposed};
+use crate::messaging::chains::Chains;
 use crate::metrics::Batches;
 use crate::state::machine::{After, Applied};
 use crate::state::time::{ShardTime, SharedTrust, Trust};
@@ -71,6 +75,8 @@ pub struct Config {
     pub version: Committed,
     /// Decides whether the shard's time may jump to the node's clock.
     pub clock_trust: Arc<SharedTrust>,
+    /// The node's counts for loop protection.
+    pub chains: Arc<Chains>,
 }
 
 impl Config {
@@ -78,7 +84,15 @@ impl Config {
     pub fn standalone(mailbox_max: usize, window_keys_max: usize) -> Self {
         let (version, clock_trust) =
             (Committed::new(ClusterVersion::NEWEST), Arc::new(SharedTrust::new(Trust::Checked)));
-        Self { mailbox_max, batches_in_flight_max: 4, window_keys_max, shards: 1, version, clock_trust }
+        Self {
+            mailbox_max,
+            batches_in_flight_max: 4,
+            window_keys_max,
+            shards: 1,
+            version,
+            clock_trust,
+            chains: Arc::default(),
+        }
     }
 }
 
@@ -90,7 +104,7 @@ pub type Mailbox = mpsc::Sender<Command>;
 pub struct Handle {
     pub mailbox: Mailbox,
     /// Messages and timers have a queue of their own, so that busy clients do not keep them out.
-    pub errands: Mailbox,
+    pub internal: mpsc::Sender<Queued>,
     pub pause: Pause,
 }
 
@@ -102,7 +116,7 @@ pub struct Executor {
     seams: Seams,
     leading: watch::Receiver<Option<Term>>,
     mailbox: mpsc::Receiver<Command>,
-    errands: mpsc::Receiver<Command>,
+    internal: mpsc::Receiver<Queued>,
     pausing: Pausing,
     /// Bounded by the batches in flight.
     finished: mpsc::UnboundedReceiver<Finished>,
@@ -113,7 +127,7 @@ pub struct Executor {
     settling: bool,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
     /// waited, and one mailbox.
-    again: VecDeque<Command>,
+    again: VecDeque<Queued>,
     /// Outcomes without events that rest on a batch in flight, in the order of decisions.
     waiting: VecDeque<Waiting>,
     /// The unsent answers of each batch in flight, abandoned when leadership changes.
@@ -132,7 +146,7 @@ struct Waiting {
 struct Draft {
     records: Vec<Record>,
     after: Vec<Option<After>>,
-    decided: Vec<Decided>,
+    decided: Vec<Recorded>,
     bytes: usize,
     state_bytes: usize,
 }
@@ -140,7 +154,7 @@ struct Draft {
 impl Executor {
     pub fn start(config: Config, shard: Arc<Shard>, group: Arc<dyn Group>, batches: Batches, seams: Seams) -> Handle {
         let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
-        let (errands_sender, errands) = mpsc::channel(config.mailbox_max);
+        let (internal_sender, internal) = mpsc::channel(config.mailbox_max);
         let (pause, pausing) = pause::channel();
         let (finished_sender, finished) = mpsc::unbounded_channel();
         let executor = Self {
@@ -151,7 +165,7 @@ impl Executor {
             batches,
             seams: seams.clone(),
             mailbox,
-            errands,
+            internal,
             pausing,
             finished,
             finished_sender,
@@ -165,7 +179,7 @@ impl Executor {
             time: ShardTime::new(seams.clock.now(), 0),
         };
         seams.spawner.spawn(executor.run());
-        Handle { mailbox: mailbox_sender, errands: errands_sender, pause }
+        Handle { mailbox: mailbox_sender, internal: internal_sender, pause }
     }
 
     async fn run(mut self) {
@@ -194,12 +208,12 @@ impl Executor {
                     if count == 0 { return }
                     // Decided in the next round, after the news that came before these commands: one of them may repeat a
                     // request that was answered meanwhile.
-                    self.again.extend(received.drain(..));
-                    self.take_errands();
+                    self.again.extend(received.drain(..).map(Queued::Entity));
+                    self.take_internal();
                 }
-                Some(command) = self.errands.recv(), if may_decide => {
+                Some(command) = self.internal.recv(), if may_decide => {
                     self.again.push_back(command);
-                    self.take_errands();
+                    self.take_internal();
                 }
                 () = spawner.sleep(SWEEP_INTERVAL), if !may_decide => self.sweep_queue(),
                 () = spawner.sleep(IDLE_INTERVAL), if may_decide => self.let_time_pass().await,
@@ -207,8 +221,8 @@ impl Executor {
         }
     }
 
-    fn take_errands(&mut self) {
-        let waiting = std::iter::from_fn(|| self.errands.try_recv().ok());
+    fn take_internal(&mut self) {
+        let waiting = std::iter::from_fn(|| self.internal.try_recv().ok());
         self.again.extend(waiting.take(BATCH_RECORDS_MAX / 2));
     }
 
@@ -226,7 +240,7 @@ impl Executor {
         self.in_flight.drain(..).for_each(|(_, answers)| answers.abandon());
         // Joined attempts wrote nothing themselves, and their gateway remembers that an earlier attempt is unsettled.
         let joined = if self.term.is_some() { self.speculation.settle_all() } else { self.speculation.part_joined() };
-        self.again.extend(joined);
+        self.again.extend(joined.into_iter().map(Queued::Entity));
         if self.term.is_some() {
             self.settling = false;
         }
@@ -236,7 +250,7 @@ impl Executor {
     fn discard_speculation(&mut self) {
         self.speculation.discard_views();
         self.shard.machine().discard_expected();
-        self.again.extend(self.waiting.drain(..).map(|waiting| waiting.decided.command));
+        self.again.extend(self.waiting.drain(..).map(|waiting| waiting.decided.command.into()));
     }
 
     fn batch_finished(&mut self, finished: Finished) {
@@ -251,7 +265,7 @@ impl Executor {
         self.in_flight.retain(|(number, _)| *number != batch);
         let joined = self.speculation.finished(batch);
         self.again.extend(again);
-        self.again.extend(joined);
+        self.again.extend(joined.into_iter().map(Queued::Entity));
         match applied {
             Some(applied) => self.release(batch, &applied),
             None => {
@@ -272,7 +286,7 @@ impl Executor {
             if leads {
                 waiting.decided.answer(seen);
             } else {
-                self.again.push_back(waiting.decided.command);
+                self.again.push_back(waiting.decided.command.into());
             }
         }
     }
@@ -281,21 +295,21 @@ impl Executor {
     /// cannot be applied would leave callers in doubt about commands that were never looked at. With a lease it refuses only
     /// expired ones, so that they do not keep others out of the queue.
     fn sweep_queue(&mut self) {
-        self.take_errands();
+        self.take_internal();
         let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
         // However often this runs, it takes no more than one mailbox into `again`.
         while (!leads || self.again.len() < self.config.mailbox_max)
             && let Ok(command) = self.mailbox.try_recv()
         {
-            self.again.push_back(command);
+            self.again.push_back(command.into());
         }
         if !leads {
             return self.refuse_undecided();
         }
         let now = self.seams.clock.now();
         for command in std::mem::take(&mut self.again) {
-            if now > command.deadline {
-                refuse_expired(command);
+            if now > command.deadline() {
+                refuse_expired(command.into_answer());
             } else {
                 self.again.push_back(command);
             }
@@ -303,7 +317,7 @@ impl Executor {
     }
 
     fn refuse_undecided(&mut self) {
-        self.again.drain(..).for_each(|command| command.answer.send(Response::WrongOwner { owner: None }));
+        self.again.drain(..).for_each(|command| command.into_answer().send(Response::WrongOwner { owner: None }));
     }
 
     async fn decide_next(&mut self) {
@@ -316,8 +330,9 @@ impl Executor {
             Err(error) => {
                 tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
                 let refused = self.again.drain(..count);
-                return refused
-                    .for_each(|command| command.answer.refuse(Code::Unavailable, "the node cannot read its store"));
+                return refused.for_each(|command| {
+                    command.into_answer().refuse(Code::Unavailable, "the node cannot read its store");
+                });
             }
         };
         if *self.leading.borrow() != Some(term) {
@@ -326,7 +341,10 @@ impl Executor {
         }
         if !self.read_clock() {
             let detail = "the node waits for another node to confirm its clock";
-            return self.again.drain(..count).for_each(|command| command.answer.refuse(Code::Unavailable, detail));
+            return self
+                .again
+                .drain(..count)
+                .for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
         }
         let batch = BatchNumber(self.last_batch.0 + 1);
         let mut draft = Draft::default();
@@ -334,8 +352,11 @@ impl Executor {
             if draft.bytes > BATCH_BYTES_MAX || draft.state_bytes > BATCH_STATE_BYTES_MAX {
                 break;
             }
-            let Some(command) = self.again.pop_front() else { break };
-            self.decide_one(term, batch, command, &loaded, &mut draft);
+            match self.again.pop_front() {
+                Some(Queued::Entity(command)) => self.decide_one(term, batch, command, &loaded, &mut draft),
+                Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, &loaded, &mut draft),
+                None => break,
+            }
         }
         if !draft.records.is_empty() {
             self.last_batch = batch;
@@ -364,7 +385,7 @@ impl Executor {
         }
         self.batches.records.record(draft.records.len() as f64);
         // The first traced command of a batch shows the commit in its trace.
-        let traced = draft.decided.iter().find_map(|decided| decided.command.answer.trace());
+        let traced = draft.decided.iter().find_map(Recorded::trace);
         let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
         let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
         let batch = Arc::new(batch);

@@ -106,13 +106,16 @@ impl Speculation {
         if let Some(view) = view {
             self.ahead.insert(command.key.clone(), (batch, view));
         }
-        if let Some(Received { from, number, .. }) = command.errand.as_ref().and_then(|errand| errand.received) {
-            self.received.insert(from, (batch, number));
-        }
+        self.receive(batch, command.received());
         let request = &command.request;
         let running = Running { fingerprint: request.fingerprint, request_id: command.request_id, joined: Vec::new() };
         self.running.insert(request.scope, running);
         self.keys.entry(batch).or_default().push((request.scope, command.key.clone()));
+    }
+
+    /// Notes that `batch` receives this message, if it is one.
+    pub fn receive(&mut self, batch: BatchNumber, received: Option<Received>) {
+        self.received.extend(received.map(|Received { from, number, .. }| (from, (batch, number))));
     }
 
     pub fn proposed(&mut self, batch: BatchNumber) {

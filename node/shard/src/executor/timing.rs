@@ -1,17 +1,15 @@
 //! The executor's use of clocks: the times of records, and records that only let the shard's time pass.
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::key::EntityKey;
 use berth_shared::message::ATTEMPT_OF_RETURNED_KEY;
-use bytes::Bytes;
-use smallvec::SmallVec;
 
 use super::{BATCH_RECORDS_MAX, Draft, Executor};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::Command;
+use crate::executor::queued::Queued;
 use crate::executor::speculation::BatchNumber;
 use crate::state::time::{JUMP_MICROS_MIN, Trust, followed, is_ahead};
-use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Scope, Status};
+use berth_node_storage::record::{Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
 
 /// Fewer expired keys than this are not worth a record.
 const EXPIRED_KEYS_MIN: usize = 1000;
@@ -39,8 +37,8 @@ impl Executor {
             wall_micros = self.time.without_jump(now, wall_micros);
         }
         // A record is later than its cause in another shard.
-        let causes = self.again.iter().take(BATCH_RECORDS_MAX).filter_map(|command| command.errand.as_ref());
-        let after_micros = causes.map(|errand| followed(errand.after_micros, wall_micros)).max().unwrap_or(0);
+        let causes = self.again.iter().take(BATCH_RECORDS_MAX).filter_map(Queued::internal);
+        let after_micros = causes.map(|cause| followed(cause.after_micros(), wall_micros)).max().unwrap_or(0);
         self.time.begin_batch(now, wall_micros, applied_micros, after_micros);
         true
     }
@@ -82,23 +80,15 @@ impl Executor {
             let window = &self.shard.machine().window;
             window.len() - window.len_at(time_micros)
         };
-        let Ok(key) = EntityKey::new("berth", "time") else { return };
         // While commands are refused for it, each key counts.
         let least = if self.shard.is_full_of_keys() { 1 } else { EXPIRED_KEYS_MIN };
         if expired < least && !self.is_record_overdue() {
             return;
         }
         let number = self.seams.random.next_u128().to_le_bytes();
-        let record = Record {
-            key,
-            request: RequestKey { scope: Scope(number), fingerprint: Fingerprint(number), origin: KeyOrigin::Internal },
-            base_version: 0,
-            time_micros,
-            outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
-            events: SmallVec::new(),
-            metadata: Bytes::new(),
-            agenda: None,
-        };
+        let request =
+            RequestKey { scope: Scope(number), fingerprint: Fingerprint(number), origin: KeyOrigin::Internal };
+        let record = Record::of_system(SystemRecord::Time, request, time_micros);
         self.last_batch = BatchNumber(self.last_batch.0 + 1);
         let draft = Draft { records: vec![record], after: vec![None], ..Draft::default() };
         self.propose(term, self.last_batch, draft).await;

@@ -1,47 +1,54 @@
-//! Corrects the budget of messages where shares alone go wrong. No single message shows whether it belongs to long work or to a
-//! loop. So all messages that follow from one command or timer are a chain, and each node counts two things per chain.
+//! Loop protection. All messages that follow from one client command or timer form a chain. A chain may be [`HOPS_MAX`] messages
+//! deep, and its handlers may send [`MESSAGES_MAX`] messages on each node.
 //!
-//! - **Forks.** An answer keeps its question's share. So a step that both answers and sends gives the share away twice, and a
-//!   loop of such steps doubles without end. Their limit is the whole budget and not a share: a saga whose steps ask others in
-//!   turn forks more often than its share, and ends by itself.
-//! - **Loans.** Most messages leave their share unused. A saga that sends a notice with each step halves its own, and has none
-//!   after twenty steps, as have the last subscribers of a large topic. The node lends what they lack.
+//! The depth is stored in each envelope, so it ends a loop however slow that is. The count is kept in memory, and ends a loop
+//! that fans out. Answers are always sent and are not counted, because each belongs to a message that was.
 
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 
-use crate::messaging::agenda::CAUSED_MAX;
+use crate::messaging::agenda::Envelope;
 
-/// Counts are kept at least until this many other chains were counted since.
-const CHAINS_MAX: usize = 16_384;
-/// Messages that a node lends to one chain: ten for each subscriber of a full topic.
-const LENT_MAX: u32 = 100_000;
-/// Steps that may borrow one after the other. Messages carry their number, so a loop ends even if it is too slow to be remembered.
-pub(crate) const LOANS_MAX: u32 = 10_000;
+/// Limit on the depth of a chain.
+pub const HOPS_MAX: u32 = 1_000_000;
+/// Limit on the messages that the handlers of a chain send, per node.
+pub const MESSAGES_MAX: u32 = 1_000_000;
+/// Limit on the chains that a node counts.
+const CHAINS_MAX: usize = 32_768;
 
-/// Counts by chain, in two generations. A count that is forgotten, as in a restart, only lets a loop run longer.
+/// The number of messages that each chain has sent on this node. All its shards share it, because a loop may spread over them.
 #[derive(Debug, Default)]
-pub struct Chains {
-    young: HashMap<u64, Counts>,
-    old: HashMap<u64, Counts>,
-}
-
-#[derive(Debug, Default)]
-struct Counts {
-    forks: u32,
-    lent: u32,
-}
+pub struct Chains(Mutex<HashMap<u64, u32>>);
 
 impl Chains {
-    /// Counts a step that may be a fork, and whose share lacks this many messages. False if its chain has had too much.
-    pub fn admit(&mut self, chain: u64, is_fork: bool, lacking: u32) -> bool {
-        if self.young.len() > CHAINS_MAX {
-            self.old = std::mem::take(&mut self.young);
-        }
-        let counts = self.young.entry(chain).or_insert_with(|| self.old.remove(&chain).unwrap_or_default());
-        counts.forks = counts.forks.saturating_add(is_fork.into());
-        counts.lent = counts.lent.saturating_add(lacking);
-        counts.forks <= CAUSED_MAX && (lacking == 0 || counts.lent <= LENT_MAX)
+    /// Counts the messages that the handler of `handled` wants to send, and returns whether it may.
+    pub(crate) fn admit(&self, handled: &Envelope, messages: u32) -> bool {
+        messages == 0 || (!handled.is_last_hop() && handled.chain.is_none_or(|chain| self.count(chain, messages)))
     }
+
+    /// Adds to the count of a chain, and returns whether it is still within the limit.
+    pub fn count(&self, chain: u64, messages: u32) -> bool {
+        let mut counts = self.0.lock();
+        if counts.len() >= CHAINS_MAX && !counts.contains_key(&chain) {
+            forget_smaller_half(&mut counts);
+        }
+        let count = counts.entry(chain).or_default();
+        *count = count.saturating_add(messages);
+        *count <= MESSAGES_MAX
+    }
+
+    /// True if the chain has tried to send more than it may.
+    pub(crate) fn is_exhausted(&self, chain: u64) -> bool {
+        self.0.lock().get(&chain).is_some_and(|count| *count > MESSAGES_MAX)
+    }
+}
+
+/// Forgetting the oldest chains instead would miss a loop that fans out with long pauses, on a node that is busy in between.
+fn forget_smaller_half(counts: &mut HashMap<u64, u32>) {
+    let mut ranked: Vec<(u32, u64)> = counts.drain().map(|(chain, count)| (count, chain)).collect();
+    let middle = ranked.len() / 2;
+    ranked.select_nth_unstable(middle);
+    counts.extend(ranked[middle..].iter().map(|(count, chain)| (*chain, *count)));
 }
 
 #[cfg(test)]
@@ -49,13 +56,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loop_is_found_among_many_sagas_in_bounded_memory() {
-        let (mut chains, mut ids) = (Chains::default(), 1..);
-        chains.young.insert(0, Counts { forks: CAUSED_MAX - 4, lent: 0 });
+    fn a_slow_loop_is_found_among_many_sagas_in_bounded_memory() {
+        let (chains, mut ids) = (Chains::default(), 1..);
         for round in 1..=6 {
-            assert_eq!(chains.admit(0, true, 0), round <= 4);
-            assert!(ids.by_ref().take(CHAINS_MAX).all(|id| chains.admit(id, true, 1)));
+            assert_eq!(chains.count(0, MESSAGES_MAX / 4), round <= 4);
+            assert!(ids.by_ref().take(2 * CHAINS_MAX).all(|id| chains.count(id, 2)));
+            assert!(chains.0.lock().len() <= CHAINS_MAX);
         }
-        assert!(chains.young.len() + chains.old.len() <= 2 * (CHAINS_MAX + 1));
     }
 }

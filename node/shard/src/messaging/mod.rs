@@ -3,7 +3,10 @@
 pub mod agenda;
 pub(crate) mod agenda_reads;
 pub mod chains;
-pub mod courier;
-pub mod errand;
+pub mod dropping;
 pub(crate) mod head_cache;
+pub mod internal;
+pub mod mailbox;
 pub mod pending;
+pub mod receiving;
+pub mod relay;

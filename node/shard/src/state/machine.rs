@@ -120,7 +120,7 @@ impl Machine {
     /// Entities that must be in memory before `batch` can be applied.
     pub fn missing(&self, batch: &Batch) -> Vec<EntityKey> {
         let mut missing: Vec<EntityKey> = Vec::new();
-        for record in batch.records() {
+        for record in batch.records().iter().filter(|record| self.has_entity(record)) {
             if self.entities.peek(&record.key).is_none() && !missing.contains(&record.key) {
                 missing.push(record.key.clone());
             }
@@ -222,9 +222,18 @@ impl Machine {
             None if record.has_key() && self.window.get(&record.request.scope).is_some() => return Verdict::KnownKey,
             _ => {}
         }
+        if !self.has_entity(record) {
+            return Verdict::Applied;
+        }
         let version = self.entities.peek(&record.key).map(|resident| resident.version);
         let is_as_decided_on = version == Some(record.base_version) || planted::is(Bug::DropBaseVersionCheck);
         if is_as_decided_on { Verdict::Applied } else { Verdict::WrongBase }
+    }
+
+    /// False for a system record. If the program has a kind with the name that those are stored under, their version is checked
+    /// like any other, because replicas of release 0.1.0 do so and must reach the same result.
+    fn has_entity(&self, record: &Record) -> bool {
+        record.system().is_none() || self.registry.get(record.key.kind()).is_some()
     }
 
     fn evolve(&mut self, record: &Record, known: Option<After>, tick: u64, changes: &mut Vec<EntityChange>) {

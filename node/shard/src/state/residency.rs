@@ -8,7 +8,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use crate::Shard;
-use crate::messaging::chains::Chains;
 
 #[derive(Debug)]
 pub struct Residency {
@@ -26,8 +25,6 @@ pub struct Residency {
     pub(crate) folds: Semaphore,
     /// Permits for concurrent listings.
     pub(crate) listings: Semaphore,
-    /// Counted over all shards, because a loop of messages may spread over them.
-    pub chains: Mutex<Chains>,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
 }
@@ -62,7 +59,6 @@ impl Residency {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
-            chains: Mutex::default(),
             making_room: Mutex::default(),
         })
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use berth_node_entity::kinds::Counter;
 use berth_node_entity::{Message, Registry};
-use berth_node_shard::messaging::courier::{self, Arrived, Courier, Outlet};
+use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay};
 use berth_node_storage::record::Delivery;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::problem::Code;
@@ -27,7 +27,7 @@ struct Receiver {
     seams: Seams,
 }
 
-impl Outlet for Receiver {
+impl MessageTransport for Receiver {
     fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
         let taken = match self.term.load(Ordering::Relaxed) {
             SILENT => return Box::pin(std::future::pending()),
@@ -52,8 +52,8 @@ async fn stage(term: Term) -> (Stage, Arc<Receiver>) {
         .on::<Counter>(|_, _| vec![Message::new("account", "a", "open", serde_json::json!({})); 1000]);
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
     let receiver = Arc::new(Receiver { term: term.into(), seams: stage.seams.clone() });
-    let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: receiver.clone() };
-    stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: receiver.clone() };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
     (stage, receiver)
 }
 

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use berth_node_entity::kinds::{Counter, counter};
 use berth_node_entity::{Happened, Message, Registry};
-use berth_node_shard::messaging::agenda::{Envelope, Rows, number_of, read_sent};
-use berth_node_shard::messaging::courier::{self, Courier};
-use berth_node_shard::messaging::errand::{Done, Errands};
-use berth_node_storage::record::{MessageNumber, Received};
+use berth_node_shard::messaging::agenda::{self, Envelope, Rows, number_of, read_sent};
+use berth_node_shard::messaging::mailbox::{Done, InternalMailbox};
+use berth_node_shard::messaging::relay::OutboxRelay;
+use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 
 use bytes::Bytes;
 use serde_json::json;
@@ -49,7 +50,7 @@ fn envelope(command: &str, body: &str) -> Vec<u8> {
 
 fn receive(stage: &Stage, previous: u128, number: u128, row: &[u8]) -> Done {
     let received = Received { from: OTHER, previous: MessageNumber(previous), number: MessageNumber(number) };
-    stage.errands().message(received, row).unwrap()
+    stage.internal().message(received, row).unwrap()
 }
 
 fn last_received(stage: &Stage) -> u128 {
@@ -118,8 +119,8 @@ async fn a_message_that_is_given_up_is_answered_as_failed() {
     stage.apply_all().await;
     let parked = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap();
     let (key, row) = &parked[0];
-    assert!(stage.errands().again(key, row).is_none(), "nobody knows the command yet");
-    stage.errands().discard(key, row).unwrap();
+    assert!(stage.internal().again(key, row).is_none(), "nobody knows the command yet");
+    stage.internal().discard(key, row).await.unwrap();
     stage.settle().await;
     stage.apply_all().await;
     assert_eq!(stage.shard.machine().agenda.parked(), 0);
@@ -175,10 +176,10 @@ fn addition(more: &str) -> Vec<u8> {
 
 /// Parks messages 1 to `count`, which can be handled when they are tried again.
 async fn park(stage: &Stage, count: u128, row: &[u8]) -> Vec<(Bytes, Bytes)> {
-    let errands = Errands { runs_kinds: false, ..stage.errands() };
+    let internal = InternalMailbox { runs_kinds: false, ..stage.internal() };
     for number in 1..=count {
         let received = Received { from: OTHER, previous: MessageNumber(number - 1), number: MessageNumber(number) };
-        errands.message(received, row).unwrap();
+        internal.message(received, row).unwrap();
     }
     stage.apply_all().await;
     stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap()
@@ -202,9 +203,9 @@ async fn a_row_is_settled_once() {
     rows.extend(stage.shard.agenda(Rows::due(), 9).await.unwrap());
     for term in [TERM + 1, TERM + 2] {
         for (key, row) in &rows {
-            stage.errands().again(key, row).unwrap();
-            stage.errands().again(key, row).unwrap();
-            stage.errands().discard(key, row).unwrap();
+            stage.internal().again(key, row).unwrap();
+            stage.internal().again(key, row).unwrap();
+            stage.internal().discard(key, row).await.unwrap();
         }
         stage.apply_all().await;
         assert_eq!(stage.counter("a").await.unwrap().0, 2);
@@ -231,12 +232,12 @@ async fn retried_and_due_messages_wait_behind_parked_ones() {
     become_due(&stage, 3).await;
     let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
     for (key, row) in [&parked[1], &due[0]] {
-        stage.errands().again(key, row).unwrap();
+        stage.internal().again(key, row).unwrap();
     }
     stage.apply_all().await;
     assert_eq!(stage.counter("a").await, None);
     for (key, row) in stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap() {
-        stage.errands().again(&key, &row).unwrap();
+        stage.internal().again(&key, &row).unwrap();
     }
     stage.apply_all().await;
     assert_eq!(stage.counter("a").await.unwrap().0, 3);
@@ -275,9 +276,9 @@ async fn erasing_drops_the_messages_that_wait_for_the_entity() {
     let afterwards = MessageNumber::new(0, stage.shard.time_micros() + 1, 1);
     receive(&stage, 3, afterwards.0, &addition(LATER));
     stage.apply_all().await;
-    // As after a failover, the courier learns of the erasure from the store.
-    let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+    // As after a failover, the relay learns of the erasure from the store.
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
     pass(&stage, Duration::from_secs(3)).await;
     let due = stage.shard.agenda(Rows::due(), 9).await.unwrap();
     let kept: Vec<_> = due.iter().filter_map(|(key, _)| number_of(key)).collect();
@@ -313,7 +314,7 @@ async fn a_retry_does_not_revive_an_erased_entity() {
     stage.run(Ask::add("a", "{}")).await;
     let parked = park(&stage, 1, &addition("")).await;
     stage.run(Ask::new("counter", "a", "?erase", "")).await;
-    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
+    stage.internal().again(&parked[0].0, &parked[0].1).unwrap();
     stage.apply_all().await;
     assert_eq!(stage.shard.machine().agenda.parked(), 0);
     assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
@@ -325,7 +326,7 @@ async fn a_retry_meets_an_erasure_that_is_not_applied_yet() {
     stage.run(Ask::add("a", "{}")).await;
     let parked = park(&stage, 1, &addition("")).await;
     stage.send(Ask::new("counter", "a", "?erase", "")).await;
-    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
+    stage.internal().again(&parked[0].0, &parked[0].1).unwrap();
     stage.apply_all().await;
     assert_eq!(stage.shard.machine().agenda.parked(), 0);
     assert_eq!(stage.counter("a").await.unwrap().0, 2, "the erasure is its last event");
@@ -339,8 +340,7 @@ async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
     }
     let chains = async || sent(&stage).await.iter().map(|(_, message)| message.chain.unwrap()).collect::<Vec<_>>();
     let [endless, other] = chains().await[..] else { panic!("each command begins a chain") };
-    // Twenty are left, which is more than the share of any of these messages.
-    assert!((20..1_000_000).all(|_| stage.residency.chains.lock().admit(endless, true, 0)));
+    assert!(stage.chains.count(endless, 1_000_000 - 20));
     for (number, chain) in (1..).zip([endless; 20].into_iter().chain([other, endless])) {
         receive(&stage, number - 1, number, &addition(&format!(r#""answer":"add","chain":{chain},"#)));
         stage.apply_all().await;
@@ -352,33 +352,111 @@ async fn a_chain_ends_after_a_million_steps_that_answer_and_send() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_borrows_what_its_share_lacks_until_its_chain_has_had_too_much() {
-    // The share is nine, so each message borrows two.
+async fn a_stopped_loop_stays_stopped_after_a_restart() {
+    // `left` is nine, which does not limit this release.
     let stage = stage_with(reacting(11)).await;
-    assert!(stage.residency.chains.lock().admit(7, false, 100_000 - 4));
-    for (number, chain) in (1..).zip([7, 7, 8, 7]) {
+    assert!(stage.chains.count(7, 1_000_000 - 22));
+    for (number, chain) in (1..).zip([7, 7, 8, 7, 7]) {
         receive(&stage, number - 1, number, &addition(&format!(r#""chain":{chain},"#)));
         stage.apply_all().await;
     }
     assert_eq!(sent(&stage).await.iter().map(|(_, message)| message.left).collect::<Vec<_>>(), [0; 33]);
-    // As in a restart.
-    drop(std::mem::take(&mut *stage.residency.chains.lock()));
-    let parked = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap();
-    stage.errands().again(&parked[0].0, &parked[0].1).unwrap();
-    stage.apply_all().await;
-    assert_eq!(stage.counter("a").await.unwrap().0, 3, "a loop that has ended does not begin again");
-    assert_eq!(Envelope::read(&parked[0].1).unwrap().left, 9, "repaired code has its share");
+    let causes = stage.shard.machine().agenda.parked_tally().causes().clone();
+    assert_eq!(causes, [("loop-0000000000000007".into(), 2)].into(), "also the one that only waits behind the other");
+    let row = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap().remove(0).1;
+    for (messages, version) in [(11, None), (0, Some(1))] {
+        let restarted = stage_with(reacting(messages)).await;
+        let parked = park(&restarted, 1, &row).await;
+        restarted.internal().again(&parked[0].0, &parked[0].1).unwrap();
+        restarted.apply_all().await;
+        assert_eq!(restarted.counter("a").await.map(|(version, _)| version), version, "only repaired code runs");
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loop_that_no_node_remembers_ends_after_ten_thousand_loans() {
+async fn a_loop_that_no_node_remembers_ends_after_a_million_hops() {
     let stage = stage_with(reacting(10)).await;
-    receive(&stage, 0, 1, &addition(r#""chain":1,"loans":9999,"answer":"add","#));
-    receive(&stage, 1, 2, &addition(r#""chain":2,"loans":10000,"answer":"add","#));
+    receive(&stage, 0, 1, &addition(r#""chain":1,"hops":999999,"answer":"add","#));
+    receive(&stage, 1, 2, &addition(r#""chain":2,"hops":1000000,"answer":"add","#));
     stage.apply_all().await;
     let parked = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap();
-    stage.errands().discard(&parked[0].0, &parked[0].1).unwrap();
+    stage.internal().discard(&parked[0].0, &parked[0].1).await.unwrap();
     stage.apply_all().await;
-    let loans: Vec<_> = sent(&stage).await.iter().map(|(_, message)| message.loans).collect();
-    assert_eq!(loans, [Some(10_000); 12], "ten messages and two answers");
+    let are_last: Vec<_> = sent(&stage).await.iter().map(|(_, message)| message.is_last_hop()).collect();
+    assert_eq!(are_last, [true; 12], "ten messages and two answers");
+}
+
+/// Passes the shard's messages back to it, as its own receiver.
+async fn deliver_all(stage: &Stage) {
+    let mut last = MessageNumber::default();
+    loop {
+        let rows = stage.shard.agenda(Rows::sent_to(ShardId(0), last), 256).await.unwrap();
+        if rows.is_empty() {
+            return;
+        }
+        for (key, row) in rows {
+            let number = read_sent(&key).unwrap().1;
+            receive(stage, last.0, number.0, &row);
+            last = number;
+        }
+        stage.apply_all().await;
+    }
+}
+
+/// An addition of n to a counter sends `messages(n)`, as pairs of a counter and the amount to add.
+fn adding(messages: fn(i64) -> Vec<(&'static str, i64)>) -> Registry {
+    Registry::built_in().on::<Counter>(move |happened, _| {
+        let Happened::Event(&counter::Event::Added { by }) = happened else { return Vec::new() };
+        messages(by).into_iter().map(|(id, by)| Message::new("counter", id, "add", json!({ "by": by }))).collect()
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saga_may_send_a_notice_with_each_step() {
+    let stage =
+        stage_with(adding(|by| if by > 1 { vec![("saga", by - 1), ("notices", -1)] } else { Vec::new() })).await;
+    stage.run(Ask::add("saga", r#"{"by":101}"#)).await;
+    deliver_all(&stage).await;
+    assert_eq!((stage.counter("notices").await.unwrap().0, stage.shard.machine().agenda.parked()), (100, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_doubles_is_stopped() {
+    let stage = stage_with(adding(|_| vec![("a", 1), ("b", 1)])).await;
+    stage.run(Ask::add("a", "{}")).await;
+    assert!(stage.chains.count(sent(&stage).await[0].1.chain.unwrap(), 1_000_000 - 200));
+    deliver_all(&stage).await;
+    let agenda = &stage.shard.machine().agenda;
+    assert_eq!((agenda.parked(), agenda.parked_tally().causes().len()), (102, 1), "100 of 202 messages ran");
+}
+
+#[tokio::test(start_paused = true)]
+async fn agenda_records_load_no_entity() {
+    let stage = stage().await;
+    receive(&stage, 0, 1, &addition(LATER));
+    receive(&stage, 1, 2, &envelope("fly", "{}"));
+    stage.settle().await;
+    let held = stage.take();
+    let stored: Vec<_> = held.batch.records().iter().map(|record| (record.key.as_str(), record.base_version)).collect();
+    assert_eq!(stored, [("berth/agenda", 0); 2], "as release 0.1.0 stores them");
+    stage.apply_held_in(TERM, held).await;
+    assert_eq!(last_received(&stage), 2);
+    assert!(stage.shard.machine().entities.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_owner_counts_the_postponed_messages() {
+    let stage = stage().await;
+    for number in 1..=300 {
+        receive(&stage, number - 1, number, &addition(LATER));
+    }
+    let timer = agenda::timer(u64::MAX, &EntityKey::new("counter", "a").unwrap());
+    stage.internal().change(vec![AgendaChange { key: timer, row: Some(Bytes::new()) }], 0).unwrap();
+    stage.apply_all().await;
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
+    pass(&stage, Duration::from_millis(100)).await;
+    assert_eq!(stage.shard.machine().agenda.bytes(), 300 * 1024, "the timer does not count");
+    stage.step_down().await;
+    assert_eq!(stage.shard.machine().agenda.bytes(), 0);
 }

@@ -145,7 +145,7 @@ async fn pass_time(stage: &Stage, time_micros: u64) -> Pending {
     let (sender, answer) = oneshot::channel();
     let key = EntityKey::new("counter", "a").unwrap();
     let command = Command {
-        errand: None,
+        internal: None,
         kind: Registry::built_in().get("counter").unwrap().clone(),
         action: Action::PassTime(time_micros),
         precondition: Precondition::None,

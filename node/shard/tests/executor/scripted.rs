@@ -11,11 +11,13 @@ use berth_node_entity::Registry;
 use berth_node_shard::Shard;
 use berth_node_shard::executor::command::{Answer, Command};
 use berth_node_shard::executor::pause::Pause;
+use berth_node_shard::executor::queued::Queued;
 use berth_node_shard::executor::{self, Executor, Mailbox};
 use berth_node_shard::group::{
     Change, ChangeError, ConfirmedMembership, Done, Group, Observed, Proposed, Staleness, Status,
 };
-use berth_node_shard::messaging::errand::Errands;
+use berth_node_shard::messaging::chains::Chains;
+use berth_node_shard::messaging::mailbox::InternalMailbox;
 use berth_node_shard::metrics::Batches;
 use berth_node_shard::reads::reader::{self, Reader};
 use berth_node_shard::state::machine::{Applied, Verdict};
@@ -31,7 +33,7 @@ use berth_shared::telemetry::Metrics;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use crate::asking::{Answered, Ask, Pending};
 
@@ -209,7 +211,8 @@ pub(crate) struct Stage {
     pub(crate) reader: Reader,
     pub(crate) residency: Arc<Residency>,
     mailbox: Mailbox,
-    errands: Mailbox,
+    internal: mpsc::Sender<Queued>,
+    pub(crate) chains: Arc<Chains>,
     pub(crate) pause: Pause,
     registry: Arc<Registry>,
     last_index: AtomicU64,
@@ -255,11 +258,25 @@ impl Stage {
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
         let batch_records = Batches::new(&metrics);
+        let chains = options.executor.chains.clone();
         let executor = Executor::start(options.executor, shard.clone(), group.clone(), batch_records, seams.clone());
-        let executor::Handle { mailbox, errands, pause } = executor;
+        let executor::Handle { mailbox, internal, pause } = executor;
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry: registry.clone() };
         let (last_index, last_request) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { seams, shard, group, reader, residency, mailbox, errands, pause, registry, last_index, last_request }
+        Self {
+            seams,
+            shard,
+            group,
+            reader,
+            residency,
+            mailbox,
+            internal,
+            chains,
+            pause,
+            registry,
+            last_index,
+            last_request,
+        }
     }
 
     /// Lets every task run until all of them wait. Time is paused, so it moves only when nothing else is left to do.
@@ -305,7 +322,7 @@ impl Stage {
         let made_now = KeyOrigin::Gateway { created_micros: self.seams.clock.wall_micros() };
         let origin = ask.origin.unwrap_or(if ask.key.is_some() { KeyOrigin::Client } else { made_now });
         Command {
-            errand: None,
+            internal: None,
             kind: kind.clone(),
             action: ask.action(kind.as_ref()),
             precondition: ask.precondition.clone(),
@@ -325,9 +342,9 @@ impl Stage {
         }
     }
 
-    pub(crate) fn errands(&self) -> Errands {
+    pub(crate) fn internal(&self) -> InternalMailbox {
         let (registry, seams) = (self.registry.clone(), self.seams.clone());
-        Errands { registry, mailbox: self.errands.clone(), seams, runs_kinds: true }
+        InternalMailbox { registry, sender: self.internal.clone(), seams, runs_kinds: true }
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

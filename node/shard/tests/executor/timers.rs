@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_node_entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_node_shard::executor;
 use berth_node_shard::messaging::agenda::{self, Rows};
-use berth_node_shard::messaging::courier::{self, Arrived, Courier, Outlet};
+use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay};
 use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ShardId, Term};
@@ -91,7 +91,7 @@ impl Entity for Seat {
 #[derive(Debug)]
 pub(crate) struct Nowhere;
 
-impl Outlet for Nowhere {
+impl MessageTransport for Nowhere {
     fn term(&self, _: ShardId) -> Option<Term> {
         None
     }
@@ -105,8 +105,8 @@ impl Outlet for Nowhere {
 async fn stage() -> Stage {
     let registry = Registry::new().add(Seat).unwrap();
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
-    let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: Arc::new(Nowhere) };
-    stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+    let relay = OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+    stage.seams.spawner.spawn(relay.run(stage.group.clone()));
     stage
 }
 
@@ -181,8 +181,8 @@ async fn a_timer_of_a_kind_that_this_program_does_not_know_is_kept() {
     let registry = Registry::new().add(Seat).unwrap();
     let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
     let key = agenda::timer(1, &EntityKey::new("boat", "a").unwrap());
-    stage.errands().change(vec![AgendaChange { key: key.clone(), row: Some("".into()) }], 0).unwrap();
-    stage.errands().wake(&key).unwrap();
+    stage.internal().change(vec![AgendaChange { key: key.clone(), row: Some("".into()) }], 0).unwrap();
+    stage.internal().wake(&key).unwrap();
     stage.settle().await;
     stage.apply_all().await;
     let rows = stage.shard.agenda(Rows::due(), 9).await.unwrap();
@@ -213,7 +213,7 @@ async fn congestion_puts_off_timers_that_send() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_earlier_timer_wakes_the_courier() {
+async fn an_earlier_timer_wakes_the_relay() {
     let stage = stage().await;
     hold(&stage, "late", r#"{"seconds":60}"#).await;
     hold(&stage, "soon", r#"{"seconds":1}"#).await;
@@ -229,8 +229,9 @@ async fn timers_take_no_key_once_the_cluster_version_allows_it() {
         let registry = Registry::new().add(Seat).unwrap();
         let stage = Stage::leading_with(Options { executor, registry, ..Options::default() }).await;
         hold(&stage, "a", r#"{"seconds":1}"#).await;
-        let courier = Courier { shard: stage.shard.clone(), errands: stage.errands(), outlet: Arc::new(Nowhere) };
-        stage.seams.spawner.spawn(courier::run(courier, stage.group.clone()));
+        let relay =
+            OutboxRelay { shard: stage.shard.clone(), internal: stage.internal(), transport: Arc::new(Nowhere) };
+        stage.seams.spawner.spawn(relay.run(stage.group.clone()));
         stage.seams.spawner.sleep(Duration::from_secs(2)).await;
         let held = stage.take();
         assert_eq!(held.batch.bytes()[0], layout, "release 0.1.0 reads layouts up to 4");

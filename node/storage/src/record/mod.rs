@@ -36,6 +36,7 @@
 mod agenda;
 mod codec;
 pub mod metadata;
+mod system;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -51,6 +52,7 @@ pub use agenda::{
 pub use berth_shared::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
 pub use codec::Error;
+pub use system::SystemRecord;
 
 /// Records of one log entry, all decided by one owner in one term.
 #[derive(Clone, Debug, PartialEq)]

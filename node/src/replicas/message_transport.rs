@@ -17,7 +17,7 @@ use crate::cluster::plans::Plans;
 use crate::record::Delivery;
 use crate::service::deliveries;
 use crate::service::owners::Owners;
-use crate::shard::messaging::courier::{self, Arrived};
+use crate::shard::messaging::relay::{Arrived, MessageTransport};
 use crate::shard::table::ShardTable;
 use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
@@ -26,7 +26,7 @@ use crate::transport::wire::NodeRequest;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
-pub(crate) struct Outlet {
+pub(crate) struct PeerTransport {
     pub(crate) owners: Arc<Owners>,
     pub(crate) gossip: Arc<dyn Gossip>,
     pub(crate) plans: Plans,
@@ -36,14 +36,14 @@ pub(crate) struct Outlet {
     pub(crate) seams: Seams,
 }
 
-impl courier::Outlet for Outlet {
+impl MessageTransport for PeerTransport {
     fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
-        let outlet = self.clone();
+        let transport = self.clone();
         Box::pin(async move {
-            let term = outlet.shard_table.get(delivery.from)?.group.term();
-            let term = term.filter(|term| outlet.incarnations.is_current(delivery.from, *term))?;
-            for node in outlet.candidates(delivery.to) {
-                if let Some(last) = outlet.deliver_to(node, term, &delivery).await {
+            let term = transport.shard_table.get(delivery.from)?.group.term();
+            let term = term.filter(|term| transport.incarnations.is_current(delivery.from, *term))?;
+            for node in transport.candidates(delivery.to) {
+                if let Some(last) = transport.deliver_to(node, term, &delivery).await {
                     return Some(last);
                 }
             }
@@ -56,7 +56,7 @@ impl courier::Outlet for Outlet {
     }
 }
 
-impl Outlet {
+impl PeerTransport {
     /// The latest owner that this node's replica or gossip knows of.
     fn owner(&self, shard: ShardId) -> Option<(Term, NodeId)> {
         let members = self.gossip.members().borrow().clone();
@@ -102,8 +102,8 @@ impl Outlet {
     }
 }
 
-impl fmt::Debug for Outlet {
+impl fmt::Debug for PeerTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Outlet")
+        f.write_str("PeerTransport")
     }
 }

@@ -1,0 +1,172 @@
+//! The effects of an entity's decision on the agenda: the messages and the answer that it sends, and its timer.
+
+use berth_node_entity::{self as entity, erased};
+use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Status};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use bytes::Bytes;
+
+use super::Executor;
+use super::deciding::Undecided;
+use crate::executor::command::{Action, Command};
+use crate::executor::decide::{Verdict, View};
+use crate::messaging::agenda::{self, Sending};
+use crate::messaging::internal::InternalCommand;
+
+/// Least time between two calls of one entity's timer.
+const CALLS_MICROS_MIN: u64 = 100_000;
+/// Interval at which a timer is tried while there is no room for its messages.
+const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
+
+impl Executor {
+    /// Back-pressure holds up new work: clients and timers. Messages always go on, or two full shards would wait for each other.
+    pub(super) fn check_room(&self, command: &Command, rows: &[AgendaChange]) -> Result<(), Undecided> {
+        if command.envelope().is_some() || !self.shard.machine().agenda.lacks_room_for(rows) {
+            return Ok(());
+        }
+        if command.is_timer() {
+            let later = agenda::put_off(self.seams.clock.wall_micros(), NO_ROOM_MICROS, &command.key);
+            return Err(Undecided::Rows(command.settled_with(Some(later))));
+        }
+        Err(Undecided::Refused(Code::Overloaded, "the command sends messages, and too many wait already"))
+    }
+
+    /// Gives a timer the command for which its entity is due now, or corrects its row.
+    pub(super) fn wake(&self, view: &View, command: &mut Command, time_micros: u64) -> Result<(), Undecided> {
+        let due = if view.deleted { Ok(None) } else { command.kind.due(&view.state) };
+        let due = due.map_err(|error| {
+            tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
+            Undecided::Failed(Code::Internal, "it cannot say when it is due")
+        })?;
+        // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
+        let wall_micros = self.seams.clock.wall_micros();
+        let due = due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { 0 } else { at.as_micros() }, run));
+        let next_micros = match due {
+            Some((at, _)) if at > wall_micros => Some(at),
+            Some((at, _)) if at > time_micros => Some(wall_micros + CALLS_MICROS_MIN),
+            Some((_, run)) => {
+                command.action = Action::Run(run);
+                return Ok(());
+            }
+            None => None,
+        };
+        Err(Undecided::Rows(command.settled_with(next_micros.map(|at| timer(at, &command.key)))))
+    }
+
+    /// Applies the [loop protection](crate::messaging::chains) to a decision that sends this many messages.
+    pub(super) fn check_chain(&self, command: &Command, messages: usize) -> Result<(), Undecided> {
+        let Some(envelope) = command.envelope() else { return Ok(()) };
+        if self.config.chains.admit(envelope, messages as u32) {
+            return Ok(());
+        }
+        // Logged with the retries, which are few: a loop may park a million at once.
+        if matches!(command.internal.as_deref(), Some(InternalCommand::Retry { key, .. }) if agenda::is_parked(key)) {
+            let (id, cause) = (envelope.id(), envelope.cause());
+            tracing::warn!(
+                id,
+                to = envelope.to,
+                cause,
+                "a message stays parked: its chain has reached a limit, as in a loop"
+            );
+        }
+        Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
+    }
+
+    /// The changes of the agenda that belong to a decision. An error says why it cannot be carried out.
+    pub(super) fn agenda_of(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: &Verdict,
+        version: Version,
+        time_micros: u64,
+    ) -> Result<Option<Box<Agenda>>, &'static str> {
+        let envelope = command.envelope();
+        let incarnation = self.shard.machine().head().incarnation;
+        let sending = Sending {
+            from: &command.key,
+            version,
+            incarnation,
+            time_micros,
+            handled: envelope,
+            shards: self.config.shards,
+            trace: command.answer.sampled_trace(),
+        };
+        let mut rows = command.settled_with(None);
+        if envelope.is_some_and(|envelope| envelope.answer.is_some()) {
+            rows.extend(sending.answer(&outcome_of(&verdict.outcome)));
+        }
+        rows.extend(sending.rows(&verdict.messages));
+        if !verdict.events.is_empty() {
+            timers(view, command, verdict, self.present(time_micros), &mut rows).map_err(|error| {
+                tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
+                "it cannot say when it is due"
+            })?;
+        }
+        let received = command.received();
+        Ok((received.is_some() || !rows.is_empty()).then(|| Box::new(Agenda { received, rows })))
+    }
+}
+
+fn timers(
+    view: &View,
+    command: &Command,
+    verdict: &Verdict,
+    time_micros: u64,
+    rows: &mut Vec<AgendaChange>,
+) -> Result<(), erased::Error> {
+    let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
+    let before = due(view.deleted, &view.state)?.map(|(at, _)| at.as_micros());
+    let after = due(verdict.deleted, &verdict.state)?.map(|(at, _)| at.as_micros());
+    // A loop through timers is slow.
+    let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
+    let outdated = before.filter(|before| after != Some(*before));
+    rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at, &command.key), row: None }));
+    let after = after.map(|at| if planted::is(Bug::RingAtOnce) { time_micros } else { at });
+    let after = after.filter(|_| !(planted::is(Bug::LoseMovedTimer) && outdated.is_some()));
+    // Written even if it is the same: an entity from before its kind had timers has none.
+    rows.extend(after.map(|at| timer(at, &command.key)));
+    Ok(())
+}
+
+fn timer(at_micros: u64, entity: &EntityKey) -> AgendaChange {
+    AgendaChange { key: agenda::timer(at_micros, entity), row: Some(Bytes::new()) }
+}
+
+/// The outcome as the sender of a message learns it.
+fn outcome_of(outcome: &Outcome) -> entity::Outcome {
+    let code = match outcome.status {
+        Status::Accepted => {
+            return entity::Outcome::Accepted(serde_json::from_slice(&outcome.reply).unwrap_or_default());
+        }
+        Status::Rejected => std::str::from_utf8(&outcome.reason).unwrap_or_default(),
+        Status::TooLarge => "too-large",
+        // Its only precondition is that the entity exists.
+        Status::VersionMismatch | Status::NotFound => "not-found",
+    };
+    entity::Outcome::Rejected(code.to_owned())
+}
+
+impl Command {
+    /// Keeps a message from being dated before its time. The wall clock may have stepped forward since the batch began.
+    pub(super) fn check_time(&self, time_micros: u64) -> Result<(), Undecided> {
+        let Some(envelope) = self.envelope() else { return Ok(()) };
+        let later = envelope.at_micros.filter(|at| *at > time_micros && !planted::is(Bug::IgnoreMessageTime));
+        match (later, self.received()) {
+            (None, _) => Ok(()),
+            (Some(at), Some(received)) => Err(Undecided::Rows(vec![agenda::postpone(envelope, at, received.number)])),
+            // Its row stays, and the relay tries again.
+            (Some(_), None) => Err(Undecided::Refused(Code::InProgress, "its time has not come")),
+        }
+    }
+
+    /// Removes the command's row, if it has one, and writes `next`.
+    fn settled_with(&self, next: Option<AgendaChange>) -> Vec<AgendaChange> {
+        match &self.internal {
+            Some(internal) => internal.settled_with(next),
+            None => next.into_iter().collect(),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Checks internal commands, and records those that no entity decides. A message that its receiver cannot handle is parked, and
+//! a timer is put off, so that neither holds up others.
+
+use berth_node_entity::Outcome;
+use berth_node_storage::record::{Agenda, AgendaChange, Received, Record, SystemRecord};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use bytes::Bytes;
+
+use super::admission::refuse_expired;
+use super::deciding::Undecided;
+use super::{Draft, Executor, Loaded};
+use crate::executor::in_flight::Recorded;
+use crate::executor::queued::{AgendaCommand, Queued};
+use crate::executor::speculation::BatchNumber;
+use crate::messaging::agenda::{self, Envelope, Sending};
+use crate::messaging::internal::InternalCommand;
+
+/// Interval at which a timer is retried that its entity cannot handle.
+const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
+pub(super) const OUT_OF_ORDER: &str = "the message does not follow the last one";
+
+impl Executor {
+    /// True if a message follows the last one decided from its shard. Others are refused, and are sent again if needed.
+    pub(super) fn is_next_message(&self, Received { from, previous, .. }: Received) -> bool {
+        let last = self.speculation.received(from).unwrap_or_else(|| self.shard.machine().agenda.received(from));
+        previous == last || planted::is(Bug::ReceiveTwice)
+    }
+
+    pub(super) fn decide_agenda(
+        &mut self,
+        batch: BatchNumber,
+        command: AgendaCommand,
+        loaded: &Loaded,
+        draft: &mut Draft,
+    ) {
+        match command.internal.received() {
+            Some(received) if !self.is_next_message(received) => {
+                return command.answer.refuse(Code::InProgress, OUT_OF_ORDER);
+            }
+            None if self.seams.clock.now() > command.deadline => return refuse_expired(command.answer),
+            _ => {}
+        }
+        let undecided = self.check_row(&command.internal, loaded).err().unwrap_or_else(|| match &command.internal {
+            InternalCommand::Postpone { envelope, received, at_micros } => {
+                Undecided::Rows(vec![agenda::postpone(envelope, *at_micros, received.number)])
+            }
+            InternalCommand::ChangeRows { rows, .. } => Undecided::Rows(rows.clone()),
+            InternalCommand::Discard { .. } => Undecided::Discarded,
+            InternalCommand::Receive { .. } | InternalCommand::Retry { .. } | InternalCommand::Timer { .. } => {
+                Undecided::Failed(Code::UnknownCommand, "this node cannot run the command")
+            }
+        });
+        self.conclude(batch, Queued::Agenda(command), undecided, draft);
+    }
+
+    /// Deals with a command that got no decision of an entity.
+    pub(super) fn conclude(&mut self, batch: BatchNumber, queued: Queued, undecided: Undecided, draft: &mut Draft) {
+        let (rows, time_micros) = match undecided {
+            Undecided::Rows(rows) => (rows, self.next_time()),
+            Undecided::Discarded => {
+                let time_micros = self.next_time();
+                (self.discarded(&queued, time_micros).unwrap_or_default(), time_micros)
+            }
+            Undecided::Failed(code, detail) => match queued.internal().and_then(|internal| self.set_aside(internal)) {
+                Some(rows) => (rows, self.next_time()),
+                None => return queued.into_answer().refuse(code, detail),
+            },
+            Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
+            Undecided::Passivated => return self.again.push_back(queued),
+        };
+        let received = queued.internal().and_then(InternalCommand::received);
+        self.speculation.receive(batch, received);
+        self.note_rows(batch, &rows, draft);
+        let record = Record::of_system(SystemRecord::Agenda, queued.request(), time_micros);
+        draft.records.push(Record { agenda: Some(Box::new(Agenda { received, rows })), ..record });
+        draft.after.push(None);
+        draft.decided.push(Recorded::System(queued));
+    }
+
+    /// Checks that the command's row still exists (rule M3), because an operator or the relay of an earlier term may have read
+    /// the same row. The owner can tell, because only its own records are applied in its term; replicas need not read the row.
+    pub(super) fn check_row(&self, internal: &InternalCommand, loaded: &Loaded) -> Result<(), Undecided> {
+        let Some(key) = internal.settles() else { return Ok(()) };
+        if !self.speculation.has_row(key).unwrap_or_else(|| loaded.agenda.contains_key(key)) {
+            return Err(Undecided::Refused(Code::NotFound, "its row is settled already"));
+        }
+        // The relay drops messages whose receiver was erased while they waited, but a retry may come first.
+        let erased = |key: EntityKey| self.speculation.erased_micros(&key).max(loaded.erased.get(&key).copied());
+        match internal.retried_receiver().and_then(erased) {
+            Some(micros) if internal.number().time_micros() <= micros => Err(Undecided::Discarded),
+            _ => Ok(()),
+        }
+    }
+
+    /// Keeps a message behind the parked ones between the same two entities.
+    pub(super) fn check_order(&self, internal: &InternalCommand) -> Result<(), Undecided> {
+        let Some(envelope) = internal.envelope() else { return Ok(()) };
+        let between = agenda::parked_between(&envelope.to, &envelope.from);
+        let first = self.speculation.first_parked(&self.shard.machine().agenda, &between);
+        if first.is_some_and(|first| internal.settles() != Some(&first)) {
+            return Err(Undecided::Failed(Code::InProgress, "an earlier message is parked"));
+        }
+        Ok(())
+    }
+
+    /// The rows that park a message or put off a timer; `None` if the message is parked already.
+    fn set_aside(&self, internal: &InternalCommand) -> Option<Vec<AgendaChange>> {
+        if let InternalCommand::Timer { entity, .. } = internal {
+            let later = agenda::put_off(self.seams.clock.wall_micros(), FAILED_TIMER_MICROS, entity);
+            return Some(internal.settled_with(Some(later)));
+        }
+        if internal.settles().is_some_and(|key| agenda::is_parked(key)) {
+            return None;
+        }
+        let mut envelope = internal.envelope()?.clone();
+        // Stored, so that the loop does not begin again when the count is forgotten.
+        if envelope.chain.is_some_and(|chain| self.config.chains.is_exhausted(chain)) {
+            envelope.end_chain();
+        }
+        Some(internal.settled_with(Some(agenda::park(&envelope, internal.number()))))
+    }
+
+    /// The rows that remove a message and tell its sender.
+    fn discarded(&self, queued: &Queued, time_micros: u64) -> Option<Vec<AgendaChange>> {
+        let internal = queued.internal()?;
+        let told = internal.envelope().and_then(Envelope::receiver).and_then(|receiver| {
+            let sending = Sending {
+                from: &receiver,
+                version: 0,
+                incarnation: self.shard.machine().head().incarnation,
+                time_micros,
+                handled: internal.envelope(),
+                shards: self.config.shards,
+                trace: queued.answer().sampled_trace(),
+            };
+            sending.answer(&Outcome::Rejected("failed".to_owned()))
+        });
+        Some(internal.settled_with(told))
+    }
+
+    /// True if a message may be parked or postponed in this shard. Only then does an erasure cost a row.
+    pub(super) fn may_hold_messages(&self, loaded: &Loaded) -> bool {
+        loaded.has_due || self.speculation.changes_rows() || self.shard.machine().agenda.parked() > 0
+    }
+
+    /// Lets later decisions see these rows, and counts them towards the size of the batch.
+    pub(super) fn note_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange], draft: &mut Draft) {
+        self.speculation.change_rows(batch, rows);
+        draft.bytes +=
+            rows.iter().map(|change| change.key.len() + change.row.as_ref().map_or(0, Bytes::len)).sum::<usize>();
+    }
+}

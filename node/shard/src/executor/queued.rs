@@ -1,0 +1,67 @@
+//! The items of the executor's queue: commands that an entity decides, and commands that only change the agenda.
+
+use berth_node_storage::record::RequestKey;
+use berth_shared::seam::BootInstant;
+
+use crate::executor::command::{Answer, Command};
+use crate::messaging::internal::InternalCommand;
+
+/// Both sorts share one queue, because the messages of a delivery must stay in order whether they are run or stored.
+#[derive(Debug)]
+pub enum Queued {
+    Entity(Command),
+    Agenda(AgendaCommand),
+}
+
+/// An internal command for which no entity is loaded or run. If it is a message or timer that this program cannot run, it is
+/// parked or put off.
+#[derive(Debug)]
+pub struct AgendaCommand {
+    pub internal: InternalCommand,
+    pub request: RequestKey,
+    /// Nobody waits for the answer after this time.
+    pub deadline: BootInstant,
+    pub answer: Answer,
+}
+
+impl Queued {
+    pub(super) fn command(&self) -> Option<&Command> {
+        match self {
+            Self::Entity(command) => Some(command),
+            Self::Agenda(_) => None,
+        }
+    }
+
+    pub(super) fn internal(&self) -> Option<&InternalCommand> {
+        match self {
+            Self::Entity(command) => command.internal.as_deref(),
+            Self::Agenda(command) => Some(&command.internal),
+        }
+    }
+
+    pub(super) fn request(&self) -> RequestKey {
+        let (Self::Entity(Command { request, .. }) | Self::Agenda(AgendaCommand { request, .. })) = self;
+        *request
+    }
+
+    pub(super) fn deadline(&self) -> BootInstant {
+        let (Self::Entity(Command { deadline, .. }) | Self::Agenda(AgendaCommand { deadline, .. })) = self;
+        *deadline
+    }
+
+    pub(super) fn answer(&self) -> &Answer {
+        let (Self::Entity(Command { answer, .. }) | Self::Agenda(AgendaCommand { answer, .. })) = self;
+        answer
+    }
+
+    pub(super) fn into_answer(self) -> Answer {
+        let (Self::Entity(Command { answer, .. }) | Self::Agenda(AgendaCommand { answer, .. })) = self;
+        answer
+    }
+}
+
+impl From<Command> for Queued {
+    fn from(command: Command) -> Self {
+        Self::Entity(command)
+    }
+}

@@ -1,0 +1,180 @@
+//! The in-memory index of a shard's agenda. The state machine passes it every change of a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use hashbrown::{HashMap, HashSet};
+
+use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE, read_received};
+use berth_shared::ids::ShardId;
+
+use super::keys::{DUE, ERASED, PARKED, SENT, read_due, read_sent};
+use super::tally::Tally;
+use crate::messaging::head_cache::HeadCache;
+use crate::messaging::pending::Pending;
+use crate::state::extensions::{self, Extensions};
+
+/// A parked message counts as at least this large, because each replica keeps its key in memory.
+const PARKED_BYTES_MIN: usize = 4096;
+/// A postponed message counts as at least this large, because the owner keeps its size and cause in memory.
+const POSTPONED_BYTES_MIN: usize = 1024;
+
+/// The part of the agenda that a replica keeps in memory.
+#[derive(Debug, Default)]
+pub struct Agenda {
+    received: HashMap<ShardId, MessageNumber>,
+    /// As stored. The window works with a copy.
+    pub(crate) extensions: Extensions,
+    parked_keys: BTreeSet<Bytes>,
+    parked: Tally,
+    /// Messages that wait for their time. `None` unless this node is the owner, because a new owner must read them all.
+    postponed: Option<Tally>,
+    /// Keys that left the due lane since the owner began to read the current page of it. `None` once it has read all.
+    removed_while_counting: Option<HashSet<Bytes>>,
+    /// The first rows of the lanes that the relay works off, by lane.
+    fronts: BTreeMap<u8, HeadCache>,
+    /// Shards to which something was sent since the relay looked.
+    sent_to: BTreeSet<ShardId>,
+    /// The earliest time of the rows that were added to the due lane since the relay looked.
+    pub(crate) new_due_micros: Option<u64>,
+    /// True if an entity was erased since the relay looked.
+    pub(crate) has_new_erasure: bool,
+    /// Messages that wait for each shard, as the relay has counted them. Empty unless this node is the owner.
+    pub pending: BTreeMap<ShardId, Pending>,
+    /// True while any node holds more messages than `shard.agenda_max`.
+    pub is_congested: bool,
+}
+
+impl Agenda {
+    pub fn apply(&mut self, change: &AgendaChange) {
+        let AgendaChange { key, row } = change;
+        if let Some(front) = key.first().and_then(|lane| self.fronts.get_mut(lane)) {
+            front.apply(change);
+        }
+        match (key.first(), row) {
+            (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
+            (Some(&RECEIVED_LANE), Some(row)) => self.received.extend(read_received(key, row)),
+            (Some(&PARKED), Some(row)) => {
+                // A copy, because the key may share the memory of a whole batch.
+                self.parked_keys.insert(Bytes::copy_from_slice(key));
+                self.parked.add(key, row, PARKED_BYTES_MIN);
+            }
+            (Some(&PARKED), None) => {
+                self.parked_keys.remove(key);
+                self.parked.remove(key);
+            }
+            (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(shard, _)| shard)),
+            (Some(&DUE), None) => {
+                self.postponed.iter_mut().for_each(|postponed| postponed.remove(key));
+                self.removed_while_counting
+                    .iter_mut()
+                    .for_each(|removed| removed.extend([Bytes::copy_from_slice(key)]));
+            }
+            (Some(&DUE), Some(row)) => {
+                self.count_due(key, row);
+                self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
+            }
+            (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
+            _ => {}
+        }
+    }
+
+    /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.
+    pub(crate) fn front(&mut self, key: &[u8]) -> Option<&mut HeadCache> {
+        let lane = *key.first().filter(|lane| [SENT, DUE].contains(lane))?;
+        Some(self.fronts.entry(lane).or_insert_with(|| HeadCache::new(lane)))
+    }
+
+    /// The last message received from `shard`.
+    pub fn received(&self, shard: ShardId) -> MessageNumber {
+        self.received.get(&shard).copied().unwrap_or_default()
+    }
+
+    /// Keys of parked messages that begin with `prefix`, in order.
+    pub fn parked_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+        let from = self.parked_keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(move |key| key.starts_with(prefix))
+    }
+
+    pub fn parked(&self) -> usize {
+        self.parked_keys.len()
+    }
+
+    pub fn parked_tally(&self) -> &Tally {
+        &self.parked
+    }
+
+    /// The postponed messages, as far as the owner has counted them.
+    pub fn postponed_tally(&self) -> Option<&Tally> {
+        self.postponed.as_ref()
+    }
+
+    /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
+    pub(crate) fn set_owned(&mut self, is_owned: bool) {
+        self.pending.clear();
+        self.postponed = is_owned.then(Tally::default);
+        self.removed_while_counting = is_owned.then(HashSet::new);
+    }
+
+    /// Counts a page of the due lane that was read since the last call. An empty page ends the counting.
+    pub(crate) fn count_due_page(&mut self, page: &[(Bytes, Bytes)]) {
+        let Some(removed) = self.removed_while_counting.take() else { return };
+        page.iter().filter(|(key, _)| !removed.contains(key)).for_each(|(key, row)| self.count_due(key, row));
+        self.removed_while_counting = (!page.is_empty()).then(HashSet::new);
+    }
+
+    /// Timers have empty rows. They are not counted, because an entity has only one.
+    fn count_due(&mut self, key: &[u8], row: &[u8]) {
+        if let Some(postponed) = self.postponed.as_mut().filter(|_| !row.is_empty()) {
+            postponed.add(key, row, POSTPONED_BYTES_MIN);
+        }
+    }
+
+    /// Size of the messages that are pending, parked or postponed.
+    pub fn bytes(&self) -> usize {
+        let pending: usize = self.pending.values().map(Pending::bytes).sum();
+        pending + self.parked.bytes() + self.postponed.as_ref().map_or(0, Tally::bytes)
+    }
+
+    /// True if these rows send a message for which there is no room.
+    pub fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
+        let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
+        sent.any(|(to, _)| self.is_congested || self.pending.get(&to).is_some_and(Pending::is_full))
+    }
+
+    pub fn take_sent_to(&mut self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut self.sent_to)
+    }
+}
+
+impl FromIterator<AgendaChange> for Agenda {
+    fn from_iter<I: IntoIterator<Item = AgendaChange>>(rows: I) -> Self {
+        let mut agenda = Self::default();
+        rows.into_iter().for_each(|row| agenda.apply(&row));
+        agenda
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messaging::agenda::{Envelope, postpone};
+
+    #[test]
+    fn changes_during_the_count_are_counted_once() {
+        let text = r#"{"from":"a/1","version":1,"place":0,"to":"b/1","command":"go","body":{},"left":7}"#;
+        let envelope = Envelope::read(text.as_bytes()).unwrap();
+        let [stored, added, removed] = [1, 2, 3].map(|number| postpone(&envelope, 9, MessageNumber(number)));
+        let page = [&stored, &added, &removed].map(|change| (change.key.clone(), change.row.clone().unwrap()));
+        let mut agenda = Agenda::default();
+        agenda.set_owned(true);
+        agenda.apply(&added);
+        agenda.apply(&AgendaChange { row: None, ..removed });
+        agenda.count_due_page(&page);
+        agenda.count_due_page(&[]);
+        assert_eq!((agenda.postponed_tally().unwrap().causes()["b:go"], agenda.bytes()), (2, 2048));
+        [stored, added].into_iter().for_each(|change| agenda.apply(&AgendaChange { row: None, ..change }));
+        assert_eq!((agenda.postponed_tally().unwrap().causes().len(), agenda.bytes()), (0, 0));
+    }
+}

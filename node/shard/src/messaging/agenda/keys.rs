@@ -1,0 +1,176 @@
+//! The keys of the agenda's rows. The first byte of a key is its lane.
+//!
+//! | lane | key | row |
+//! | --- | --- | --- |
+//! | 1 received | shard (2) | number of the last message received from it (16) |
+//! | | nothing | [Extensions](crate::state::extensions) of idempotency keys |
+//! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
+//! | 3 sent | shard of the receiver (2), number (16) | an [`Envelope`] to deliver |
+//! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
+//! | | time (8), entity, a zero byte | empty, for a timer |
+//! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
+//!
+//! Numbers are big-endian, so that rows are in order.
+
+use bytes::Bytes;
+
+use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE};
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+
+use super::envelope::{Envelope, key_of};
+
+pub(super) const PARKED: u8 = 2;
+pub(super) const SENT: u8 = 3;
+pub(super) const DUE: u8 = 4;
+pub(super) const ERASED: u8 = 5;
+
+pub(super) fn sent_key(shard: ShardId, number: MessageNumber) -> Bytes {
+    [&[SENT][..], &shard.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
+}
+
+/// Rows of a lane, as [`berth_node_storage::store::Store::agenda`] reads them: a prefix, and the key after which they begin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rows {
+    pub prefix: Vec<u8>,
+    pub after: Vec<u8>,
+}
+
+impl Rows {
+    /// Messages to the entities of `shard`, after this number.
+    pub fn sent_to(shard: ShardId, after: MessageNumber) -> Self {
+        let prefix = [&[SENT][..], &shard.0.to_be_bytes()].concat();
+        Self { after: sent_key(shard, after).to_vec(), prefix }
+    }
+
+    /// Messages to the entities of `shard`, and of later ones.
+    pub fn sent_from(shard: ShardId) -> Self {
+        Self { prefix: vec![SENT], after: [&[SENT][..], &shard.0.to_be_bytes()].concat() }
+    }
+
+    /// Everything that is due, the earliest first.
+    pub fn due() -> Self {
+        Self { prefix: vec![DUE], after: Vec::new() }
+    }
+
+    /// Messages that could not be handled, after this key.
+    pub fn parked(after: &[u8]) -> Self {
+        Self { prefix: vec![PARKED], after: after.to_vec() }
+    }
+
+    /// Erasures whose messages are not dropped yet, the earliest first.
+    pub fn erased() -> Self {
+        Self { prefix: vec![ERASED], after: Vec::new() }
+    }
+
+    pub fn received() -> Self {
+        Self { prefix: vec![RECEIVED_LANE], after: Vec::new() }
+    }
+}
+
+/// The receiver's shard and the number of a message that is sent.
+pub fn read_sent(key: &[u8]) -> Option<(ShardId, MessageNumber)> {
+    let (lane, rest) = key.split_first()?;
+    let (shard, number) = rest.split_first_chunk()?;
+    let number = number.try_into().map(u128::from_be_bytes).ok()?;
+    (*lane == SENT).then_some((ShardId(u16::from_be_bytes(*shard)), MessageNumber(number)))
+}
+
+/// True for the key of a parked message.
+pub fn is_parked(key: &[u8]) -> bool {
+    key.first() == Some(&PARKED)
+}
+
+/// When a row is due, in microseconds since 1970.
+pub fn read_due(key: &[u8]) -> Option<u64> {
+    let (lane, rest) = key.split_first()?;
+    (*lane == DUE).then_some(u64::from_be_bytes(*rest.first_chunk()?))
+}
+
+/// Key of the row that says how far the messages of `shard` have come.
+pub fn received_key(shard: ShardId) -> Vec<u8> {
+    [&[RECEIVED_LANE][..], &shard.0.to_be_bytes()].concat()
+}
+
+/// The entity to which something is due, for which it is set aside, or that was erased.
+pub fn entity_of(key: &[u8]) -> Option<EntityKey> {
+    let rest = match *key.first()? {
+        DUE | ERASED => key.get(9..)?,
+        PARKED => key.get(1..)?,
+        _ => return None,
+    };
+    let end = rest.iter().position(|byte| *byte == 0)?;
+    key_of(std::str::from_utf8(&rest[..end]).ok()?)
+}
+
+/// The number of a parked or postponed message.
+pub fn number_of(key: &[u8]) -> Option<MessageNumber> {
+    Some(MessageNumber(u128::from_be_bytes(*key.last_chunk()?)))
+}
+
+/// Row that has the relay drop the messages of an erased entity.
+pub fn erasure(time_micros: u64, entity: &EntityKey) -> AgendaChange {
+    let key = [&[ERASED][..], &time_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat();
+    AgendaChange { key: key.into(), row: Some(Bytes::new()) }
+}
+
+/// The entity and the time of such a row.
+pub fn read_erasure(key: &[u8]) -> Option<(EntityKey, u64)> {
+    Some((entity_of(key)?, u64::from_be_bytes(*key.strip_prefix(&[ERASED])?.first_chunk()?)))
+}
+
+/// Row of a timer.
+pub fn timer(at_micros: u64, entity: &EntityKey) -> Bytes {
+    [&[DUE][..], &at_micros.to_be_bytes(), entity.as_str().as_bytes(), &[0]].concat().into()
+}
+
+/// Row of a timer that is put off into the next interval. Each entity has its own moment in an interval, so that calls are spread,
+/// and several timers of one entity become one.
+pub fn put_off(now_micros: u64, interval_micros: u64, entity: &EntityKey) -> AgendaChange {
+    let at_micros = (now_micros / interval_micros + 1) * interval_micros + entity.hash64() % interval_micros;
+    AgendaChange { key: timer(at_micros, entity), row: Some(Bytes::new()) }
+}
+
+/// Lets a received message wait for its time.
+pub fn postpone(envelope: &Envelope, at_micros: u64, number: MessageNumber) -> AgendaChange {
+    let between = &parked_between(&envelope.to, &envelope.from)[1..];
+    let key = [&[DUE][..], &at_micros.to_be_bytes(), between, &number.0.to_be_bytes()].concat();
+    AgendaChange { key: key.into(), row: Some(envelope.write()) }
+}
+
+/// Sets a message aside that its receiver cannot handle.
+pub fn park(envelope: &Envelope, number: MessageNumber) -> AgendaChange {
+    let key = [&parked_between(&envelope.to, &envelope.from)[..], &number.0.to_be_bytes()].concat();
+    AgendaChange { key: key.into(), row: Some(envelope.write()) }
+}
+
+/// Prefix of the keys of parked messages between two entities.
+pub fn parked_between(to: &str, from: &str) -> Vec<u8> {
+    [&[PARKED][..], to.as_bytes(), &[0], from.as_bytes(), &[0]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENVELOPE: &str =
+        r#"{"from":"transfer/17","version":2,"place":1,"to":"account/a","command":"open","body":{},"left":7}"#;
+
+    #[test]
+    fn keys_have_the_order_in_which_their_rows_are_worked_off() {
+        let (envelope, number) = (Envelope::read(ENVELOPE.as_bytes()).unwrap(), MessageNumber::new(1, 77, 2));
+        let account = envelope.receiver().unwrap();
+        assert_eq!(&sent_key(ShardId(7), number)[..], b"\x03\x00\x07\0\0\0\x01\0\0\0\0\0\0\0\x4d\0\0\0\x02");
+        assert_eq!(read_sent(&sent_key(ShardId(7), number)), Some((ShardId(7), number)));
+        assert!(sent_key(ShardId(7), MessageNumber::new(0, u64::MAX, 9)) < sent_key(ShardId(7), number));
+        let (timer, postponed, parked) = (timer(9, &account), postpone(&envelope, 9, number), park(&envelope, number));
+        assert_eq!(&timer[..], b"\x04\0\0\0\0\0\0\0\x09account/a\0");
+        assert_eq!(&erasure(9, &account).key[..], b"\x05\0\0\0\0\0\0\0\x09account/a\0");
+        assert_eq!(read_erasure(&erasure(9, &account).key), Some((account.clone(), 9)));
+        for key in [&timer, &postponed.key, &parked.key] {
+            assert_eq!(entity_of(key), Some(account.clone()));
+        }
+        assert_eq!((read_due(&timer), read_due(&postponed.key), read_due(&parked.key)), (Some(9), Some(9), None));
+        assert!(postponed.key < super::timer(10, &account));
+    }
+}

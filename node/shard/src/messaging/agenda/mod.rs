@@ -1,0 +1,16 @@
+//! The agenda of a shard: its messages and timers, stored as rows that records write and remove. Pure.
+
+mod envelope;
+mod index;
+mod keys;
+mod sending;
+mod tally;
+
+pub use envelope::Envelope;
+pub use index::Agenda;
+pub use keys::{
+    Rows, entity_of, erasure, is_parked, number_of, park, parked_between, postpone, put_off, read_due, read_erasure,
+    read_sent, received_key, timer,
+};
+pub use sending::Sending;
+pub use tally::Tally;

@@ -1,0 +1,100 @@
+//! Turns the messages of a decision into rows of the agenda.
+
+use serde_json::value::RawValue;
+
+use berth_node_entity::{Message, Outcome, Timestamp};
+use berth_node_storage::record::{AgendaChange, MessageNumber};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::telemetry::Traceparent;
+
+use super::envelope::Envelope;
+use super::keys::sent_key;
+use crate::messaging::chains::MESSAGES_MAX;
+
+/// The record that sends messages.
+#[derive(Clone, Copy, Debug)]
+pub struct Sending<'a> {
+    pub from: &'a EntityKey,
+    /// The sender's version after the record.
+    pub version: Version,
+    pub incarnation: u32,
+    pub time_micros: u64,
+    /// The message that is being handled. Without one, a chain begins.
+    pub handled: Option<&'a Envelope>,
+    /// Number of shards in the cluster.
+    pub shards: u16,
+    pub trace: Option<Traceparent>,
+}
+
+impl Sending<'_> {
+    /// Rows that send `messages`.
+    pub fn rows(&self, messages: &[Message]) -> Vec<AgendaChange> {
+        let count = messages.len() as u32;
+        // Equal shares, so that a loop also ends on nodes of release 0.1.0.
+        let left = self.handled.map_or(MESSAGES_MAX, |handled| handled.left).saturating_sub(count) / count.max(1);
+        let envelopes = (0..).zip(messages).filter_map(|(place, message)| {
+            Some(Envelope {
+                from: self.from.as_str().to_owned(),
+                version: self.version,
+                place,
+                to: EntityKey::new(&message.kind, &message.id).ok()?.as_str().to_owned(),
+                command: message.command.clone(),
+                body: RawValue::from_string(message.body.to_string()).ok()?,
+                answer: message.answer.clone(),
+                at_micros: message.at.map(Timestamp::as_micros),
+                if_exists: message.if_exists,
+                answers: false,
+                left,
+                chain: Some(self.chain()),
+                loans: self.handled.and_then(|handled| handled.loans),
+                hops: Some(self.hops()),
+                traceparent: self.traceparent(),
+            })
+        });
+        envelopes.filter_map(|envelope| self.row(&envelope, 1 + envelope.place)).collect()
+    }
+
+    /// The row that answers the handled message, if it asks for an answer. It is the first message of the record.
+    pub fn answer(&self, outcome: &Outcome) -> Option<AgendaChange> {
+        let question = self.handled?;
+        let body = serde_json::json!({ "outcome": outcome }).to_string();
+        let envelope = Envelope {
+            from: self.from.as_str().to_owned(),
+            version: question.version,
+            place: question.place,
+            to: question.from.clone(),
+            command: question.answer.clone()?,
+            body: RawValue::from_string(body).ok()?,
+            answer: None,
+            at_micros: None,
+            if_exists: true,
+            answers: true,
+            left: question.left.saturating_sub(1),
+            chain: Some(self.chain()),
+            loans: self.handled.and_then(|handled| handled.loans),
+            hops: Some(self.hops()),
+            traceparent: self.traceparent(),
+        };
+        self.row(&envelope, 0)
+    }
+
+    fn chain(&self) -> u64 {
+        self.handled.and_then(|handled| handled.chain).unwrap_or_else(|| self.from.hash64() ^ self.time_micros)
+    }
+
+    fn hops(&self) -> u32 {
+        self.handled.map_or(0, Envelope::depth).saturating_add(1)
+    }
+
+    fn traceparent(&self) -> Option<String> {
+        self.trace.map(|trace| trace.text().as_str().to_owned())
+    }
+
+    /// `place` is that among all that the record sends.
+    fn row(&self, envelope: &Envelope, place: u32) -> Option<AgendaChange> {
+        let shard = envelope.receiver()?.shard(self.shards);
+        let number = MessageNumber::new(self.incarnation, self.time_micros, place);
+        Some(AgendaChange { key: sent_key(shard, number), row: Some(envelope.write()) })
+    }
+}

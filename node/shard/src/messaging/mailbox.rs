@@ -1,0 +1,155 @@
+//! Submits internal commands to a shard's executor. It decodes messages first, so that the executor's task does not have to.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::Kind;
+use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
+use berth_shared::ids::RequestId;
+use berth_shared::key::EntityKey;
+use berth_shared::message::{Precondition, Response};
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Role, Traceparent, Tracing};
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::executor::command::{Action, Answer, Command};
+use crate::executor::queued::{AgendaCommand, Queued};
+use crate::messaging::agenda::{self, Envelope};
+use crate::messaging::internal::InternalCommand;
+
+/// Time limit for a decision.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The executor's queue for internal commands. Methods return `None` if it is full, or a row cannot be read.
+#[derive(Clone, Debug)]
+pub struct InternalMailbox {
+    pub registry: Arc<Registry>,
+    pub sender: mpsc::Sender<Queued>,
+    pub seams: Seams,
+    /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
+    /// drop a message and know that it had no effect.
+    pub runs_kinds: bool,
+}
+
+/// Resolves to whether the command was decided and applied.
+pub type Done = oneshot::Receiver<bool>;
+
+/// The entity that runs an internal command.
+struct Handler {
+    key: EntityKey,
+    kind: Arc<dyn Kind>,
+    action: Action,
+}
+
+impl InternalMailbox {
+    /// Submits a message from another shard.
+    pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
+        let envelope = Envelope::read(row)?;
+        let now = self.seams.clock.wall_micros();
+        match envelope.at_micros.filter(|at| *at > now && !planted::is(Bug::IgnoreMessageTime)) {
+            Some(at_micros) => self.submit(None, InternalCommand::Postpone { envelope, received, at_micros }),
+            None => self.submit(self.handler(&envelope), InternalCommand::Receive { envelope, received }),
+        }
+    }
+
+    /// Submits a postponed or parked message. Also returns `None` for a parked one that still cannot be decoded.
+    pub fn again(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        let envelope = Envelope::read(row)?;
+        let handler = self.handler(&envelope);
+        if handler.is_none() && agenda::is_parked(key) {
+            return None;
+        }
+        self.submit(handler, InternalCommand::Retry { envelope, key: key.clone() })
+    }
+
+    /// Drops a parked or postponed message. It waits for room in the queue, so that many can be dropped at once.
+    pub async fn discard(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        let internal = InternalCommand::Discard { envelope: Envelope::read(row)?, key: key.clone() };
+        let (queued, done) = self.prepare(None, internal);
+        self.sender.send(queued).await.ok().map(|()| done)
+    }
+
+    /// Submits a timer. One of an unknown kind is put off, because a node of another release may know the kind.
+    pub fn wake(&self, key: &Bytes) -> Option<Done> {
+        let entity = agenda::entity_of(key)?;
+        let handler = self.kind(&entity).map(|kind| Handler { key: entity.clone(), kind, action: Action::Wake });
+        self.submit(handler, InternalCommand::Timer { entity, key: key.clone() })
+    }
+
+    /// Changes the agenda only, at a time after this one.
+    pub fn change(&self, rows: Vec<AgendaChange>, after_micros: u64) -> Option<Done> {
+        self.submit(None, InternalCommand::ChangeRows { rows, after_micros })
+    }
+
+    fn kind(&self, entity: &EntityKey) -> Option<Arc<dyn Kind>> {
+        self.registry.get(entity.kind()).filter(|_| self.runs_kinds).cloned()
+    }
+
+    /// Returns `None` if this program does not know the message's kind or command.
+    fn handler(&self, envelope: &Envelope) -> Option<Handler> {
+        let key = envelope.receiver()?;
+        let kind = self.kind(&key)?;
+        let decoded = kind.decode(&envelope.command, envelope.body.get().as_bytes()).inspect_err(|error| {
+            tracing::warn!(message = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
+        });
+        Some(Handler { key, kind, action: Action::Run(decoded.ok()?) })
+    }
+
+    fn submit(&self, handler: Option<Handler>, internal: InternalCommand) -> Option<Done> {
+        let (queued, done) = self.prepare(handler, internal);
+        self.sender.try_send(queued).ok().map(|()| done)
+    }
+
+    fn prepare(&self, handler: Option<Handler>, internal: InternalCommand) -> (Queued, Done) {
+        let request_id = self.seams.random.next_u128();
+        let request = RequestKey {
+            scope: Scope(request_id.to_le_bytes()),
+            fingerprint: Fingerprint([0; 16]),
+            origin: KeyOrigin::Internal,
+        };
+        let (envelope, deadline) = (internal.envelope(), self.seams.clock.now() + TIMEOUT);
+        let (answer, done) = self.answer(envelope);
+        let Some(Handler { key, kind, action }) = handler else {
+            return (Queued::Agenda(AgendaCommand { internal, request, deadline, answer }), done);
+        };
+        let if_exists = envelope.is_some_and(|envelope| envelope.if_exists);
+        let command = Command {
+            key,
+            kind,
+            action,
+            precondition: if if_exists { Precondition::Exists } else { Precondition::None },
+            principal: envelope.map(|envelope| format!("entity:{}", envelope.from)).unwrap_or_default(),
+            request,
+            other_scope: None,
+            request_id: RequestId(request_id),
+            attempt: 1,
+            wants_state: false,
+            deadline,
+            answer,
+            internal: Some(Box::new(internal)),
+        };
+        (Queued::Entity(command), done)
+    }
+
+    fn answer(&self, envelope: Option<&Envelope>) -> (Answer, Done) {
+        let (sender, done) = oneshot::channel();
+        let parent = envelope.and_then(|envelope| Traceparent::parse(envelope.traceparent.as_ref()?));
+        let span = parent.map(|parent| Tracing::part("message", Role::Internal, parent, &*self.seams.random));
+        let trace = span.as_ref().map(|span| span.traceparent);
+        let answer = Answer::new(move |response| {
+            // A refusal by the entity is an outcome, which is recorded; one by the node is not.
+            let is_decided = match &response {
+                Response::Executed(_) => true,
+                Response::Refused(refusal) => refusal.seen.is_some(),
+                _ => false,
+            };
+            // The caller may have stopped waiting.
+            let _ = sender.send(is_decided);
+            drop(span);
+        });
+        (answer.traced(trace), done)
+    }
+}

@@ -1,0 +1,57 @@
+//! Runs timers and postponed messages when they are due, and counts the postponed messages.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
+use crate::messaging::agenda::{Rows, read_due};
+
+/// Longest time without a look at the clock while a timer is set: the wall clock may be set.
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+/// Rows that are counted under one lock of the machine.
+const COUNTED_ROWS_MAX: usize = 256;
+
+impl OutboxRelay {
+    /// Runs what is due.
+    pub(super) async fn call_all(&self) {
+        loop {
+            self.shard.machine().agenda.new_due_micros = None;
+            let rows = self.rows(Rows::due(), CALLS_MAX).await;
+            let now = self.seams().clock.wall_micros();
+            let next = rows.iter().filter_map(|(key, _)| read_due(key)).find(|at| *at > now);
+            let due = rows.iter().filter(|(key, _)| read_due(key).is_some_and(|at| at <= now));
+            let calls = due.map(|(key, row)| match row.is_empty() {
+                true => self.internal.wake(key),
+                false => self.internal.again(key, row),
+            });
+            let calls: Vec<_> = calls.collect();
+            if calls.is_empty() {
+                let earlier =
+                    self.until(|agenda| agenda.new_due_micros.is_some_and(|at| at < next.unwrap_or(u64::MAX)));
+                match next {
+                    Some(at) => {
+                        self.seams().spawner.timeout(Duration::from_micros(at - now).min(LOOK_INTERVAL), earlier).await;
+                    }
+                    None => earlier.await,
+                }
+                continue;
+            }
+            let done = join_all(calls.into_iter().flatten()).await;
+            if !done.contains(&Ok(true)) {
+                self.seams().spawner.sleep(PAUSE_MIN).await;
+            }
+        }
+    }
+
+    /// Counts the postponed messages that were stored before this node became the owner. Later ones are counted as they are applied.
+    pub(super) async fn count_postponed(&self) {
+        let mut lane = Rows::due();
+        loop {
+            let page = self.rows(lane.clone(), COUNTED_ROWS_MAX).await;
+            self.shard.machine().agenda.count_due_page(&page);
+            let Some((last, _)) = page.last() else { return };
+            lane.after = last.to_vec();
+        }
+    }
+}

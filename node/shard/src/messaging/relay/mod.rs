@@ -1,0 +1,110 @@
+//! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
+//! parked messages, and drops those to erased entities.
+
+mod bugs;
+mod delivering;
+mod due;
+mod erasing;
+mod retrying;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_storage::record::{Delivery, MessageNumber};
+use berth_shared::ids::{ShardId, Term};
+use berth_shared::seam::Seams;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+use crate::Shard;
+use crate::group::Group;
+use crate::messaging::agenda::{Agenda, Rows};
+use crate::messaging::mailbox::InternalMailbox;
+
+/// Limit on the timers and stored messages that each task runs at once.
+const CALLS_MAX: usize = 64;
+/// The shortest and the longest pause after a failure.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// How far a shard has come with the messages of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arrived {
+    /// The last message that it has.
+    pub last: MessageNumber,
+    /// Its time. What is done about that here has a later one, so that both fit together after a restore to one time.
+    pub time_micros: u64,
+}
+
+/// Takes deliveries to the owners of other shards.
+pub trait MessageTransport: Send + Sync + fmt::Debug {
+    /// `None` if the owner of the receiving shard did not answer.
+    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>>;
+
+    /// The latest term in which the shard is known to have an owner.
+    fn term(&self, shard: ShardId) -> Option<Term>;
+}
+
+/// Works off the agenda of one shard.
+#[derive(Clone, Debug)]
+pub struct OutboxRelay {
+    pub shard: Arc<Shard>,
+    pub internal: InternalMailbox,
+    pub transport: Arc<dyn MessageTransport>,
+}
+
+impl OutboxRelay {
+    /// Runs until the group ends.
+    pub async fn run(self, group: Arc<dyn Group>) {
+        let mut leading = group.leading();
+        loop {
+            let leads = leading.borrow_and_update().is_some();
+            self.shard.machine().agenda.set_owned(leads);
+            let work = async {
+                tokio::join!(
+                    self.relay_all(),
+                    self.call_all(),
+                    self.retry_all(),
+                    self.erase_all(),
+                    self.count_postponed()
+                )
+            };
+            tokio::select! {
+                biased;
+                changed = leading.changed() => if changed.is_err() { return },
+                _ = work, if leads => {}
+            }
+        }
+    }
+
+    fn seams(&self) -> &Seams {
+        &self.internal.seams
+    }
+
+    /// Waits until the agenda meets a condition.
+    async fn until(&self, is_met: impl Fn(&Agenda) -> bool) {
+        loop {
+            // Registered before the look, so that no change falls in between.
+            let changed = self.shard.agenda_changed.notified();
+            if is_met(&self.shard.machine().agenda) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Reads rows of the agenda, however long that takes.
+    async fn rows(&self, rows: Rows, limit: usize) -> Vec<(Bytes, Bytes)> {
+        loop {
+            match self.shard.agenda(rows.clone(), limit).await {
+                Ok(rows) => return rows,
+                Err(error) => {
+                    tracing::warn!(shard = %self.shard.id(), %error, "cannot read the agenda of a shard; it is tried again");
+                    self.seams().spawner.sleep(PAUSE_MAX).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Retries parked messages from time to time, because repaired code may handle them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
+use crate::messaging::agenda::Rows;
+
+/// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+impl OutboxRelay {
+    pub(super) async fn retry_all(&self) {
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            self.until(|agenda| agenda.parked() > 0).await;
+            let parked = self.shard.machine().agenda.parked();
+            // When an operator drops one, those behind it follow at once.
+            self.seams().spawner.timeout(pause, self.until(|agenda| agenda.parked() < parked)).await;
+            pause = if self.retry_each().await { PAUSE_MIN } else { (pause * 2).min(RETRY_PAUSE_MAX) };
+        }
+    }
+
+    /// Tries the parked messages once, and returns whether any was handled. The executor keeps their order.
+    async fn retry_each(&self) -> bool {
+        let (mut after, mut has_moved) = (Vec::new(), false);
+        loop {
+            let rows = self.rows(Rows::parked(&after), CALLS_MAX).await;
+            let Some((last, _)) = rows.last() else { return has_moved };
+            after = last.to_vec();
+            let calls: Vec<_> = rows.iter().filter_map(|(key, row)| self.internal.again(key, row)).collect();
+            if join_all(calls).await.contains(&Ok(true)) {
+                has_moved = true;
+            } else {
+                // The highest number skips the rest between the same two entities, which must wait anyway.
+                if let Some(number) = after.last_chunk_mut() {
+                    *number = u128::MAX.to_be_bytes();
+                }
+                self.seams().spawner.sleep(RETRY_PAUSE_MIN).await;
+            }
+        }
+    }
+}

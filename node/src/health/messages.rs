@@ -1,0 +1,87 @@
+//! Measures the pending, parked and postponed messages of the shards that this node owns.
+
+use std::sync::Arc;
+
+use crate::admin::agenda::WaitingView;
+use crate::config::ShardConfig;
+use crate::shard::messaging::agenda::Tally;
+use crate::shard::table::{Replica, ShardTable};
+
+/// Sums over the shards that this node owns.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) parked: usize,
+    pub(crate) postponed: usize,
+    pub(crate) postponed_bytes: usize,
+    /// The size that `shard.agenda_max` limits.
+    pub(crate) bytes: usize,
+}
+
+pub(crate) fn totals(table: &ShardTable) -> Totals {
+    let mut totals = Totals::default();
+    for hosted in owned(table) {
+        let agenda = &hosted.shard.machine().agenda;
+        totals.parked += agenda.parked();
+        totals.postponed += agenda.postponed_tally().map_or(0, Tally::messages);
+        totals.postponed_bytes += agenda.postponed_tally().map_or(0, Tally::bytes);
+        totals.bytes += agenda.bytes();
+    }
+    totals
+}
+
+/// True if the shards that this node owns hold as many messages as they may.
+pub(crate) fn is_full(table: &ShardTable, config: &ShardConfig) -> bool {
+    totals(table).bytes >= config.agenda_max.as_usize()
+}
+
+/// Age of the oldest message that the receiver's shard has not confirmed.
+pub(crate) fn delay_seconds(table: &ShardTable, now_micros: u64) -> u64 {
+    waiting(table, now_micros).iter().map(|waiting| waiting.seconds).max().unwrap_or(0)
+}
+
+pub(crate) fn owned(table: &ShardTable) -> impl Iterator<Item = Arc<Replica>> + use<> {
+    table.all().into_iter().filter(|hosted| hosted.group.term().is_some())
+}
+
+pub(crate) fn waiting(table: &ShardTable, now_micros: u64) -> Vec<WaitingView> {
+    let mut waiting = Vec::new();
+    for hosted in owned(table) {
+        waiting.extend(hosted.shard.machine().agenda.pending.iter().filter_map(|(to, pending)| {
+            Some(WaitingView {
+                shard: hosted.shard.id().0,
+                to: to.0,
+                seconds: now_micros.saturating_sub(pending.since_micros()?) / 1_000_000,
+                messages: pending.messages(),
+                bytes: pending.bytes(),
+            })
+        }));
+    }
+    waiting
+}
+
+/// A sentence for `berth status`, if messages are held up.
+pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) -> Option<String> {
+    let Totals { parked, postponed, postponed_bytes, .. } = totals(table);
+    let mut parts = Vec::new();
+    if !config.agenda {
+        parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
+    }
+    if is_full(table, config) {
+        parts.push("shard.agenda_max is reached, so commands that send are refused".to_owned());
+    }
+    let waiting = waiting(table, now_micros);
+    let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
+    if let Some(WaitingView { to, seconds: seconds @ 1.., .. }) = oldest {
+        let pending: usize = waiting.iter().map(|waiting| waiting.messages).sum();
+        parts.push(format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
+    }
+    if parked > 0 {
+        parts.push(format!("{parked} messages cannot be handled by their receivers"));
+    }
+    // Postponed messages are normal, so they are mentioned only if they take much of the room.
+    let percent = postponed_bytes * 100 / config.agenda_max.as_usize();
+    if percent >= 25 {
+        parts.push(format!("{postponed} postponed messages take {percent} % of shard.agenda_max"));
+    }
+    (!parts.is_empty()).then(|| format!("{}: see /v1/agenda on its admin port", parts.join("; ")))
+}
