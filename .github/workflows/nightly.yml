@@ -37,7 +37,7 @@ jobs:
           target/simulation/berth-simulate --seeds "$from..$((from + 1000))" --jobs "$(nproc)" --summary summary.json | tee simulation.log
       - name: Check that every planted bug is caught
         if: matrix.search == 'planted'
-        run: target/simulation/berth-simulate --planted all --seeds 1..501 --jobs "$(nproc)" | tee simulation.log
+        run: target/simulation/berth-simulate --planted all --jobs "$(nproc)" | tee simulation.log
       - uses: actions/upload-artifact@v6
         if: always()
         with:

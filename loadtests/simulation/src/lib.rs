@@ -33,6 +33,9 @@
 //! **Messages and timers.** Clients also start transfers, set reminders, and have a [`relay`] send notes. Money is conserved, each
 //! message has one effect, in order between two entities, nothing is early, and nothing is lost or pending at the end.
 //!
+//! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
+//! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
+//!
 //! **Determinism.** Each host is a tokio runtime with paused time, which turmoil steps by a millisecond at a time. Turmoil seeds
 //! the runtimes and the network. All other nondeterminism goes through the seams, which this crate implements.
 
@@ -48,6 +51,7 @@ pub mod plan;
 pub mod planted;
 pub mod relay;
 pub mod run;
+pub mod situation;
 pub mod summary;
 pub mod trace;
 pub mod watch;

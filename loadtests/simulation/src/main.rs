@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
-use berth_shared::planted::Bug;
 use berth_shared::seam::Seams;
 use berth_simulation::plan::{Flaw, Plan};
+use berth_simulation::planted::{Case, Controls};
 use berth_simulation::run::Report;
 use berth_simulation::summary::Summary;
 use berth_simulation::{command, planted, simulate_plan};
@@ -27,8 +27,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Range of seeds, from..to, without `to`.
-    #[arg(long, value_parser = parse_seeds)]
-    seeds: Range<u64>,
+    #[arg(long, value_parser = parse_seeds, required_unless_present = "planted")]
+    seeds: Option<Range<u64>>,
     /// Runs every seed twice and compares the traces.
     #[arg(long)]
     twice: bool,
@@ -38,10 +38,10 @@ struct Arguments {
     /// Plants a flaw, with which a run should fail.
     #[arg(long)]
     flaw: Option<Flaw>,
-    /// Plants the named bug in the programs, or each bug in turn (`all`), and runs the seeds until a check catches it. Prints a
-    /// table, and fails if a bug is not caught. Only in builds with debug assertions.
-    #[arg(long, value_parser = parse_bugs)]
-    planted: Option<Bugs>,
+    /// Plants the named bugs and flaws (separated by commas, or `all`) one at a time, and fails unless each is caught by its
+    /// directed plan. With `--seeds`, searches the plans of those seeds instead.
+    #[arg(long, value_name = "NAMES", value_parser = parse_cases, conflicts_with_all = ["flaw", "twice", "only_begin", "traces"])]
+    planted: Option<Cases>,
     /// Number of seeds, or of planted bugs, to run in parallel.
     #[arg(long, default_value = "1")]
     jobs: NonZeroUsize,
@@ -56,17 +56,19 @@ struct Arguments {
     log: Option<Targets>,
 }
 
-/// Bugs to plant.
+/// Defects to plant.
 #[derive(Clone, Debug)]
-struct Bugs(Vec<Bug>);
+struct Cases(Vec<Case>);
 
-fn parse_bugs(text: &str) -> Result<Bugs, String> {
-    if cfg!(not(debug_assertions)) {
-        return Err("this program was built without debug assertions, and so without bugs".to_owned());
+fn parse_cases(text: &str) -> Result<Cases, String> {
+    let all = planted::cases();
+    let mut names: Vec<&str> = all.iter().map(|case| case.defect.name()).collect();
+    names.dedup();
+    let wanted: Vec<&str> = if text == "all" { names.clone() } else { text.split(',').collect() };
+    if let Some(unknown) = wanted.iter().find(|name| !names.contains(name)) {
+        return Err(format!("{unknown:?} is unknown; give all, or some of {}", names.join(", ")));
     }
-    let bugs: Vec<Bug> = Bug::ALL.into_iter().filter(|bug| text == "all" || text == bug.name()).collect();
-    let names = || Bug::ALL.map(Bug::name).join(", ");
-    if bugs.is_empty() { Err(format!("it is one of {}, or all", names())) } else { Ok(Bugs(bugs)) }
+    Ok(Cases(all.into_iter().filter(|case| wanted.contains(&case.defect.name())).collect()))
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
@@ -93,23 +95,24 @@ fn main() -> ExitCode {
         let filter = filter.with_target("turmoil", tracing::Level::INFO);
         tracing_subscriber::registry().with(lines.with_timer(simulated_time)).with(filter).init();
     }
-    if let Some(Bugs(bugs)) = &arguments.planted {
-        return prove(bugs, &arguments);
+    if let Some(Cases(cases)) = &arguments.planted {
+        return prove(cases, &arguments);
     }
+    let seeds = arguments.seeds.clone().expect("it is required without --planted");
     let clock = Seams::system().clock;
-    let (begun, next) = (clock.now(), AtomicU64::new(arguments.seeds.start));
+    let (begun, next) = (clock.now(), AtomicU64::new(seeds.start));
     let summary = Mutex::new(Summary::default());
     at_once(arguments.jobs, || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= arguments.seeds.end {
+            if seed >= seeds.end {
                 break;
             }
             run(seed, &arguments, &summary);
         }
     });
     let summary = summary.into_inner();
-    let json = summary.json(&arguments.seeds, clock.now().since(begun), arguments.jobs.get());
+    let json = summary.json(&seeds, clock.now().since(begun), arguments.jobs.get());
     summary.faults().iter().for_each(|(fault, count)| println!("{count:>7} {fault}"));
     println!("{} seeds, {} failed, {} s per seed", json["runs"], json["failed"], json["secondsPerSeed"]);
     if let Some(path) = &arguments.summary {
@@ -124,35 +127,39 @@ fn at_once(jobs: NonZeroUsize, work: impl Fn() + Sync) {
     thread::scope(|scope| (0..jobs.get()).for_each(|_| drop(scope.spawn(&work))));
 }
 
-/// Prints for each bug how many seeds it takes to catch it, and which promise is broken.
-fn prove(bugs: &[Bug], arguments: &Arguments) -> ExitCode {
-    println!("| planted bug | seeds until noticed | promise seen to be broken | plan |");
-    println!("| --- | --- | --- | --- |");
+/// Tries to catch each defect with its directed plan, or with the plans of `--seeds`, and prints a table of the results.
+fn prove(cases: &[Case], arguments: &Arguments) -> ExitCode {
+    println!("| planted defect | seeds until caught | broken promise | plan | seconds |");
+    println!("| --- | --- | --- | --- | --- |");
+    let (clock, controls) = (Seams::system().clock, Controls::default());
     let (next, missed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let rows = Mutex::new(Vec::new());
     at_once(arguments.jobs, || {
-        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let caught = planted::search(*bug, arguments.seeds.clone());
-            let is_wrong_without = caught.as_ref().and_then(planted::without);
-            missed.fetch_add(usize::from(caught.is_none() || is_wrong_without.is_some()), Ordering::Relaxed);
-            let plan = if planted::is_directed(*bug) { "directed" } else { "as drawn" };
-            let (seeds, promise) = match &caught {
-                Some(caught) => (caught.seeds.to_string(), caught.promise.as_str()),
-                None => (format!("not within {}", arguments.seeds.clone().count()), ""),
+        while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let (name, begun) = (case.defect.name(), clock.now());
+            let (plan, result) = match arguments.seeds.clone() {
+                Some(seeds) => ("as drawn", planted::search(case.defect, seeds)),
+                None => (case.plan.name, case.prove(&controls)),
             };
+            let seconds = clock.now().since(begun).as_secs_f64();
+            let (seeds, promise) = match &result {
+                Ok(caught) => (caught.seeds.to_string(), caught.violation.promise),
+                Err(_) => ("FAILED".to_owned(), ""),
+            };
+            // The lock keeps the lines of a case together.
             let mut rows = rows.lock();
-            println!("| {} | {seeds} | {promise} | {plan} |", bug.name());
-            if let Some(caught) = &caught {
-                eprintln!("{}, seed {}: {:.600}", bug.name(), caught.seed, caught.what);
+            println!("| {name} | {seeds} | {promise} | {plan} | {seconds:.1} |");
+            match &result {
+                Ok(caught) if cases.len() == 1 => eprintln!("seed {}: {:.600}", caught.seed, caught.violation.what),
+                Ok(_) => {}
+                Err(why) => eprintln!("{name}: {why}"),
             }
-            if let Some((promise, what)) = &is_wrong_without {
-                println!("{} is wrong without the bug too: {promise}: {what:.600}", bug.name());
-            }
-            rows.push(json!({ "bug": bug.name(), "seeds": seeds, "promise": promise, "plan": plan }));
+            missed.fetch_add(usize::from(result.is_err()), Ordering::Relaxed);
+            rows.push(json!({ "bug": name, "seeds": seeds, "promise": promise, "plan": plan }));
         }
     });
     let missed = missed.into_inner();
-    println!("{} bugs, {missed} not shown", bugs.len());
+    println!("{} cases, {missed} failed", cases.len());
     if let Some(path) = &arguments.summary {
         let mut rows = rows.into_inner();
         rows.sort_by_key(|row| row["bug"].to_string());

@@ -96,6 +96,11 @@ impl Observer {
         self.split.as_deref()
     }
 
+    /// The observations so far.
+    pub fn observed(&self) -> &Observed {
+        &self.observed
+    }
+
     /// Completes the observations with those of the run itself.
     pub fn finish(self, departures: Vec<Departure>, changes: Changes, last: Vec<NodeReport>) -> Observed {
         Observed { departures, changes, last, ..self.observed }

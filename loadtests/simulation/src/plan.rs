@@ -3,6 +3,7 @@
 
 mod action;
 mod clocks;
+pub mod directed;
 mod elastic;
 mod links;
 mod recovery;
@@ -22,7 +23,7 @@ use berth_shared::seam::random::SeededRandom;
 use crate::client::Style;
 use crate::cluster::{NODES, SHARDS, gateway_name, node_name};
 use crate::history::Resumed;
-pub use action::{Action, Ambush, Cut, DiskFault, How, Part, Scheduled, Stop};
+pub use action::{Action, Ambush, Cut, DiskFault, FOLLOWERS, How, OWNER, Part, Scheduled, Stop};
 pub use recovery::Loss;
 pub use strikes::Strike;
 
@@ -36,10 +37,10 @@ const JOURNAL_BYTES: u64 = 1 << 20;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// The default of nodes.
 const RESERVE_BYTES: u64 = 512 << 20;
-/// Time for the cluster to come to rest when everything is mended.
-pub const SETTLING: Duration = Duration::from_secs(5);
-/// How long clients then go on, with every request succeeding.
-pub const QUIET: Duration = Duration::from_secs(3);
+/// The [`Ending`] of drawn plans.
+const SETTLING: Duration = Duration::from_secs(5);
+const QUIET: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
@@ -49,6 +50,10 @@ pub struct Plan {
     pub gateways: usize,
     pub clients: usize,
     pub style: Style,
+    /// Mean pause between two transfers; `None` for no transfers.
+    pub transfer_pause: Option<Duration>,
+    /// Mean pause between two commands that send notes or set reminders; `None` for no such commands.
+    pub agenda_pause: Option<Duration>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
     pub latency_max: Duration,
     /// By node, of the first nodes and then of those that come later.
@@ -73,6 +78,9 @@ pub struct Plan {
     pub actions: Vec<Scheduled>,
     /// When everything is mended, since the clients began.
     pub heal_at: Duration,
+    pub ending: Ending,
+    /// The run ends as soon as this promise is broken, if that can be told before the event logs are read.
+    pub stops_at: Option<&'static str>,
     /// The run ends when the cluster serves.
     pub only_begins: bool,
     /// Something that must not be, to show that it is noticed; no seed draws it.
@@ -81,11 +89,23 @@ pub struct Plan {
     pub bug: Option<Bug>,
 }
 
+/// The phases of a run after its faults are healed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ending {
+    /// Time for the cluster to serve again.
+    pub settling: Duration,
+    /// Time for which the clients then go on, with every request succeeding.
+    pub quiet: Duration,
+    /// Time limit for the last messages and timers. Twice this limits the reading of the event logs, and then the last moves.
+    pub timeout: Duration,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Flaw {
     /// Syncs report success and keep nothing.
     DisksForget,
-    /// The clock of one node runs at a third of its speed, so that its leases last longer than the others wait.
+    /// The clock of one node runs at a third of its speed, so that its leases last longer than the others wait. It is the first
+    /// node, or the owner in a directed plan.
     ClockCrawls,
     /// Nodes that are told to leave end at once, with all that they have.
     LeavesAtOnce,
@@ -158,6 +178,8 @@ impl Plan {
             gateways,
             clients: 3 + draw.below(3) as usize,
             style,
+            transfer_pause: Some(Duration::from_millis(500)),
+            agenda_pause: Some(Duration::from_millis(350)),
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,
             replace_after: REPLACE_AFTER,
@@ -171,6 +193,8 @@ impl Plan {
             beginnings,
             actions,
             heal_at: FAULTS_LAST,
+            ending: Ending { settling: SETTLING, quiet: QUIET, timeout: TIMEOUT },
+            stops_at: None,
             only_begins: false,
             flaw: None,
             bug: None,
@@ -191,13 +215,6 @@ impl Plan {
             returning::draw(&mut draw, &mut plan);
         }
         plan.actions.sort_by_key(|scheduled| scheduled.at);
-        plan
-    }
-
-    /// A run in which a first member leaves, comes back, and everything ends while it is caught up. Some seeds stand for one.
-    pub fn returning(seed: u64) -> Self {
-        let mut plan = Self::basic(seed);
-        returning::draw(&mut Draw(SeededRandom::new(seed)), &mut plan);
         plan
     }
 

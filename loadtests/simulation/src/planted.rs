@@ -1,119 +1,195 @@
-//! Runs seeds with a planted bug until one of the checks notices it, and so shows that they would notice it in the programs.
+//! Shows that the checks catch what they should. Every bug that can be planted in the programs, and every flaw of their
+//! environment, has a directed plan and a promise that it must break there. Without the defect, the same run must be clean.
 
-use std::time::Duration;
+mod plans;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use berth_shared::planted::Bug;
+use clap::ValueEnum;
+use parking_lot::Mutex;
 
-use crate::client::Style;
-use crate::cluster::{NODES, gateway_name, node_name};
-use crate::plan::{Action, Cut, How, Plan, Scheduled};
+use crate::history::Violation;
+use crate::plan::{Flaw, Plan};
 use crate::simulate_plan;
+use crate::watch::DURABLE;
 
-/// How a bug was noticed.
+/// Seeds for a directed plan. Most cases need only the first; the others are for when a change of the programs shifts that run.
+const SEEDS: Range<u64> = 1..9;
+
+/// Something that is wrong on purpose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    Bug(Bug),
+    Flaw(Flaw),
+}
+
+/// A defect, the plan that exposes it, and the promise that it breaks there.
+#[derive(Clone, Copy, Debug)]
+pub struct Case {
+    pub defect: Defect,
+    pub plan: Directed,
+    pub promise: &'static str,
+}
+
+/// A directed plan with its name.
+#[derive(Clone, Copy, Debug)]
+pub struct Directed {
+    pub name: &'static str,
+    of_seed: fn(u64) -> Plan,
+}
+
+/// The run that has caught a defect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caught {
-    pub bug: Bug,
     pub seed: u64,
-    /// How many seeds were run until then.
+    /// Number of seeds that were run, this one included.
     pub seeds: u64,
-    /// The promise that was seen to be broken first.
-    pub promise: String,
-    pub what: String,
+    pub violation: Violation,
 }
 
-/// The plan of a seed that is to show `bug`: the same as otherwise, unless no seed comes to where the bug is.
-pub fn plan(bug: Bug, seed: u64) -> Plan {
-    let mut plan = match bug {
-        Bug::ReuseReplicaId => Plan::returning(seed),
-        Bug::TwoClusters | Bug::SkipCatchUp | Bug::ReleaseRefusalEarly | Bug::DecideOnLeftovers => Plan::basic(seed),
-        _ => Plan::new(seed),
+/// Results of the runs without a defect, by plan and seed, so that cases with the same plan share one.
+#[derive(Debug, Default)]
+pub struct Controls(Mutex<BTreeMap<(&'static str, u64), Control>>);
+
+type Control = Arc<OnceLock<Result<(), String>>>;
+
+/// The plan of this name in [`plans`].
+macro_rules! plan {
+    ($name:ident) => {
+        Directed { name: stringify!($name), of_seed: plans::$name }
     };
-    plan.bug = Some(bug);
-    match bug {
-        Bug::TwoClusters => plan.only_begins = true,
-        Bug::SkipCatchUp => crowd(&mut plan),
-        Bug::ReleaseRefusalEarly | Bug::DecideOnLeftovers => contend(&mut plan),
-        _ => {}
-    }
-    plan
 }
 
-/// True if [`plan`] leads to the bug on purpose.
-pub fn is_directed(bug: Bug) -> bool {
-    Plan { bug: None, ..plan(bug, 1) } != Plan::new(1)
+/// The cases of all bugs and flaws.
+pub fn cases() -> Vec<Case> {
+    let flaws = Flaw::value_variants().iter().flat_map(|flaw| of_flaw(*flaw));
+    Bug::ALL.into_iter().map(of_bug).chain(flaws).collect()
 }
 
-/// Runs `seeds` one after the other until the bug is noticed.
-pub fn search(bug: Bug, seeds: impl Iterator<Item = u64>) -> Option<Caught> {
-    seeds.zip(1..).find_map(|(seed, seeds)| {
-        let (promise, what) = broken(plan(bug, seed))?;
-        Some(Caught { bug, seed, seeds, promise, what })
-    })
+/// Has no wildcard, so that a bug without a plan does not compile.
+fn of_bug(bug: Bug) -> Case {
+    let (plan, promise) = match bug {
+        Bug::SkipFsync => (plan!(power_cut), DURABLE),
+        Bug::AcknowledgeBeforeCommit => (plan!(uncommitted_decisions), "durable"),
+        Bug::DecideOnLeftovers | Bug::ReleaseRefusalEarly => (plan!(uncommitted_decisions), "linearizable"),
+        Bug::DropBaseVersionCheck => (plan!(contention), "processes run"),
+        Bug::IgnoreSessionToken => (plan!(contention), "session"),
+        Bug::LoseTombstone => (plan!(contention), "listed"),
+        Bug::ReadWithoutLease => (plan!(deposed_owner), "linearizable"),
+        Bug::VoteAfterRestart => (plan!(restarted_voter), "single writer"),
+        Bug::ForgetKeysInSnapshots | Bug::ForgetAgendaInSnapshots => (plan!(snapshot), "replicas agree"),
+        Bug::PurgePastCheckpoint | Bug::PurgeBeforeCheckpoint => (plan!(interrupted_compactions), DURABLE),
+        Bug::TwoClusters => (plan!(partitioned_start), "one cluster"),
+        Bug::ReuseNodeId => (plan!(lost_disk), "comes to rest"),
+        Bug::SkipCatchUp => (plan!(returning_founder), "moves are prepared"),
+        Bug::ReuseReplicaId => (plan!(returning_founder), "single writer"),
+        Bug::RetryWithoutKey => (plan!(failover_before_response), "exactly once"),
+        Bug::DenyUnknownOutcome => (plan!(late_responses), "exactly once"),
+        Bug::ReceiveTwice => (plan!(duplicated_deliveries), "every message has one effect"),
+        Bug::SwapMessages => (plan!(duplicated_deliveries), "messages keep their order"),
+        Bug::IgnoreMessageTime | Bug::RingAtOnce => (plan!(duplicated_deliveries), "nothing is early"),
+        Bug::LoseMovedTimer => (plan!(duplicated_deliveries), "nothing is lost or pending"),
+        Bug::ForgetSentMessages | Bug::GiveUpDelivery => (plan!(lost_deliveries), "nothing is lost or pending"),
+        Bug::DeliverFromOutlivedIncarnation => (plan!(outlived_members), "every message has one effect"),
+    };
+    Case { defect: Defect::Bug(bug), plan, promise }
 }
 
-/// The promise that is broken in the same run without the bug; nothing, or it was not the bug that was noticed.
-pub fn without(caught: &Caught) -> Option<(String, String)> {
-    broken(Plan { bug: None, ..plan(caught.bug, caught.seed) })
-}
-
-/// The first promise that a run breaks, and how.
-fn broken(plan: Plan) -> Option<(String, String)> {
-    match simulate_plan(plan, false) {
-        Ok(report) => {
-            let first = report.violations.into_iter().next()?;
-            Some((first.promise.to_owned(), first.what))
+fn of_flaw(flaw: Flaw) -> Vec<Case> {
+    let case = |plan, promise| Case { defect: Defect::Flaw(flaw), plan, promise };
+    match flaw {
+        Flaw::DisksForget => vec![case(plan!(power_cut), DURABLE)],
+        Flaw::ClockCrawls => {
+            vec![case(plan!(deposed_owner), "single writer"), case(plan!(deposed_owner), "linearizable")]
         }
-        Err(what) => Some(("processes run".to_owned(), what)),
+        Flaw::LeavesAtOnce => vec![case(plan!(followers_leave), "drained"), case(plan!(followers_leave), "liveness")],
     }
 }
 
-/// So much is written that a node which comes is far behind, and nothing breaks.
-fn crowd(plan: &mut Plan) {
-    plan.clients = 12;
-    let deadline = plan.style.deadline;
-    plan.style = Style { pause: Duration::from_millis(2), deadline, keys_percent: 20, ..Style::default() };
-    plan.machines.truncate(NODES);
-    plan.machines.push(plan.machines[0]);
-    (plan.beginnings, plan.actions) = (Vec::new(), Vec::new());
-    plan.heal_at = Duration::from_secs(8);
-    let join = Action::Join { host: node_name(NODES) };
-    plan.actions.push(Scheduled { at: Duration::from_secs(5), action: join });
+impl Defect {
+    /// Name on a command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bug(bug) => bug.name(),
+            Self::Flaw(Flaw::DisksForget) => "disks-forget",
+            Self::Flaw(Flaw::ClockCrawls) => "clock-crawls",
+            Self::Flaw(Flaw::LeavesAtOnce) => "leaves-at-once",
+        }
+    }
+
+    fn plant(self, plan: Plan) -> Plan {
+        match self {
+            Self::Bug(bug) => Plan { bug: Some(bug), ..plan },
+            Self::Flaw(flaw) => Plan { flaw: Some(flaw), ..plan },
+        }
+    }
 }
 
-/// All write to the same few entities, each on the version that it knows, while one node after the other is cut off from the
-/// others together with a gateway, and gets back what it owned.
-fn contend(plan: &mut Plan) {
-    (plan.gateways, plan.clients, plan.heal_at) = (2, 10, Duration::from_secs(12));
-    plan.style = Style {
-        pause: Duration::from_millis(4),
-        deadline: Duration::from_secs(1),
-        reads_percent: 10,
-        conditions_percent: 90,
-        ..Style::default()
-    };
-    plan.machines.truncate(NODES);
-    (plan.beginnings, plan.actions) = (Vec::new(), Vec::new());
-    for turn in 0..5 {
-        let (node, gateway) = (turn % NODES, gateway_name(turn % 2));
-        let at = Duration::from_millis(500 + 2300 * turn as u64);
-        for from in [node_name(node), gateway] {
-            for to in (0..NODES).filter(|other| *other != node).map(node_name) {
-                let cut = Cut { from: from.clone(), to, how: How::Both };
-                plan.actions.push(Scheduled { at, action: Action::Cut(cut.clone()) });
-                plan.actions.push(Scheduled { at: at + Duration::from_millis(1300), action: Action::Mend(cut) });
+impl Case {
+    /// Finds a seed with which the defect breaks the promise, and checks that this seed is clean without the defect.
+    pub fn prove(&self, controls: &Controls) -> Result<Caught, String> {
+        let Self { defect, plan: Directed { name, of_seed }, promise } = *self;
+        let mut others = BTreeMap::new();
+        for (seed, seeds) in SEEDS.zip(1..) {
+            for violation in violations(defect.plant(Plan { stops_at: Some(promise), ..of_seed(seed) })) {
+                if violation.promise == promise {
+                    let control = controls.0.lock().entry((name, seed)).or_default().clone();
+                    control.get_or_init(|| check_clean(of_seed(seed))).clone()?;
+                    return Ok(Caught { seed, seeds, violation });
+                }
+                others.entry(violation.promise).or_insert(violation);
             }
         }
+        let others: String = others.values().map(|other| format!("\n  instead, {:.400}", other.to_string())).collect();
+        Err(format!("no seed in {SEEDS:?} of the plan {name} breaks {promise:?}{others}"))
     }
-    plan.actions.sort_by_key(|scheduled| scheduled.at);
+}
+
+/// Runs the drawn plans of `seeds` until the defect breaks any promise, and checks that this seed is clean without the defect.
+pub fn search(defect: Defect, seeds: Range<u64>) -> Result<Caught, String> {
+    let caught = seeds.clone().zip(1..).find_map(|(seed, seeds)| {
+        let violation = violations(defect.plant(Plan::new(seed))).into_iter().next()?;
+        Some(Caught { seed, seeds, violation })
+    });
+    let caught = caught.ok_or_else(|| format!("no seed in {seeds:?} breaks a promise"))?;
+    check_clean(Plan::new(caught.seed))?;
+    Ok(caught)
+}
+
+fn check_clean(plan: Plan) -> Result<(), String> {
+    let seed = plan.seed;
+    match violations(plan).first() {
+        Some(violation) => Err(format!("seed {seed} fails without the defect too: {:.600}", violation.to_string())),
+        None => Ok(()),
+    }
+}
+
+fn violations(plan: Plan) -> Vec<Violation> {
+    simulate_plan(plan, false).map_or_else(|what| vec![Violation::new("processes run", what)], |run| run.violations)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn case(promise: &'static str, of_seed: fn(u64) -> Plan) -> Case {
+        Case { defect: Defect::Bug(Bug::TwoClusters), plan: Directed { name: "test", of_seed }, promise }
+    }
+
     #[test]
-    fn a_bug_alone_makes_no_other_run_of_a_seed() {
-        let undirected: Vec<Bug> = Bug::ALL.into_iter().filter(|bug| !is_directed(*bug)).collect();
-        assert!(undirected.len() >= 12, "{undirected:?}");
+    fn another_broken_promise_proves_nothing() {
+        assert!(case("one cluster", plans::partitioned_start).prove(&Controls::default()).is_ok());
+        let error = case("durable", plans::partitioned_start).prove(&Controls::default()).unwrap_err();
+        assert!(error.contains("instead, one cluster"), "{error}");
+    }
+
+    #[test]
+    fn a_plan_that_fails_anyway_proves_nothing() {
+        let broken = |seed| Plan { bug: Some(Bug::TwoClusters), ..plans::partitioned_start(seed) };
+        let error = case("one cluster", broken).prove(&Controls::default()).unwrap_err();
+        assert!(error.contains("without the defect too"), "{error}");
     }
 }

@@ -1,7 +1,8 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
 //! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
-//! and `recovery` plays a lost quorum.
+//! `recovery` plays a lost quorum, and `directing` has what only directed plans use.
 
+mod directing;
 mod disks;
 mod elastic;
 mod faults;
@@ -28,17 +29,14 @@ use crate::client::Client;
 use crate::cluster::{self, CLIENTS};
 use crate::history::{Absence, Changes, Departure, History, Outcome, Resumed, Violation};
 use crate::observer::Observer;
-use crate::plan::{Action, Ambush, Cut, Plan, QUIET, SETTLING, Scheduled, Stop};
+use crate::plan::{Action, Ambush, Cut, Ending, Plan, Scheduled, Stop};
+use crate::situation::Situation;
 use crate::trace::Trace;
 use crate::watch::Watch;
 use crate::world::World;
 
 /// Time limit for a new cluster to serve.
 const READY_MAX: Duration = Duration::from_secs(60);
-/// Time limit for reading the event logs at the end.
-const READING_MAX: Duration = Duration::from_secs(60);
-/// Time limit for every shard to be placed as planned, after the clients have finished.
-const RESTING_MAX: Duration = Duration::from_secs(60);
 /// Time that each host runs before the next one does.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -54,6 +52,8 @@ pub struct Report {
     pub simulated: Duration,
     /// Number of injected faults by kind.
     pub faults: BTreeMap<String, u64>,
+    /// Rare situations that the run has reached.
+    pub situations: BTreeSet<Situation>,
     pub history: History,
     pub violations: Vec<Violation>,
     /// Lines of the trace, if they were kept.
@@ -89,12 +89,11 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
     history.observed.shards = plan.shards;
-    let faults = run.faults;
+    let (faults, situations) = (run.faults, run.situations.take());
     // Dropped before the world, which the destructors of its processes use.
     drop(run.sim);
     // The observations of an aborted run are checked too.
-    let is_whole = ended.is_ok() && !plan.only_begins;
-    let mut violations = if is_whole { check::all(&history) } else { check::beginning(&history) };
+    let mut violations = if run.has_event_logs { check::all(&history) } else { check::beginning(&history) };
     violations.extend(ended.err());
     violations.extend(on_disks);
     Report {
@@ -103,6 +102,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
         trace_events: trace.events(),
         simulated,
         faults,
+        situations,
         history,
         violations,
         lines: trace.take_lines(),
@@ -159,6 +159,13 @@ struct Run<'a> {
     failing: Rc<RefCell<BTreeSet<usize>>>,
     /// Nodes whose disks have flipped bits.
     rotten: Rc<RefCell<BTreeSet<usize>>>,
+    /// Hosts by the roles that stand for them in actions.
+    roles: BTreeMap<&'static str, String>,
+    /// Actions that wait for a situation.
+    awaited: Vec<(Situation, Vec<Scheduled>)>,
+    situations: Rc<RefCell<BTreeSet<Situation>>>,
+    /// True once the clients have finished, which completes the history.
+    has_event_logs: bool,
     steps: u64,
     faults: BTreeMap<String, u64>,
     observer: Observer,
@@ -214,6 +221,10 @@ impl<'a> Run<'a> {
             power_cuts: 0,
             failing: Rc::default(),
             rotten: Rc::default(),
+            roles: directing::roles((0..cluster::NODES).map(cluster::node_name)),
+            awaited: Vec::new(),
+            situations: Rc::default(),
+            has_event_logs: false,
             steps: 0,
             faults: BTreeMap::new(),
             observer: Observer::default(),
@@ -231,8 +242,9 @@ impl<'a> Run<'a> {
 
     /// Starts the clients. They work until the quiet phase after the healing is over, and then read the event logs.
     fn add_clients(&mut self, begun: Duration) {
-        let healed = (begun + self.plan.heal_at + SETTLING).as_nanos() as u64;
-        let end = healed + QUIET.as_nanos() as u64;
+        let Plan { transfer_pause, agenda_pause, ending: Ending { settling, quiet, timeout }, .. } = *self.plan;
+        let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
+        let end = healed + quiet.as_nanos() as u64;
         self.history.lock().healed = healed;
         let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
         self.history.lock().resumed = self.plan.resumed.iter().map(since_start).collect();
@@ -254,11 +266,14 @@ impl<'a> Run<'a> {
                 seams.spawner.spawn(async move { client.work_until(end).await })
             });
             let mut moving = client(count + 2);
-            let transfers = seams.spawner.spawn(async move { moving.transfer_until(end).await });
+            let transfers = transfer_pause
+                .map(|pause| seams.spawner.spawn(async move { moving.transfer_until(end, pause, timeout).await }));
             let mut scheduling = client(count + 3);
             // It stops with the faults, so that a run seldom has to wait for a timer.
-            let last = healed - SETTLING.as_nanos() as u64;
-            let agenda = seams.spawner.spawn(async move { scheduling.schedule_until(last, end).await });
+            let last = healed - settling.as_nanos() as u64;
+            let agenda = agenda_pause.map(|pause| {
+                seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
+            });
             let working: Vec<_> = working.collect();
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
@@ -267,8 +282,12 @@ impl<'a> Run<'a> {
             for worker in working {
                 worker.await?;
             }
-            history.lock().wrong_transfers = transfers.await?;
-            history.lock().agenda = agenda.await??;
+            if let Some(transfers) = transfers {
+                history.lock().wrong_transfers = transfers.await?;
+            }
+            if let Some(agenda) = agenda {
+                history.lock().agenda = agenda.await??;
+            }
             client(count + 1).read_logs().await?;
             Ok(())
         });
@@ -289,7 +308,8 @@ impl<'a> Run<'a> {
         let mut actions = plan.actions.iter().peekable();
         let heal_at = begun + self.plan.heal_at;
         let mut is_healed = false;
-        let end = heal_at + SETTLING + QUIET + READING_MAX;
+        let Ending { settling, quiet, timeout } = plan.ending;
+        let end = heal_at + settling + quiet + 2 * timeout;
         loop {
             let now = self.sim.elapsed();
             while !is_healed
@@ -305,9 +325,13 @@ impl<'a> Run<'a> {
                 self.heal()?;
             }
             if self.step()? {
-                return self.come_to_rest(RESTING_MAX);
+                self.has_event_logs = true;
+                return self.come_to_rest(2 * timeout);
             }
             self.take_ends(is_healed)?;
+            if self.may_stop_early() {
+                return Ok(());
+            }
             if now > end {
                 return Err(Violation::new("liveness", "the clients do not come to an end"));
             }
@@ -368,6 +392,7 @@ impl<'a> Run<'a> {
         self.reports = reports;
         self.check_majorities();
         self.note_departures();
+        self.note_situations();
     }
 
     /// Handles processes that have aborted, which only a disk fault or a strike justifies.

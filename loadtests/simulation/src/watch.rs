@@ -101,6 +101,11 @@ impl Watch {
         state.was_rotten || state.violation.is_some() || state.audit.has_held(shard, index)
     }
 
+    /// True if the first violation on this disk is of `promise`.
+    pub fn has_seen_broken(&self, promise: &str) -> bool {
+        self.state.lock().violation.as_ref().is_some_and(|violation| violation.promise == promise)
+    }
+
     /// Returns the faults that have struck, and the first violation.
     pub fn finish(&self) -> (Vec<String>, Option<Violation>) {
         let mut state = self.state.lock();

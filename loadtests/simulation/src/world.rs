@@ -50,6 +50,8 @@ pub struct Host {
     disk_pause_max: Mutex<Duration>,
     /// Percentage of frames from other pods that arrive twice.
     repeats_percent: AtomicU64,
+    /// Time before which its clients begin no request.
+    paused_until: Mutex<Duration>,
     /// Set when its process has ended, whose traffic the network then drops.
     is_mute: AtomicBool,
     /// Its connections, in the order of their creation.
@@ -183,6 +185,7 @@ impl Host {
             newest_nanos: AtomicU64::new(0),
             disk_pause_max: Mutex::default(),
             repeats_percent: AtomicU64::new(0),
+            paused_until: Mutex::default(),
             is_mute: AtomicBool::new(false),
             sockets: Mutex::default(),
             killed: Notify::new(),
@@ -252,6 +255,16 @@ impl Host {
     pub fn repeats_frame(&self) -> bool {
         let percent = self.repeats_percent.load(Ordering::Relaxed);
         percent > 0 && self.random.next_u64() % 100 < percent
+    }
+
+    /// Keeps the clients on this host from beginning requests until the run is this old.
+    pub fn pause_until(&self, until: Duration) {
+        *self.paused_until.lock() = until;
+    }
+
+    /// The rest of the clients' pause, if they have one.
+    pub fn pause_left(&self) -> Option<Duration> {
+        self.paused_until.lock().checked_sub(self.elapsed())
     }
 
     /// Bounds the pause before blocking work, such as fsync, and the one after it.

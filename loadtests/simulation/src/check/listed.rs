@@ -1,27 +1,33 @@
 //! A listing is sorted and free of duplicates. It contains every entity that exists during all of it, and none that exists at no
 //! time during it, however many pages it takes.
 
+use std::collections::BTreeMap;
+
 use crate::history::{Call, Entity, History, Listing, Operation, Outcome, Violation, Write};
 
 const PROMISE: &str = "listed";
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
-    history.listings.iter().flat_map(|listing| check_one(history, listing)).collect()
+    let mut by_entity: BTreeMap<&Entity, Vec<&Operation>> = BTreeMap::new();
+    for operation in &history.operations {
+        by_entity.entry(&operation.entity).or_default().push(operation);
+    }
+    history.listings.iter().flat_map(|listing| check_one(&by_entity, listing)).collect()
 }
 
-fn check_one(history: &History, listing: &Listing) -> Vec<Violation> {
+fn check_one(by_entity: &BTreeMap<&Entity, Vec<&Operation>>, listing: &Listing) -> Vec<Violation> {
     let mut wrong = Vec::new();
     if !listing.ids.is_sorted_by(|one, next| one < next) {
         wrong.push("ids do not ascend".to_owned());
     }
-    let of_kind = history.entities().into_iter().filter(|entity| entity.kind == listing.kind);
+    let of_kind = by_entity.iter().filter(|(entity, _)| entity.kind == listing.kind);
     let (mut known, mut missing) = (Vec::new(), Vec::new());
-    for entity in of_kind {
+    for (entity, operations) in of_kind {
         let is_listed = listing.ids.contains(&entity.id);
-        if !is_listed && is_there_throughout(history, entity, listing) {
+        if !is_listed && is_there_throughout(operations, listing) {
             missing.push(&entity.id);
         }
-        if is_there_sometimes(history, entity, listing) {
+        if is_there_sometimes(operations, listing) {
             known.push(&entity.id);
         }
     }
@@ -36,9 +42,9 @@ fn check_one(history: &History, listing: &Listing) -> Vec<Violation> {
 }
 
 /// True if the entity was known to exist before the listing began, and no deletion was requested until the listing ended.
-fn is_there_throughout(history: &History, entity: &Entity, listing: &Listing) -> bool {
+fn is_there_throughout(operations: &[&Operation], listing: &Listing) -> bool {
     let mut is_known = false;
-    for operation in history.of(entity) {
+    for operation in operations {
         if operation.write() == Some(Write::Delete) && operation.invoked <= listing.completed {
             return false;
         }
@@ -54,14 +60,14 @@ fn is_there_throughout(history: &History, entity: &Entity, listing: &Listing) ->
 
 /// True if the entity may have existed at some time during the listing: a write had begun before the listing ended, and may have
 /// taken effect after the last deletion that was acknowledged before the listing began.
-fn is_there_sometimes(history: &History, entity: &Entity, listing: &Listing) -> bool {
+fn is_there_sometimes(operations: &[&Operation], listing: &Listing) -> bool {
     let is_end = |operation: &&Operation| {
         operation.write() == Some(Write::Delete)
             && matches!(operation.outcome, Outcome::Applied { replayed: false, .. })
     };
-    let ends = history.of(entity).filter(is_end).filter(|end| end.completed < listing.invoked);
+    let ends = operations.iter().copied().filter(is_end).filter(|end| end.completed < listing.invoked);
     let ended = ends.map(|end| end.invoked).max();
-    history.of(entity).any(|operation| {
+    operations.iter().any(|operation| {
         let makes = matches!(operation.call, Call::Write(write) if write != Write::Delete);
         // A write may take effect after the deletion if it ended later, or if its outcome is unknown.
         let lasts = |until| operation.completed > until || matches!(operation.outcome, Outcome::Unknown { .. });

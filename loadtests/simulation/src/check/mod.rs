@@ -56,5 +56,8 @@ pub fn all(history: &History) -> Vec<Violation> {
 
 /// Runs the checks that also hold for a run that has not come to its end.
 pub fn beginning(history: &History) -> Vec<Violation> {
-    [single_writer::check, agreement::check].iter().flat_map(|check| check(history)).collect()
+    [single_writer::check, agreement::check, prepared::check, departed::check]
+        .iter()
+        .flat_map(|check| check(history))
+        .collect()
 }

@@ -7,22 +7,26 @@ use berth_node::entity::Timestamp;
 use serde_json::json;
 
 use super::Client;
-use super::transfers::ENDING_MAX;
 use crate::history::Agenda;
 use crate::relay::{self, Note};
 
 pub(super) const RELAYS: u64 = 3;
 /// Notes per command.
 const NOTES_MAX: u64 = 3;
-/// Mean pause between two commands.
-const PAUSE: Duration = Duration::from_millis(350);
 /// How far ahead something is due: far enough that the owner may change meanwhile.
 const AHEAD_MICROS_MAX: u64 = 2_500_000;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Sends commands until the run is `last` nanoseconds old, and reads their effects from `end` on.
-    pub async fn schedule_until(&mut self, last: u64, end: u64) -> Result<Agenda, String> {
+    /// Sends commands until the run is `last` nanoseconds old, with a mean `pause` between them. Reads their effects from `end`
+    /// on, and waits up to `timeout` for the missing ones.
+    pub async fn schedule_until(
+        &mut self,
+        last: u64,
+        end: u64,
+        pause: Duration,
+        timeout: Duration,
+    ) -> Result<Agenda, String> {
         let (mut agenda, mut reminders) = (Agenda::default(), 0);
         while self.host.elapsed_nanos() < last {
             if self.is_drawn(65) {
@@ -31,11 +35,11 @@ impl Client {
                 self.set_reminder(reminders).await;
                 reminders += 1;
             }
-            let pause = self.draw(2 * PAUSE.as_nanos() as u64 + 1);
+            let pause = self.draw(2 * pause.as_nanos() as u64 + 1);
             self.seams.spawner.sleep(Duration::from_nanos(pause)).await;
         }
         self.seams.spawner.sleep(Duration::from_nanos(end.saturating_sub(self.host.elapsed_nanos()))).await;
-        let deadline = end + ENDING_MAX.as_nanos() as u64;
+        let deadline = end + timeout.as_nanos() as u64;
         for number in 0..reminders {
             let reminder = format!("reminder/{number}");
             while !self.state(&reminder).await["dueAt"].is_null() && self.host.elapsed_nanos() < deadline {

@@ -91,6 +91,9 @@ impl Client {
     /// Sends requests until the run is `end` nanoseconds old.
     pub async fn work_until(&mut self, end: u64) {
         while self.host.elapsed_nanos() < end {
+            if let Some(left) = self.host.pause_left() {
+                self.seams.spawner.sleep(left).await;
+            }
             self.work_once().await;
             let pause = self.seams.random.next_u64() % (2 * self.style.pause.as_nanos() as u64 + 1);
             self.seams.spawner.sleep(Duration::from_nanos(pause)).await;

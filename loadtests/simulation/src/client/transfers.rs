@@ -10,10 +10,6 @@ use super::Client;
 
 pub(super) const ACCOUNTS: u64 = 4;
 const PAID_IN_CENTS: i64 = 10_000;
-/// Mean pause between two transfers.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Simulated time for everything that was sent to arrive, once nothing fails any more.
-pub(super) const ENDING_MAX: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Opens the accounts and pays money in. A repetition has no effect.
@@ -25,8 +21,9 @@ impl Client {
         }
     }
 
-    /// Starts transfers until the run is `end` nanoseconds old, and returns what is wrong afterwards.
-    pub async fn transfer_until(&mut self, end: u64) -> Vec<String> {
+    /// Starts transfers until the run is `end` nanoseconds old, with a mean `pause` between them. Gives them `timeout` to end,
+    /// and returns what is wrong then.
+    pub async fn transfer_until(&mut self, end: u64, pause: Duration, timeout: Duration) -> Vec<String> {
         self.open_transfer_accounts().await;
         let mut started = 0;
         while self.host.elapsed_nanos() < end {
@@ -38,10 +35,10 @@ impl Client {
                 self.tell(&format!("transfer/{started}/start"), "start", &body).await;
                 started += 1;
             }
-            let pause = self.draw(2 * PAUSE.as_nanos() as u64 + 1);
+            let pause = self.draw(2 * pause.as_nanos() as u64 + 1);
             self.seams.spawner.sleep(Duration::from_nanos(pause)).await;
         }
-        self.check(started).await
+        self.check(started, timeout).await
     }
 
     /// Repeats a command until it is answered.
@@ -65,8 +62,8 @@ impl Client {
         }
     }
 
-    async fn check(&mut self, started: u64) -> Vec<String> {
-        let deadline = self.host.elapsed_nanos() + ENDING_MAX.as_nanos() as u64;
+    async fn check(&mut self, started: u64, timeout: Duration) -> Vec<String> {
+        let deadline = self.host.elapsed_nanos() + timeout.as_nanos() as u64;
         let mut expected: BTreeMap<String, i64> = (0..ACCOUNTS).map(|m| (format!("m{m}"), PAID_IN_CENTS)).collect();
         for number in 0..started {
             let state = loop {

@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use super::Strike;
+use crate::situation::Situation;
+
+/// Stands in actions for the node that owned the first shard at the last [`Action::AssignRoles`].
+pub const OWNER: &str = "owner";
+/// Stand for its other voters.
+pub const FOLLOWERS: [&str; 2] = ["follower-1", "follower-2"];
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scheduled {
@@ -89,6 +95,17 @@ pub enum Action {
         host: String,
         room_bytes: u64,
     },
+    /// Determines the nodes that [`OWNER`] and [`FOLLOWERS`] stand for. They stay the same if the shard has no owner.
+    AssignRoles,
+    /// The clients of the shared entities begin no request for this long.
+    PauseClients {
+        lasts: Duration,
+    },
+    /// Schedules actions, with times since the moment at which the situation is next seen.
+    When {
+        situation: Situation,
+        then: Vec<Scheduled>,
+    },
 }
 
 /// As soon as a shard is at this step of a move, the process of one that takes part ends a moment later, and comes back. Where it
@@ -158,6 +175,31 @@ pub enum How {
 }
 
 impl Action {
+    /// The hosts or roles that the action names.
+    pub fn hosts_mut(&mut self) -> Vec<&mut String> {
+        match self {
+            Self::Stop { host, .. }
+            | Self::PowerGoesAfter { host, .. }
+            | Self::Start { host }
+            | Self::SlowDisk { host, .. }
+            | Self::DiskFails { host, .. }
+            | Self::Join { host }
+            | Self::Leave { host }
+            | Self::Return { host, .. }
+            | Self::Replace { host, .. }
+            | Self::CutGossip { host }
+            | Self::MendGossip { host }
+            | Self::Repeat { host, .. }
+            | Self::SetWallClock { host, .. }
+            | Self::Strike { host, .. }
+            | Self::LimitDisk { host, .. } => vec![host],
+            Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) => vec![from, to],
+            Self::Lose { .. } | Self::Ambush(_) | Self::AssignRoles | Self::PauseClients { .. } | Self::When { .. } => {
+                Vec::new()
+            }
+        }
+    }
+
     /// As reports call what breaks or changes; nothing where something is mended, and where nothing may come of it.
     pub fn fault(&self) -> Option<&'static str> {
         Some(match self {
@@ -187,6 +229,9 @@ impl Action {
             | Self::Lose { .. }
             | Self::Repeat { .. }
             | Self::Replace { .. }
+            | Self::AssignRoles
+            | Self::PauseClients { .. }
+            | Self::When { .. }
             | Self::Ambush(_) => return None,
         })
     }

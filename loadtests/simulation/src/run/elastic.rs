@@ -82,6 +82,7 @@ impl Run<'_> {
     /// Reacts to the latest reports: triggers ambushes, lets nodes return or lose their disk, and performs actions that are due.
     pub(super) fn follow_up(&mut self) -> Result<(), Violation> {
         let now = self.sim.elapsed();
+        self.react_to_situations();
         let ambushes = std::mem::take(&mut self.ambushes);
         for ambush in ambushes {
             let victims = self.victims(&ambush);
@@ -181,7 +182,7 @@ impl Run<'_> {
         self.reports.iter().find(is_replaying).map(|report| report.node)
     }
 
-    fn host_of(&self, node: NodeId) -> Option<String> {
+    pub(super) fn host_of(&self, node: NodeId) -> Option<String> {
         let report = self.reports.iter().find(|report| report.node == node)?;
         report.address.split_once(':').map(|(host, _)| host.to_owned())
     }

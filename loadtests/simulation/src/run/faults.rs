@@ -14,6 +14,7 @@ const STEP_MICROS_MIN: u64 = 3_000_000_000;
 
 impl Run<'_> {
     pub(super) fn act(&mut self, action: &Action) -> Result<(), Violation> {
+        let action = &self.with_hosts(action);
         self.note(&format!("{action:?}"));
         if let Some(fault) = action.fault() {
             self.count(fault);
@@ -51,6 +52,11 @@ impl Run<'_> {
                 }
             }
             Action::LimitDisk { host, room_bytes } => self.limit_disk(host, *room_bytes),
+            Action::AssignRoles => self.assign_roles(),
+            Action::PauseClients { lasts } => {
+                self.world.host(cluster::CLIENTS).pause_until(self.sim.elapsed() + *lasts);
+            }
+            Action::When { situation, then } => self.awaited.push((*situation, then.clone())),
         }
         Ok(())
     }
@@ -64,6 +70,7 @@ impl Run<'_> {
         self.world.hosts().iter().for_each(|host| host.set_repeats_percent(0));
         (self.ambushes, self.replacing, self.soon) = (Vec::new(), Vec::new(), Vec::new());
         self.returning.clear();
+        self.awaited.clear();
         self.watches.iter().for_each(|watch| watch.disarm());
         self.enlarge_disks()?;
         for number in 0..self.plan.machines.len() {

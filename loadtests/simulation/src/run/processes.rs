@@ -9,7 +9,8 @@ use berth_shared::report::NodeReport;
 use super::Run;
 use crate::cluster::{self, CLIENTS, Settings};
 use crate::history::{Departure, Violation};
-use crate::plan::{Cut, Flaw, Plan, Stop};
+use crate::plan::{Cut, Flaw, OWNER, Plan, Stop};
+use crate::situation::Situation;
 
 /// Most bits that flip on a rotting disk.
 const ROTTEN_BITS_MAX: u64 = 64;
@@ -20,32 +21,33 @@ impl Run<'_> {
         let name = cluster::node_name(number);
         let machine = self.plan.machines[number];
         let host = self.world.host(&name).clone();
-        let crawls = self.plan.flaw == Some(Flaw::ClockCrawls) && number == 0;
-        let now = self.now();
-        host.set_clock_rate(now, if crawls { 333_333 } else { machine.clock_per_million });
+        self.set_clock_rate(number);
         host.set_wall_offset(machine.wall_offset_micros);
         host.set_disk_pause_max(machine.disk_pause_max);
         let (world, disks, nodes) = (self.world.clone(), self.disks.clone(), self.nodes.clone());
         let (failing, rotten) = (self.failing.clone(), self.rotten.clone());
         let (leaving, departures) = (self.leaving.clone(), self.departures.clone());
-        let (gossip, settings) = (self.gossip.clone(), self.settings());
+        let (gossip, settings, situations) = (self.gossip.clone(), self.settings(), self.situations.clone());
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
             let (world, name, host, gossip) = (world.clone(), name.clone(), host.clone(), gossip.clone());
             let (disk, nodes) = (disks.borrow()[number].clone(), nodes.clone());
             let (failing, rotten) = (failing.clone(), rotten.clone());
-            let (leaving, departures) = (leaving.clone(), departures.clone());
+            let (leaving, departures, situations) = (leaving.clone(), departures.clone(), situations.clone());
             async move {
                 world.run_here(&name);
                 let process = async {
                     host.seams().spawner.sleep(machine.starts_at.saturating_sub(host.elapsed())).await;
-                    let seams = host.seams();
+                    let (seams, has_data) = (host.seams(), disk.used_bytes() > 0);
                     let started = cluster::start_node(number, settings, disk.clone(), gossip.clone(), seams).await;
                     let error = match started {
                         Ok(node) => {
                             let node = Rc::new(node);
                             nodes.borrow_mut()[number] = Some(node.clone());
                             if leaving.borrow().contains(&number) {
+                                if has_data && node.report().is_none_or(|report| report.replicas.is_empty()) {
+                                    situations.borrow_mut().insert(Situation::DrainBeforeReplicasOpen);
+                                }
                                 node.drain();
                             }
                             let has_left = tokio::select! {
@@ -75,6 +77,14 @@ impl Run<'_> {
                 host.run_until_killed(process).await
             }
         });
+    }
+
+    /// Gives a node's clock the speed of its machine, unless a flaw slows it down.
+    pub(super) fn set_clock_rate(&self, number: usize) {
+        let name = cluster::node_name(number);
+        let crawls = self.plan.flaw == Some(Flaw::ClockCrawls) && self.roles[OWNER] == name;
+        let per_million = if crawls { 333_333 } else { self.plan.machines[number].clock_per_million };
+        self.world.host(&name).set_clock_rate(self.now(), per_million);
     }
 
     fn settings(&self) -> Settings {

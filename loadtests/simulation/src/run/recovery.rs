@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_node::shard::state::incarnation::{first_term_after, is_of_earlier_incarnation};
 use berth_shared::report::{NodeReport, NodeState, ReplicaReport};
 
-use super::{RESTING_MAX, Run};
+use super::Run;
 use crate::check;
 use crate::client::Client;
 use crate::cluster::{self, NODES, node_name};
@@ -17,6 +17,8 @@ use crate::plan::{Action, Loss};
 pub(super) const HOSTS: [&str; 3] = ["opener", "sender", "operator"];
 /// Time limit for each of these clients.
 const CLIENT_MAX: Duration = Duration::from_secs(60);
+/// Time limit for the new cluster to come to rest, and then for its nodes to get ready.
+const RESTING_MAX: Duration = Duration::from_secs(60);
 /// Time for all nodes to sync what a majority has acknowledged.
 const SYNCING: Duration = Duration::from_millis(200);
 

@@ -2,8 +2,7 @@
 
 mod clocks;
 mod entities;
-mod flaws;
 mod killing;
-mod planted;
+mod regressions;
 mod retries;
 mod seeds;

@@ -20,22 +20,13 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     assert_eq!(first.trace_hash, second.trace_hash, "two runs differ\n{}", command(1));
     assert_eq!(first.history.operations, second.history.operations);
     assert!(first.trace_events > 5000, "a trace of {} events says little", first.trace_events);
-    assert_ne!(first.trace_hash, run(105).trace_hash);
+    let start = |seed| simulate_plan(Plan { only_begins: true, ..Plan::calm(seed, 0) }, false).unwrap().trace_hash;
+    assert_ne!(start(1), start(2), "the seed alone changes a run");
 }
 
 #[test]
 fn a_few_seeds_keep_all_promises() {
     (5..7).for_each(|seed| drop(run(seed)));
-}
-
-/// Each revealed a bug. In the first a starting node was drained, and ended before it had opened its replicas. In the second a
-/// leaving node led a group during a membership change, which was never finished. In the third a node became a voter while
-/// it deleted its replica.
-const SHOWED_SOMETHING: [u64; 3] = [22, 1180, 3_200_916];
-
-#[test]
-fn seeds_that_showed_something_keep_all_promises() {
-    SHOWED_SOMETHING.into_iter().for_each(|seed| drop(run(seed)));
 }
 
 /// The stores are due for a vacuum while the disks are down to their reserve.

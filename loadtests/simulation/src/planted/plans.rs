@@ -1,0 +1,212 @@
+//! The directed plans that expose planted defects. Each has only the faults and the workload that its defects need, and must be
+//! clean without them. Times are in milliseconds since the clients began. Pure.
+
+use berth_shared::seam::simulation::Phase;
+
+use crate::client::Style;
+use crate::plan::directed::{MACHINE, cuts, millis};
+use crate::plan::{Action, Ambush, FOLLOWERS, How, Loss, OWNER, Part, Plan, Scheduled, Stop, Strike};
+
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+const GATEWAY: &str = "gateway-1";
+
+/// All nodes lose power at once.
+pub(super) fn power_cut(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 1500);
+    NODES.iter().for_each(|node| plan.stop(600..700, node, Stop::PowerCut));
+    plan
+}
+
+/// Many clients write, delete, list and read in sessions, while the followers lag behind on slow disks.
+pub(super) fn contention(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 1500);
+    (plan.clients, plan.ending.settling) = (8, millis(200));
+    plan.style = Style { pause: millis(5), sessions_percent: 100, lives_percent: 5, listings_percent: 3, ..plan.style };
+    plan.at(0, Action::AssignRoles);
+    plan.at(0, Action::SlowDisk { host: FOLLOWERS[0].to_owned(), pause_max: millis(100) });
+    plan
+}
+
+/// The owner decides conditional writes that are never committed, because it is cut off together with the gateway. Their
+/// deadlines pass, nothing is written at the next owner, and the clients resume when the first one has the shard back.
+pub(super) fn uncommitted_decisions(seed: u64) -> Plan {
+    const TURN: u64 = 3000;
+    let mut plan = Plan::calm(seed, 3 * TURN);
+    (plan.clients, plan.ending.settling) = (8, millis(500));
+    plan.style = Style { pause: millis(15), reads_percent: 75, conditions_percent: 100, ..plan.style };
+    for at in (0..3).map(|turn| 500 + turn * TURN) {
+        plan.at(at, Action::AssignRoles);
+        plan.cut(at..at + 1500, &[OWNER, GATEWAY], &FOLLOWERS, How::Held);
+        plan.pause_clients(at + 300..at + 2500);
+    }
+    plan
+}
+
+/// The owner is cut off together with one of two gateways, whose clients go on reading there while the others write at the next
+/// owner.
+pub(super) fn deposed_owner(seed: u64) -> Plan {
+    const TURN: u64 = 3000;
+    let mut plan = Plan::calm(seed, 2 * TURN);
+    (plan.gateways, plan.clients) = (2, 12);
+    plan.style = Style { pause: millis(40), reads_percent: 85, ..plan.style };
+    for at in (0..2).map(|turn| 500 + turn * TURN) {
+        plan.at(at, Action::AssignRoles);
+        plan.cut(at..at + 2000, &[OWNER, GATEWAY], &FOLLOWERS, How::Held);
+    }
+    plan
+}
+
+/// One follower is cut off from the owner and asks for votes. The other one, on which the owner's lease rests, restarts and then
+/// hears only the candidate. Nothing is written meanwhile, so that the candidate's log is long enough.
+pub(super) fn restarted_voter(seed: u64) -> Plan {
+    const TURN: u64 = 4000;
+    let mut plan = Plan::calm(seed, 2 * TURN);
+    let [candidate, voter] = FOLLOWERS;
+    for at in (0..2).map(|turn| 500 + turn * TURN) {
+        plan.pause_clients(at - 200..at + 3000);
+        plan.at(at, Action::AssignRoles);
+        plan.cut(at..at + 2200, &[OWNER], &[candidate], How::Held);
+        plan.cut(at + 1400..at + 2200, &[OWNER], &[voter], How::Held);
+        plan.stop(at + 1400..at + 1405, voter, Stop::Kill);
+    }
+    plan
+}
+
+/// The owner is away until the others have purged what it lacks. It installs a snapshot and gets the shard back, while messages
+/// flow and clients repeat requests from before the snapshot.
+pub(super) fn snapshot(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 5000);
+    plan.agenda_pause = Some(millis(200));
+    plan.style = Style { keys_percent: 15, repeats_percent: 15, ..documents(plan.style) };
+    plan.at(300, Action::AssignRoles);
+    plan.stop(300..3500, OWNER, Stop::Kill);
+    plan.pause_clients(3400..5000);
+    plan
+}
+
+/// Journals fill up between checkpoints. All nodes are killed as they begin to compact, so that they compact again right after
+/// their start, before anything new is applied.
+pub(super) fn interrupted_compactions(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 4000);
+    (plan.style, plan.checkpoint_interval) = (documents(plan.style), millis(60_000));
+    plan.machines.iter_mut().for_each(|machine| machine.disk_pause_max = millis(10));
+    let strike =
+        Strike { phase: Phase::Compaction, spared: 0, counts_barriers_only: false, how: Stop::Kill, down: millis(200) };
+    for at in [0, 2200] {
+        NODES.iter().for_each(|node| plan.at(at, Action::Strike { host: (*node).to_owned(), strikes: vec![strike] }));
+    }
+    plan
+}
+
+/// Fresh nodes cannot reach each other at first.
+pub(super) fn partitioned_start(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 0);
+    let links = [cuts(&NODES[..1], &NODES[1..], How::Held), cuts(&NODES[1..2], &NODES[2..], How::Held)].concat();
+    let cut = links.iter().map(|cut| Scheduled { at: millis(0), action: Action::Cut(cut.clone()) });
+    let mend = links.iter().map(|cut| Scheduled { at: millis(2500), action: Action::Mend(cut.clone()) });
+    (plan.beginnings, plan.only_begins) = (cut.chain(mend).collect(), true);
+    plan
+}
+
+/// A follower loses its disk, and an empty node starts at its address.
+pub(super) fn lost_disk(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 1000);
+    plan.replace_after = millis(3000);
+    plan.at(500, Action::AssignRoles);
+    plan.stop(500..700, FOLLOWERS[0], Stop::Wipe);
+    plan
+}
+
+/// One node writes a long log before two others join. It then leaves and returns with its disk. All nodes are killed while it
+/// replays the part of the log in which it was the only voter, and it starts first.
+pub(super) fn returning_founder(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 18_000);
+    // No log is purged, so that every new replica replays all of it.
+    (plan.founders, plan.journal_bytes) = (1, 256 << 20);
+    plan.style = Style { pause: millis(2), reads_percent: 0, ..plan.style };
+    plan.pause_clients(2500..18_000);
+    NODES[1..].iter().for_each(|node| plan.at(2500, Action::Join { host: (*node).to_owned() }));
+    let host = || NODES[0].to_owned();
+    plan.at(7000, Action::Leave { host: host() });
+    plan.at(7000, Action::SlowDisk { host: host(), pause_max: millis(100) });
+    let ambush =
+        Ambush { step: Ambush::REPLAY, part: Part::Everybody, how: Stop::Kill, after: millis(10), down: millis(1000) };
+    plan.at(7000, Action::Return { host: host(), ambush });
+    plan.latency_max = millis(4);
+    plan.ending.settling = millis(3000);
+    plan
+}
+
+/// The owner commits commands whose responses do not reach the gateway, and is killed. The gateway retries at the next owner.
+pub(super) fn failover_before_response(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 1500);
+    plan.style = Style { deadline: millis(3000), reads_percent: 0, ..plan.style };
+    plan.at(500, Action::AssignRoles);
+    plan.cut(500..700, &[OWNER], &[GATEWAY], How::OneWay);
+    plan.stop(700..1500, OWNER, Stop::Kill);
+    plan
+}
+
+/// The owner commits commands whose responses are lost, and no retry gets through before the deadline.
+pub(super) fn late_responses(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 2000);
+    plan.style.reads_percent = 0;
+    plan.at(500, Action::AssignRoles);
+    plan.cut(500..1900, &[OWNER], &[GATEWAY], How::OneWay);
+    // Ends the connection with the lost responses, which would otherwise have to time out.
+    plan.stop(1900..1950, GATEWAY, Stop::Kill);
+    plan
+}
+
+/// Many notes and reminders on three shards, while every frame between the nodes arrives twice.
+pub(super) fn duplicated_deliveries(seed: u64) -> Plan {
+    let mut plan = messages(seed, 1500);
+    NODES.iter().for_each(|node| plan.at(0, Action::Repeat { host: (*node).to_owned(), percent: 100 }));
+    plan
+}
+
+/// Deliveries to a node are lost, and it is killed while their senders wait for its response. The senders keep their shards.
+pub(super) fn lost_deliveries(seed: u64) -> Plan {
+    let mut plan = messages(seed, 4000);
+    let [receiver, other] = FOLLOWERS;
+    plan.at(400, Action::AssignRoles);
+    for (at, sender) in [(400, OWNER), (3000, other)] {
+        plan.cut(at..at + 500, &[sender], &[receiver], How::OneWay);
+        plan.stop(at + 500..at + 600, receiver, Stop::Kill);
+    }
+    plan
+}
+
+/// All shards are recovered on one node. The former members return with messages of the lost history, and elect each other,
+/// because no gossip tells them of the recovery.
+pub(super) fn outlived_members(seed: u64) -> Plan {
+    let mut plan = messages(seed, 3000);
+    (plan.agenda_pause, plan.ending.settling) = (Some(millis(100)), millis(3000));
+    plan.loss = Some(Loss { survivor: 0, how: Stop::Kill, transfers: 4, strikes: Vec::new() });
+    plan.at(0, Action::CutGossip { host: NODES[0].to_owned() });
+    NODES[1..].iter().for_each(|node| plan.at(0, Action::Start { host: (*node).to_owned() }));
+    plan
+}
+
+/// Two nodes join, and then both followers leave.
+pub(super) fn followers_leave(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 2500);
+    plan.machines.extend([MACHINE; 2]);
+    plan.style.pause = millis(60);
+    ["node-4", "node-5"].iter().for_each(|node| plan.at(0, Action::Join { host: (*node).to_owned() }));
+    plan.at(2000, Action::AssignRoles);
+    FOLLOWERS.iter().for_each(|node| plan.at(2000, Action::Leave { host: (*node).to_owned() }));
+    // This client repeats its command until it is answered.
+    plan.transfer_pause = Some(millis(300));
+    plan
+}
+
+/// A shard per node, and mostly notes and reminders.
+fn messages(seed: u64, heal_at: u64) -> Plan {
+    Plan { shards: 3, clients: 2, agenda_pause: Some(millis(10)), ..Plan::calm(seed, heal_at) }
+}
+
+/// Clients that fill a journal in about a second.
+fn documents(style: Style) -> Style {
+    Style { pause: millis(10), reads_percent: 0, writes_documents: true, prefers_documents: true, ..style }
+}

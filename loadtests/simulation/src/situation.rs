@@ -1,0 +1,53 @@
+//! Rare situations of a cluster. A directed plan can wait for one, and a test can assert that its run has reached one. Pure.
+
+use berth_shared::ids::NodeId;
+use berth_shared::report::{NodeReport, NodeState, ReplicaReport};
+
+/// The steps with which an owner ends a change of voters that it has not begun.
+const ENDING_STEPS: [&str; 2] = ["finish-change", "hand-off"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Situation {
+    /// A node with data is drained during its start, before it has opened its replicas.
+    DrainBeforeReplicasOpen,
+    /// A leaving node follows in a group that is between two sets of voters.
+    LeavingFollowerInJointChange,
+    /// A leaving node has been elected in such a group, and has to end the change.
+    LeavingLeaderInJointChange,
+    /// A node hosts a replica, and knows a plan that places it elsewhere.
+    UnplannedReplica,
+    /// An owner has added a learner whose node has meanwhile deleted the replica.
+    LearnerWithoutReplica,
+}
+
+impl Situation {
+    /// The situations that the reports of all running nodes show. Reports cannot show [`Self::DrainBeforeReplicasOpen`].
+    pub fn in_reports(reports: &[NodeReport]) -> Vec<Self> {
+        let mut seen = Vec::new();
+        for report in reports {
+            for replica in &report.replicas {
+                if report.state == NodeState::Leaving && replica.is_joint {
+                    if replica.leader != Some(report.node) {
+                        seen.push(Self::LeavingFollowerInJointChange);
+                    } else if replica.movement.as_ref().is_some_and(|movement| ENDING_STEPS.contains(&&*movement.step))
+                    {
+                        seen.push(Self::LeavingLeaderInJointChange);
+                    }
+                }
+                if replica.planned.as_ref().is_some_and(|planned| !planned.replicas.contains(&report.node)) {
+                    seen.push(Self::UnplannedReplica);
+                }
+                if replica.owns && replica.learners.iter().any(|learner| lacks(reports, *learner, replica)) {
+                    seen.push(Self::LearnerWithoutReplica);
+                }
+            }
+        }
+        seen
+    }
+}
+
+/// True if `node` runs without a replica of the same shard.
+fn lacks(reports: &[NodeReport], node: NodeId, replica: &ReplicaReport) -> bool {
+    let report = reports.iter().find(|report| report.node == node);
+    report.is_some_and(|report| report.replicas.iter().all(|other| other.shard != replica.shard))
+}
