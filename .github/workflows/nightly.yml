@@ -47,6 +47,20 @@ jobs:
             simulation.log
             summary.json
 
+  power-cuts:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+      - name: Cut the power of a replica with new seeds
+        run: |
+          seeds="$((GITHUB_RUN_NUMBER * 5000))..$((GITHUB_RUN_NUMBER * 5000 + 5000))"
+          BERTH_CRASH_SEED=$seeds BERTH_DELETION_SEED=$seeds BERTH_INSTALL_SEED=$seeds cargo test --locked -p berth-node-shard --test replica
+
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 300

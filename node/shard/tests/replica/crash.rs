@@ -5,7 +5,8 @@
 //! After every power cut both files open, and for every shard: the journal continues where the store ends, without a gap; every
 //! acknowledged batch is there; nothing is there that was never appended; and the store holds exactly the applied batches.
 //!
-//! `BERTH_CRASH_SEED=7 cargo test --workspace --test replica crash` replays one seed.
+//! `BERTH_CRASH_SEED=7 cargo test --workspace --test replica crash` replays one seed, and `0..5000` runs
+//! more.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -31,6 +32,8 @@ use berth_shared::ids::{LogId, ShardId, Term, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::seam::random::SeededRandom;
 use berth_shared::seam::{Random, Seams};
+
+use crate::seeds::{is_frequent, seeds};
 
 const SHARDS: u16 = 3;
 const IDS: [&str; 4] = ["a", "b", "c", "hot"];
@@ -468,29 +471,26 @@ async fn crash(seed: u64, bug: Bug, tally: &mut Tally) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn whatever_was_acknowledged_survives_power_cuts_and_nothing_else_appears() {
-    let replay = std::env::var("BERTH_CRASH_SEED").ok();
-    let seeds = match replay.map(|seed| seed.parse::<u64>().expect("BERTH_CRASH_SEED is a number")) {
-        Some(seed) => seed..seed + 1,
-        None => 0..1_000,
-    };
-    let (mut tally, is_replay) = (Tally::default(), seeds.end - seeds.start == 1);
-    for seed in seeds {
+    let (seeds, mut tally) = (seeds("BERTH_CRASH_SEED", 300), Tally::default());
+    for seed in seeds.clone() {
         if let Err(wrong) = crash(seed, Bug::None, &mut tally).await {
             panic!("BERTH_CRASH_SEED={seed} replays this: {wrong}");
         }
     }
     println!("{tally:?}");
-    assert!(is_replay || (tally.acknowledged > 60_000 && tally.purged > 1_500), "the cuts came at telling moments");
+    assert!(
+        is_frequent(tally.acknowledged, 6_000, &seeds) && is_frequent(tally.purged, 150, &seeds),
+        "the cuts came at telling moments"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn planted_bugs_are_noticed() {
     for bug in [Bug::NoBarrier, Bug::EagerPurge, Bug::LyingDisk] {
-        let mut noticed = 0;
+        let mut is_noticed = false;
         for seed in 0..60 {
-            noticed += usize::from(crash(seed, bug, &mut Tally::default()).await.is_err());
+            is_noticed = is_noticed || crash(seed, bug, &mut Tally::default()).await.is_err();
         }
-        println!("{bug:?} was noticed by {noticed} of 60 seeds");
-        assert!(noticed > 0, "{bug:?} was not noticed");
+        assert!(is_noticed, "{bug:?} was not noticed");
     }
 }

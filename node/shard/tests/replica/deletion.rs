@@ -2,7 +2,8 @@
 //! there as a whole or not at all: never in a state that a start refuses, and never as a mixture of two. The promises of
 //! deleted replicas are still known, and the replica beside them is unchanged.
 //!
-//! `BERTH_DELETION_SEED=7 cargo test --workspace --test replica deletion` replays one seed.
+//! `BERTH_DELETION_SEED=7 cargo test --workspace --test replica deletion` replays one seed, and `0..5000` runs
+//! more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::random::SeededRandom;
 use berth_shared::seam::{Random, Seams};
 use bytes::Bytes;
+
+use crate::seeds::{is_frequent, seeds};
 
 const MOVING: ShardId = ShardId(2);
 const STAYING: ShardId = ShardId(5);
@@ -444,30 +447,27 @@ async fn crash(seed: u64, bug: Bug, tally: &mut Tally) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_power_cut_leaves_all_of_a_replica_or_nothing() {
-    let replay = std::env::var("BERTH_DELETION_SEED").ok();
-    let seeds = match replay.map(|seed| seed.parse::<u64>().expect("BERTH_DELETION_SEED is a number")) {
-        Some(seed) => seed..seed + 1,
-        None => 0..200,
-    };
-    let (mut tally, is_replay) = (Tally::default(), seeds.end - seeds.start == 1);
-    for seed in seeds {
+    let (seeds, mut tally) = (seeds("BERTH_DELETION_SEED", 80), Tally::default());
+    for seed in seeds.clone() {
         if let Err(wrong) = crash(seed, Bug::None, &mut tally).await {
             panic!("BERTH_DELETION_SEED={seed} replays this: {wrong}");
         }
     }
     println!("{tally:?}");
-    let telling = tally.deleted > 500 && tally.whole > 2 && tally.gone > 40 && tally.unfinished > 40;
-    assert!(is_replay || telling, "the cuts came at telling moments: {tally:?}");
+    let counts = [(tally.deleted, 250), (tally.whole, 1), (tally.gone, 20), (tally.unfinished, 20)];
+    assert!(
+        counts.into_iter().all(|(count, per_hundred)| is_frequent(count, per_hundred, &seeds)),
+        "the cuts came at telling moments: {tally:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn planted_bugs_are_noticed() {
     for bug in [Bug::StoreFirst, Bug::JournalFirst, Bug::Forgetful, Bug::LyingDisk] {
-        let mut noticed = 0;
+        let mut is_noticed = false;
         for seed in 0..40 {
-            noticed += usize::from(crash(seed, bug, &mut Tally::default()).await.is_err());
+            is_noticed = is_noticed || crash(seed, bug, &mut Tally::default()).await.is_err();
         }
-        println!("{bug:?} was noticed by {noticed} of 40 seeds");
-        assert!(noticed > 0, "{bug:?} was not noticed");
+        assert!(is_noticed, "{bug:?} was not noticed");
     }
 }

@@ -23,6 +23,7 @@ use berth_shared::seam::random::SeededRandom;
 use berth_shared::seam::{Random, Seams};
 use bytes::Bytes;
 
+use crate::seeds::{is_frequent, seeds};
 use crate::{after, before};
 
 const SHARD: ShardId = ShardId(2);
@@ -438,31 +439,28 @@ async fn crash(seed: u64, bug: Bug, tally: &mut Tally) -> Result<(), String> {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_starts_on_whatever_a_power_cut_leaves_of_an_install() {
-    let replay = std::env::var("BERTH_INSTALL_SEED").ok();
-    let seeds = match replay.map(|seed| seed.parse::<u64>().expect("BERTH_INSTALL_SEED is a number")) {
-        Some(seed) => seed..seed + 1,
-        None => 0..400,
-    };
-    let (mut tally, is_replay) = (Tally::default(), seeds.end - seeds.start == 1);
-    for seed in seeds {
+    let (seeds, mut tally) = (seeds("BERTH_INSTALL_SEED", 200), Tally::default());
+    for seed in seeds.clone() {
         if let Err(wrong) = crash(seed, Bug::None, &mut tally).await {
             panic!("BERTH_INSTALL_SEED={seed} replays this: {wrong}");
         }
     }
     println!("{tally:?}");
-    let telling = tally.before > 40 && tally.holes > 5 && tally.installed > 40 && tally.ended > 5;
-    assert!(is_replay || telling, "the cuts came at telling moments: {tally:?}");
+    let counts = [(tally.before, 10), (tally.holes, 1), (tally.installed, 10), (tally.ended, 1)];
+    assert!(
+        counts.into_iter().all(|(count, per_hundred)| is_frequent(count, per_hundred, &seeds)),
+        "the cuts came at telling moments: {tally:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn planted_bugs_are_noticed() {
     for bug in [Bug::EagerPurge, Bug::LyingDisk] {
-        let mut noticed = 0;
+        let mut is_noticed = false;
         for seed in 0..100 {
-            noticed += usize::from(crash(seed, bug, &mut Tally::default()).await.is_err());
+            is_noticed = is_noticed || crash(seed, bug, &mut Tally::default()).await.is_err();
         }
-        println!("{bug:?} was noticed by {noticed} of 100 seeds");
-        assert!(noticed > 0, "{bug:?} was not noticed");
+        assert!(is_noticed, "{bug:?} was not noticed");
     }
 }
 

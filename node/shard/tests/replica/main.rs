@@ -14,4 +14,5 @@ mod crash;
 mod deletion;
 mod install;
 mod machine;
+mod seeds;
 mod warming;
