@@ -21,6 +21,10 @@ const LEVELS: [(&str, &str); 12] = [
 ];
 /// Beginning of the names of all our modules.
 const OURS: &str = "berth";
+/// A filter may name these crates as modules of `berth_node`.
+const NODE_CRATES: [&str; 6] = ["archive", "cluster", "entity", "raft", "shard", "transport"];
+/// The same holds for these modules of `berth_node_storage`.
+const STORAGE_MODULES: [&str; 5] = ["disk", "journal", "record", "replica_files", "store"];
 
 /// A log filter that was understood.
 #[derive(Debug)]
@@ -85,7 +89,17 @@ fn module(name: &str) -> Result<String, String> {
     let is_ours = name.to_ascii_lowercase().starts_with(OURS);
     let path = if is_ours { name.to_ascii_lowercase().replace('-', "_").replace('.', "::") } else { name.to_owned() };
     let is_path = path.replace("::", "").chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
-    if is_path { Ok(path) } else { Err(format!("{name:?} is neither a level nor a module")) }
+    if is_path { Ok(in_its_crate(path)) } else { Err(format!("{name:?} is neither a level nor a module")) }
+}
+
+/// Turns `berth_node::raft` into `berth_node_raft`, and `berth_node::journal` into `berth_node_storage::journal`.
+fn in_its_crate(path: String) -> String {
+    let Some(rest) = path.strip_prefix("berth_node::") else { return path };
+    match rest.split("::").next() {
+        Some(first) if NODE_CRATES.contains(&first) => format!("berth_node_{rest}"),
+        Some(first) if STORAGE_MODULES.contains(&first) => format!("berth_node_storage::{rest}"),
+        _ => path,
+    }
 }
 
 #[cfg(test)]
@@ -101,7 +115,9 @@ mod tests {
             ("CRITICAL", "error"),
             ("none", "off"),
             ("info, berth_node = warning,", "info,berth_node=warn"),
-            ("berth-node.journal=debug", "berth_node::journal=debug"),
+            ("berth-node.journal=debug", "berth_node_storage::journal=debug"),
+            ("berth_node::raft::campaign=debug", "berth_node_raft::campaign=debug"),
+            ("berth_node::app=debug", "berth_node::app=debug"),
             ("info,berth[request]=debug,hyper::proto", "info,berth[request]=debug,hyper::proto"),
             ("", ""),
         ] {
