@@ -35,6 +35,8 @@ from chaos.cluster import ROOT, Cluster, Shape, Stuck
 from chaos.network import Loopback, come_first
 
 HOT = ("counter", "hot")
+# The default of three nodes.
+SHARDS = 6
 GROUPS = ("in its shard", "of its owner", "of other owners")
 PATIENCE_SECONDS = 7
 # Pause before each measurement, so that it does not include background work of the last one (checkpoints, log purges).
@@ -328,7 +330,7 @@ def run(options, place):
     """Runs all rounds and returns what does not hold."""
     settings = dict(options.gateway_env)
     unbound = (UNBOUND_NODE, UNBOUND_GATEWAY) if options.prove else ({}, {})
-    shape = Shape(options.programs, gateways=1, node_settings=unbound[0], gateway_settings=settings | unbound[1])
+    shape = Shape(options.programs, gateways=1, shards=SHARDS, node_settings=unbound[0], gateway_settings=settings | unbound[1])
     network = Loopback()
     cluster = Cluster(shape, network, place)
     many = [("counter", f"many-{number}") for number in range(options.crowd)]

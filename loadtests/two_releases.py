@@ -5,7 +5,9 @@
 
 The first run reverses the update: halfway, and again after all nodes were updated while a gateway was not. The second run
 replaces the gateways too, waits for the cluster version to rise, and tries the earlier programs once more. After each
-run all disks are lost, and this release restores the archive that both releases have written.
+run all disks are lost, and this release restores the archive that both releases have written. No node is given a number of shards,
+and the cluster must keep the one that it was founded with. The third run proves that for a cluster whose founders were all
+replaced: by earlier nodes, and then by nodes of this release.
 
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
 once and every answer was right. Needs only Python's standard library.
@@ -45,6 +47,7 @@ class Cluster:
         self.folder = folder
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.counts = dict.fromkeys(ENTITIES, 0)
+        self.shards: int | None = None
 
     def start(self, number: int, program: str, settings: dict[str, str]) -> None:
         environment = dict(os.environ, BERTH_TELEMETRY__FILTER="warn,openraft=error", **settings)
@@ -57,7 +60,6 @@ class Cluster:
             "BERTH_LISTEN": f"127.0.0.1:{7500 + node}",
             "BERTH_ADMIN_LISTEN": f"127.0.0.1:{7600 + node}",
             "BERTH_CLUSTER__SEEDS": SEEDS,
-            "BERTH_CLUSTER__SHARDS": "8",
             "BERTH_ARCHIVE__URL": f"{self.folder}/archive",
             "BERTH_ARCHIVE__RESTORE": "latest",
         }
@@ -85,6 +87,14 @@ class Cluster:
         else:
             self.start_gateway(number, programs)
             self.wait(number + 10)
+
+    def replace(self, node: int, programs: str) -> None:
+        """Drains a node, and starts a new one with an empty disk at its address."""
+        self.processes[node].terminate()
+        self.processes[node].wait(READY_SECONDS_MAX)
+        shutil.rmtree(f"{self.folder}/node-{node}")
+        self.start_node(node, programs)
+        self.wait(7600 + node)
 
     def log(self, number: int) -> str:
         with open(f"{self.folder}/{number}.log", encoding="utf-8", errors="replace") as log:
@@ -116,7 +126,11 @@ class Cluster:
                     except urllib.error.HTTPError as error:
                         # A replica may not have the entity yet.
                         check(moment, error.code, 404)
-        print(f"{moment}: all is right", flush=True)
+        for port in GATEWAYS:
+            shards = len(ask(port + 10, "GET", "/v1/cluster/shards")["shards"])
+            self.shards = self.shards or shards
+            check(f"{moment}, the number of shards", shards, self.shards)
+        print(f"{moment}: all is right, in {self.shards} shards", flush=True)
 
 
 class Transfers:
@@ -233,6 +247,23 @@ def complete(cluster: Cluster, earlier: str, now: str) -> None:
     cluster.work("the earlier programs were refused")
 
 
+def outlive_founders(cluster: Cluster, earlier: str, now: str) -> None:
+    for node in NODES:
+        cluster.replace(node, earlier)
+    cluster.work("earlier nodes have replaced the founders")
+    # All stop at once, so the number of shards can only come from the stores.
+    for node in NODES:
+        cluster.stop(node)
+    for node in NODES:
+        cluster.start_node(node, now)
+    for node in NODES:
+        cluster.wait(7600 + node)
+    cluster.work("all nodes have restarted as this release")
+    for node in NODES:
+        cluster.replace(node, now)
+    cluster.work("new nodes have replaced them")
+
+
 def restore(cluster: Cluster, now: str) -> None:
     time.sleep(ARCHIVED_SECONDS)
     for process in cluster.processes.values():
@@ -274,7 +305,7 @@ def run(scenario: Callable[[Cluster, str, str], None], earlier: str, now: str) -
 def main() -> None:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
-    for scenario in (reverse, complete):
+    for scenario in (reverse, complete, outlive_founders):
         run(scenario, sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else "target/release")
 
 

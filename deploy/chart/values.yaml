@@ -33,7 +33,9 @@ existingSecret: ""
 # What all nodes must agree on. `shards` and `replicas` are fixed at the first start, and the chart refuses to change them.
 # config/node.toml explains each.
 cluster:
-  shards: 64
+  # Without a value, a new cluster gets two for each node of its first start, at least 6, and an existing or restored one keeps its
+  # number. Set it if the cluster will grow: see "Sizing" in deploy/README.md.
+  shards: null
   # Copies of every shard, on different nodes: 1, 3 or 5.
   replicas: 3
   # How long a node may be away before its copies are made anew on others. Without a value 30s, or with persistence 5min, which leaves

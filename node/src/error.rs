@@ -75,6 +75,19 @@ pub enum Error {
         "a restore was interrupted here, and must end first: set archive.restore as it was, or delete the data of all nodes"
     )]
     Interrupted,
+    #[error(
+        "the archive {url} has {archived} shards, but this cluster was founded with {founded}, because another node has that \
+         setting or did not find this archive. To restore into {founded} shards, set cluster.shards = {founded} on this node. To \
+         keep {archived}, delete the data of all nodes, and start them with the same [archive] and without cluster.shards"
+    )]
+    OtherShardsArchived { url: String, archived: u16, founded: u16 },
+    #[error(
+        "the cluster has {planned} shards, but another node has reported {reported}. Correct cluster.shards there, and start this \
+         node again"
+    )]
+    OtherShardsReported { planned: u16, reported: u16 },
+    #[error("the node was stopped before it had learned the cluster's number of shards")]
+    ShardsUnknown,
     #[error("the kinds of the system shard: {0}")]
     Kinds(#[from] registry::Error),
     #[error("the task that runs the node panicked")]

@@ -1,11 +1,11 @@
 # Alerts for a release "berth" with default values in the namespace "default". The chart puts its own names and numbers in their place
-# (templates/monitoring.yaml): the texts namespace="default", service="berth-nodes", service="berth-admin", vector(3) nodes, vector(64)
-# shards and vector(192) copies. The labels are those that the Prometheus operator sets.
+# (templates/monitoring.yaml): the texts namespace="default", service="berth-nodes", service="berth-admin", vector(3) nodes, and the
+# factor 3 for the copies of each shard. The labels are those that the Prometheus operator sets.
 groups:
   - name: berth
     rules:
       - alert: BerthShardsWithoutOwner
-        expr: (sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < vector(64)
+        expr: (sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < (max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) or vector(1))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -66,7 +66,7 @@ groups:
             See `kubectl get pods` and the events of the pods of nodes. A pending pod lacks room; a crashing one says why in its last log line. The cluster
             works on as long as each shard has a majority of its copies, so replace what is missing before another node goes.
       - alert: BerthCopiesMissing
-        expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < vector(192)
+        expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
         for: 15m
         labels: {severity: warning}
         annotations:

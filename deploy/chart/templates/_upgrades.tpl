@@ -8,7 +8,8 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
 
   running           the nodes' Deployment or StatefulSet exists
   volumes           the cluster is on volumes, running or not
-  shards, replicas  from the nodes' variables, which every release of the chart has set, or else from the ConfigMap kept with the volumes
+  shards, replicas  from the nodes' variables, or else from the ConfigMap kept with the volumes
+  shardsChosen      the nodes have chosen the number of shards themselves, so the chart does not know it
   name              the label app.kubernetes.io/name of running nodes
   nodes             the present number of nodes, also if kubectl or an autoscaler has changed it
   nodesRecorded     nodes.replicas of the last install or upgrade
@@ -40,6 +41,7 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
 {{- if $found -}}
 {{- /* Release 0.1.0 has recorded only `expect`, which is nodes.replicas by default. */ -}}
 {{- $_ := set $found "nodesRecorded" (int ($record.nodes | default $record.expect)) -}}
+{{- $_ := set $found "shardsChosen" (and (not $found.shards) (eq (toString $record.shards) "auto")) -}}
 {{- $_ := set $found "nodes" ($found.nodes | default $found.nodesRecorded) -}}
 {{- end -}}
 {{- $_ := set . "berthInstalled" $found -}}
@@ -72,11 +74,16 @@ kubectl --namespace {{ .Release.Namespace }} delete pvc,secret,configmap --selec
 {{- end -}}
 {{- fail (printf "nodes.persistence.enabled: an earlier install of this release has left its data on volumes. Set it to true to serve that data. %s" $anew) -}}
 {{- end -}}
+{{- $subject := ternary "this cluster" "the cluster on the kept volumes" (not (empty $installed.running)) -}}
+{{- $shards := int .Values.cluster.shards -}}
+{{- if and $installed.shardsChosen $shards (ne $shards (int .Values.force.shards)) -}}
+{{- fail (printf "cluster.shards: %s has chosen its number of shards itself. That number is fixed at the first start, so nodes with another one would not start. Leave cluster.shards unset. To change it, install a second release that restores this one's archive (archive.restoreFrom). %s. If `berth status` shows %d shards, set force.shards=%d" $subject $anew $shards $shards) -}}
+{{- end -}}
 {{- range $key, $noun := dict "shards" "shards" "replicas" "copies of each shard" -}}
 {{- $was := get $installed $key | int -}}
 {{- $wanted := get $.Values.cluster $key | int -}}
-{{- if and $was (ne $was $wanted) (ne $wanted (get $.Values.force $key | int)) -}}
-{{- fail (printf "cluster.%s: %s has %d %s. That number is fixed at the first start, so nodes with %d would not start. Set cluster.%s=%d. To change it, install a second release that restores this one's archive (archive.restoreFrom). %s. If the data really has %d, because an earlier change was a mistake, set force.%s=%d" $key (ternary "this cluster" "the cluster on the kept volumes" (not (empty $installed.running))) $was $noun $wanted $key $was $anew $wanted $key $wanted) -}}
+{{- if and $was $wanted (ne $was $wanted) (ne $wanted (get $.Values.force $key | int)) -}}
+{{- fail (printf "cluster.%s: %s has %d %s. That number is fixed at the first start, so nodes with %d would not start. Set cluster.%s=%d. To change it, install a second release that restores this one's archive (archive.restoreFrom). %s. If the data really has %d, because an earlier change was a mistake, set force.%s=%d" $key $subject $was $noun $wanted $key $was $anew $wanted $key $wanted) -}}
 {{- end -}}
 {{- end -}}
 {{- include "berth.checkNodeCount" . -}}

@@ -24,8 +24,7 @@ spec:
 {{- $rules = $rules | replace "service=\"berth-nodes\"" (printf "service=\"%s-nodes\"" $full) | replace "service=\"berth-admin\"" (printf "service=\"%s-admin\"" $full) }}
 {{- $copies := min (int .Values.cluster.replicas) (int .Values.nodes.replicas) }}
 {{- $rules = $rules | replace "vector(3)" (printf "vector(%d)" (int .Values.nodes.replicas)) }}
-{{- $rules = $rules | replace "vector(64)" (printf "vector(%d)" (int .Values.cluster.shards)) }}
-{{- $rules = $rules | replace "vector(192)" (printf "vector(%d)" (mul $copies (int .Values.cluster.shards))) }}
+{{- $rules = $rules | replace "3 * max(berth_node_cluster_shards" (printf "%d * max(berth_node_cluster_shards" $copies) }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -40,5 +39,5 @@ kind: ConfigMap
 {{ include "berth.metadata" (dict "root" $ "component" "monitoring" "name" (print $full "-dashboard") "labels" .Values.dashboard.labels "annotations" .Values.dashboard.annotations) }}
 data:
   berth.json: |
-    {{- .Files.Get "files/dashboard.json" | replace "\"64\"" (printf "\"%d\"" (int .Values.cluster.shards)) | nindent 4 }}
+    {{- .Files.Get "files/dashboard.json" | nindent 4 }}
 {{- end }}

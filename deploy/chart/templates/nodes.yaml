@@ -10,6 +10,8 @@
 {{- include "berth.checkMemory" . }}
 {{- include "berth.checkArchiveFolders" . }}
 {{- include "berth.checkChanges" . }}
+{{- /* A number that an earlier install has set stays set, so that later changes can be compared with it. */}}
+{{- $shards := .Values.cluster.shards | default .berthInstalled.shards | int }}
 # Where nodes and gateways find the nodes. It lists pods that are not ready too, because they are ready only once there is a cluster.
 apiVersion: v1
 kind: Service
@@ -31,7 +33,7 @@ data:
   expect: {{ .Values.cluster.expect | default $nodes.replicas | int | quote }}
   # The chart compares later upgrades, and installs on kept volumes, with these.
   nodes: {{ $nodes.replicas | int | quote }}
-  shards: {{ .Values.cluster.shards | int | quote }}
+  shards: {{ $shards | default "auto" | quote }}
   replicas: {{ .Values.cluster.replicas | int | quote }}
 ---
 apiVersion: apps/v1
@@ -101,8 +103,10 @@ spec:
               value: {{ include "berth.seeds" . }}
             - name: BERTH_CLUSTER__EXPECT
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
+            {{- with $shards }}
             - name: BERTH_CLUSTER__SHARDS
-              value: {{ .Values.cluster.shards | int | quote }}
+              value: {{ quote . }}
+            {{- end }}
             - name: BERTH_CLUSTER__REPLICAS
               value: {{ .Values.cluster.replicas | int | quote }}
             - name: BERTH_CLUSTER__REPLACE_AFTER

@@ -5,6 +5,8 @@ tests:
   - name: a healthy cluster raises nothing
     interval: 1m
     input_series:
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="a"}', values: 64x40}
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="b"}', values: 64x40}
       - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="a"}', values: 22x40}
       - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="b"}', values: 21x40}
       - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="c"}', values: 21x40}
@@ -40,6 +42,19 @@ tests:
       - {eval_time: 35m, alertname: BerthCommandsSlow}
       - {eval_time: 35m, alertname: BerthRequestsRefused}
       - {eval_time: 35m, alertname: BerthCredentialsRefused}
+
+  - name: the number of shards comes from the nodes
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="a"}', values: 6x40}
+      - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="a"}', values: 6x20 5x20}
+      - {series: 'berth_node_hosted_shards{namespace="default", service="berth-nodes", pod="a"}', values: 18x20 17x20}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"BerthShardsWithoutOwner|BerthCopiesMissing"})
+        eval_time: 20m
+      - expr: count(ALERTS{alertstate="firing", alertname=~"BerthShardsWithoutOwner|BerthCopiesMissing"})
+        eval_time: 40m
+        exp_samples: [{labels: "{}", value: 2}]
 
   - name: a cluster without nodes raises what is about nodes
     interval: 1m
@@ -92,6 +107,7 @@ tests:
   - name: each symptom raises its alert
     interval: 1m
     input_series:
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="a"}', values: 64x40}
       - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="a"}', values: 30x40}
       - {series: 'berth_node_owned_shards{namespace="default", service="berth-nodes", pod="b"}', values: 30x40}
       - {series: 'berth_node_hosted_shards{namespace="default", service="berth-nodes", pod="a"}', values: 64x40}

@@ -190,7 +190,7 @@ def check_dashboard(helm: str) -> Iterator[str]:
     rendered = render(helm, "--set", "dashboard.enabled=true", "--show-only", "templates/monitoring.yaml")
     maps = documents(rendered.stdout)
     json.loads(maps[0]["data"]["berth.json"])
-    source = "".join(file.read_text() for part in ("node", "gateway") for file in (CHART.parents[1] / part / "src").rglob("*.rs"))
+    source = "".join(file.read_text() for part in ("node", "gateway") for file in (CHART.parents[1] / part).glob("**/src/**/*.rs"))
     for file in ("dashboard.json", "alerts.yaml"):
         for name in sorted(set(re.findall(r"\bberth_(?:node|gateway)_\w+", (CHART / "files" / file).read_text()))):
             if f'"{name.removesuffix("_bucket")}"' not in source:

@@ -88,6 +88,28 @@ def shards_and_copies_never_change(helm: str) -> None:
     expect(helm, objects, outcomes)
 
 
+def shards_given(rendered: Rendered, kind: str) -> str | None:
+    variables = rendered.one(kind, "-nodes")["spec"]["template"]["spec"]["containers"][0]["env"]
+    return next((given["value"] for given in variables if given["name"] == "BERTH_CLUSTER__SHARDS"), None)
+
+
+def a_number_of_shards_stays_set(helm: str) -> None:
+    """Up to release 0.1.1, the default was 64."""
+    running, kept = installed(helm, "cluster.shards=64"), uninstalled(installed(helm, f"{VOLUMES},cluster.shards=64"))
+    one(running, "ConfigMap")["data"] = {"expect": "3"}
+    for objects, values, kind in ((running, "nodes.replicas=3", "Deployment"), (kept, VOLUMES, "StatefulSet")):
+        with cluster({**objects}) as online:
+            assert shards_given(Rendered(helm, "", *online, "--set", values), kind) == "64"
+
+
+def a_chosen_number_of_shards_is_not_overridden(helm: str) -> None:
+    objects = installed(helm, "nodes.replicas=3")
+    with cluster({**objects}) as online:
+        assert shards_given(Rendered(helm, "", *online, "--set", "nodes.replicas=5"), "Deployment") is None
+    expect(helm, objects, {"cluster.shards=8": "fixed at the first start", "cluster.shards=6,force.shards=6": None})
+    expect(helm, uninstalled(installed(helm, VOLUMES)), {f"{VOLUMES},cluster.shards=8": "on the kept volumes has chosen"})
+
+
 def a_cluster_is_not_renamed(helm: str) -> None:
     outcomes = {
         "fullnameOverride=shop": "set fullnameOverride=berth.",
@@ -113,7 +135,7 @@ def kept_volumes_keep_their_cluster(helm: str) -> None:
     for secret in secrets:
         assert secret["stringData"] == {name: base64.b64decode(text).decode() for name, text in before[path(secret)]["data"].items()}
     outcomes: dict[str, str | None] = {
-        VOLUMES: "the cluster on the kept volumes has 8 shards",
+        f"{VOLUMES},cluster.shards=6": "the cluster on the kept volumes has 8 shards",
         f"{values},nodes.replicas=1": "has 3 copies",
         f"{values},clusterId=another": "strangers",
         f"{values},clusterId=another,force.clusterId=another": None,
@@ -148,6 +170,8 @@ CHECKS = [
     too_few_nodes_are_refused,
     nodes_with_volumes_leave_one_by_one,
     shards_and_copies_never_change,
+    a_number_of_shards_stays_set,
+    a_chosen_number_of_shards_is_not_overridden,
     a_cluster_is_not_renamed,
     kept_volumes_keep_their_cluster,
     volumes_without_their_secret_get_no_new_id,

@@ -65,7 +65,7 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
         admin_listen: admin_address(number),
         ..berth_node::config::Config::default()
     };
-    config.cluster.shards = settings.shards;
+    config.cluster.shards = Some(settings.shards);
     config.cluster.seeds = (0..NODES).map(peer_address).collect();
     config.cluster.expect = Some(settings.founders as u16);
     config.cluster.replace_after = HumanDuration(settings.replace_after);

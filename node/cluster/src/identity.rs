@@ -62,6 +62,10 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
+    /// The cluster's number of shards, once a node without a founding record has seen it in a plan. Releases up to 0.1.1
+    /// ignore this field, and drop it when they write the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    planned_shards: Option<u16>,
     /// The highest version that the cluster is known to have committed, if it has committed one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_version: Option<ClusterVersion>,
@@ -180,6 +184,7 @@ impl Identity {
             is_restoring: false,
             beginning: String::new(),
             is_opening: false,
+            planned_shards: None,
             cluster_version: None,
         }
     }
@@ -229,11 +234,25 @@ impl Identity {
         self.accepted.as_ref().filter(|record| Some(record.cluster) == self.cluster)
     }
 
-    /// Refuses a configuration that contradicts the founding record, or an accepted one that may still found a cluster.
-    pub fn check_settings(&self, shards: u16, replicas: u16) -> Result<(), Error> {
+    /// The number of shards of the cluster that this node has joined, if it is stored here.
+    pub fn shards(&self) -> Option<u16> {
+        self.record().map(|record| record.shards).or(self.planned_shards)
+    }
+
+    /// Notes the number of shards in the cluster's plan, unless the founding record has it.
+    pub fn note_shards(&mut self, planned: u16) {
+        if self.record().is_none() {
+            self.planned_shards = Some(planned);
+        }
+    }
+
+    /// Refuses a configuration that contradicts the stored numbers, or an accepted record that may still found a cluster.
+    pub fn check_settings(&self, shards: Option<u16>, replicas: u16) -> Result<(), Error> {
         let record = if self.cluster.is_some() { self.record() } else { self.accepted.as_ref() };
+        if let Some((stored, configured)) = record.map(|record| record.shards).or(self.planned_shards).zip(shards) {
+            unchanged("a cluster of this many shards:", &stored, &configured)?;
+        }
         let Some(record) = record else { return Ok(()) };
-        unchanged("a cluster of this many shards:", &record.shards, &shards)?;
         unchanged("a cluster with this many replicas of each shard:", &record.replicas, &replicas)
     }
 
@@ -283,17 +302,31 @@ mod tests {
         moved.write(&disk).unwrap();
         assert!(!open(&disk, "b:1").unwrap().has_moved());
         first.accepted = Some(record(&first));
-        assert!(matches!(first.check_settings(32, 3), Err(Error::Changed { .. })), "it may be complete already");
+        assert!(matches!(first.check_settings(Some(32), 3), Err(Error::Changed { .. })), "it may be complete already");
         first.cluster = Some(ClusterId(7));
         first.write(&disk).unwrap();
         assert_eq!(open(&disk, "a:1").unwrap(), first);
         assert_eq!(first.role(), Some(Role::Member));
-        first.check_settings(64, 3).unwrap();
-        assert!(matches!(first.check_settings(32, 3), Err(Error::Changed { .. })));
-        assert!(matches!(first.check_settings(64, 5), Err(Error::Changed { .. })));
+        first.check_settings(Some(64), 3).unwrap();
+        assert!(matches!(first.check_settings(Some(32), 3), Err(Error::Changed { .. })));
+        assert!(matches!(first.check_settings(Some(64), 5), Err(Error::Changed { .. })));
         first.cluster = Some(ClusterId(8));
         assert_eq!(first.role(), Some(Role::Joining), "it accepted a record of another cluster");
-        first.check_settings(32, 3).unwrap();
+        first.check_settings(Some(32), 3).unwrap();
+    }
+
+    /// Stored sample of a node that has joined later. Its layout stays 2, so release 0.1.0 opens it.
+    #[test]
+    fn a_later_node_stores_the_number_of_shards() {
+        let sample = r#"{"layout_version":2,"node":"00000000000000ab","address":"a:1","accepted":null,"cluster":"00000000000000000000000000000007","hosted":false,"founded":false,"was_ready":false,"planned_shards":10}"#;
+        let mut identity = Identity { cluster: Some(ClusterId(7)), ..Identity::fresh(NodeId(0xab), "a:1") };
+        assert_eq!(identity.shards(), None);
+        identity.note_shards(10);
+        assert_eq!(serde_json::to_string(&identity).unwrap(), sample);
+        assert_eq!(serde_json::from_str::<Identity>(sample).unwrap().shards(), Some(10));
+        identity.check_settings(None, 3).unwrap();
+        identity.check_settings(Some(10), 3).unwrap();
+        assert!(matches!(identity.check_settings(Some(64), 3), Err(Error::Changed { .. })));
     }
 
     #[test]

@@ -19,7 +19,7 @@ const SEAT: &str = "hamlet/12";
 async fn start(disk: &Arc<SimulatedDisk>, seams: &Seams) -> (app::Handle, Caller) {
     let mut config = config();
     // Minutes pass in these tests, and every shard has something to do in each of their seconds.
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     let node = support::start_with(super::kinds().unwrap(), config, disk.clone(), seams).await;
     (node, Caller::new(seams, 1))
 }

@@ -42,6 +42,9 @@ pub type Drain = Arc<dyn Fn() -> usize + Send + Sync>;
 /// Collects the reports of all nodes, this one included. It must bound its own time, for example by [`GATHER_MAX`].
 pub type Gather = Arc<dyn Fn() -> BoxFuture<'static, Gathered> + Send + Sync>;
 
+/// Returns the cluster's number of shards, once the node knows it.
+pub type Shards = Arc<dyn Fn() -> Option<u16> + Send + Sync>;
+
 /// Time limit for the other nodes to send their reports.
 pub const GATHER_MAX: Duration = Duration::from_secs(1);
 
@@ -58,14 +61,13 @@ pub struct Admin {
     pub guard: Arc<Guard>,
     /// True if `/metrics` needs no credential.
     pub metrics_open: bool,
-    /// Number of shards in the cluster.
-    pub shards: u16,
+    pub shards: Shards,
     pub seams: Seams,
 }
 
 impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Admin").field("shards", &self.shards).finish_non_exhaustive()
+        f.debug_struct("Admin").field("shards", &(self.shards)()).finish_non_exhaustive()
     }
 }
 
@@ -161,11 +163,11 @@ async fn cluster(State(admin): State<Admin>) -> Response {
 }
 
 async fn shards(State(admin): State<Admin>) -> Response {
-    json((admin.gather)().await.shards(admin.shards))
+    json((admin.gather)().await.shards((admin.shards)().unwrap_or(0)))
 }
 
 async fn hashes(State(admin): State<Admin>) -> Response {
-    json((admin.gather)().await.hashes(admin.shards))
+    json((admin.gather)().await.hashes((admin.shards)().unwrap_or(0)))
 }
 
 /// Path parameters of `/v1/cluster/explain/{kind}/{id}`, or why they cannot be decoded.
@@ -176,9 +178,13 @@ async fn explain(State(admin): State<Admin>, path: Named, uri: Uri) -> Response 
         Ok(Path((kind, id))) => EntityKey::new(kind, id).map_err(|error| error.to_string()),
         Err(_) => Err("kind and id are not UTF-8 once their percent-encoding is undone".to_owned()),
     };
-    match key {
-        Ok(key) => json((admin.gather)().await.explain(&key, admin.shards)),
-        Err(why) => {
+    match (key, (admin.shards)()) {
+        (Ok(key), Some(shards)) => json((admin.gather)().await.explain(&key, shards)),
+        (Ok(_), None) => {
+            let refusal = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable");
+            admin.problem(refusal, "this node does not know the cluster's number of shards yet", &uri)
+        }
+        (Err(why), _) => {
             let refusal = (StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request");
             admin.problem(refusal, &why, &uri)
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::{ReplicaId, ShardId};
+use berth_shared::ids::{ClusterId, ReplicaId, ShardId};
 use berth_shared::seam::BootInstant;
 
 use super::Error;
@@ -11,9 +11,10 @@ use super::beginning::{Agreement, Beginning, Founder, Stance, agree};
 use super::context::NodeContext;
 use super::stages::Node;
 use crate::archive::{self, KeyFiles, Location, Request, Restored, Source, Target};
+use crate::cluster::bootstrap::ArchivedShards;
 use crate::cluster::identity;
 use crate::cluster::plan::Plan;
-use crate::config::Restore;
+use crate::config::{ArchiveConfig, Restore};
 use crate::entity::Timestamp;
 use crate::recovery;
 use crate::replica_files;
@@ -62,26 +63,33 @@ impl Node {
         Ok(archives)
     }
 
+    /// Prepares the search for the number of shards that a restored cluster keeps; `None` if nothing is to be restored.
+    pub(super) fn archived_shards(&self, archives: &Archives) -> Option<ArchivedShards> {
+        let (archive, config) = (archives.restored.clone()?, self.config.archive.clone());
+        Some(Box::pin(async move { Ok(find(&archive, &config, None).await?.map(|source| source.shards())) }))
+    }
+
     /// Finds what a new cluster begins with, together with the other founders; `None` if it begins empty.
     pub(crate) async fn to_restore(&self, context: &NodeContext, archives: &Archives) -> Result<Option<Source>, Error> {
         let config = &self.config.archive;
-        let (Some(archive), Some(restore)) = (&archives.restored, config.restore) else { return Ok(None) };
-        let until_micros = match restore {
-            Restore::Latest => None,
-            Restore::Time(time) => Some(time.as_micros()),
-        };
-        let request = Request { until_micros, accept_loss: config.accept_loss, not: Some(context.cluster) };
-        let mut source = Source::find(archive, request).await?;
-        let is_own = |url: &String| url.trim_end_matches('/') == archive.url().trim_end_matches('/');
-        match &source {
-            None if !config.url.as_ref().is_some_and(is_own) => return Err(Error::NoArchive(archive.url().to_owned())),
-            None if until_micros.is_some() => return Err(Error::NothingArchived(archive.url().to_owned())),
-            // Other nodes may have restored their part already.
-            None if context.identity.is_restoring => return Err(Error::Interrupted),
-            _ => {}
+        let Some(archive) = &archives.restored else { return Ok(None) };
+        let request = request(config, Some(context.cluster));
+        let until_micros = request.until_micros;
+        let mut source = find(archive, config, request.not).await?;
+        // Other nodes may have restored their part already.
+        if source.is_none() && context.identity.is_restoring {
+            return Err(Error::Interrupted);
         }
         let found = Beginning::of(source.as_ref(), until_micros);
         let agreed = self.agree_with_founders(context, &found, archive.url()).await?;
+        // After the agreement, which names the cause if a founder does not see the archive.
+        let founded = context.shard_table.shards();
+        if let Some(archived) = source.as_ref().map(Source::shards).filter(|archived| *archived != founded)
+            && self.config.cluster.shards.is_none()
+            && !context.identity.is_restoring
+        {
+            return Err(Error::OtherShardsArchived { url: archive.url().to_owned(), archived, founded });
+        }
         context.archive_facts.lock().beginning = Stance::Decided(agreed.clone()).text();
         if agreed.until != found.until {
             // The archived cluster still runs, and the agreed time may be later than what was listed here.
@@ -224,6 +232,26 @@ impl Node {
             replica_files::delete_replica(&context.journal, &context.store, shard).await?;
         }
         Ok(())
+    }
+}
+
+/// The cluster `new` is the one that restores.
+fn request(config: &ArchiveConfig, new: Option<ClusterId>) -> Request {
+    let until_micros = match config.restore {
+        Some(Restore::Time(time)) => Some(time.as_micros()),
+        Some(Restore::Latest) | None => None,
+    };
+    Request { until_micros, accept_loss: config.accept_loss, not: new }
+}
+
+/// Finds what to restore. Only the cluster's own archive may be empty, and only if no time is asked for.
+async fn find(archive: &Location, config: &ArchiveConfig, new: Option<ClusterId>) -> Result<Option<Source>, Error> {
+    let request = request(config, new);
+    let is_own = |url: &String| url.trim_end_matches('/') == archive.url().trim_end_matches('/');
+    match Source::find(archive, request).await? {
+        None if !config.url.as_ref().is_some_and(is_own) => Err(Error::NoArchive(archive.url().to_owned())),
+        None if request.until_micros.is_some() => Err(Error::NothingArchived(archive.url().to_owned())),
+        source => Ok(source),
     }
 }
 

@@ -153,16 +153,16 @@ impl Node {
         for member in identity.record().into_iter().flat_map(|record| &record.members) {
             peers.suggest(member.node, &member.address);
         }
-        let Opened { identity, journal, store, gossip } =
-            self.open(identity, cluster, &peers, listener, answerer).await?;
+        let opened = self.open(identity, cluster, &peers, listener, answerer).await?;
+        let shards = self.find_shards(&opened, cluster, listener, answerer).await?;
+        let Opened { identity, journal, store, gossip } = opened;
         let disk_is_low = Arc::new(AtomicBool::new(self.disk_is_low()));
         let notices = Arc::new(Notices::default());
         notices.of_keys(&self.guard);
         observe::files(&self.metrics, &journal, &store);
         let groups = Groups::new(identity.node, peers.clone(), &seams.for_consensus());
-        let owners =
-            Owners::new(identity.node, config.address().to_owned(), config.cluster.shards, config.zone.clone());
-        let shard_table = ShardTable::new(config.cluster.shards);
+        let owners = Owners::new(identity.node, config.address().to_owned(), shards, config.zone.clone());
+        let shard_table = ShardTable::new(shards);
         observe::shards(&self.metrics, &owners, &shard_table);
         observe::agendas(&self.metrics, &shard_table, seams);
         notices.of_messages(&shard_table, &config.shard, seams);
@@ -180,6 +180,7 @@ impl Node {
         notices.of_idempotency_keys(&shard_table, &config.shard);
         let (disk, table) = (self.disk.clone(), shard_table.clone());
         let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
+        notices.of_too_few_shards(identity.node, &plans);
         notices.of_stuck_replicas(&shard_table);
         notices.of_incarnations(&incarnations);
         notices.of_lost_quorums(&shard_table, &self.admin_url);
@@ -195,7 +196,7 @@ impl Node {
         };
         let parts = Parts {
             node: identity.node,
-            executor: executor_config(config, &versions, &clock),
+            executor: executor_config(config, shards, &versions, &clock),
             registry: self.registry.clone(),
             system_registry: Arc::new(system::registry()?),
             journal: journal.clone(),
@@ -385,12 +386,12 @@ fn store_config(config: &Config) -> store::Config {
     }
 }
 
-fn executor_config(config: &Config, versions: &NodeVersions, clock: &NodeClock) -> executor::Config {
+fn executor_config(config: &Config, shards: u16, versions: &NodeVersions, clock: &NodeClock) -> executor::Config {
     executor::Config {
         mailbox_max: config.shard.mailbox_max,
         batches_in_flight_max: config.shard.batches_in_flight_max,
         window_keys_max: config.shard.window_keys_max,
-        shards: config.cluster.shards,
+        shards,
         version: versions.committed.clone(),
         clock_trust: clock.trust.clone(),
         chains: Arc::default(),

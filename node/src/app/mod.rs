@@ -12,6 +12,7 @@ mod foreign_files;
 mod hand_over;
 mod opening;
 mod readiness;
+mod shard_count;
 mod stages;
 
 use std::sync::Arc;
@@ -250,7 +251,10 @@ fn shown(
     });
     let recovery = Arc::new(Recovery { stage: stage.clone(), seams: seams.clone() });
     let agendas = Arc::new(agendas::Agendas { stage: stage.clone(), seams: seams.clone() });
-    let (metrics, shards, seams) = (metrics.clone(), config.cluster.shards, seams.clone());
+    let (of, configured) = (stage.clone(), config.cluster.shards);
+    let shards: admin::Shards =
+        Arc::new(move || of.borrow().context().map(|context| context.shard_table.shards()).or(configured));
+    let (metrics, seams) = (metrics.clone(), seams.clone());
     let metrics_open = config.admin_metrics_open;
     Admin { ready, metrics, gather, drain, recovery, agendas, guard, metrics_open, shards, seams }
 }

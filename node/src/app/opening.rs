@@ -41,9 +41,9 @@ pub(crate) struct Opened {
 
 /// Answers what needs no files.
 #[derive(Debug)]
-struct Opening {
-    answerer: Answerer,
-    gossip: Arc<dyn Gossip>,
+pub(super) struct Opening {
+    pub(super) answerer: Answerer,
+    pub(super) gossip: Arc<dyn Gossip>,
 }
 
 impl Handler for Opening {
@@ -117,7 +117,7 @@ impl Node {
 }
 
 /// Serves `listener` to other nodes until `open` is done. Gateways are not let in: they would count on this node.
-async fn serve_until<T>(
+pub(super) async fn serve_until<T>(
     open: impl Future<Output = T> + Send,
     listener: &mut dyn Listener,
     speaker: peer::Identity,
@@ -184,7 +184,7 @@ mod tests {
         let (disk, config) = (SimulatedDisk::new(), Config { listen: ADDRESS.to_owned(), ..Config::default() });
         let identity = Identity::open(&disk, &*seams.random, ADDRESS, &[]).unwrap();
         let listener = seams.network.listen(ADDRESS).await.unwrap();
-        let joined = bootstrap::run(config.bootstrap(), identity, Arc::new(disk), listener, seams.clone());
+        let joined = bootstrap::run(config.bootstrap(), identity, Arc::new(disk), listener, None, seams.clone());
         let Joined { mut listener, answerer, .. } = joined.await.unwrap();
 
         let heard = Arc::new(Heard::default());

@@ -163,7 +163,8 @@ impl Node {
     async fn live(&self, listener: Box<dyn Listener>, running: &mut Running) -> Result<(), Error> {
         let archives = self.open_archives().await?;
         let (identity, disk) = (self.identity.clone(), self.disk.clone());
-        let joining = bootstrap::run(self.config.bootstrap(), identity, disk, listener, self.seams.clone());
+        let archived = self.archived_shards(&archives);
+        let joining = bootstrap::run(self.config.bootstrap(), identity, disk, listener, archived, self.seams.clone());
         let Some(joined) = self.shutdown.run_until_cancelled(joining).await.transpose()? else { return Ok(()) };
         let Joined { identity, cluster, role, mut listener, answerer } = joined;
         let context = self.create_context(identity, cluster, &mut *listener, &answerer).await?;
@@ -338,8 +339,7 @@ impl Node {
             Err(_) => None,
         };
         if let Some(plan) = &plan {
-            let (shards, replicas) = (self.config.cluster.shards, self.config.cluster.replicas);
-            context.identity.check_plan((plan.shards(), plan.replicas), (shards, replicas))?;
+            self.check_plan(context, plan).await?;
         }
         if founder.is_some() {
             let Some(first) = self.first_plan(context).await else { return Ok(()) };

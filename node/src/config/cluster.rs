@@ -19,8 +19,9 @@ pub struct ClusterConfig {
     pub seeds: Vec<String>,
     /// Fresh nodes needed to found a cluster. Default: all seeds. Required if a seed is a DNS name.
     pub expect: Option<u16>,
-    /// Number of shards, fixed when the cluster is founded. 1 to 16,384.
-    pub shards: u16,
+    /// Number of shards, fixed when the cluster is founded. 1 to 16,384. Default: the number of the existing cluster or of the
+    /// restored archive, and otherwise two for each founder, at least six.
+    pub shards: Option<u16>,
     /// Replicas per shard, fixed when the cluster is founded: 1, 3 or 5. A smaller cluster has one on each node.
     pub replicas: u16,
     /// Time a node may be silent before its replicas are replaced.
@@ -42,12 +43,12 @@ impl Default for ClusterConfig {
     fn default() -> Self {
         let replace_after = HumanDuration(Duration::from_secs(30));
         let drain_deadline = HumanDuration(Duration::from_secs(600));
-        let (shards, replicas, moves_per_node) = (64, 3, 2);
+        let (replicas, moves_per_node) = (3, 2);
         Self {
             id: None,
             seeds: Vec::new(),
             expect: None,
-            shards,
+            shards: None,
             replicas,
             replace_after,
             moves_per_node,
@@ -62,7 +63,9 @@ impl Default for ClusterConfig {
 impl Validate for ClusterConfig {
     fn validate(&self) -> Result<(), config::Error> {
         config::installation("id", self.id.as_deref())?;
-        within("shards", self.shards, 1..=16_384)?;
+        if let Some(shards) = self.shards {
+            within("shards", shards, 1..=16_384)?;
+        }
         // An even number tolerates no more failures than one replica fewer, and needs one more acknowledgement.
         allow([1, 3, 5].contains(&self.replicas), "replicas", self.replicas, "1, 3 and 5")?;
         let seconds = |n| HumanDuration(Duration::from_secs(n));

@@ -97,7 +97,7 @@ fn the_environment_overrides_the_file() {
     assert_eq!(config.dns_servers(), ["10.0.0.10:53", "[::1]:5353"].map(|server| server.parse().unwrap()));
     let bootstrap = config.bootstrap();
     assert_eq!(bootstrap.seeds, ["a:1", "b:2", "c:3"]);
-    assert_eq!(bootstrap.settings, Settings { shards: 8, replicas: 3, expect: 2 });
+    assert_eq!(bootstrap.settings, Settings { shards: Some(8), replicas: 3, expect: 2 });
     assert_eq!(config.journal.cache_size, ByteSize::from_mib(2));
     assert_eq!(config.store.flush_interval, HumanDuration::from_millis(10));
 }

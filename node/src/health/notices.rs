@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use berth_shared::auth::Guard;
-use berth_shared::ids::ClusterId;
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
 
@@ -16,6 +16,7 @@ use super::messages;
 use crate::archive::Lag;
 use crate::cluster::clock::NodeClock;
 use crate::cluster::incarnations::Incarnations;
+use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
@@ -86,6 +87,21 @@ impl Notices {
                 Some(format!("its replica of {first}{} {consequence}", others.unwrap_or_default()))
             }));
         }
+    }
+
+    pub(crate) fn of_too_few_shards(&self, node: NodeId, plans: &Plans) {
+        let plans = plans.clone();
+        self.0.lock().push(Box::new(move || {
+            let plan = plans.newest()?;
+            let (shards, nodes) = (plan.shards(), plan.members().len());
+            let owns = |shard| plan.owner_of(ShardId(shard)).is_some_and(|owner| owner.node == node);
+            (nodes > shards.into() && plan.names(node) && !(0..shards).any(owns)).then(|| {
+                format!(
+                    "it owns no shard, because the cluster has more nodes ({nodes}) than shards ({shards}). To use all nodes for \
+                     writes, restore the archive into a cluster with a higher cluster.shards"
+                )
+            })
+        }));
     }
 
     /// `berth status` takes the address for `berth recover` from this notice.

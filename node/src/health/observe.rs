@@ -38,6 +38,8 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
 
 pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<ShardTable>) {
     let page = &metrics.page;
+    let shards = f64::from(shard_table.shards());
+    page.observed_gauge("berth_node_cluster_shards", "Shards of the whole cluster.", &[], move || shards);
     let of = owners.clone();
     page.observed_gauge("berth_node_owned_shards", "Shards this node owns.", &[], move || of.owned().len() as f64);
     let of = owners.clone();

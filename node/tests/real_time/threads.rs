@@ -25,7 +25,7 @@ fn renews_leases(consensus_threads: usize, timeout: Duration) -> bool {
     let seeds = ["a:7400", "b:7400", "c:7400"].map(str::to_owned);
     let nodes = requests.block_on(join_all(seeds.iter().map(|address| {
         let mut config = Config { listen: address.clone(), ..config() };
-        (config.cluster.seeds, config.cluster.expect, config.cluster.shards) = (seeds.to_vec(), Some(3), SHARDS);
+        (config.cluster.seeds, config.cluster.expect, config.cluster.shards) = (seeds.to_vec(), Some(3), Some(SHARDS));
         start(config, Arc::new(SimulatedDisk::new()), &seams)
     })));
     requests.block_on(settle(&nodes.iter().collect::<Vec<_>>(), SHARDS, &seams));

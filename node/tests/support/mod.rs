@@ -25,7 +25,9 @@ pub const ADDRESS: &str = "node:7400";
 pub const MOVING_MAX: Duration = Duration::from_secs(30);
 
 pub fn config() -> Config {
-    Config { listen: ADDRESS.to_owned(), admin_listen: "127.0.0.1:0".to_owned(), ..Config::default() }
+    let mut config = Config { listen: ADDRESS.to_owned(), admin_listen: "127.0.0.1:0".to_owned(), ..Config::default() };
+    config.cluster.shards = Some(64);
+    config
 }
 
 /// Starts a node with the built-in kinds, and waits until it is ready.

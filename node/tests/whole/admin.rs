@@ -110,7 +110,7 @@ async fn a_node_shows_the_cluster_and_explains_where_an_entity_is() {
 async fn connections_of_the_admin_port_are_bounded_and_idle_ones_end() {
     let seams = Seams::simulated(1);
     let mut config = berth_node::config::Config { admin_listen: ADMIN.to_owned(), ..config() };
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     let node = start(config, Arc::new(SimulatedDisk::new()), &seams).await;
     let mut idle = Vec::new();
     for _ in 0..256 {
@@ -180,7 +180,7 @@ async fn only_an_administrator_changes_something_and_probes_need_no_credential()
 async fn pages_of_others_and_ambiguous_requests_drain_no_node() {
     let seams = Seams::simulated(1);
     let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     let node = start(config, Arc::new(SimulatedDisk::new()), &seams).await;
     for (headers, status) in [
         ("origin: https://page.example\r\n", "403 Forbidden"),
@@ -210,7 +210,7 @@ async fn a_typo_in_a_file_of_keys_is_told_while_the_old_keys_go_on() {
     write(&format!("[[keys]]\nname = \"reader\"\nhash = \"{hash}\"\nroles = [\"read\"]\n"));
     let admin_auth = auth::Config { keys_file: Some(file.clone()), ..auth::Config::default() };
     let mut config = Config { admin_listen: ADMIN.to_owned(), admin_auth, ..config() };
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     let node = start(config, Arc::new(SimulatedDisk::new()), &seams).await;
     write("[[keys]]\nname = \"reader\"\nhash = 1234567890\n");
     seams.spawner.sleep(Duration::from_secs(6)).await;
@@ -241,7 +241,7 @@ async fn replicas_that_contradict_each_other_are_told() {
     let seams = Seams::simulated(1);
     let config = |listen: &str, admin: &str| {
         let mut config = Config { listen: listen.to_owned(), admin_listen: admin.to_owned(), ..config() };
-        config.cluster.shards = 2;
+        config.cluster.shards = Some(2);
         config.cluster.seeds = vec![ADDRESS.to_owned()];
         config
     };
@@ -274,7 +274,7 @@ async fn replicas_that_contradict_each_other_are_told() {
 async fn an_operator_stops_the_agenda_and_drops_a_message() {
     let (seams, disk) = (Seams::simulated(1), Arc::new(SimulatedDisk::new()));
     let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
-    config.cluster.shards = 4;
+    config.cluster.shards = Some(4);
     config.shard.agenda = false;
     config.shard.agenda_max.0 = 64 << 10;
     let node = support::start_with(Registry::shipped(), config.clone(), disk.clone(), &seams).await;
@@ -313,7 +313,7 @@ async fn start_sending(seams: &Seams, messages: Vec<Message>) -> (app::Handle, C
     let kinds = Registry::built_in()
         .on::<Counter>(move |_, counter| if counter.id() == "a" { messages.clone() } else { Vec::new() });
     let mut config = Config { admin_listen: ADMIN.to_owned(), ..config() };
-    config.cluster.shards = 4;
+    config.cluster.shards = Some(4);
     config.shard.agenda_max.0 = 64 << 10;
     config.shard.mailbox_max = 32;
     (support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), seams).await, Caller::new(seams, 4))
@@ -392,7 +392,7 @@ async fn a_full_node_holds_up_the_clients_of_others() {
     for address in [ADDRESS, "second:7400"] {
         let mut config = Config { listen: address.to_owned(), ..config() };
         config.cluster.seeds = vec![ADDRESS.to_owned()];
-        config.cluster.shards = 4;
+        config.cluster.shards = Some(4);
         config.shard.agenda = false;
         config.shard.agenda_max.0 = 64 << 10;
         nodes.push(support::start_with(Registry::shipped(), config, Arc::new(SimulatedDisk::new()), &seams).await);

@@ -25,7 +25,7 @@ fn seams() -> Seams {
 
 fn one_shard() -> berth_node::config::Config {
     let mut config = config();
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     config
 }
 

@@ -22,7 +22,7 @@ const SHARDS: u16 = 4;
 fn config(address: &str) -> Config {
     let mut config = Config { listen: address.to_owned(), ..support::config() };
     config.cluster.seeds = vec![ADDRESS.to_owned()];
-    config.cluster.shards = SHARDS;
+    config.cluster.shards = Some(SHARDS);
     config
 }
 

@@ -35,7 +35,7 @@ struct Footprint {
 #[tokio::test(start_paused = true)]
 async fn counters_cost_what_they_did_before_messages() {
     let (seams, disk, mut config) = (Seams::simulated(1), SimulatedDisk::new(), config());
-    config.cluster.shards = SHARDS;
+    config.cluster.shards = Some(SHARDS);
     // As in that commit: events of one interval share a row.
     config.store.flush_interval.0 = Duration::from_millis(200);
     let node = start(config, Arc::new(disk.clone()), &seams).await;

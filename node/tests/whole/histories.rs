@@ -82,7 +82,7 @@ async fn start(disk: &SimulatedDisk, seams: &Seams) -> app::Handle {
 async fn start_release(meter: impl Entity, disk: &SimulatedDisk, seams: &Seams) -> app::Handle {
     let kinds = Registry::built_in().add(meter).unwrap().add(NewReadings).unwrap();
     let mut config = support::config();
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     start_with(kinds, config, Arc::new(disk.clone()), seams).await
 }
 

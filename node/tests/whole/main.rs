@@ -16,3 +16,4 @@ mod recovery;
 mod releases;
 mod residency;
 mod safety;
+mod shard_count;

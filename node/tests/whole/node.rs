@@ -210,7 +210,7 @@ async fn the_journal_drops_what_the_store_holds_and_nothing_is_missing_after_a_r
     let seams = Seams::simulated(4);
     let disk = Arc::new(SimulatedDisk::new());
     let mut small = config();
-    small.cluster.shards = 2;
+    small.cluster.shards = Some(2);
     small.journal.live_size = ByteSize(1 << 20);
     let node = start(small.clone(), disk.clone(), &seams).await;
     let caller = Caller::new(&seams, 2);
@@ -471,7 +471,7 @@ impl Bank {
     /// Starts the transfer `t` of all the money of account `a` to an account that does not exist, and returns once it is withdrawn.
     async fn with_doomed_transfer() -> Self {
         let (seams, mut config) = (Seams::simulated(1), config());
-        config.cluster.shards = 4;
+        config.cluster.shards = Some(4);
         let is_held = Arc::new(AtomicBool::new(true));
         let kinds = Registry::new().add(HeldAccount(is_held.clone())).unwrap().add(Transfer).unwrap();
         let node = crate::support::start_with(kinds, config, Arc::new(SimulatedDisk::new()), &seams).await;

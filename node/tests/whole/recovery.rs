@@ -50,7 +50,7 @@ impl Cluster {
         let host = HOSTS[place];
         let (listen, admin_listen) = (format!("{host}:7400"), format!("{host}:7490"));
         let mut config = Config { listen, admin_listen, ..config() };
-        config.cluster.shards = SHARDS;
+        config.cluster.shards = Some(SHARDS);
         let size = self.nodes.len();
         config.cluster.seeds = HOSTS[..size].iter().map(|host| format!("{host}:7400")).collect();
         config.cluster.expect = Some(size as u16);

@@ -40,7 +40,7 @@ fn config(address: &str) -> Config {
     let mut config = Config { listen: address.to_owned(), ..support::config() };
     config.cluster.seeds = ["node", "second", "third"].map(|name| format!("{name}:7400")).to_vec();
     config.cluster.expect = Some(1);
-    config.cluster.shards = 1;
+    config.cluster.shards = Some(1);
     config
 }
 

@@ -67,7 +67,7 @@ async fn versions_never_go_back_while_entities_come_and_go() {
     let seams = Seams { network: Arc::new(MemoryNetwork::default()), ..Seams::system() };
     for resident_bytes_max in [1, 2000] {
         let mut config = config();
-        config.cluster.shards = SHARDS;
+        config.cluster.shards = Some(SHARDS);
         config.shard.resident_bytes_max = ByteSize(resident_bytes_max);
         let node = start(config, Arc::new(SimulatedDisk::new()), &seams).await;
         let caller = Caller::new(&seams, SHARDS);

@@ -198,7 +198,7 @@ data:
   expect: "5"
   # The chart compares later upgrades, and installs on kept volumes, with these.
   nodes: "5"
-  shards: "64"
+  shards: "auto"
   replicas: "3"
 ---
 # Source: berth/templates/gateways.yaml
@@ -578,8 +578,6 @@ spec:
               value: berth-nodes.$(POD_NAMESPACE).svc:7400
             - name: BERTH_CLUSTER__EXPECT
               valueFrom: {configMapKeyRef: {name: berth-nodes, key: expect}}
-            - name: BERTH_CLUSTER__SHARDS
-              value: "64"
             - name: BERTH_CLUSTER__REPLICAS
               value: "3"
             - name: BERTH_CLUSTER__REPLACE_AFTER
@@ -868,7 +866,7 @@ spec:
     - name: berth
       rules:
         - alert: BerthShardsWithoutOwner
-          expr: (sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < vector(64)
+          expr: (sum(berth_node_owned_shards{namespace="default", service="berth-nodes"}) or vector(0)) < (max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) or vector(1))
           for: 1m
           labels: {severity: critical}
           annotations:
@@ -929,7 +927,7 @@ spec:
               See `kubectl get pods` and the events of the pods of nodes. A pending pod lacks room; a crashing one says why in its last log line. The cluster
               works on as long as each shard has a majority of its copies, so replace what is missing before another node goes.
         - alert: BerthCopiesMissing
-          expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < vector(192)
+          expr: sum(berth_node_hosted_shards{namespace="default", service="berth-nodes"}) < 3 * max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})
           for: 15m
           labels: {severity: warning}
           annotations:

@@ -121,7 +121,7 @@ data:
   expect: "3"
   # The chart compares later upgrades, and installs on kept volumes, with these.
   nodes: "3"
-  shards: "64"
+  shards: "auto"
   replicas: "3"
 ---
 # Source: berth/templates/gateways.yaml
@@ -465,8 +465,6 @@ spec:
               value: berth-nodes.$(POD_NAMESPACE).svc:7400
             - name: BERTH_CLUSTER__EXPECT
               valueFrom: {configMapKeyRef: {name: berth-nodes, key: expect}}
-            - name: BERTH_CLUSTER__SHARDS
-              value: "64"
             - name: BERTH_CLUSTER__REPLICAS
               value: "3"
             - name: BERTH_CLUSTER__REPLACE_AFTER

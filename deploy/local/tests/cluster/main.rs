@@ -82,7 +82,7 @@ async fn the_greeting_is_true() {
         }
         assert!(!page.text().contains("visits"), "no id is a label");
     }
-    assert!((shards - 64.0).abs() < f64::EPSILON, "every shard has one owner: {shards}");
+    assert!((shards - 6.0).abs() < f64::EPSILON, "every shard has one owner: {shards}");
     local.stop("INT").await;
 }
 
@@ -304,11 +304,11 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
         let text = Seams::system().spawner.timeout(TIMEOUT, settled).await.expect("the cluster does not settle");
         let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
         assert!(
-            title.starts_with("Cluster ") && title.ends_with(": 3 members, 64 shards, plan 1, cluster version 9"),
+            title.starts_with("Cluster ") && title.ends_with(": 3 members, 6 shards, plan 1, cluster version 9"),
             "{text}"
         );
         assert!(headings.starts_with("node ") && headings.ends_with(" owns  holds"), "{text}");
-        let holds_all = |line: &&&str| line.contains(" ready ") && line.ends_with("  64  [####################]");
+        let holds_all = |line: &&&str| line.contains(" ready ") && line.ends_with("  6  [####################]");
         assert_eq!(members.iter().filter(holds_all).count(), 3, "{text}");
     }
     let url = local.greeting.url.clone();

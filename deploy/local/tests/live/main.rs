@@ -31,7 +31,7 @@ async fn start_node(address: &str, seams: &Seams) -> app::Handle {
     let mut config = Config { listen: address.to_owned(), admin_listen: "127.0.0.1:0".to_owned(), ..Config::default() };
     config.cluster.seeds = SEEDS.map(str::to_owned).to_vec();
     config.cluster.expect = Some(3);
-    config.cluster.shards = SHARDS;
+    config.cluster.shards = Some(SHARDS);
     let (disk, gossip) = (Arc::new(SimulatedDisk::new()), Arc::new(Chitchat));
     app::start(config, Registry::built_in(), disk, gossip, seams.clone(), Tracing::OFF).await.unwrap()
 }

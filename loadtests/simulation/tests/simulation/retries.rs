@@ -60,7 +60,7 @@ impl Cluster {
                 admin_listen: address.replace("7400", "7490"),
                 ..berth_node::config::Config::default()
             };
-            config.cluster.shards = SHARDS;
+            config.cluster.shards = Some(SHARDS);
             config.cluster.seeds = NODES.map(str::to_owned).to_vec();
             config.cluster.expect = Some(3);
             let (own, power) = Power::over(&seams);

@@ -24,6 +24,8 @@ pub struct Answerer {
     status: Arc<Mutex<Status>>,
     /// Closed once the node has joined.
     proposals: mpsc::Sender<Proposal>,
+    /// The setting `cluster.shards`.
+    configured_shards: Option<u16>,
 }
 
 /// Request to accept a record.
@@ -40,7 +42,20 @@ impl Answerer {
         let (proposals, received) = mpsc::channel(PROPOSALS_MAX);
         let Identity { node, address, cluster, accepted, .. } = identity.clone();
         let status = Status { node, address, cluster, accepted, settings };
-        (Self { status: Arc::new(Mutex::new(status)), proposals }, received)
+        let answerer = Self { status: Arc::new(Mutex::new(status)), proposals, configured_shards: settings.shards };
+        answerer.publish(identity);
+        (answerer, received)
+    }
+
+    /// The number of shards that this node reports. Once it has joined a cluster, that is the cluster's number, or `None` if
+    /// neither the identity, nor a setting, nor another node has given it.
+    pub fn shards(&self) -> Option<u16> {
+        self.status.lock().settings.shards
+    }
+
+    /// Reports this number of shards from here on, unless the node is configured for one.
+    pub fn report_shards(&self, shards: Option<u16>) {
+        self.status.lock().settings.shards = self.configured_shards.or(shards);
     }
 
     /// Answers a request of node `from`, at once or when it is decided. Does not block.
@@ -69,6 +84,9 @@ impl Answerer {
         let mut status = self.status.lock();
         status.accepted.clone_from(&identity.accepted);
         status.cluster = identity.cluster;
+        if identity.cluster.is_some() {
+            status.settings.shards = identity.shards().or(self.configured_shards);
+        }
     }
 }
 

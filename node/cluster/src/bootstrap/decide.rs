@@ -8,7 +8,7 @@ use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::planted::{self, Bug};
 use berth_shared::report::Member;
 
-use super::{InitRecord, Settings, Status};
+use super::{InitRecord, Settings, Status, shards};
 use crate::identity::Identity;
 use crate::plan::MEMBERS_MAX;
 
@@ -43,7 +43,11 @@ pub(super) struct View<'a> {
 pub(super) enum Decision {
     Wait(Vec<Obstacle>),
     /// Accept a new record with these members and a new cluster id, in place of any accepted one.
-    FoundCluster(Vec<Member>),
+    FoundCluster {
+        members: Vec<Member>,
+        /// `None` if no member is configured for a number.
+        shards: Option<u16>,
+    },
     /// Ask these addresses to accept this node's record.
     Propose {
         to: Vec<String>,
@@ -72,6 +76,7 @@ pub enum Obstacle {
     AcceptedOther { member: Member, cluster: ClusterId },
     Gone { member: Member, by: NodeId },
     Settings { address: String, ours: Settings, theirs: Settings },
+    SeveralShardCounts { first: (String, u16), second: (String, u16) },
     SeveralClusters { first: (String, ClusterId), second: (String, ClusterId) },
     CopiedDirectory { node: NodeId, addresses: [String; 2] },
     Forgotten { cluster: ClusterId },
@@ -92,7 +97,7 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
             Ok(members) => match accepted {
                 // Completes the record of an earlier start with the same `--init`.
                 Some(record) if record.members == members && agrees(view, record) => pursue(view, record, true),
-                _ => Decision::FoundCluster(members),
+                _ => found_with(view, members),
             },
         },
         (None, None) => found(view),
@@ -112,7 +117,7 @@ pub(super) fn may_accept(
         Some(accepted) if accepted == record => Ok(()),
         Some(_) if !force => Err("this node has accepted another record"),
         _ if !is_sound || !record.names(own.node) => Err("the record does not name this node"),
-        _ if (record.shards, record.replicas) != (settings.shards, settings.replicas) => {
+        _ if !settings.allow(Some(record.shards), record.replicas) => {
             Err("this node is configured for another number of shards or replicas")
         }
         _ if record.members.len() < usize::from(settings.expect) && !force => {
@@ -125,7 +130,7 @@ pub(super) fn may_accept(
 /// Joins a cluster that is seen to exist.
 fn join(view: &View<'_>) -> Option<Decision> {
     let own = view.own;
-    let joined: Vec<(&String, &Status, ClusterId)> = answered(view)
+    let joined: Vec<(&String, &Status, ClusterId)> = answered(view.seen)
         .filter_map(|(address, status)| status.cluster.map(|cluster| (address, status, cluster)))
         .collect();
     if let Some(addresses) = view.init {
@@ -158,7 +163,8 @@ fn join(view: &View<'_>) -> Option<Decision> {
     if own.accepted.as_ref().is_some_and(|record| !is_void(record)) {
         return None;
     }
-    let (address, status, cluster) = *joined.first()?;
+    let knows_shards = joined.iter().find(|(_, status, _)| status.settings.shards.is_some());
+    let (address, status, cluster) = *knows_shards.or(joined.first())?;
     if let Some((second_address, _, second)) = joined.iter().find(|(_, _, other)| *other != cluster) {
         let (first, second) = ((address.clone(), cluster), ((*second_address).clone(), *second));
         return Some(Decision::Wait(vec![Obstacle::SeveralClusters { first, second }]));
@@ -173,11 +179,11 @@ fn join(view: &View<'_>) -> Option<Decision> {
 fn found(view: &View<'_>) -> Decision {
     let own = view.own;
     if planted::is(Bug::TwoClusters) {
-        return Decision::FoundCluster(vec![us(view)]);
+        return found_with(view, vec![us(view)]);
     }
     // A seed may be another name of this node's own address.
     let is_us = |(address, status): (&String, &Status)| status.node == own.node && view.seeds.contains(address);
-    if !view.seeds.contains(&own.address) && !answered(view).any(is_us) {
+    if !view.seeds.contains(&own.address) && !answered(view.seen).any(is_us) {
         let silent = view.seen.iter().filter_map(|(address, seen)| match seen {
             Seen::Silent(reason) => Some(silent(address, reason)),
             Seen::Answered(_) => None,
@@ -223,7 +229,14 @@ fn found(view: &View<'_>) -> Decision {
             Decision::Wait(obstacles)
         }
         // Takes all fresh nodes, not only `expect`, because larger records overlap more.
-        _ => Decision::FoundCluster(fresh.into_iter().take(MEMBERS_MAX).collect()),
+        _ => found_with(view, fresh.into_iter().take(MEMBERS_MAX).collect()),
+    }
+}
+
+fn found_with(view: &View<'_>, members: Vec<Member>) -> Decision {
+    match shards::configured(&members, view.seen) {
+        Ok(shards) => Decision::FoundCluster { members, shards: view.settings.shards.or(shards) },
+        Err(obstacle) => Decision::Wait(vec![obstacle]),
     }
 }
 
@@ -286,7 +299,7 @@ fn pursue(view: &View<'_>, record: &InitRecord, force: bool) -> Decision {
 fn copied(view: &View<'_>) -> Option<Obstacle> {
     let own = view.own;
     let mut addresses = BTreeMap::from([(own.node, &own.address)]);
-    for (_, status) in answered(view) {
+    for (_, status) in answered(view.seen) {
         let known = *addresses.entry(status.node).or_insert(&status.address);
         if *known != status.address {
             let addresses = [known.clone(), status.address.clone()];
@@ -296,8 +309,8 @@ fn copied(view: &View<'_>) -> Option<Obstacle> {
     None
 }
 
-fn answered<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a String, &'a Status)> + use<'a> {
-    view.seen.iter().filter_map(|(address, seen)| match seen {
+pub(super) fn answered(seen: &BTreeMap<String, Seen>) -> impl Iterator<Item = (&String, &Status)> {
+    seen.iter().filter_map(|(address, seen)| match seen {
         Seen::Answered(status) => Some((address, status)),
         Seen::Silent(_) => None,
     })
@@ -331,13 +344,13 @@ fn unresolved(view: &View<'_>) -> impl Iterator<Item = Obstacle> {
 }
 
 fn agrees(view: &View<'_>, record: &InitRecord) -> bool {
-    (record.shards, record.replicas) == (view.settings.shards, view.settings.replicas)
+    view.settings.allow(Some(record.shards), record.replicas)
 }
 
 /// Compares settings. `expect` matters in a first deployment only.
 fn differing(view: &View<'_>, address: &str, status: &Status, is_first: bool) -> Option<Obstacle> {
     let (ours, theirs) = (view.settings, status.settings);
-    let differ = (ours.shards, ours.replicas) != (theirs.shards, theirs.replicas);
+    let differ = !ours.allow(theirs.shards, theirs.replicas);
     (differ || (is_first && ours.expect != theirs.expect)).then(|| Obstacle::Settings {
         address: address.to_owned(),
         ours,
@@ -378,8 +391,9 @@ impl fmt::Display for Obstacle {
             ),
             Self::Settings { address, ours, theirs } => {
                 write!(f, "{address} is configured differently:")?;
+                let (our_shards, their_shards) = ours.shards.zip(theirs.shards).unwrap_or_default();
                 let rows = [
-                    ("cluster.shards", ours.shards, theirs.shards),
+                    ("cluster.shards", our_shards, their_shards),
                     ("cluster.replicas", ours.replicas, theirs.replicas),
                     ("cluster.expect", ours.expect, theirs.expect),
                 ];
@@ -390,6 +404,11 @@ impl fmt::Display for Obstacle {
                 }
                 Ok(())
             }
+            Self::SeveralShardCounts { first, second } => write!(
+                f,
+                "cluster.shards is {} at {} and {} at {}: give all nodes the same number, or none",
+                first.1, first.0, second.1, second.0
+            ),
             Self::SeveralClusters { first, second } => write!(
                 f,
                 "the seeds belong to different clusters: {} to {}, {} to {}",

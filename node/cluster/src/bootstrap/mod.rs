@@ -53,21 +53,30 @@
 //! A node with a new disk is a fresh node. If `expect` is smaller than the number of seeds, `expect` nodes that lose their
 //! disks while all others are unreachable look like a first deployment, and found a second cluster. If it equals the number of
 //! seeds, this takes the loss of all disks.
+//!
+//! # The number of shards
+//!
+//! The proposer writes it into the record. It takes the setting of any founder, or else the number of the archive that it is to
+//! restore, or else twice the number of founders. A node without the setting accepts any number, and a node that joins later
+//! takes the number from the cluster's nodes.
 
 mod answerer;
+mod asking;
 mod decide;
 mod moved;
 mod run;
+mod shards;
 #[cfg(test)]
 mod tests;
 
 use berth_shared::ids::{ClusterId, NodeId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use answerer::Answerer;
+pub use asking::ask_shards;
 pub use berth_node_transport::wire::{Ask, InitRecord};
 pub use decide::Obstacle;
-pub use run::{Config, Error, Joined, run};
+pub use run::{ArchivedShards, Config, Error, Joined, run};
 
 /// Bootstrap state of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +93,27 @@ pub struct Status {
 /// Settings that must be equal on all nodes of a first deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    pub shards: u16,
+    /// `None` if any number will do. It is sent as 0, because releases up to 0.1.1 always expect a number. A node that has
+    /// joined a cluster reports the cluster's number once it knows it.
+    #[serde(serialize_with = "none_as_zero", deserialize_with = "zero_as_none")]
+    pub shards: Option<u16>,
     pub replicas: u16,
     /// Minimum number of fresh nodes in a first deployment.
     pub expect: u16,
+}
+
+impl Settings {
+    /// True if a node with these settings can be part of a cluster with these numbers.
+    fn allow(self, shards: Option<u16>, replicas: u16) -> bool {
+        self.shards.zip(shards).is_none_or(|(ours, theirs)| ours == theirs) && self.replicas == replicas
+    }
+}
+
+#[expect(clippy::ref_option, clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn none_as_zero<S: Serializer>(shards: &Option<u16>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u16(shards.unwrap_or(0))
+}
+
+fn zero_as_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
+    u16::deserialize(deserializer).map(|shards| Some(shards).filter(|shards| *shards > 0))
 }

@@ -4,16 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use berth_shared::peer::{self, Class, Client};
 use berth_shared::seam::Seams;
 use berth_shared::seeds::Seeds;
-use futures_util::future::join_all;
 
-use super::Ask;
-use super::decide::Seen;
-use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX, ask_one};
+use super::asking::ask_all;
+use super::decide::answered;
+use super::run::{ANSWER_MAX, Config, Error, REFRESH_MAX};
 use crate::identity::Identity;
-use berth_node_transport::wire::NodeRequest;
 
 /// Fails if the node runs at another address.
 pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -> Result<Identity, Error> {
@@ -35,29 +32,8 @@ pub(super) async fn settle(config: &Config, identity: Identity, seams: &Seams) -
 
 /// Finds an address at which another process claims to be this node.
 async fn find_twin(config: &Config, identity: &Identity, addresses: BTreeSet<String>, seams: &Seams) -> Option<String> {
-    let speaker = peer::Identity {
-        role: peer::Role::Node,
-        node: Some(identity.node),
-        cluster: identity.cluster,
-        software: config.software.clone(),
-        credential: config.credential.clone(),
-        versions: config.versions,
-    };
-    let question = peer::encode(&NodeRequest::Bootstrap(Ask::Status));
-    let question = question.inspect_err(|error| tracing::error!(%error, "cannot encode a request")).ok()?;
-    let deadline = seams.clock.now() + ANSWER_MAX;
-    let asked = addresses.into_iter().map(|address| {
-        let client_config = peer::client::Config { connection_wait: ANSWER_MAX, ..peer::client::Config::default() };
-        let client = Client::new(seams.clone(), client_config, address.clone(), Class::Control, speaker.clone(), None);
-        let question = question.clone();
-        async move {
-            let is_us = match ask_one(&client, question, deadline).await {
-                // An answer from this node's own address under another name is not a twin.
-                Seen::Answered(status) => status.node == identity.node && status.address != identity.address,
-                Seen::Silent(_) => false,
-            };
-            is_us.then_some(address)
-        }
-    });
-    join_all(asked).await.into_iter().flatten().next()
+    let seen = ask_all(config, identity, addresses, seams).await;
+    // An answer from this node's own address under another name is not a twin.
+    let twin = answered(&seen).find(|(_, status)| status.node == identity.node && status.address != identity.address);
+    twin.map(|(address, _)| address.clone())
 }

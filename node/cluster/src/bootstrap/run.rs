@@ -9,18 +9,18 @@ use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::peer::{self, Class, Client};
+use berth_shared::report::Member;
 use berth_shared::seam::network::Listener;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::seeds::Seeds;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::answerer::{Proposal, Service};
 use super::decide::{Decision, Seen, View, are_at, decide, may_accept};
-use super::{Answerer, Ask, InitRecord, Obstacle, Settings, Status, moved};
+use super::{Answerer, Ask, InitRecord, Obstacle, Settings, Status, moved, shards};
 use crate::identity::{self, Identity, Role};
 use berth_node_storage::disk::Disk;
 use berth_node_transport::wire::NodeRequest;
@@ -39,7 +39,7 @@ pub(super) const REFRESH_MAX: Duration = Duration::from_secs(5);
 /// Time after which an unfinished bootstrap logs its obstacles.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which it logs them again.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time a founding member continues to answer after it has joined, so that the others see it before the cluster takes over the
 /// port.
 const LINGER: Duration = Duration::from_millis(500);
@@ -63,6 +63,10 @@ pub struct Config {
     pub software: String,
 }
 
+/// Finds the number of shards in the archive that a new cluster restores; `None` if it begins empty. It is polled only by a
+/// node that is about to propose, so nodes that join do not depend on the archive.
+pub type ArchivedShards = BoxFuture<'static, Result<Option<u16>, Box<dyn std::error::Error + Send + Sync>>>;
+
 /// A node that has joined a cluster for good.
 pub struct Joined {
     pub identity: Identity,
@@ -80,6 +84,8 @@ pub enum Error {
     Identity(#[from] identity::Error),
     #[error("--init is refused: {0}")]
     Init(String),
+    #[error(transparent)]
+    Archive(Box<dyn std::error::Error + Send + Sync>),
     #[error(
         "the data directory is a copy: its node {node} runs at {address} already; stop that one, or start with an empty data directory"
     )]
@@ -93,9 +99,10 @@ pub fn run(
     identity: Identity,
     disk: Arc<dyn Disk>,
     listener: Box<dyn Listener>,
+    archived: Option<ArchivedShards>,
     seams: Seams,
 ) -> BoxFuture<'static, Result<Joined, Error>> {
-    Box::pin(find_cluster(config, identity, disk, listener, seams))
+    Box::pin(find_cluster(config, identity, disk, listener, archived, seams))
 }
 
 async fn find_cluster(
@@ -103,6 +110,7 @@ async fn find_cluster(
     identity: Identity,
     disk: Arc<dyn Disk>,
     mut listener: Box<dyn Listener>,
+    archived: Option<ArchivedShards>,
     seams: Seams,
 ) -> Result<Joined, Error> {
     let Settings { shards, replicas, .. } = config.settings;
@@ -137,7 +145,7 @@ async fn find_cluster(
     tracing::info!(node = %identity.node, seeds = ?config.seeds, "looking for the cluster");
     let founding = Founding::new(config, identity, disk, answerer.clone(), proposals, seams, speaker);
     let both = async {
-        let joined = founding.run().await;
+        let joined = founding.run(archived).await;
         stop.cancel();
         joined
     };
@@ -221,7 +229,8 @@ impl Founding {
         }
     }
 
-    async fn run(mut self) -> Result<(Identity, ClusterId, Role), Error> {
+    async fn run(mut self, mut archive: Option<ArchivedShards>) -> Result<(Identity, ClusterId, Role), Error> {
+        let mut archived_shards = None;
         let (asked, spawner) = (self.seeds.asked(), self.seams.spawner);
         self.attend(async move { spawner.timeout(ANSWER_MAX, asked).await }).await?;
         loop {
@@ -230,14 +239,15 @@ impl Founding {
             let everybody = self.clients.keys().cloned().collect();
             let round = self.ask(everybody, Ask::Status);
             let seen = self.attend(round).await?;
+            self.answerer.report_shards(shards::followed(self.identity.node, &seen));
             match self.decide(seeds, &seen) {
                 Decision::Wait(obstacles) => self.report(&obstacles),
-                Decision::FoundCluster(members) => {
-                    let Settings { shards, replicas, .. } = self.config.settings;
-                    let cluster = ClusterId::new(self.config.installation, self.seams.random.next_u128());
-                    let record = InitRecord { cluster, members, shards, replicas };
-                    tracing::info!(%cluster, members = ?addresses(&record), "proposing a new cluster");
-                    self.change(|identity| identity.accepted = Some(record)).await?;
+                Decision::FoundCluster { members, shards } => {
+                    match archive.take_if(|_| shards.is_none()) {
+                        // This node may accept a record meanwhile, so the next round decides again.
+                        Some(search) => archived_shards = self.attend(search).await?.map_err(Error::Archive)?,
+                        None => self.accept_new_record(members, shards.or(archived_shards)).await?,
+                    }
                     continue;
                 }
                 Decision::Propose { to, force, obstacles } => {
@@ -265,6 +275,7 @@ impl Founding {
                         "this node joins a cluster that began without it; it holds no shards until a plan gives it some"
                     );
                     self.change(|identity| identity.cluster = Some(cluster)).await?;
+                    self.answerer.report_shards(shards::reported(cluster, &seen));
                     return Ok((self.identity, cluster, Role::Joining));
                 }
                 Decision::Refuse(obstacle) => return Err(Error::Init(obstacle.to_string())),
@@ -273,6 +284,14 @@ impl Founding {
             let spawner = self.seams.spawner;
             self.attend(async move { spawner.sleep(ROUND_PAUSE + jitter).await }).await?;
         }
+    }
+
+    async fn accept_new_record(&mut self, members: Vec<Member>, shards: Option<u16>) -> Result<(), Error> {
+        let shards = shards.unwrap_or_else(|| shards::default_for(members.len()));
+        let cluster = ClusterId::new(self.config.installation, self.seams.random.next_u128());
+        let record = InitRecord { cluster, members, shards, replicas: self.config.settings.replicas };
+        tracing::info!(%cluster, members = ?addresses(&record), shards, "proposing a new cluster");
+        self.change(|identity| identity.accepted = Some(record)).await
     }
 
     /// Runs `work` to its end, and answers proposals meanwhile.

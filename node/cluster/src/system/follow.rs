@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use super::{Error, plan_key};
 use crate::plan::Plan;
 use crate::plans::Plans;
-use berth_node_shard::Shard;
 use berth_node_shard::reads::waiting::Awaited;
+use berth_node_shard::{SYSTEM_SHARD, Shard};
+use berth_node_storage::store::Store;
 
 /// Pause after the plan could not be read.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -71,6 +72,19 @@ pub async fn first_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
     let json = shard.state_at(&key, 1).await?;
     let json = json.ok_or_else(|| Error::Unreadable("this program cannot fold its first event".to_owned()))?;
     read(&json).map(Some)
+}
+
+/// Returns the cluster's number of shards if `store` has a plan. No replica needs to be open. Blocks.
+pub fn stored_shards(store: &Store) -> Result<Option<u16>, Error> {
+    /// The data of any event of the plan's entity.
+    #[derive(serde::Deserialize)]
+    struct Data {
+        plan: Plan,
+    }
+    let page = store.events(SYSTEM_SHARD, &plan_key()?, 0, 1, usize::MAX)?;
+    let Some(stored) = page.and_then(|page| page.events.into_iter().next()) else { return Ok(None) };
+    let data: Data = serde_json::from_slice(&stored.data).map_err(|error| Error::Unreadable(error.to_string()))?;
+    Ok(Some(data.plan.shards()))
 }
 
 fn read(json: &[u8]) -> Result<Plan, Error> {

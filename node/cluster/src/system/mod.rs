@@ -25,7 +25,7 @@ use berth_node_entity::{Context, Decision, Entity, Registry, Rejection, registry
 use berth_node_storage::store;
 
 pub use ask::{adopt, initialise, restore};
-pub use follow::{applied_plan, first_plan, follow};
+pub use follow::{applied_plan, first_plan, follow, stored_shards};
 pub use version::{applied_version, raise_version};
 
 /// Id of the plan's entity.

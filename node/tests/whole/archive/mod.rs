@@ -39,7 +39,7 @@ const ARCHIVED_WITHIN: Duration = Duration::from_secs(10);
 fn config(name: &str, nodes: u16, shards: u16, archive: &Path) -> Config {
     let mut config = Config { listen: format!("{name}-0:7400"), ..crate::support::config() };
     config.cluster.seeds = (0..nodes).map(|number| format!("{name}-{number}:7400")).collect();
-    config.cluster.shards = shards;
+    config.cluster.shards = Some(shards);
     config.archive.url = Some(archive.display().to_string());
     config
 }
@@ -56,14 +56,14 @@ async fn found(config: &Config, seams: &Seams) -> Vec<app::Handle> {
     for address in &config.cluster.seeds {
         nodes.push(start(config, address, &SimulatedDisk::new(), seams).await);
     }
-    settle(&nodes.iter().collect::<Vec<_>>(), config.cluster.shards, seams).await;
+    settle(&nodes.iter().collect::<Vec<_>>(), config.cluster.shards.unwrap(), seams).await;
     nodes
 }
 
 /// Starts a cluster of one node on this disk.
 async fn alone(config: &Config, disk: &SimulatedDisk, seams: &Seams) -> Vec<app::Handle> {
     let node = start(config, &config.listen, disk, seams).await;
-    settle(&[&node], config.cluster.shards, seams).await;
+    settle(&[&node], config.cluster.shards.unwrap(), seams).await;
     vec![node]
 }
 
@@ -148,7 +148,7 @@ async fn lose(archive: &Path, seams: &Seams) -> Timestamp {
 async fn restore(mut config: Config, restore: Restore, rounds: u64, seams: &Seams) {
     config.archive.restore = Some(restore);
     let nodes = found(&config, seams).await;
-    Client { nodes: &nodes, shards: config.cluster.shards, seams }.check(rounds).await;
+    Client { nodes: &nodes, shards: config.cluster.shards.unwrap(), seams }.check(rounds).await;
     end(nodes).await;
 }
 
@@ -165,6 +165,33 @@ async fn a_new_cluster_of_any_size_goes_on_where_the_lost_one_was_archived() {
         config.cluster.seeds.iter_mut().for_each(|seed| seed.insert(0, 'p'));
         restore(config, Restore::Time(between), 1, &seams).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_cluster_keeps_its_number_of_shards() {
+    let (seams, folder) = (Seams::simulated(1), tempfile::tempdir().unwrap());
+    lose(folder.path(), &seams).await;
+    let mut config = config("restored", 3, SHARDS, folder.path());
+    (config.cluster.shards, config.archive.restore) = (None, Some(Restore::Latest));
+    (config.archive.url, config.archive.restore_from) = (None, config.archive.url);
+    let mut nodes = Vec::new();
+    for address in &config.cluster.seeds {
+        nodes.push(start(&config, address, &SimulatedDisk::new(), &seams).await);
+    }
+    settle(&nodes.iter().collect::<Vec<_>>(), SHARDS, &seams).await;
+    Client { nodes: &nodes, shards: SHARDS, seams: &seams }.check(2).await;
+    assert_eq!(metric(&nodes, "berth_node_cluster_shards", "", &seams).await, [f64::from(SHARDS); 3]);
+    end(nodes).await;
+
+    // A node without the setting does not divide the archive because another one has it.
+    config.cluster.seeds = vec!["unset:7400".to_owned(), "set:7400".to_owned()];
+    let unset = start(&config, "unset:7400", &SimulatedDisk::new(), &seams).await;
+    config.cluster.shards = Some(7);
+    let set = start(&config, "set:7400", &SimulatedDisk::new(), &seams).await;
+    seams.spawner.timeout(ARCHIVED_WITHIN, unset.ended()).await.unwrap();
+    let error = unset.shutdown().await.unwrap_err().to_string();
+    assert!(error.contains("has 4 shards, but this cluster was founded with 7"), "{error}");
+    end(vec![set]).await;
 }
 
 /// Restores everything to a disk of its own.

@@ -165,7 +165,7 @@ async fn restore(cluster: &mut Cluster, shards: u16) {
     cluster.stop(0).await;
     let machine = &mut cluster.machines[0];
     machine.disk = SimulatedDisk::new();
-    (machine.config.archive.restore, machine.config.cluster.shards) = (Some(Restore::Latest), shards);
+    (machine.config.archive.restore, machine.config.cluster.shards) = (Some(Restore::Latest), Some(shards));
     cluster.run(0).await.unwrap();
     cluster.until("it is restored", async || cluster.node(0).is_ready()).await;
     cluster.pass(1).await;

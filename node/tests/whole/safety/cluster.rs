@@ -70,7 +70,7 @@ impl Cluster {
         let machine = |place| {
             let (listen, admin_listen) = (format!("n{place}:7400"), format!("n{place}:7490"));
             let mut config = Config { listen, admin_listen, ..support::config() };
-            config.cluster.shards = SHARDS;
+            config.cluster.shards = Some(SHARDS);
             config.cluster.seeds = (0..size).map(|place| format!("n{place}:7400")).collect();
             config.cluster.expect = Some(size as u16);
             configure(&mut config);
@@ -134,7 +134,8 @@ impl Cluster {
         for _ in 0..100 {
             for node in self.machines.iter().filter_map(|machine| machine.node.as_ref()) {
                 let Some(answer) =
-                    ask(&Caller::at(&self.seams, node.address(), self.machines[0].config.cluster.shards)).await
+                    ask(&Caller::at(&self.seams, node.address(), self.machines[0].config.cluster.shards.unwrap()))
+                        .await
                 else {
                     continue;
                 };

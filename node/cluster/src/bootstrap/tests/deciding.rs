@@ -31,7 +31,7 @@ impl Model {
         let random = SeededRandom::new(seed);
         let seeds: Vec<String> = (0..count).map(|n| format!("n{n}:1")).collect();
         let nodes: Vec<Identity> = seeds.iter().map(|a| Identity::fresh(NodeId(random.next_u64()), a)).collect();
-        let settings = Settings { shards: 64, replicas: 3, expect: expect as u16 };
+        let settings = Settings { shards: Some(64), replicas: 3, expect: expect as u16 };
         let (started, answered) = (vec![false; count], vec![Vec::new(); count]);
         let mut model =
             Self { random, settings, seeds, nodes, started, answered, is_named: false, proposals: Vec::new() };
@@ -113,8 +113,8 @@ impl Model {
         let seen = self.view(node, &seeds, honest);
         match self.decide(node, &seeds, &seen) {
             Decision::Wait(_) => {}
-            Decision::FoundCluster(members) => {
-                let Settings { shards, replicas, .. } = self.settings;
+            Decision::FoundCluster { members, shards } => {
+                let (shards, replicas) = (shards.unwrap(), self.settings.replicas);
                 let cluster = ClusterId(self.random.next_u128());
                 self.nodes[node].accepted = Some(InitRecord { cluster, members, shards, replicas });
             }
@@ -246,7 +246,7 @@ struct Three {
 
 impl Three {
     fn new() -> Self {
-        let settings = Settings { shards: 64, replicas: 3, expect: 3 };
+        let settings = Settings { shards: Some(64), replicas: 3, expect: 3 };
         let fresh = |node, address| Identity::fresh(NodeId(node), address);
         Self { own: fresh(1, "a:1"), b: fresh(2, "b:1"), c: fresh(3, "c:1"), settings }
     }
@@ -282,7 +282,7 @@ impl Three {
 #[test]
 fn only_the_lowest_id_that_sees_enough_fresh_nodes_proposes() {
     let mut three = Three::new();
-    assert_eq!(three.decide(), Decision::FoundCluster(three.record(0).members));
+    assert_eq!(three.decide(), Decision::FoundCluster { members: three.record(0).members, shards: Some(64) });
     three.own.node = NodeId(9);
     assert!(matches!(&three.decide(), Decision::Wait(why) if matches!(why[0], Obstacle::AwaitsProposal { .. })));
     let silent = |seen: &mut BTreeMap<String, Seen>| {
@@ -371,9 +371,9 @@ fn one_record_is_accepted_and_no_other_unless_by_force_and_never_after_joining()
 #[test]
 fn what_stands_in_the_way_is_named() {
     let mut three = Three::new();
-    three.settings.shards = 32;
+    three.settings.shards = Some(32);
     let other = three.seen(&three.b);
-    three.settings.shards = 64;
+    three.settings.shards = Some(64);
     let Decision::Wait(why) = three.decide_with(|seen| _ = seen.insert("b:1".to_owned(), other)) else { panic!() };
     assert_eq!(why[1].to_string(), "b:1 is configured differently: cluster.shards is 32 there and 64 here");
 

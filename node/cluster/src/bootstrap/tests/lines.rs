@@ -26,7 +26,7 @@ async fn a_stalled_bootstrap_says_every_few_seconds_who_is_missing() {
     }
     assert!(line.contains("nobody listens on n1:7400") && !line.contains('\n'), "{line}");
 
-    world.machines[1].config.settings.shards = 32;
+    world.machines[1].config.settings.shards = Some(32);
     world.start(1);
     world.start(2);
     let lines = during(&warnings, &world, Duration::from_secs(12)).await;
@@ -35,7 +35,7 @@ async fn a_stalled_bootstrap_says_every_few_seconds_who_is_missing() {
     assert!(world.clusters().is_empty());
 
     world.machines[1].kill().await;
-    world.machines[1].config.settings.shards = 64;
+    world.machines[1].config.settings.shards = Some(64);
     world.start(1);
     assert!(world.joins_within(Duration::from_secs(10)).await);
     assert_eq!(during(&warnings, &world, Duration::from_secs(30)).await.len(), 0, "all is well");

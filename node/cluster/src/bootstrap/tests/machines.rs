@@ -76,7 +76,7 @@ pub(super) struct Machine {
     pub(super) disk: SimulatedDisk,
     pub(super) config: Config,
     address: String,
-    seams: Seams,
+    pub(super) seams: Seams,
     task: Option<JoinHandle<Result<(), Error>>>,
 }
 
@@ -120,7 +120,7 @@ impl World {
             names: self.names.clone(),
             dns: self.dns.clone(),
         };
-        let settings = Settings { shards: 64, replicas: 3, expect: expect as u16 };
+        let settings = Settings { shards: Some(64), replicas: 3, expect: expect as u16 };
         let config = Config {
             seeds,
             settings,
@@ -287,7 +287,7 @@ async fn live(address: String, disk: Arc<SimulatedDisk>, config: Config, seams: 
     let listener = seams.network.listen(&address).await.map_err(identity::Error::Disk)?;
     let (credential, versions) = (config.credential.clone(), config.versions);
     let Joined { identity, cluster, listener, answerer, .. } =
-        run(config, identity, disk, listener, seams.clone()).await?;
+        run(config, identity, disk, listener, None, seams.clone()).await?;
     let speaker = peer::Identity {
         role: peer::Role::Node,
         node: Some(identity.node),

@@ -9,3 +9,4 @@ mod lines;
 mod machines;
 mod names;
 mod running;
+mod shards;

@@ -314,7 +314,7 @@ async fn an_acceptance_is_on_disk_before_anybody_hears_of_it() {
     let disk = Arc::new(Slow { disk: memory.clone(), arrived: arrived_sender, passes: Mutex::new(passes) });
     let identity = Identity::fresh(NodeId(2), "b:1");
     let listener = seams.network.listen("b:1").await.unwrap();
-    let settings = Settings { shards: 64, replicas: 3, expect: 2 };
+    let settings = Settings { shards: Some(64), replicas: 3, expect: 2 };
     let seeds = vec!["a:1".to_owned(), "b:1".to_owned()];
     let config = Config {
         seeds,
@@ -325,7 +325,7 @@ async fn an_acceptance_is_on_disk_before_anybody_hears_of_it() {
         versions: peer::Versions::default(),
         software: "test".to_owned(),
     };
-    seams.spawner.spawn(run(config, identity, disk, listener, seams.clone()));
+    seams.spawner.spawn(run(config, identity, disk, listener, None, seams.clone()));
 
     let speaker = peer::Identity {
         role: peer::Role::Node,

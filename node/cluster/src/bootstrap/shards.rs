@@ -1,0 +1,45 @@
+//! Finds the number of shards for a node without `cluster.shards`, from the answers of other nodes. Pure.
+
+use std::collections::BTreeMap;
+
+use berth_shared::ids::{ClusterId, NodeId};
+use berth_shared::report::Member;
+
+use super::decide::{Obstacle, Seen, answered};
+
+/// A new cluster gets this many shards for each founder. Fewer shards make larger batches, and so faster writes.
+const SHARDS_PER_FOUNDER: usize = 2;
+/// A cluster that begins with one node can still grow to a few.
+const SHARDS_MIN: u16 = 6;
+
+/// The number of shards of a new cluster if neither a setting nor an archive gives one.
+pub(super) fn default_for(founders: usize) -> u16 {
+    u16::try_from(founders * SHARDS_PER_FOUNDER).unwrap_or(u16::MAX).max(SHARDS_MIN)
+}
+
+/// The number that any of the future `members` is configured for. Fails if two of them have different numbers.
+pub(super) fn configured(members: &[Member], seen: &BTreeMap<String, Seen>) -> Result<Option<u16>, Obstacle> {
+    let mut numbers = answered(seen)
+        .filter(|(_, status)| members.iter().any(|member| member.node == status.node))
+        .filter_map(|(address, status)| Some((address.clone(), status.settings.shards?)));
+    let Some(first) = numbers.next() else { return Ok(None) };
+    match numbers.find(|(_, shards)| *shards != first.1) {
+        Some(second) => Err(Obstacle::SeveralShardCounts { first, second }),
+        None => Ok(Some(first.1)),
+    }
+}
+
+/// The number that the node `own` reports while it has no cluster: that of the likely proposer. Releases up to 0.1.1 only
+/// propose to nodes that report their own number. A node only follows a lower id, so nodes cannot keep a number alive among
+/// themselves after its setting was removed.
+pub(super) fn followed(own: NodeId, seen: &BTreeMap<String, Seen>) -> Option<u16> {
+    let lower = answered(seen).map(|(_, status)| status).filter(|status| status.node < own && status.cluster.is_none());
+    lower.min_by_key(|status| status.node)?.settings.shards
+}
+
+/// The number of `cluster`, as its nodes report it. A founding record counts for more than a setting, which may be wrong.
+pub(super) fn reported(cluster: ClusterId, seen: &BTreeMap<String, Seen>) -> Option<u16> {
+    let nodes = || answered(seen).map(|(_, status)| status).filter(|status| status.cluster == Some(cluster));
+    let record = nodes().filter_map(|status| status.accepted.as_ref()).find(|record| record.cluster == cluster);
+    record.map(|record| record.shards).or_else(|| nodes().find_map(|status| status.settings.shards))
+}
