@@ -55,6 +55,7 @@ async fn main() -> anyhow::Result<()> {
                 outcomes: Vec::new(),
                 expired: RowBounds::default(),
                 agenda: Vec::new(),
+                rows: Vec::new(),
             };
             store.write(changes).await?;
         }

@@ -6,9 +6,11 @@ use hashbrown::HashMap;
 
 use berth_node_shard::messaging::agenda::{self, Envelope};
 use berth_node_shard::state::extensions::{self, Extensions};
+use berth_node_shard::state::segments::{self, Segments};
 use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
 use berth_node_storage::record::{AgendaChange, Status, read_received};
-use berth_node_storage::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, Store};
+use berth_node_storage::store::keys::{KeyName, KeyRow};
+use berth_node_storage::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, RowChange, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
 
 use super::restore::{Failed, Restored, Target};
@@ -25,8 +27,21 @@ struct Filling {
     entities: Vec<EntityChange>,
     outcomes: Vec<OutcomeRow>,
     agenda: Vec<AgendaChange>,
+    segments: Segments,
+    key_rows: Vec<RowChange>,
     time_micros: u64,
     index: u64,
+}
+
+/// The inputs of one division.
+struct Division<'a> {
+    from: &'a Store,
+    count: u16,
+    target: &'a Target,
+    /// Each lifetime that keys of clients have had.
+    key_micros: &'a BTreeSet<u64>,
+    /// The latest time of all restored shards, at which the new ones begin.
+    time_micros: u64,
 }
 
 /// Fills the shards `ours`, of `count` in all, with what belongs to them of `shards` in `from`.
@@ -42,45 +57,10 @@ pub async fn divide(
     if key_micros.is_empty() {
         key_micros.insert(CLIENT_KEY_MICROS);
     }
-    let longest_micros = key_micros.iter().copied().fold(GATEWAY_KEY_MICROS, u64::max);
     let time_micros = shards.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
+    let division = Division { from, count, target, key_micros: &key_micros, time_micros };
     for restored in shards {
-        let extensions = extensions_of(from, restored.shard)?;
-        let mut parts = Parts::new(restored.shard);
-        let mut snapshot = from.snapshot(restored.shard).await?;
-        // The outcomes of earlier events have expired.
-        let since_micros = restored.time_micros.saturating_sub(longest_micros).saturating_sub(extensions.of(0).0);
-        let mut places = Places::new();
-        while let Some(chunk) = snapshot.next_chunk().await? {
-            for part in parts.take(&chunk).map_err(berth_node_storage::store::Error::from)? {
-                match part {
-                    Part::Entity(change) => {
-                        let shard = change.key.shard(count);
-                        let recent = change.events.iter().filter(|event| event.time_micros >= since_micros);
-                        places.extend(recent.map(|event| ((event.time_micros, event.version), shard)));
-                        if let Some(filling) = filling.get_mut(&shard) {
-                            filling.entities.push(change);
-                        }
-                    }
-                    // See below.
-                    Part::Agenda(_) => {}
-                    Part::Outcome(mut outcome) => {
-                        let found = shards_of(&outcome, &places, &key_micros);
-                        // The key keeps the rest of its lifetime, although its new shard begins at the latest time of all.
-                        let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
-                        outcome.expires_micros = outcome.expires_micros.saturating_add(extension);
-                        let of = |shard: &ShardId| found.is_empty() || found.contains(shard);
-                        filling.iter_mut().filter(|(shard, _)| of(shard)).for_each(|(_, filling)| {
-                            filling.outcomes.push(outcome.clone());
-                        });
-                    }
-                }
-            }
-            for (shard, filling) in filling.iter_mut().filter(|(_, filling)| !filling.entities.is_empty()) {
-                filling.time_micros = filling.time_micros.max(restored.time_micros);
-                write(*shard, filling, Vec::new(), target).await?;
-            }
-        }
+        division.distribute(restored, &mut filling).await?;
     }
     for restored in shards {
         for (entity, change) in agenda_of(from, restored.shard, count)? {
@@ -112,6 +92,77 @@ pub async fn divide(
     Ok(divided)
 }
 
+impl Division<'_> {
+    /// Distributes the entities and idempotency keys of one restored shard. Each key keeps the rest of its lifetime.
+    async fn distribute(&self, restored: &Restored, filling: &mut BTreeMap<ShardId, Filling>) -> Result<(), Failed> {
+        let &Self { from, count, target, key_micros, time_micros } = self;
+        let extensions = extensions_of(from, restored.shard)?;
+        let key_time_micros = segments::gaps(&|scan| from.rows(restored.shard, scan))?.key_time(restored.time_micros);
+        let mut parts = Parts::new(restored.shard);
+        let mut snapshot = from.snapshot(restored.shard).await?;
+        // The outcomes of earlier events have expired.
+        let longest_micros = key_micros.iter().copied().fold(GATEWAY_KEY_MICROS, u64::max);
+        let since_micros = restored.time_micros.saturating_sub(longest_micros).saturating_sub(extensions.of(0).0);
+        let (mut places, needs_places) = (Places::new(), has_outcomes_in_memory(from, restored.shard)?);
+        while let Some(chunk) = snapshot.next_chunk().await? {
+            for part in parts.take(&chunk).map_err(berth_node_storage::store::Error::from)? {
+                match part {
+                    Part::Entity(change) => {
+                        let shard = change.key.shard(count);
+                        let recent =
+                            change.events.iter().filter(|event| needs_places && event.time_micros >= since_micros);
+                        places.extend(recent.map(|event| ((event.time_micros, event.version), shard)));
+                        if let Some(filling) = filling.get_mut(&shard) {
+                            filling.entities.push(change);
+                        }
+                    }
+                    // The agenda is divided afterwards.
+                    Part::Agenda(_) => {}
+                    Part::Outcome(mut outcome) => {
+                        let found = shards_of(&outcome, &places, key_micros);
+                        let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
+                        outcome.expires_micros = outcome.expires_micros.saturating_add(extension);
+                        let of = |shard: &ShardId| found.is_empty() || found.contains(shard);
+                        filling.iter_mut().filter(|(shard, _)| of(shard)).for_each(|(_, filling)| {
+                            filling.outcomes.push(outcome.clone());
+                        });
+                    }
+                    Part::Key(KeyName { segment, entity, scope }, row) => {
+                        let left_micros = row.expires_micros.saturating_sub(key_time_micros);
+                        if let Some(filling) = filling.get_mut(&entity.shard(count)).filter(|_| left_micros > 0) {
+                            let row = KeyRow { expires_micros: time_micros.saturating_add(left_micros), ..row };
+                            filling.segments.insert(
+                                segment.lane,
+                                (&entity, &scope),
+                                row,
+                                time_micros,
+                                &mut filling.key_rows,
+                            );
+                        }
+                    }
+                }
+            }
+            for (shard, filling) in &mut *filling {
+                if !filling.entities.is_empty() || !filling.key_rows.is_empty() {
+                    filling.segments.finish(time_micros, &mut filling.key_rows);
+                    // The filters are on their way to the store, and nothing is looked up here.
+                    while filling.segments.halve_sparsest() > 0 {}
+                    filling.time_micros = filling.time_micros.max(restored.time_micros);
+                    write(*shard, filling, Vec::new(), target).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// True if the shard has outcomes that do not name their entity.
+fn has_outcomes_in_memory(from: &Store, shard: ShardId) -> Result<bool, Failed> {
+    let mut has_some = false;
+    from.outcomes(shard, &mut |_| has_some = true)?;
+    Ok(has_some)
+}
+
 fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
     let rows = from.agenda(shard, &extensions::KEY, &[], 1)?;
     let stored = rows.first().filter(|(key, _)| key[..] == extensions::KEY);
@@ -120,7 +171,7 @@ fn extensions_of(from: &Store, shard: ShardId) -> Result<Extensions, Failed> {
 
 /// The shards where an outcome may belong; none if it cannot be told.
 ///
-/// An outcome does not name its entity. But it expires one lifetime after its last event, whose time and version no other event
+/// An outcome from before cluster version 9 does not name its entity. But it expires one lifetime after its last event, whose time and version no other event
 /// of its shard has. One without an event goes to every shard, where it answers nobody else: its key contains the entity's.
 fn shards_of(outcome: &OutcomeRow, places: &Places, key_micros: &BTreeSet<u64>) -> Vec<ShardId> {
     let place =
@@ -171,7 +222,10 @@ async fn write(
     head.applied = Some(applied);
     head.shard_time_micros = filling.time_micros;
     let entities = std::mem::take(&mut filling.entities);
-    let agenda = std::mem::take(&mut filling.agenda);
-    target.store.write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda }).await?;
+    let (agenda, rows) = (std::mem::take(&mut filling.agenda), std::mem::take(&mut filling.key_rows));
+    target
+        .store
+        .write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda, rows })
+        .await?;
     Ok(applied)
 }

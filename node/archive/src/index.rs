@@ -46,7 +46,7 @@ impl Mentions {
         self.add(0, entity.as_bytes());
     }
 
-    /// Adds the outcomes in a base, which do not name their entities.
+    /// Adds the outcomes in a base that do not name their entities.
     pub(super) fn outcomes(&mut self, shard: ShardId) {
         self.add(1, &shard.0.to_le_bytes());
     }
@@ -69,6 +69,7 @@ impl Mentions {
     pub(super) fn part(&mut self, shard: ShardId, part: &Part) {
         match part {
             Part::Entity(change) => self.entity(change.key.as_str()),
+            Part::Key(name, _) => self.entity(name.entity.as_str()),
             Part::Outcome(_) => self.outcomes(shard),
             Part::Agenda(change) => self.change(shard, change),
         }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use berth_node_shard::messaging::agenda::Envelope;
 use berth_node_shard::state::machine::content_hash;
 use berth_node_storage::journal::{Entry, Payload};
-use berth_node_storage::record::{AgendaChange, Batch, EventBody, MessageNumber, Record};
+use berth_node_storage::record::{AgendaChange, EventBody, MessageNumber, Record};
 use berth_node_storage::store::{Redaction, SnapshotError, without_reply};
 use berth_shared::ids::ShardId;
 
@@ -25,7 +25,7 @@ use super::objects::Stretch;
 pub(super) struct Redactor<'a> {
     erasures: &'a Erasures,
     messages: Messages,
-    /// Outcomes in a base do not name their entity, so all that have expired by this time lose their replies.
+    /// Outcomes from before cluster version 9 do not name their entity, so all that have expired by this time lose their replies.
     pub(super) expired_micros: u64,
     /// The removals that would let more messages from erased entities lose their content.
     pub(super) unsettled: Mutex<Mentions>,
@@ -64,7 +64,7 @@ impl<'a> Redactor<'a> {
                 }
             }
             if records != batch.records() {
-                *batch = Arc::new(Batch::after_gap(batch.decision_term(), batch.gap(), records));
+                *batch = Arc::new(batch.with_records(batch.gap(), records));
                 has_changed = true;
             }
         }

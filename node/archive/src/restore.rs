@@ -203,7 +203,10 @@ async fn substitute(
         let incarnation = source.end(shard, 0).0;
         let head = ShardHead { applied: Some(last), incarnation, ..ShardHead::default() };
         let (entities, outcomes, agenda) = (Vec::new(), Vec::new(), Vec::new());
-        target.store.write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda }).await?;
+        target
+            .store
+            .write(Changes { shard, head, entities, outcomes, expired: RowBounds::default(), agenda, rows: Vec::new() })
+            .await?;
         restored.push(Restored {
             shard,
             last,
@@ -420,7 +423,7 @@ fn up_to(batch: Arc<Batch>, until: Option<u64>) -> Wanted {
     }
     let records = batch.records().iter().filter(|record| !is_later(record.time_micros)).cloned();
     let gap = batch.gap().filter(|gap| !is_later(gap.to_micros));
-    Wanted { batch: Arc::new(Batch::after_gap(batch.decision_term(), gap, records.collect())), is_cut: true }
+    Wanted { batch: Arc::new(batch.with_records(gap, records.collect())), is_cut: true }
 }
 
 /// Fails if a shard lacks something that was archived, and belongs to the wanted time.

@@ -16,12 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use hashbrown::HashMap;
+use futures_util::future::{try_join, try_join_all};
+use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use berth_node_entity::Registry;
-use berth_node_storage::record::{AgendaChange, Batch, MEMORY_LANE_MAX};
+use berth_node_storage::record::{AgendaChange, Batch, MEMORY_LANE_MAX, Scope};
+use berth_node_storage::store::keys::{self, KeyRow};
 use berth_node_storage::store::{self, Changes, OutcomeRow, SnapshotReader, Staging, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -33,7 +35,8 @@ use reads::waiting::Waiting;
 use state::entities::{LoadTicket, Resident};
 use state::machine::{Applied, Machine};
 use state::refold::{self, Read};
-use state::residency::Residency;
+use state::residency::{READS_MAX, Residency};
+use state::segments::{Lookup, Segments};
 use state::window::{RowId, Window};
 
 /// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
@@ -69,7 +72,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Opens the shard as the store has it. Blocks while it reads the index of the idempotency window.
+    /// Opens the shard as the store has it. Blocks while it reads the index and the filters of the idempotency window.
     pub fn open(
         id: ShardId,
         registry: Arc<Registry>,
@@ -92,7 +95,9 @@ impl Shard {
                 }
             }
         }
-        let machine = Machine::new(id, registry.clone(), head, rows.into_iter().collect(), agenda);
+        let mut window: Window = rows.into_iter().collect();
+        window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
+        let machine = Machine::new(id, registry.clone(), head, window, agenda);
         let shard = Arc::new(Self {
             id,
             registry,
@@ -111,6 +116,7 @@ impl Shard {
         });
         residency.register(&shard);
         shard.report(&shard.machine());
+        residency.fit_filters();
         Ok(shard)
     }
 
@@ -144,7 +150,7 @@ impl Shard {
         &self.waiting
     }
 
-    /// True if the node remembers as many idempotency keys as it may.
+    /// True if the node has as many idempotency keys in memory as it may.
     pub fn is_full_of_keys(&self) -> bool {
         self.residency.is_full_of_keys()
     }
@@ -189,8 +195,8 @@ impl Shard {
         while !missing.is_empty() {
             let announced = Announced::new(self, missing);
             let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
-            let (store, registry, id, wanted) = (self.store.clone(), self.registry.clone(), self.id, keys.clone());
-            let read = self.blocking(move || refold::read(&store, &registry, id, &wanted)).await?;
+            let (store, registry, id) = (self.store.clone(), self.registry.clone(), self.id);
+            let read = self.read_all(&keys, move |keys| refold::read(&store, &registry, id, keys)).await?;
             if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
                 drop(announced);
                 refolding = Some(self.refolding.lock().await);
@@ -238,11 +244,27 @@ impl Shard {
     /// Reads stored outcomes. Those that have expired meanwhile are left out.
     pub async fn outcomes(&self, rows: Vec<RowId>) -> Result<Vec<OutcomeRow>, store::Error> {
         let (store, id) = (self.store.clone(), self.id);
-        let read = self.blocking(move || {
-            let outcomes = rows.iter().filter_map(|row| store.outcome(id, row.lane, row.row).transpose());
-            outcomes.collect()
-        });
-        read.await
+        let read = move |rows: &[RowId]| {
+            rows.iter().filter_map(|row| store.outcome(id, row.lane, row.row).transpose()).collect()
+        };
+        self.read_all(&rows, read).await
+    }
+
+    /// Reads the outcomes under idempotency keys on disk. Those that have expired are left out.
+    pub async fn keys(&self, lookup: Lookup) -> Result<HashMap<Scope, KeyRow>, store::Error> {
+        if lookup.names.is_empty() {
+            return Ok(HashMap::new());
+        }
+        self.residency.count_key_reads(lookup.names.len());
+        let (store, id) = (self.store.clone(), self.id);
+        let rows = self.read_all(&lookup.names, move |names| store.keys(id, names)).await?;
+        let mut known = HashMap::new();
+        for (name, row) in lookup.names.iter().zip(rows) {
+            if let Some(row) = row.filter(|row| row.expires_micros > lookup.key_time_micros) {
+                known.insert(keys::scope_of(name).map_err(|error| store::Error::damaged("keys", name, error))?, row);
+            }
+        }
+        Ok(known)
     }
 
     /// Applies a batch. Afterwards its changes are readable, and queued in the store.
@@ -251,27 +273,35 @@ impl Shard {
         // Only this task applies, so a loaded entity stays current even if it is passivated again meanwhile. A resident entity
         // may be passivated during a load, and is then loaded in the next turn. There are few turns, because loaded entities
         // are kept here.
-        let mut loaded = HashMap::new();
-        let applied = loop {
+        // For the same reason, the keys on disk cannot change between their lookup and this batch.
+        let (mut loaded, mut on_disk) = (HashMap::new(), HashSet::new());
+        let mut lookup = self.machine().lookup(batch);
+        let (applied, have_filters_grown) = loop {
             let missing = {
                 let mut machine = self.machine();
                 let mut missing = machine.missing(batch);
                 missing.retain(|key| !loaded.contains_key(key));
-                if missing.is_empty() {
+                if missing.is_empty() && lookup.names.is_empty() {
                     for (key, resident) in loaded {
                         if machine.entities.peek(&key).is_none() {
                             machine.entities.put(key, resident, self.residency.tick());
                         }
                     }
-                    let (applied, changes) = machine.apply(log_id, batch, self.residency.tick());
+                    let (applied, changes) = machine.apply(log_id, batch, on_disk, self.residency.tick());
                     self.hand_over(changes)?;
                     self.report(&machine);
-                    break applied;
+                    break (applied, machine.window.segments.take_has_grown());
                 }
                 missing
             };
-            loaded.extend(self.load(missing).await.map_err(io::Error::other)?);
+            let read = try_join(self.load(missing), self.keys(std::mem::take(&mut lookup)));
+            let (entities, keys) = read.await.map_err(io::Error::other)?;
+            loaded.extend(entities);
+            on_disk.extend(keys.into_keys());
         };
+        if have_filters_grown {
+            self.residency.fit_filters();
+        }
         self.residency.enforce();
         if batch.records().iter().any(|record| record.agenda.is_some()) {
             self.agenda_changed.notify_waiters();
@@ -322,8 +352,11 @@ impl Shard {
     /// mixture. Nothing may be applied until this has returned.
     pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
         let states = staging.states().clone();
-        let mut installed = staging.commit().await?;
+        let (installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
+        let load = move || Segments::load(|scan| installed.rows(scan), bytes_max).map(|segments| (installed, segments));
+        let (mut installed, segments) = self.blocking(load).await?;
         let mut window: Window = installed.take_outcomes().into_iter().collect();
+        window.segments = segments;
         if planted::is(Bug::ForgetKeysInSnapshots) {
             window = Window::default();
         }
@@ -337,6 +370,7 @@ impl Shard {
             self.agenda_changed.notify_waiters();
             self.report(&machine);
         }
+        self.residency.fit_filters();
         self.note_installed(&states);
         self.waiting.wake_all();
         Ok(())
@@ -352,6 +386,21 @@ impl Shard {
         self.residency.read(self.seams.spawner, read).await
     }
 
+    /// Divides `items` among concurrent reads of the store, and returns their results in order. A node has few shards, so one
+    /// read at a time for each would leave a slow disk mostly idle.
+    async fn read_all<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        items: &[I],
+        read: impl Fn(&[I]) -> Result<Vec<T>, store::Error> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, store::Error> {
+        let mut reads = Vec::new();
+        for part in items.chunks(items.len().div_ceil(READS_MAX).max(1)) {
+            let (part, read) = (part.to_vec(), read.clone());
+            reads.push(self.blocking(move || read(&part)));
+        }
+        Ok(try_join_all(reads).await?.into_iter().flatten().collect())
+    }
+
     /// Queues changes in the store. Called under the machine's lock, so that an entity can be passivated only once the store
     /// can return it.
     fn hand_over(&self, changes: Changes) -> io::Result<()> {
@@ -363,7 +412,7 @@ impl Shard {
         let bytes = machine.entities.bytes();
         let before = self.reported_bytes.swap(bytes, Ordering::Relaxed);
         self.residency.changed(before, bytes);
-        let keys = machine.window.len();
+        let keys = machine.window.len_in_memory();
         self.residency.keys_changed(self.reported_keys.swap(keys, Ordering::Relaxed), keys);
         self.oldest_use.store(machine.entities.oldest_use().unwrap_or(u64::MAX), Ordering::Relaxed);
     }

@@ -177,7 +177,8 @@ impl Node {
         let clock = Arc::new(NodeClock::new(seams.clock.clone()));
         notices.of_clock(&clock, &shard_table);
         observe::clock(&self.metrics, &clock, &shard_table);
-        notices.of_idempotency_keys(&shard_table, &config.shard);
+        notices.of_idempotency_keys(&shard_table, &config.shard, &versions.committed);
+        notices.of_key_filters(&residency);
         let (disk, table) = (self.disk.clone(), shard_table.clone());
         let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
         notices.of_too_few_shards(identity.node, &plans);
@@ -390,7 +391,7 @@ fn executor_config(config: &Config, shards: u16, versions: &NodeVersions, clock:
     executor::Config {
         mailbox_max: config.shard.mailbox_max,
         batches_in_flight_max: config.shard.batches_in_flight_max,
-        window_keys_max: config.shard.window_keys_max,
+        window_keys_max: config.shard.window_keys_max.unwrap_or(usize::MAX),
         shards,
         version: versions.committed.clone(),
         clock_trust: clock.trust.clone(),

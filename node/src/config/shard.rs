@@ -27,9 +27,9 @@ pub struct ShardConfig {
     pub commands_size: ByteSize,
     /// Limit on batches that are proposed and not yet applied, per shard.
     pub batches_in_flight_max: usize,
-    /// Limit on remembered idempotency keys, per shard. Commands with further ones are refused as overloaded.
-    pub window_keys_max: usize,
-    /// Memory for remembered idempotency keys, per node. Beyond it, commands are refused as overloaded. Default: a quarter of the
+    /// Limit on remembered idempotency keys, per shard. Commands with further ones are refused as overloaded. Default: none.
+    pub window_keys_max: Option<usize>,
+    /// Memory for the filters of idempotency keys, per node. With less, more keys are looked up on disk. Default: a quarter of the
     /// memory that the program may use.
     pub keys_size: Option<ByteSize>,
     /// How long clients' idempotency keys are remembered.
@@ -42,13 +42,13 @@ impl Default for ShardConfig {
     fn default() -> Self {
         Self {
             resident_bytes_max: ByteSize(256 << 20),
-            mailbox_max: 1024,
+            mailbox_max: 4096,
             agenda: true,
             agenda_max: ByteSize(1 << 30),
             entity_queue_max: 128,
             commands_size: ByteSize(256 << 20),
             batches_in_flight_max: 4,
-            window_keys_max: 2_000_000,
+            window_keys_max: None,
             keys_size: None,
             key_lifetime: KEY_LIFETIME,
             polls_max: 16_384,
@@ -79,7 +79,9 @@ impl Validate for ShardConfig {
         within("entity_queue_max", self.entity_queue_max, 1..=1_000_000)?;
         within("commands_size", self.commands_size, ByteSize(32 << 20)..=ByteSize(1 << 40))?;
         within("batches_in_flight_max", self.batches_in_flight_max, 1..=64)?;
-        within("window_keys_max", self.window_keys_max, 1_000..=100_000_000)?;
+        if let Some(keys) = self.window_keys_max {
+            within("window_keys_max", keys, 1_000..=100_000_000)?;
+        }
         if let Some(size) = self.keys_size {
             within("keys_size", size, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
         }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use berth_shared::auth::Guard;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
@@ -23,6 +24,7 @@ use crate::disk::Disk;
 use crate::recovery::survey::{ADMIN_PORT_IS, Named};
 use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
+use crate::shard::state::residency::{KeyFigures, Residency};
 use crate::shard::table::ShardTable;
 
 type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
@@ -133,10 +135,26 @@ impl Notices {
         self.0.lock().push(Box::new(move || incarnations.notice()));
     }
 
-    pub(crate) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig) {
-        let (table, keys_max) = (shard_table.clone(), config.window_keys_max);
+    pub(crate) fn of_key_filters(&self, residency: &Arc<Residency>) {
+        let residency = residency.clone();
         self.0.lock().push(Box::new(move || {
-            let setting = table.all().iter().find_map(|hosted| match hosted.shard.is_full_of_keys() {
+            let KeyFigures { bytes, lacking_bytes, .. } = residency.key_figures();
+            (lacking_bytes > 0).then(|| {
+                let needed_mib = (bytes + lacking_bytes).div_ceil(1 << 20);
+                format!(
+                    "the filters of its idempotency keys did not fit into memory, so commands read the disk more often: raise \
+                     shard.keys_size above {needed_mib}MiB, or shorten shard.key_lifetime for later keys"
+                )
+            })
+        }));
+    }
+
+    pub(crate) fn of_idempotency_keys(&self, shard_table: &Arc<ShardTable>, config: &ShardConfig, version: &Committed) {
+        let (table, version) = (shard_table.clone(), version.clone());
+        let keys_max = config.window_keys_max.unwrap_or(usize::MAX);
+        self.0.lock().push(Box::new(move || {
+            let needs_memory = !version.allows(ClusterVersion::KEYS_ON_DISK);
+            let setting = table.all().iter().find_map(|hosted| match needs_memory && hosted.shard.is_full_of_keys() {
                 true => Some("shard.keys_size"),
                 false => (hosted.shard.machine().window.len() >= keys_max).then_some("shard.window_keys_max"),
             })?;

@@ -121,4 +121,14 @@ pub(crate) fn residency(metrics: &Metrics, residency: &Arc<Residency>) {
     let of = residency.clone();
     let help = "Entities dropped from memory since the start.";
     page.observed_gauge("berth_node_passivated_entities", help, &[], move || of.passivated() as f64);
+    let of = residency.clone();
+    let help = "Idempotency keys that the replicas on this node remember.";
+    page.observed_gauge("berth_node_idempotency_keys", help, &[], move || of.key_figures().keys as f64);
+    let of = residency.clone();
+    let help = "Memory for idempotency keys and their filters.";
+    page.observed_gauge("berth_node_idempotency_key_bytes", help, &[], move || of.key_figures().bytes as f64);
+    let of = residency.clone();
+    let help =
+        "Lookups of idempotency keys in the store since the start, for retries and for false positives of filters.";
+    page.observed_gauge("berth_node_idempotency_key_reads", help, &[], move || of.key_reads() as f64);
 }

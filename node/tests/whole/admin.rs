@@ -232,7 +232,10 @@ async fn change_content(disk: &SimulatedDisk, seams: &Seams) {
     let (shard, expired) = (ShardId(0), store::RowBounds::default());
     let head = store.shard_head(shard).unwrap();
     let head = ShardHead { content_hash: head.content_hash ^ 1, ..head };
-    store.write(Changes { shard, head, entities: vec![], outcomes: vec![], expired, agenda: vec![] }).await.unwrap();
+    store
+        .write(Changes { shard, head, entities: vec![], outcomes: vec![], expired, agenda: vec![], rows: vec![] })
+        .await
+        .unwrap();
     store.close().await.unwrap();
 }
 

@@ -1,8 +1,8 @@
 //! Admission of commands to a decision: answers retries of known keys, and refuses what cannot be decided.
 
-use berth_node_storage::record::{KeyOrigin, Status};
-use berth_node_storage::store::OutcomeRow;
-use berth_shared::ids::Term;
+use berth_node_storage::record::{Fingerprint, KeyOrigin, Outcome, Status};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{Term, Version};
 use berth_shared::message::Response;
 use berth_shared::problem::Code;
 
@@ -42,10 +42,14 @@ impl Executor {
             refuse_expired(command.answer);
             return None;
         }
+        if let Some(row) = command.scopes().find_map(|scope| loaded.on_disk.get(&scope)) {
+            self.replay(term, command, row.fingerprint, row.outcome.clone(), row.version);
+            return None;
+        }
         let known = command.scopes().find_map(|scope| self.shard.machine().window.get(&scope));
         if let Some(id) = known {
             match loaded.outcomes.iter().find(|row| (row.lane, row.row) == (id.lane, id.row)) {
-                Some(row) => self.replay(term, command, row),
+                Some(row) => self.replay(term, command, row.fingerprint, row.outcome.clone(), row.version),
                 // Left unanswered, because the request was executed. The store has every outcome in the window, unless it is
                 // damaged.
                 None if loaded.rows.contains(&id) => {
@@ -74,7 +78,8 @@ impl Executor {
             window.len() >= keys_max && window.len_at(now_micros) >= keys_max
         };
         // An expired key of this shard makes room for the next one.
-        let is_node_full = self.shard.id() != SYSTEM_SHARD && self.shard.is_full_of_keys() && {
+        let needs_memory = || !self.config.version.allows(ClusterVersion::KEYS_ON_DISK);
+        let is_node_full = self.shard.id() != SYSTEM_SHARD && self.shard.is_full_of_keys() && needs_memory() && {
             let window = &self.shard.machine().window;
             window.len_at(now_micros) == window.len()
         };
@@ -89,15 +94,14 @@ impl Executor {
         Some(command)
     }
 
-    fn replay(&self, term: Term, command: Command, row: &OutcomeRow) {
-        if row.fingerprint != command.request.fingerprint {
+    fn replay(&self, term: Term, command: Command, fingerprint: Fingerprint, outcome: Outcome, version: Version) {
+        if fingerprint != command.request.fingerprint {
             return refuse_reused(command);
         }
         if !self.group.holds_lease(term) {
             return command.answer.send(Response::WrongOwner { owner: None });
         }
         let seen = self.shard.seen();
-        let (outcome, version) = (row.outcome.clone(), row.version);
         if !command.wants_state || outcome.status != Status::Accepted {
             return command.answer.outcome(&outcome, version, None, true, seen);
         }

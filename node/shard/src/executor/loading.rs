@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
+use futures_util::future::try_join3;
 use hashbrown::HashMap;
 
 use super::Executor;
@@ -14,6 +15,8 @@ use crate::executor::queued::Queued;
 use crate::messaging::agenda::Rows;
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
+use berth_node_storage::record::{KeyOrigin, Scope};
+use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{self, OutcomeRow, StoredEvent};
 
 impl Executor {
@@ -33,7 +36,7 @@ impl Executor {
     pub(super) async fn load(&mut self, count: usize) -> Result<Loaded, store::Error> {
         let mut keys: Vec<EntityKey> = Vec::new();
         let mut rows: Vec<RowId> = Vec::new();
-        {
+        let lookup = {
             let machine = self.shard.machine();
             for command in self.again.iter().take(count).filter_map(Queued::command) {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
@@ -42,7 +45,11 @@ impl Executor {
                     keys.push(key.clone());
                 }
             }
-        }
+            let commands = self.again.iter().take(count).filter_map(Queued::command);
+            let keyed = commands.filter(|command| command.request.origin != KeyOrigin::Internal);
+            let scopes = keyed.flat_map(|command| command.scopes().map(|scope| (&command.key, scope)));
+            machine.window.segments.lookup(scopes, machine.head().shard_time_micros)
+        };
         let settled = self.again.iter().take(count).filter_map(|queued| queued.internal()?.settles().cloned());
         let settled: Vec<Bytes> = settled.collect();
         let erases = self
@@ -52,16 +59,17 @@ impl Executor {
             .filter_map(Queued::command)
             .any(|command| matches!(command.action, Action::Erase));
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
-        if keys.is_empty() && rows.is_empty() && settled.is_empty() {
+        if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() {
             return Ok(Loaded { has_due, ..Loaded::default() });
         }
         keys.sort_unstable();
         keys.dedup();
-        let entities = self.shard.load(keys).await?;
-        let outcomes = if rows.is_empty() { Vec::new() } else { self.shard.outcomes(rows.clone()).await? };
+        let shard = &self.shard;
+        let (entities, on_disk, outcomes) =
+            try_join3(shard.load(keys), shard.keys(lookup), shard.outcomes(rows.clone())).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
         let erased = self.load_erasures(count).await?;
-        Ok(Loaded { entities, rows, outcomes, agenda, has_due, erased })
+        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased })
     }
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
@@ -81,7 +89,10 @@ impl Executor {
 #[derive(Default)]
 pub(super) struct Loaded {
     entities: HashMap<EntityKey, Resident>,
-    /// The requested outcomes; `outcomes` has those that were found.
+    /// The outcomes under the commands' keys on disk. A key that was applied since the lookup is still running, unless the result
+    /// of its batch was unknown. In that case the machine drops the second record (rule W1).
+    pub(super) on_disk: HashMap<Scope, KeyRow>,
+    /// The requested outcomes of keys in memory; `outcomes` has those that were found.
     pub(super) rows: Vec<RowId>,
     pub(super) outcomes: Vec<OutcomeRow>,
     /// The rows of the agenda that commands settle, as far as they exist.

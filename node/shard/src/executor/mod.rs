@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use berth_node_storage::record::{Batch, KeyOrigin, Record};
+use berth_node_storage::record::{Batch, KeyOrigin, Keys, Record};
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::Term;
 use berth_shared::message::{ReadPosition, Response};
@@ -410,7 +410,9 @@ impl Executor {
     fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
         if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
             let has_keys = self.speculation.in_flight_len() > 0 || !self.shard.machine().window.is_empty();
-            return Batch::after_gap(term, self.time.gap().filter(|_| has_keys), records);
+            let keys =
+                if self.config.version.allows(ClusterVersion::KEYS_ON_DISK) { Keys::OnDisk } else { Keys::InMemory };
+            return Batch::with_keys(term, keys, self.time.gap().filter(|_| has_keys), records);
         }
         for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
             // Such a key is kept for the shortest time.

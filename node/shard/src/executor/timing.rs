@@ -68,7 +68,7 @@ impl Executor {
         !machine.window.is_empty() && idle_micros >= RECORD_INTERVAL_MICROS && self.speculation.in_flight_len() == 0
     }
 
-    /// Lets the time of an idle shard pass, so that its replicas forget keys that have expired. Without it, their memory would be
+    /// Lets the time of an idle shard pass, so that its replicas forget keys that have expired. Without it, their space would be
     /// taken until the next command.
     pub(super) async fn let_time_pass(&mut self) {
         let Some(term) = self.term.filter(|term| self.group.holds_lease(*term)) else { return };

@@ -1,20 +1,23 @@
 //! The state machine of a shard: applies log entries with the same result on every replica. Pure: no clock, randomness, I/O or
-//! tasks. Time comes from the records, and the caller loads missing entities first.
+//! tasks. Time comes from the records, and the caller loads missing entities and keys first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
 use berth_node_storage::record::{
-    AgendaChange, Batch, EventBody, Outcome, Received, Record, is_tombstone, received_row,
+    AgendaChange, Batch, EventBody, Keys, Outcome, Received, Record, Scope, is_tombstone, received_row,
 };
+use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
-    Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEntity, StoredEvent,
+    Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity,
+    StoredEvent,
 };
 use berth_shared::ids::{LogId, ShardId, Term};
 use berth_shared::key::EntityKey;
@@ -22,6 +25,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::messaging::agenda::Agenda;
 use crate::state::entities::{Entities, Resident, Unsnapshotted};
+use crate::state::segments::Lookup;
 use crate::state::summary::fold_stored;
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
 
@@ -128,6 +132,12 @@ impl Machine {
         missing
     }
 
+    /// The rows of idempotency keys that must be read before `batch` can be applied.
+    pub fn lookup(&self, batch: &Batch) -> Lookup {
+        let keys = batch.records().iter().filter(|record| record.has_key());
+        self.window.segments.lookup(keys.map(|record| (&record.key, record.request.scope)), self.head.shard_time_micros)
+    }
+
     /// Applies an entry without records, such as the blank entry of a new term.
     pub fn apply_blank(&mut self, log_id: LogId) -> Changes {
         self.advance(log_id);
@@ -140,8 +150,15 @@ impl Machine {
         self.apply_blank(log_id)
     }
 
-    /// Applies the records that pass the checks of rule W1, and drops the others without a trace. Entities must be in memory.
-    pub fn apply(&mut self, log_id: LogId, batch: &Arc<Batch>, tick: u64) -> (Applied, Changes) {
+    /// Applies the records that pass the checks of rule W1, and drops the others without a trace. Entities must be in memory, and
+    /// `on_disk` must have the keys that [`Self::lookup`] has led to.
+    pub fn apply(
+        &mut self,
+        log_id: LogId,
+        batch: &Arc<Batch>,
+        mut on_disk: HashSet<Scope>,
+        tick: u64,
+    ) -> (Applied, Changes) {
         let mut after = match self.expected.front() {
             Some((expected, _)) if Arc::ptr_eq(expected, batch) => self.expected.pop_front().map(|(_, after)| after),
             _ => {
@@ -151,11 +168,11 @@ impl Machine {
         };
         let mut verdicts = SmallVec::new();
         let mut entities: Vec<EntityChange> = Vec::with_capacity(batch.records().len());
-        let mut outcomes = Vec::with_capacity(batch.records().len());
-        let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch));
+        let (mut outcomes, mut key_rows) = (Vec::new(), Vec::with_capacity(batch.records().len() + 1));
+        let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch, &mut key_rows));
         let mut time = self.head.shard_time_micros;
         for (position, record) in batch.records().iter().enumerate() {
-            let verdict = self.check(log_id, batch, record);
+            let verdict = self.check(log_id, batch, record, &on_disk);
             verdicts.push(verdict);
             if verdict != Verdict::Applied {
                 after = None;
@@ -167,8 +184,16 @@ impl Machine {
             if !record.events.is_empty() {
                 self.evolve(record, known, tick, &mut entities);
             }
-            if record.has_key() {
-                outcomes.push(self.remember(log_id, position, record));
+            if record.erases() && !self.window.segments.is_empty() {
+                key_rows.push(RowChange::EraseReplies(record.key.clone()));
+            }
+            match batch.keys() {
+                _ if !record.has_key() => {}
+                Keys::InMemory => outcomes.push(self.remember(log_id, position, record)),
+                Keys::OnDisk => {
+                    on_disk.insert(record.request.scope);
+                    self.remember_on_disk(record, time, &mut key_rows);
+                }
             }
             if let Some(agenda) = &record.agenda {
                 let received = agenda.received.map(|received| received_row(received.from, received.number));
@@ -184,18 +209,21 @@ impl Machine {
         }
         self.head.shard_time_micros = time;
         let expired = self.window.expire(time);
+        self.window.segments.finish(time, &mut key_rows);
         self.advance(log_id);
         let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
-        (applied, Changes { agenda: rows, ..self.changes(entities, outcomes, expired) })
+        (applied, Changes { agenda: rows, rows: key_rows, ..self.changes(entities, outcomes, expired) })
     }
 
-    /// Moves the shard's time over the batch's gap without ageing any key, and returns the row that stores this. An owner repeats
-    /// a gap until it is applied, so only the part that lies ahead counts.
-    fn pass_gap(&mut self, log_id: LogId, batch: &Batch) -> Option<AgendaChange> {
+    /// Moves the shard's time over the batch's gap without ageing any key, and returns the row of the agenda that stores
+    /// this. An owner repeats a gap until it is applied, so only the part that lies ahead counts.
+    fn pass_gap(&mut self, log_id: LogId, batch: &Batch, key_rows: &mut Vec<RowChange>) -> Option<AgendaChange> {
         let time_micros = self.head.shard_time_micros;
         let gap = batch.gap().filter(|gap| batch.decision_term() == log_id.term && gap.to_micros > time_micros)?;
         self.head.shard_time_micros = gap.to_micros;
-        let row = self.window.extend(log_id.index, gap.to_micros - gap.from_micros.max(time_micros))?;
+        let micros = gap.to_micros - gap.from_micros.max(time_micros);
+        key_rows.extend(self.window.segments.extend(micros));
+        let row = self.window.extend(log_id.index, micros)?;
         self.agenda.apply(&row);
         Some(row)
     }
@@ -210,7 +238,8 @@ impl Machine {
         }
     }
 
-    fn check(&self, log_id: LogId, batch: &Batch, record: &Record) -> Verdict {
+    fn check(&self, log_id: LogId, batch: &Batch, record: &Record, on_disk: &HashSet<Scope>) -> Verdict {
+        let is_known = |scope| on_disk.contains(scope) || self.window.get(scope).is_some();
         if batch.decision_term() != log_id.term {
             return Verdict::WrongTerm;
         }
@@ -219,7 +248,7 @@ impl Machine {
             Some(Received { from, previous, .. }) if self.agenda.received(from) != previous => {
                 return Verdict::OutOfOrder;
             }
-            None if record.has_key() && self.window.get(&record.request.scope).is_some() => return Verdict::KnownKey,
+            None if record.has_key() && is_known(&record.request.scope) => return Verdict::KnownKey,
             _ => {}
         }
         if !self.has_entity(record) {
@@ -327,6 +356,17 @@ impl Machine {
         }
     }
 
+    fn remember_on_disk(&mut self, record: &Record, time_micros: u64, changes: &mut Vec<RowChange>) {
+        let request = &record.request;
+        let row = KeyRow {
+            fingerprint: request.fingerprint,
+            expires_micros: expires_micros(request.origin, record.time_micros),
+            version: record.version(),
+            outcome: record.outcome.clone(),
+        };
+        self.window.segments.insert(lane_of(request.origin), (&record.key, &request.scope), row, time_micros, changes);
+    }
+
     fn advance(&mut self, log_id: LogId) {
         self.head.applied = Some(log_id);
         if self.recent.len() == RECENT_HASHES {
@@ -340,7 +380,15 @@ impl Machine {
     }
 
     fn changes(&self, entities: Vec<EntityChange>, outcomes: Vec<OutcomeRow>, expired: RowBounds) -> Changes {
-        Changes { shard: self.shard, head: self.head.clone(), entities, outcomes, expired, agenda: Vec::new() }
+        Changes {
+            shard: self.shard,
+            head: self.head.clone(),
+            entities,
+            outcomes,
+            expired,
+            agenda: Vec::new(),
+            rows: Vec::new(),
+        }
     }
 }
 

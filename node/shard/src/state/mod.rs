@@ -2,10 +2,12 @@
 
 pub mod entities;
 pub mod extensions;
+pub mod filter;
 pub mod incarnation;
 pub mod machine;
 pub(crate) mod refold;
 pub mod residency;
+pub mod segments;
 pub(crate) mod summary;
 pub mod time;
 pub mod window;

@@ -1,4 +1,5 @@
-//! Memory budget for the entities of a node. If it is exceeded, the least recently used ones of all shards are passivated.
+//! Memory budget for the entities of a node. If it is exceeded, the least recently used ones of all shards are passivated. A second
+//! budget bounds the memory for idempotency keys.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -12,9 +13,11 @@ use crate::Shard;
 #[derive(Debug)]
 pub struct Residency {
     bytes_max: usize,
-    /// Limit on remembered idempotency keys.
-    keys_max: usize,
+    /// Limit on the filters of idempotency keys, and likewise on the keys that are indexed in memory.
+    keys_bytes_max: usize,
+    /// The number of keys that are indexed in memory.
     keys: AtomicUsize,
+    key_reads: AtomicU64,
     bytes: AtomicUsize,
     ticks: AtomicU64,
     passivated: AtomicU64,
@@ -27,12 +30,24 @@ pub struct Residency {
     pub(crate) listings: Semaphore,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
+    /// Held by the one task that halves filters.
+    fitting_filters: Mutex<()>,
 }
 
-/// Estimated memory of an idempotency key.
+/// The idempotency keys of all replicas on a node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyFigures {
+    pub keys: usize,
+    /// The memory of filters, and of keys that are indexed in memory.
+    pub bytes: usize,
+    /// The memory that filters have given up to fit into the budget.
+    pub lacking_bytes: usize,
+}
+
+/// Estimated memory of an idempotency key that is indexed in memory.
 const KEY_BYTES: usize = 100;
 /// Limit on concurrent reads of the store, over all shards of the node; more wait.
-const READS_MAX: usize = 16;
+pub(crate) const READS_MAX: usize = 16;
 /// Limit on concurrent folds of earlier states, over all shards of the node; more wait. Each makes one read of the store at a
 /// time, which leaves most reads to others.
 const FOLDS_MAX: usize = 4;
@@ -50,7 +65,8 @@ impl Residency {
     pub fn with_keys(bytes_max: usize, keys_bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
-            keys_max: keys_bytes_max / KEY_BYTES,
+            keys_bytes_max,
+            key_reads: AtomicU64::new(0),
             keys: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             ticks: AtomicU64::new(1),
@@ -60,6 +76,7 @@ impl Residency {
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
             making_room: Mutex::default(),
+            fitting_filters: Mutex::default(),
         })
     }
 
@@ -103,9 +120,57 @@ impl Residency {
         }
     }
 
-    /// True if the node remembers as many idempotency keys as it may, over all shards.
+    /// True if the node has as many idempotency keys in memory as it may, over all shards.
     pub(crate) fn is_full_of_keys(&self) -> bool {
-        self.keys.load(Ordering::Relaxed) >= self.keys_max
+        self.keys.load(Ordering::Relaxed) >= self.keys_bytes_max / KEY_BYTES
+    }
+
+    pub(crate) fn keys_bytes_max(&self) -> usize {
+        self.keys_bytes_max
+    }
+
+    pub(crate) fn count_key_reads(&self, reads: usize) {
+        self.key_reads.fetch_add(reads as u64, Ordering::Relaxed);
+    }
+
+    /// Number of times that an idempotency key was looked up in the store since the start.
+    pub fn key_reads(&self) -> u64 {
+        self.key_reads.load(Ordering::Relaxed)
+    }
+
+    /// The caller must not hold a shard's lock.
+    pub fn key_figures(&self) -> KeyFigures {
+        let mut figures = KeyFigures::default();
+        for shard in self.alive() {
+            let window = &shard.machine().window;
+            let filters = window.segments.bytes();
+            figures.keys += window.len();
+            figures.bytes += filters.open + filters.closed + window.len_in_memory() * KEY_BYTES;
+            figures.lacking_bytes += filters.lacking;
+        }
+        figures
+    }
+
+    /// Halves the filters of idempotency keys until their budget holds, beginning with those that have the most memory per key.
+    /// That costs reads of the store, and changes no verdict. The caller must not hold a shard's lock.
+    pub(crate) fn fit_filters(&self) {
+        // Otherwise two tasks would each free the same excess.
+        let _turn = self.fitting_filters.lock();
+        let (shards, mut open, mut closed) = (self.alive(), 0, 0);
+        for bytes in shards.iter().map(|shard| shard.machine().window.segments.bytes()) {
+            (open, closed) = (open + bytes.open, closed + bytes.closed);
+        }
+        // Open filters cannot shrink. If they took the whole budget, every command would read every segment.
+        let closed_max = self.keys_bytes_max.saturating_sub(open).max(self.keys_bytes_max / 2);
+        while closed > closed_max {
+            let halvable = shards.iter().filter_map(|shard| Some((shard.machine().window.segments.sparsest()?, shard)));
+            let Some((_, shard)) = halvable.min_by_key(|(keys_per_block, _)| *keys_per_block) else { return };
+            closed = closed.saturating_sub(shard.machine().window.segments.halve_sparsest());
+        }
+    }
+
+    fn alive(&self) -> Vec<Arc<Shard>> {
+        self.shards.read().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Estimated memory of all residents.

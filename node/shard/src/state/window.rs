@@ -1,11 +1,14 @@
 //! A shard's idempotency window: the keys with a stored outcome, and when they expire. Pure. It uses the shard's replicated
 //! time, so all replicas forget a key at the same log entry.
+//!
+//! From cluster version 9 on, new keys go to [`Segments`] on disk. Earlier ones have an index in memory, here, until they expire.
 
 use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 
 use crate::state::extensions::Extensions;
+use crate::state::segments::Segments;
 use berth_node_storage::record::{AgendaChange, KeyOrigin, Scope};
 use berth_node_storage::store::{Lane, OutcomeIndexRow, RowBounds};
 
@@ -29,13 +32,13 @@ pub struct RowId {
     pub row: u64,
 }
 
-/// The remembered keys. Bounded by the executor, which refuses new keys when the window is full; a row is never dropped before
-/// it expires.
+/// The remembered keys. The executor bounds those in memory, by refusing new ones; a key is never dropped before it expires.
 #[derive(Debug, Default)]
 pub struct Window {
     rows: HashMap<Scope, RowId>,
     lanes: [VecDeque<Expiry>; 2],
     pub(crate) extensions: Extensions,
+    pub segments: Segments,
 }
 
 #[derive(Debug)]
@@ -81,22 +84,29 @@ impl RowId {
 }
 
 impl Window {
+    /// Looks a key up among those in memory.
     pub fn get(&self, scope: &Scope) -> Option<RowId> {
         self.rows.get(scope).copied()
     }
 
     /// Number of remembered keys.
     pub fn len(&self) -> usize {
+        self.rows.len() + self.segments.len()
+    }
+
+    /// Number of keys that are indexed in memory.
+    pub fn len_in_memory(&self) -> usize {
         self.rows.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.rows.is_empty() && self.segments.is_empty()
     }
 
-    /// Number of keys that [`Self::expire`] would leave at this time.
+    /// Number of keys that have not expired, or share a segment with one that has not, at this time.
     pub fn len_at(&self, time_micros: u64) -> usize {
-        self.lanes.iter().map(|lane| lane.len() - self.expired(lane, time_micros)).sum()
+        let in_memory: usize = self.lanes.iter().map(|lane| lane.len() - self.expired(lane, time_micros)).sum();
+        in_memory + self.segments.len_at(time_micros)
     }
 
     /// Number of rows at the front of `lane` that have expired at this time.
@@ -114,7 +124,7 @@ impl Window {
         count
     }
 
-    /// Keeps all present keys longer by `micros`. `index` is that of the entry that says so. Returns the row that stores this,
+    /// Keeps all keys in memory longer by `micros`. `index` is that of the entry that says so. Returns the row that stores this,
     /// unless there are no keys.
     pub fn extend(&mut self, index: u64, micros: u64) -> Option<AgendaChange> {
         let oldest_row = self.lanes.iter().filter_map(|lane| Some(lane.front()?.row)).min()?;
@@ -130,7 +140,7 @@ impl Window {
         lane.push_back(Expiry { row: id.row, scope, expires_micros });
     }
 
-    /// Forgets the keys that have expired at `time_micros`. Their rows are those below the returned bounds.
+    /// Forgets the keys in memory that have expired at `time_micros`. Their rows are those below the returned bounds.
     pub fn expire(&mut self, time_micros: u64) -> RowBounds {
         let bounds = RowBounds {
             gateway: self.expire_lane(Lane::Gateway, time_micros),

@@ -11,6 +11,7 @@ use berth_node_shard::group::Proposed;
 use berth_node_shard::state::window::RowId;
 use berth_node_storage::record::{KeyOrigin, Outcome, Scope, Status};
 use berth_node_storage::store::Lane;
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use bytes::Bytes;
@@ -160,8 +161,46 @@ async fn a_full_window_refuses_new_keys_and_forgets_none_until_they_expire() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_remembers_too_many_keys_refuses_until_some_expire() {
-    let stage = Stage::leading_with(Options { keys_bytes_max: 300, ..Options::default() }).await;
+async fn a_node_without_memory_for_keys_takes_and_replays_all() {
+    let stage = Stage::leading_with(Options { keys_bytes_max: 0, ..Options::default() }).await;
+    let keys = ["1", "2", "3", "4"].into_iter().zip(1_u64..);
+    for (key, count) in keys.clone() {
+        assert_eq!(stage.run(Ask::increment("a").key(key)).await, Answered::counted(count, count.cast_signed()));
+        // The next key begins a segment.
+        stage.seams.spawner.sleep(Duration::from_hours(2)).await;
+        stage.apply_all().await;
+    }
+    for (key, count) in keys {
+        assert_eq!(
+            stage.run(Ask::increment("a").key(key)).await,
+            Answered::counted(count, count.cast_signed()).replay()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_hold_across_the_rise_of_the_cluster_version() {
+    let options = Options { keys_bytes_max: 100, ..at_version(7) };
+    let version = options.executor.version.clone();
+    let stage = Stage::leading_with(options).await;
+    let ask = |key: &'static str| Ask::increment("a").key(key);
+    assert_eq!(stage.run(ask("old")).await, Answered::counted(1, 1));
+    assert_eq!(stage.run(ask("new")).await, Answered::refused(Code::Overloaded));
+    version.raise(ClusterVersion::KEYS_ON_DISK);
+    assert_eq!(stage.run(ask("new")).await, Answered::counted(2, 2));
+    assert_eq!(stage.run(ask("old")).await, Answered::counted(1, 1).replay());
+    assert_eq!(stage.run(ask("new")).await, Answered::counted(2, 2).replay());
+}
+
+fn at_version(version: u16) -> Options {
+    let mut options = Options::default();
+    options.executor.version = Committed::new(ClusterVersion(version));
+    options
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_version_9_a_node_with_too_many_keys_refuses_until_some_expire() {
+    let stage = Stage::leading_with(Options { keys_bytes_max: 300, ..at_version(8) }).await;
     let lifetime = KeyOrigin::ClientFor { micros: 600_000_000 };
     let ask = |key: &'static str| Ask::increment("a").key(key).origin(lifetime);
     for (key, count) in [("1", 1), ("2", 2), ("3", 3)] {

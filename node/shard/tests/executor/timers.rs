@@ -223,7 +223,7 @@ async fn an_earlier_timer_wakes_the_relay() {
 
 #[tokio::test(start_paused = true)]
 async fn timers_take_no_key_once_the_cluster_version_allows_it() {
-    for (version, keys, layout) in [(7, 2, 4), (8, 1, 5)] {
+    for (version, keys, layout) in [(7, 2, 4), (8, 1, 5), (9, 1, 6)] {
         let version = Committed::new(ClusterVersion(version));
         let executor = executor::Config { version, window_keys_max: 1, ..Options::default().executor };
         let registry = Registry::new().add(Seat).unwrap();

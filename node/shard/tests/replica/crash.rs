@@ -92,6 +92,7 @@ impl Machine {
             outcomes: Vec::new(),
             expired: RowBounds::default(),
             agenda: Vec::new(),
+            rows: Vec::new(),
         };
         let Payload::Batch(batch) = &entry.payload else { panic!("only batches were appended") };
         for (place, record) in batch.records().iter().enumerate() {

@@ -16,6 +16,7 @@ use berth_node_storage::store::{Changes, ShardHead, StoredEntity, StoredEvent};
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
+use hashbrown::HashSet;
 use proptest::prelude::*;
 use smallvec::smallvec;
 
@@ -102,7 +103,7 @@ impl Replica {
             let resident = rehydrate(&self.registry, &key, self.stored(&key));
             self.machine.entities.put(key, resident, log_id.index);
         }
-        let (applied, changes) = self.machine.apply(log_id, batch, log_id.index);
+        let (applied, changes) = self.machine.apply(log_id, batch, HashSet::new(), log_id.index);
         self.store(changes);
         applied.verdicts.to_vec()
     }
@@ -315,7 +316,7 @@ fn an_incarnation_begins_with_its_batch_and_never_goes_back() {
     let mut machine = Machine::new(ShardId(1), registry, ShardHead::default(), Window::default(), Agenda::default());
     let mut apply = |index: u64, term: u64, batch: Batch| {
         let log_id = LogId { term, index };
-        let (applied, changes) = machine.apply(log_id, &Arc::new(batch), 1);
+        let (applied, changes) = machine.apply(log_id, &Arc::new(batch), HashSet::new(), 1);
         assert_eq!((applied.verdicts.len(), applied.incarnation), (0, changes.head.incarnation));
         assert_eq!(changes.head.applied, Some(log_id));
         (changes.head.incarnation, changes.head.content_hash)

@@ -13,6 +13,7 @@ mod before;
 mod crash;
 mod deletion;
 mod install;
+mod keys;
 mod machine;
 mod seeds;
 mod warming;

@@ -53,6 +53,7 @@ async fn replica(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Resid
             outcomes: Vec::new(),
             expired: RowBounds::default(),
             agenda: vec![],
+            rows: vec![],
         })
         .await
         .unwrap();

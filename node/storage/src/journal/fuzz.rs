@@ -115,7 +115,7 @@ fn legacy_row(data: &[u8]) {
 fn records(data: &[u8]) {
     let Ok(batch) = Batch::decode(Bytes::copy_from_slice(data)) else { return };
     let again = match (batch.incarnation(), batch.records()) {
-        (None, records) => Batch::after_gap(batch.decision_term(), batch.gap(), records.to_vec()),
+        (None, records) => batch.with_records(batch.gap(), records.to_vec()),
         (Some(incarnation), []) => Batch::of_incarnation(batch.decision_term(), incarnation),
         (Some(_), _) => return,
     };

@@ -7,8 +7,8 @@ use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::{self, EntityKey};
 
 use super::{
-    Agenda, AgendaChange, EventBody, Fingerprint, Gap, KeyOrigin, MessageNumber, Outcome, Received, Record, RequestKey,
-    Scope, Status,
+    Agenda, AgendaChange, EventBody, Fingerprint, Gap, KeyOrigin, Keys, MessageNumber, Outcome, Received, Record,
+    RequestKey, Scope, Status,
 };
 
 const LAYOUT_VERSION: u8 = 1;
@@ -20,6 +20,8 @@ const LAYOUT_VERSION_WITH_METADATA: u8 = 3;
 const LAYOUT_VERSION_WITH_AGENDA: u8 = 4;
 /// Like version 4, with a gap, and records may lack a key. Written only once the cluster version allows it.
 const LAYOUT_VERSION_WITH_GAP: u8 = 5;
+/// Like version 5, and its outcomes are stored under their entities. Written only once the cluster version allows it.
+const LAYOUT_VERSION_WITH_KEYS_ON_DISK: u8 = 6;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
@@ -30,7 +32,7 @@ const PREFIX_BYTES: usize = 5;
 /// Reason why bytes are not a valid batch.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_GAP}")]
+    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_KEYS_ON_DISK}")]
     LayoutVersion(u8),
     #[error("the batch's checksum is wrong")]
     Checksum,
@@ -49,17 +51,21 @@ pub(super) struct Fields {
     pub(super) decision_term: Term,
     pub(super) incarnation: Option<u32>,
     pub(super) gap: Option<Gap>,
+    pub(super) keys: Keys,
     pub(super) records: Vec<Record>,
 }
 
 pub(super) fn encode(fields: &Fields) -> Bytes {
-    let &Fields { decision_term, incarnation, gap, ref records } = fields;
+    let &Fields { decision_term, incarnation, gap, keys, ref records } = fields;
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + 32 + records.iter().map(encoded_len).sum::<usize>());
-    let has_gap = gap.is_some() || records.iter().any(|record| record.request.origin == KeyOrigin::Internal);
+    let has_gap = keys == Keys::OnDisk
+        || gap.is_some()
+        || records.iter().any(|record| record.request.origin == KeyOrigin::Internal);
     let has_agenda = has_gap || records.iter().any(|record| record.agenda.is_some());
     let has_metadata = has_agenda || records.iter().any(|record| !record.metadata.is_empty());
     out.put_u8(match incarnation {
         Some(_) => LAYOUT_VERSION_WITH_INCARNATION,
+        None if keys == Keys::OnDisk => LAYOUT_VERSION_WITH_KEYS_ON_DISK,
         None if has_gap => LAYOUT_VERSION_WITH_GAP,
         None if has_agenda => LAYOUT_VERSION_WITH_AGENDA,
         None if has_metadata => LAYOUT_VERSION_WITH_METADATA,
@@ -182,7 +188,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
 pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     let mut input = bytes.clone();
     let version = take(&mut input, 1, "its version")?.get_u8();
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_GAP).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_KEYS_ON_DISK).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let checksum = take(&mut input, 4, "its checksum")?.get_u32_le();
@@ -212,7 +218,8 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     if input.has_remaining() {
         Err(Error::TrailingBytes)
     } else {
-        Ok(Fields { decision_term, incarnation, gap, records })
+        let keys = if version >= LAYOUT_VERSION_WITH_KEYS_ON_DISK { Keys::OnDisk } else { Keys::InMemory };
+        Ok(Fields { decision_term, incarnation, gap, keys, records })
     }
 }
 
@@ -418,6 +425,20 @@ mod tests {
         assert_eq!(Batch::decode(stored).unwrap(), written);
     }
 
+    fn sample_with_keys_on_disk() -> Batch {
+        let batch = sample_after_gap();
+        Batch::with_keys(7, Keys::OnDisk, batch.gap(), batch.records().to_vec())
+    }
+
+    #[test]
+    fn a_batch_with_keys_on_disk_reads_the_same_and_is_still_written_the_same() {
+        let written = sample_with_keys_on_disk();
+        let stored = from_hex(include_str!("samples/batch-v6.hex"));
+        assert_eq!(stored, *written.bytes(), "{}", hex(written.bytes()));
+        assert_eq!(Batch::decode(stored).unwrap(), written);
+        assert_eq!(written.with_records(None, sample()).bytes()[0], 6);
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
@@ -438,7 +459,11 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_noticed() {
         let of_records = [sample(), sample_with_metadata(), sample_with_agenda()].map(|records| Batch::new(7, records));
-        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258), sample_after_gap()]) {
+        for batch in of_records.into_iter().chain([
+            Batch::of_incarnation(7, 258),
+            sample_after_gap(),
+            sample_with_keys_on_disk(),
+        ]) {
             let bytes = batch.bytes().to_vec();
             for bit in 0..bytes.len() * 8 {
                 let mut damaged = bytes.clone();
@@ -451,7 +476,11 @@ mod tests {
     #[test]
     fn every_cut_is_noticed() {
         let of_records = [sample(), sample_with_metadata(), sample_with_agenda()].map(|records| Batch::new(7, records));
-        for batch in of_records.into_iter().chain([Batch::of_incarnation(7, 258), sample_after_gap()]) {
+        for batch in of_records.into_iter().chain([
+            Batch::of_incarnation(7, 258),
+            sample_after_gap(),
+            sample_with_keys_on_disk(),
+        ]) {
             let bytes = batch.bytes();
             for len in 0..bytes.len() {
                 assert!(Batch::decode(bytes.slice(..len)).is_err(), "{len} bytes");
@@ -461,7 +490,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_bytes_never_panic(version in 1_u8..=5, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn hostile_bytes_never_panic(version in 1_u8..=6, body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = vec![version];
             bytes.extend(crc32c::crc32c(&body).to_le_bytes());
             bytes.extend(body);

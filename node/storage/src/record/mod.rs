@@ -4,11 +4,11 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, else 1 |
+//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, 6 with [`Keys::OnDisk`], else 1 |
 //! | 4 | CRC32C of everything after this field |
 //! | 8 | decision term: the Raft term in which the owner decided |
 //! | 4 | incarnation; only in version 2 |
-//! | 8 + 8 | start and end of a [`Gap`], both 0 without one; only in version 5 |
+//! | 8 + 8 | start and end of a [`Gap`], both 0 without one; from version 5 on |
 //! | 4 | number of records |
 //! | … | the records |
 //!
@@ -16,7 +16,7 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | origin of the idempotency key: 0 client, 1 gateway, 2 none (only in version 5) |
+//! | 1 | origin of the idempotency key: 0 client, 1 gateway, 2 none (from version 5 on) |
 //! | 8 | creation time of a gateway's key, microseconds since 1970; for a client's, how long it is kept, or 0 for 24 hours |
 //! | 16 | scope of the idempotency key: BLAKE3 of principal, kind, id and key, cut to 128 bits |
 //! | 16 | fingerprint of the request: BLAKE3 of command, body and preconditions, cut to 128 bits |
@@ -61,8 +61,18 @@ pub struct Batch {
     decision_term: Term,
     incarnation: Option<u32>,
     gap: Option<Gap>,
+    keys: Keys,
     records: Vec<Record>,
     trace: Trace,
+}
+
+/// Says how replicas keep the idempotency keys of a batch. The log decides this, so that all replicas switch at the same entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// Outcomes are stored by their place in the log, and memory has an index of all keys. Used below cluster version 9.
+    InMemory,
+    /// Outcomes are stored under their entities ([`crate::store::keys`]), and memory has only filters.
+    OnDisk,
 }
 
 /// A stretch of a shard's time that no owner has measured on its steady clock: the wall clock has stepped forward, or the shard
@@ -156,20 +166,36 @@ impl Batch {
 
     /// Like [`Self::new`], for records that follow a gap in the shard's time.
     pub fn after_gap(decision_term: Term, gap: Option<Gap>, records: Vec<Record>) -> Self {
-        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, records })
+        Self::with_keys(decision_term, Keys::InMemory, gap, records)
+    }
+
+    /// Like [`Self::after_gap`], and says how the keys are kept.
+    pub fn with_keys(decision_term: Term, keys: Keys, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, keys, records })
+    }
+
+    /// Returns a batch that is applied like this one, with another gap and other records.
+    pub fn with_records(&self, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        Self::with_keys(self.decision_term, self.keys, gap, records)
     }
 
     /// Starts an incarnation of the shard; see [`crate::recovery`].
     pub fn of_incarnation(decision_term: Term, incarnation: u32) -> Self {
-        Self::encoded(codec::Fields { decision_term, incarnation: Some(incarnation), gap: None, records: Vec::new() })
+        Self::encoded(codec::Fields {
+            decision_term,
+            incarnation: Some(incarnation),
+            gap: None,
+            keys: Keys::InMemory,
+            records: Vec::new(),
+        })
     }
 
     fn encoded(fields: codec::Fields) -> Self {
         Self::of(codec::encode(&fields), fields)
     }
 
-    fn of(bytes: Bytes, codec::Fields { decision_term, incarnation, gap, records }: codec::Fields) -> Self {
-        Self { bytes, decision_term, incarnation, gap, records, trace: Trace::default() }
+    fn of(bytes: Bytes, codec::Fields { decision_term, incarnation, gap, keys, records }: codec::Fields) -> Self {
+        Self { bytes, decision_term, incarnation, gap, keys, records, trace: Trace::default() }
     }
 
     /// The same batch, as part of this span.
@@ -205,6 +231,10 @@ impl Batch {
         self.gap
     }
 
+    pub fn keys(&self) -> Keys {
+        self.keys
+    }
+
     pub fn records(&self) -> &[Record] {
         &self.records
     }
@@ -224,6 +254,11 @@ impl Record {
     /// True if the record's outcome is kept under its idempotency key. A message is known by its number instead.
     pub fn has_key(&self) -> bool {
         self.received().is_none() && self.request.origin != KeyOrigin::Internal
+    }
+
+    /// True if the record erases its entity.
+    pub fn erases(&self) -> bool {
+        self.events.last() == Some(&EventBody::erasure())
     }
 
     /// True if the entity is deleted by this record. A record without events changes nothing.

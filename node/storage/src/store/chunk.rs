@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use bytes::{Buf, Bytes};
 
 use berth_shared::ids::{LogId, ShardId, Version};
-use berth_shared::key::EntityKey;
 
-use super::layout::{self, GENERATION_BYTES, Row, RowError};
+use super::layout::{self, GENERATION_BYTES, RowError};
 use super::model::{Lane, OutcomeIndexRow, OutcomeRow, ShardHead};
+use super::tables::Table;
 use crate::record::AgendaChange;
 
 /// Size limit of a chunk, unless a single row is larger.
@@ -71,7 +71,7 @@ impl ChunkBuilder {
     }
 
     /// Adds a row as stored in the file. Returns false if it must go into the next chunk.
-    pub(super) fn add(&mut self, kind: Row, key: &[u8], row: &[u8]) -> Result<bool, RowError> {
+    pub(super) fn add(&mut self, kind: Table, key: &[u8], row: &[u8]) -> Result<bool, RowError> {
         let (version, fields) = layout::open(kind, key, row)?;
         let key = own_part(kind, key);
         let bytes = ROW_HEADER_BYTES + key.len() + fields.len();
@@ -123,7 +123,7 @@ pub(super) struct Taken {
 /// A row ready for the file.
 #[derive(Debug)]
 pub(super) struct FileRow {
-    pub(super) kind: Row,
+    pub(super) kind: Table,
     pub(super) key: Vec<u8>,
     pub(super) row: Vec<u8>,
 }
@@ -164,14 +164,14 @@ impl Received {
         while !rest.is_empty() {
             let row = received.read_row(&mut rest)?;
             outcomes.extend(received.content.next(row.kind, &row.key, &row.row)?.map(|outcome| outcome.index_row()));
-            if row.kind == Row::Snapshot {
+            if row.kind == Table::Snapshot {
                 states.extend(layout::kind_and_state_version(&row.key, &row.row));
             }
-            if row.kind == Row::Agenda {
+            if row.kind == Table::Agenda {
                 agenda.push(agenda_change(&row)?);
             }
             // The head is written by the commit that makes the generation the shard's content.
-            if row.kind != Row::Shard {
+            if row.kind != Table::Shard {
                 rows.push(row);
             }
         }
@@ -183,13 +183,13 @@ impl Received {
 
     fn read_row(&self, rest: &mut Bytes) -> Result<FileRow, SnapshotError> {
         let header = take(rest, 4, "a row")?;
-        let kind = Row::of_number(header[0]).ok_or(SnapshotError::Field("a table"))?;
+        let kind = Table::of_number(header[0]).ok_or(SnapshotError::Field("a table"))?;
         let version = header[1];
         let own_part = take(rest, usize::from(u16::from_le_bytes([header[2], header[3]])), "a key")?;
         let field_bytes = take(rest, 4, "a row")?.get_u32_le();
         let fields = take(rest, field_bytes as usize, "a row")?;
         let mut key = Vec::with_capacity(GENERATION_BYTES + own_part.len());
-        if kind != Row::Shard {
+        if kind != Table::Shard {
             key.extend_from_slice(&layout::generation_key(self.content.shard, self.generation));
         }
         key.extend_from_slice(&own_part);
@@ -236,8 +236,8 @@ pub(super) struct Content {
     entity: Option<Entity>,
     /// The last outcome so far.
     outcome: Option<(Lane, u64)>,
-    /// The key of the last row of the agenda so far.
-    agenda: Option<Vec<u8>>,
+    /// The table and key of the last row of a plain table so far.
+    plain: Option<(Table, Vec<u8>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -253,19 +253,19 @@ struct Entity {
 
 impl Content {
     pub(super) fn new(shard: ShardId) -> Self {
-        Self { shard, head: None, entity: None, outcome: None, agenda: None }
+        Self { shard, head: None, entity: None, outcome: None, plain: None }
     }
 
     /// Checks a row as stored in the file. Returns its content if it is an outcome.
-    pub(super) fn next(&mut self, kind: Row, key: &[u8], row: &[u8]) -> Result<Option<OutcomeRow>, SnapshotError> {
-        let damaged = |error| SnapshotError::Row { table: kind.table(), error };
-        if self.head.is_some() == (kind == Row::Shard) {
+    pub(super) fn next(&mut self, kind: Table, key: &[u8], row: &[u8]) -> Result<Option<OutcomeRow>, SnapshotError> {
+        let damaged = |error| SnapshotError::Row { table: kind.name(), error };
+        if self.head.is_some() == (kind == Table::Shard) {
             return Err(SnapshotError::Place("a shard's head"));
         }
         match kind {
-            Row::Shard => self.shard(key, row)?,
-            Row::Entity => self.entity(key, row)?,
-            Row::Snapshot => {
+            Table::Shard => self.shard(key, row)?,
+            Table::Entity => self.entity(key, row)?,
+            Table::Snapshot => {
                 let version = layout::decode_snapshot(key, row).map_err(damaged)?.version;
                 let entity = self.entity_of(own_part(kind, key)).ok_or(SnapshotError::Place("a snapshot"))?;
                 if version != entity.snapshot_version {
@@ -273,7 +273,7 @@ impl Content {
                 }
                 entity.snapshot_version = 0;
             }
-            Row::Events => {
+            Table::Events => {
                 let events = layout::decode_events(key, row).map_err(damaged)?;
                 let entity_key = layout::entity_of_events_key(own_part(kind, key)).map_err(damaged)?;
                 let (first, last) = (events.first().map(|e| e.version), events.last().map(|e| e.version));
@@ -287,22 +287,23 @@ impl Content {
                 }
                 entity.last_event = last.unwrap_or(entity.last_event);
             }
-            Row::Outcome => return self.outcome(key, row).map(Some),
-            Row::Agenda => {
+            Table::Outcome => return self.outcome(key, row).map(Some),
+            plain => {
                 self.check_whole()?;
-                layout::decode_agenda(key, row).map_err(damaged)?;
-                let own = Some(own_part(kind, key).to_vec());
-                if self.agenda >= own {
-                    return Err(SnapshotError::Place("a row of the agenda"));
+                let own = own_part(plain, key);
+                layout::decode_plain(plain, key, row).and_then(|fields| plain.check(own, fields)).map_err(damaged)?;
+                let place = Some((plain, own.to_vec()));
+                if self.plain >= place {
+                    return Err(SnapshotError::Place("a row of a plain table"));
                 }
-                self.agenda = own;
+                self.plain = place;
             }
         }
         Ok(None)
     }
 
     fn shard(&mut self, key: &[u8], row: &[u8]) -> Result<(), SnapshotError> {
-        let damaged = |error| SnapshotError::Row { table: Row::Shard.table(), error };
+        let damaged = |error| SnapshotError::Row { table: Table::Shard.name(), error };
         if key != layout::shard_key(self.shard) {
             return Err(SnapshotError::Foreign);
         }
@@ -311,14 +312,14 @@ impl Content {
     }
 
     fn entity(&mut self, key: &[u8], row: &[u8]) -> Result<(), SnapshotError> {
-        let damaged = |error| SnapshotError::Row { table: Row::Entity.table(), error };
+        let damaged = |error| SnapshotError::Row { table: Table::Entity.name(), error };
         self.check_whole()?;
-        let own = own_part(Row::Entity, key);
+        let own = own_part(Table::Entity, key);
         let follows = self.entity.as_ref().is_none_or(|before| before.key.as_slice() < own);
-        if !follows || self.outcome.is_some() || self.agenda.is_some() {
+        if !follows || self.outcome.is_some() || self.plain.is_some() {
             return Err(SnapshotError::Place("an entity"));
         }
-        check_name(own).map_err(damaged)?;
+        layout::decode_name(own).map_err(damaged)?;
         let head = layout::decode_entity(key, row).map_err(damaged)?;
         if head.version == 0 || head.snapshot_version > head.version {
             return Err(damaged(RowError::Field("a version")));
@@ -329,11 +330,11 @@ impl Content {
     }
 
     fn outcome(&mut self, key: &[u8], row: &[u8]) -> Result<OutcomeRow, SnapshotError> {
-        let damaged = |error| SnapshotError::Row { table: Row::Outcome.table(), error };
+        let damaged = |error| SnapshotError::Row { table: Table::Outcome.name(), error };
         self.check_whole()?;
         let outcome = layout::decode_outcome(key, row).map_err(damaged)?;
         let place = Some((outcome.lane, outcome.row));
-        if self.outcome >= place || self.agenda.is_some() {
+        if self.outcome >= place || self.plain.is_some() {
             return Err(SnapshotError::Place("an outcome"));
         }
         self.outcome = place;
@@ -341,7 +342,7 @@ impl Content {
     }
 
     fn entity_of(&mut self, key: &[u8]) -> Option<&mut Entity> {
-        self.entity.as_mut().filter(|entity| entity.key == key && self.outcome.is_none() && self.agenda.is_none())
+        self.entity.as_mut().filter(|entity| entity.key == key && self.outcome.is_none() && self.plain.is_none())
     }
 
     /// Checks that the last entity has its snapshot and all its events, and that there is a head.
@@ -372,7 +373,7 @@ pub(super) fn rewrite(
         let row = reader.read_row(&mut rest)?;
         if let Some(changed) = change(&row)? {
             let added = builder.add(row.kind, &row.key, &changed);
-            added.map_err(|error| SnapshotError::Row { table: row.kind.table(), error })?;
+            added.map_err(|error| SnapshotError::Row { table: row.kind.name(), error })?;
         }
     }
     Ok(builder.finish(header.is_last))
@@ -380,24 +381,18 @@ pub(super) fn rewrite(
 
 /// The row as a change of an empty agenda.
 pub(super) fn agenda_change(row: &FileRow) -> Result<AgendaChange, SnapshotError> {
-    let content = layout::decode_agenda(&row.key, &row.row);
-    let content = content.map_err(|error| SnapshotError::Row { table: row.kind.table(), error })?;
+    let content = layout::decode_plain(Table::Agenda, &row.key, &row.row);
+    let content = content.map_err(|error| SnapshotError::Row { table: row.kind.name(), error })?;
     let key = Bytes::copy_from_slice(own_part(row.kind, &row.key));
     Ok(AgendaChange { key, row: Some(Bytes::copy_from_slice(content)) })
 }
 
 /// A key without the generation, which every node numbers for itself.
-fn own_part(kind: Row, key: &[u8]) -> &[u8] {
+pub(super) fn own_part(kind: Table, key: &[u8]) -> &[u8] {
     match kind {
-        Row::Shard => key,
+        Table::Shard => key,
         _ => key.get(GENERATION_BYTES..).unwrap_or_default(),
     }
-}
-
-fn check_name(key: &[u8]) -> Result<(), RowError> {
-    let end = key.iter().position(|byte| *byte == 0).ok_or(RowError::Field("a key"))?;
-    let part = |bytes| std::str::from_utf8(bytes).map_err(|_| RowError::Field("a key"));
-    EntityKey::new(part(&key[..end])?, part(&key[end + 1..])?).map(drop).map_err(|_| RowError::Field("a key"))
 }
 
 /// Covers everything but itself.
@@ -411,6 +406,7 @@ fn take(bytes: &mut Bytes, len: usize, what: &'static str) -> Result<Bytes, Snap
 
 #[cfg(test)]
 mod tests {
+    use berth_shared::key::EntityKey;
     use proptest::prelude::*;
 
     use super::super::layout::EntityHead;
@@ -425,13 +421,13 @@ mod tests {
     const GENERATION: u32 = 3;
     const NUMBER: u64 = 0x1122_3344_5566_7788;
 
-    type Stored = (Row, Vec<u8>, Vec<u8>);
+    type Stored = (Table, Vec<u8>, Vec<u8>);
 
     fn head() -> Stored {
         let head =
             ShardHead { applied: Some(LogId { term: 7, index: 9 }), generation: GENERATION, ..ShardHead::default() };
         let key = layout::shard_key(SHARD).to_vec();
-        (Row::Shard, key.clone(), layout::encode_shard(&key, &head))
+        (Table::Shard, key.clone(), layout::encode_shard(&key, &head))
     }
 
     fn key(id: &str) -> Vec<u8> {
@@ -440,12 +436,12 @@ mod tests {
 
     fn entity(id: &str, version: Version, snapshot_version: Version) -> Stored {
         let head = EntityHead { version, deleted: false, last_event_time_micros: 5, snapshot_version };
-        (Row::Entity, key(id), layout::encode_entity(&key(id), &head))
+        (Table::Entity, key(id), layout::encode_entity(&key(id), &head))
     }
 
     fn snapshot(id: &str, version: Version) -> Stored {
         let snapshot = Snapshot { version, state: Bytes::from_static(b"{}"), state_version: 0 };
-        (Row::Snapshot, key(id), layout::encode_snapshot(&key(id), &snapshot))
+        (Table::Snapshot, key(id), layout::encode_snapshot(&key(id), &snapshot))
     }
 
     fn events(id: &str, versions: std::ops::RangeInclusive<Version>) -> Stored {
@@ -458,7 +454,7 @@ mod tests {
             data: Bytes::from_static(b"1"),
         };
         let events: Vec<_> = versions.map(event).collect();
-        (Row::Events, key.clone(), layout::encode_events(&key, &events))
+        (Table::Events, key.clone(), layout::encode_events(&key, &events))
     }
 
     fn outcome(lane: Lane, row: u64) -> Stored {
@@ -466,7 +462,7 @@ mod tests {
         let outcome = Outcome { status: Status::Accepted, reply: Bytes::from_static(b"1"), reason: Bytes::new() };
         let (scope, fingerprint) = (Scope([1; 16]), Fingerprint([2; 16]));
         let row = OutcomeRow { lane, row, scope, fingerprint, expires_micros: 8, version: 1, outcome };
-        (Row::Outcome, key.clone(), layout::encode_outcome(&key, &row))
+        (Table::Outcome, key.clone(), layout::encode_outcome(&key, &row))
     }
 
     /// A complete shard, with rows of every kind.

@@ -39,7 +39,8 @@ pub enum Error {
 }
 
 impl Error {
-    pub(super) fn damaged(table: &'static str, key: &[u8], error: RowError) -> Self {
+    /// A row that cannot be read.
+    pub fn damaged(table: &'static str, key: &[u8], error: RowError) -> Self {
         use std::fmt::Write;
         let mut hex = String::with_capacity(key.len() * 2);
         for byte in key {

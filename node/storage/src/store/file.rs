@@ -7,8 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use redb::{
-    Builder, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, Table,
-    TableDefinition, WriteTransaction,
+    Builder, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, WriteTransaction,
 };
 
 use berth_shared::ids::{ShardId, Version};
@@ -16,29 +15,12 @@ use berth_shared::key::EntityKey;
 
 use super::gate::{Gate, GateSwitch};
 use super::layer::{Layer, PendingEntity, SequenceError, ShardLayer};
-use super::layout::{self, EntityHead, Row, RowError};
+use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
 use super::sums::{Summed, Sums};
-use super::{Config, Error};
+use super::tables::Table;
+use super::{Config, Error, key_removal};
 use crate::disk::{Disk, FileSize};
-
-pub(super) type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
-
-pub(super) const SHARDS: Definition = Definition::new("shards");
-pub(super) const ENTITIES: Definition = Definition::new("entities");
-pub(super) const SNAPSHOTS: Definition = Definition::new("snapshots");
-pub(super) const EVENTS: Definition = Definition::new("events");
-pub(super) const OUTCOMES: Definition = Definition::new("outcomes");
-pub(super) const AGENDA: Definition = Definition::new("agenda");
-pub(super) const TABLES: [Definition; 6] = [SHARDS, ENTITIES, SNAPSHOTS, EVENTS, OUTCOMES, AGENDA];
-/// The tables whose rows belong to a generation of their shard.
-pub(super) const OF_GENERATIONS: [(Row, Definition); 5] = [
-    (Row::Entity, ENTITIES),
-    (Row::Snapshot, SNAPSHOTS),
-    (Row::Events, EVENTS),
-    (Row::Outcome, OUTCOMES),
-    (Row::Agenda, AGENDA),
-];
 
 /// An open file.
 #[derive(Debug)]
@@ -108,8 +90,8 @@ fn open(backend: Gate, config: &Config, checks: bool) -> Result<Database, Error>
     builder.set_cache_size(config.cache_bytes).set_check_integrity_on_open(checks);
     let database = builder.create_with_backend(backend).map_err(redb::Error::from)?;
     let transaction = begin_write(&database, Durability::Immediate)?;
-    for table in TABLES {
-        transaction.open_table(table).map_err(redb::Error::from)?;
+    for table in Table::ALL {
+        transaction.open_table(table.definition()).map_err(redb::Error::from)?;
     }
     transaction.commit().map_err(redb::Error::from)?;
     Ok(database)
@@ -128,7 +110,7 @@ pub(super) fn begin_write(database: &Database, durability: Durability) -> Result
 }
 
 pub(super) fn shard_heads(transaction: &ReadTransaction) -> Result<BTreeMap<ShardId, ShardHead>, Error> {
-    let table = transaction.open_table(SHARDS).map_err(redb::Error::from)?;
+    let table = transaction.open_table(Table::Shard.definition()).map_err(redb::Error::from)?;
     let mut heads = BTreeMap::new();
     for row in table.range::<&[u8]>(..)? {
         let (key, value) = row?;
@@ -150,8 +132,8 @@ pub(super) type Bytes = &'static [u8];
 
 impl EntityTables<ReadOnlyTable<Bytes, Bytes>> {
     pub(super) fn open(transaction: &ReadTransaction) -> Result<Self, Error> {
-        let open = |table: Definition| transaction.open_table(table).map_err(redb::Error::from);
-        Ok(Self { entities: open(ENTITIES)?, snapshots: open(SNAPSHOTS)?, events: open(EVENTS)? })
+        let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
+        Ok(Self { entities: open(Table::Entity)?, snapshots: open(Table::Snapshot)?, events: open(Table::Events)? })
     }
 }
 
@@ -224,7 +206,7 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
 
 /// The outcome under a key made by [`layout::outcome_key`].
 pub(super) fn outcome(transaction: &ReadTransaction, key: &[u8]) -> Result<Option<OutcomeRow>, Error> {
-    let table = transaction.open_table(OUTCOMES).map_err(redb::Error::from)?;
+    let table = transaction.open_table(Table::Outcome.definition()).map_err(redb::Error::from)?;
     let Some(row) = table.get(key)? else { return Ok(None) };
     let outcome = layout::decode_outcome(key, row.value());
     outcome.map(Some).map_err(|error| Error::damaged("outcomes", key, error))
@@ -237,7 +219,7 @@ pub(super) fn visit_outcomes(
     generation: u32,
     visit: &mut dyn FnMut(OutcomeRow),
 ) -> Result<(), Error> {
-    let table = transaction.open_table(OUTCOMES).map_err(redb::Error::from)?;
+    let table = transaction.open_table(Table::Outcome.definition()).map_err(redb::Error::from)?;
     let lowest = layout::outcome_key(shard, generation, Lane::Gateway, 0);
     let highest = layout::outcome_key(shard, generation, Lane::Client, u64::MAX);
     for row in table.range::<&[u8]>(lowest.as_slice()..=highest.as_slice())? {
@@ -262,13 +244,17 @@ pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId)
     let transaction = begin_write(database, Durability::None)?;
     let mut written = Written::default();
     {
-        let open = |table: Definition| transaction.open_table(table).map_err(redb::Error::from);
-        let tables = EntityTables { entities: open(ENTITIES)?, snapshots: open(SNAPSHOTS)?, events: open(EVENTS)? };
+        let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
+        let tables = EntityTables {
+            entities: open(Table::Entity)?,
+            snapshots: open(Table::Snapshot)?,
+            events: open(Table::Events)?,
+        };
         let mut writer = Writer {
-            shards: open(SHARDS)?,
+            shards: open(Table::Shard)?,
             tables,
-            outcomes: open(OUTCOMES)?,
-            agenda: open(AGENDA)?,
+            outcomes: open(Table::Outcome)?,
+            transaction: &transaction,
             written: &mut written,
         };
         // In key order, so that neighbouring rows share cached pages.
@@ -283,10 +269,11 @@ pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId)
 }
 
 struct Writer<'t> {
-    shards: Table<'t, Bytes, Bytes>,
-    tables: EntityTables<Table<'t, Bytes, Bytes>>,
-    outcomes: Table<'t, Bytes, Bytes>,
-    agenda: Table<'t, Bytes, Bytes>,
+    shards: redb::Table<'t, Bytes, Bytes>,
+    tables: EntityTables<redb::Table<'t, Bytes, Bytes>>,
+    outcomes: redb::Table<'t, Bytes, Bytes>,
+    /// Opens the plain tables.
+    transaction: &'t WriteTransaction,
     written: &'t mut Written,
 }
 
@@ -300,15 +287,28 @@ impl Writer<'_> {
             self.entity(&entity_key, key, entity)?;
         }
         self.outcomes(shard, changes)?;
-        for (key, row) in &changes.agenda {
-            let key = layout::agenda_key(shard, generation, key);
-            match row {
-                Some(row) => insert(&mut self.agenda, self.written, &key, &layout::encode_agenda(&key, row))?,
-                None => remove(&mut self.agenda, self.written, &key)?,
-            }
-        }
+        self.plain(shard, changes)?;
         let key = layout::shard_key(shard);
         insert(&mut self.shards, self.written, &key, &layout::encode_shard(&key, &changes.head))
+    }
+
+    fn plain(&mut self, shard: ShardId, changes: &ShardLayer) -> Result<(), Error> {
+        let generation = changes.head.generation;
+        // First, because the layer's own keys are either erased already, or later than the erasure.
+        if !changes.erased.is_empty() {
+            key_removal::erase_replies(self.transaction, self.written, (shard, generation), changes.erased.iter())?;
+        }
+        for (table, rows) in &changes.plain {
+            let mut opened = self.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
+            for (key, row) in rows {
+                let key = layout::plain_key(shard, generation, key);
+                match row {
+                    Some(row) => insert(&mut opened, self.written, &key, &layout::encode_plain(*table, &key, row))?,
+                    None => remove(&mut opened, self.written, &key)?,
+                }
+            }
+        }
+        Ok(())
     }
 
     fn entity(&mut self, entity_key: &[u8], key: &EntityKey, entity: &PendingEntity) -> Result<(), Error> {
@@ -387,7 +387,7 @@ impl Writer<'_> {
 }
 
 pub(super) fn insert(
-    table: &mut Table<'_, Bytes, Bytes>,
+    table: &mut redb::Table<'_, Bytes, Bytes>,
     written: &mut Written,
     key: &[u8],
     row: &[u8],
@@ -398,13 +398,17 @@ pub(super) fn insert(
     Ok(())
 }
 
-fn remove(table: &mut Table<'_, Bytes, Bytes>, written: &mut Written, key: &[u8]) -> Result<(), Error> {
+pub(super) fn remove(
+    table: &mut redb::Table<'_, Bytes, Bytes>,
+    written: &mut Written,
+    key: &[u8],
+) -> Result<(), Error> {
     written.removed += table.remove(key)?.map_or(0, |old| key.len() + old.value().len()) as u64;
     Ok(())
 }
 
 fn remove_range<'k>(
-    table: &mut Table<'_, Bytes, Bytes>,
+    table: &mut redb::Table<'_, Bytes, Bytes>,
     written: &mut Written,
     keys: impl RangeBounds<&'k [u8]> + 'k,
 ) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use super::layer::Layer;
 use super::model::{Checkpointed, ShardHead};
 use super::queue::{CheckpointTask, Step};
 use super::vacuum::Change;
-use super::{Error, Shared, file, generation};
+use super::{Error, Shared, file, generation, key_removal};
 
 /// Runs until the store is closed, dropped or has failed. A panic is a failure.
 pub(super) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
@@ -43,6 +43,7 @@ async fn steps(shared: &Arc<Shared>) -> Result<(), Error> {
             Step::Flush => flush(shared).await?,
             Step::Checkpoint => checkpoint(shared).await?,
             Step::Clear(shard, generation) => clear(shared, shard, generation).await?,
+            Step::ClearKeys(shard, generation) => clear_keys(shared, shard, generation).await?,
             Step::Close => return close(shared).await,
             Step::Stop => return Ok(()),
         }
@@ -126,6 +127,24 @@ async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<
     let now = shared.seams.clock.now();
     shared.queue.lock().cleared(shard, generation, cleared.bytes as u64, cleared.is_all, now);
     shared.progress.notify_waiters();
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Clears some expired idempotency keys, and yields to other tasks.
+async fn clear_keys(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
+    let blocking = shared.clone();
+    let work = move || {
+        if !key_removal::has_expired(&*blocking.begin_read()?, shard, generation)? {
+            return Ok(0);
+        }
+        let clear = Change::ClearKeys(shard, generation);
+        blocking.change(clear, |database| key_removal::clear_expired(database, shard, generation))
+    };
+    let bytes = shared.seams.spawner.blocking(work).await?;
+    shared.counters.count_growth(0, bytes);
+    let now = shared.seams.clock.now();
+    shared.queue.lock().cleared_keys(shard, generation, bytes, now);
     tokio::task::yield_now().await;
     Ok(())
 }

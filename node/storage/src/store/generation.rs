@@ -9,9 +9,10 @@ use berth_shared::ids::ShardId;
 
 use super::Error;
 use super::chunk::FileRow;
-use super::file::{self, OF_GENERATIONS, SHARDS, Written};
+use super::file::{self, Written};
 use super::layout;
 use super::model::ShardHead;
+use super::tables::Table;
 
 /// Rows and bytes cleared in one transaction; a single row may be larger.
 const CLEARED_ROWS_MAX: usize = 1024;
@@ -24,8 +25,8 @@ pub(super) type Heads = BTreeMap<ShardId, ShardHead>;
 pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let mut written = Written::default();
-    for (kind, table) in OF_GENERATIONS {
-        let mut table = transaction.open_table(table).map_err(redb::Error::from)?;
+    for kind in Table::of_generations() {
+        let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         for FileRow { key, row, .. } in rows.iter().filter(|row| row.kind == kind) {
             file::insert(&mut table, &mut written, key, row)?;
         }
@@ -38,7 +39,7 @@ pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Er
 pub(super) fn sync(database: &Database, heads: &Heads) -> Result<(), Error> {
     let transaction = file::begin_write(database, Durability::Immediate)?;
     if !heads.is_empty() {
-        let mut table = transaction.open_table(SHARDS).map_err(redb::Error::from)?;
+        let mut table = transaction.open_table(Table::Shard.definition()).map_err(redb::Error::from)?;
         for (shard, head) in heads {
             let key = layout::shard_key(*shard);
             file::insert(&mut table, &mut Written::default(), &key, &layout::encode_shard(&key, head))?;
@@ -54,14 +55,14 @@ pub(super) fn orphans(
     heads: &BTreeMap<ShardId, ShardHead>,
 ) -> Result<BTreeSet<(ShardId, u32)>, Error> {
     let mut found = BTreeSet::new();
-    for (kind, table) in OF_GENERATIONS {
-        let table = transaction.open_table(table).map_err(redb::Error::from)?;
+    for kind in Table::of_generations() {
+        let table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         let mut from = Vec::new();
         // One lookup per generation, not one per row.
         while let Some(row) = table.range::<&[u8]>(from.as_slice()..)?.next() {
             let (key, _) = row?;
             let generation = layout::generation_of_key(key.value());
-            let (shard, generation) = generation.map_err(|error| Error::damaged(kind.table(), key.value(), error))?;
+            let (shard, generation) = generation.map_err(|error| Error::damaged(kind.name(), key.value(), error))?;
             found.insert((shard, generation));
             from = layout::end_of_generation(layout::generation_key(shard, generation)).to_vec();
         }
@@ -84,8 +85,8 @@ pub(super) fn clear(database: &Database, shard: ShardId, generation: u32) -> Res
     let first = layout::generation_key(shard, generation);
     let end = layout::end_of_generation(first);
     let (mut rows, mut bytes, mut is_all) = (0, 0, true);
-    for (_, table) in OF_GENERATIONS {
-        let mut table = transaction.open_table(table).map_err(redb::Error::from)?;
+    for kind in Table::of_generations() {
+        let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         let mut keys = Vec::new();
         for row in table.range::<&[u8]>(first.as_slice()..end.as_slice())? {
             if rows >= CLEARED_ROWS_MAX || bytes >= CLEARED_BYTES_MAX {

@@ -3,7 +3,7 @@
 //! There are at most two layers, one that fills and one that is being written. Readers merge them over the content of the
 //! file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hashbrown::HashMap;
 
@@ -11,7 +11,9 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
-use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEvent};
+use super::keys;
+use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
+use super::tables::Table;
 use crate::record::AgendaChange;
 
 /// Rough memory overhead of an entry, so that many small ones count too.
@@ -34,6 +36,8 @@ pub enum SequenceError {
     Snapshot { key: EntityKey, snapshot: Version, version: Version },
     #[error("a field of {0} is longer than its row can hold")]
     TooLong(&'static str),
+    #[error("the table {0} is not plain, so its rows cannot be written directly")]
+    NotPlain(&'static str),
 }
 
 #[derive(Debug, Default)]
@@ -50,8 +54,10 @@ pub(super) struct ShardLayer {
     pub(super) entities: BTreeMap<EntityKey, PendingEntity>,
     pub(super) outcomes: BTreeMap<(Lane, u64), OutcomeRow>,
     pub(super) expired: RowBounds,
-    /// Rows that are written, and removed ones as `None`.
-    pub(super) agenda: BTreeMap<Bytes, Option<Bytes>>,
+    /// Rows of plain tables that are written, and removed ones as `None`.
+    pub(super) plain: BTreeMap<Table, BTreeMap<Bytes, Option<Bytes>>>,
+    /// Entities whose replies in earlier layers and in the file are erased.
+    pub(super) erased: BTreeSet<EntityKey>,
 }
 
 #[derive(Clone, Debug)]
@@ -86,7 +92,16 @@ impl Layer {
             shard.add_entity(change);
         }
         shard.expired = shard.expired.max(changes.expired);
-        shard.agenda.extend(changes.agenda.into_iter().map(|change| (change.key, change.row)));
+        for AgendaChange { key, row } in changes.agenda {
+            shard.set(Table::Agenda, key, row);
+        }
+        for change in changes.rows {
+            match change {
+                RowChange::Put { table, key, row } => shard.set(table, key, Some(row)),
+                RowChange::Remove { table, key } => shard.set(table, key, None),
+                RowChange::EraseReplies(entity) => shard.erase_replies(entity),
+            }
+        }
         for row in changes.outcomes {
             shard.outcomes.insert((row.lane, row.row), row);
         }
@@ -99,6 +114,13 @@ pub(super) fn check(changes: &Changes, pending: impl Fn(&EntityKey) -> Option<Ve
     if changes.outcomes.iter().any(|row| row.outcome.reason.len() > usize::from(u8::MAX)) {
         return Err(SequenceError::TooLong("an outcome"));
     }
+    for change in &changes.rows {
+        if let RowChange::Put { table, .. } | RowChange::Remove { table, .. } = change
+            && !table.is_plain()
+        {
+            return Err(SequenceError::NotPlain(table.name()));
+        }
+    }
     // An entity may occur more than once; each change must follow the one before.
     let mut versions: HashMap<&EntityKey, Version> = HashMap::with_capacity(changes.entities.len());
     for change in &changes.entities {
@@ -110,6 +132,26 @@ pub(super) fn check(changes: &Changes, pending: impl Fn(&EntityKey) -> Option<Ve
 }
 
 impl ShardLayer {
+    /// True if the layer removes a segment of idempotency keys.
+    pub(super) fn removes_segment(&self) -> bool {
+        self.plain.get(&Table::Segment).is_some_and(|rows| rows.values().any(Option::is_none))
+    }
+
+    fn set(&mut self, table: Table, key: Bytes, row: Option<Bytes>) {
+        self.plain.entry(table).or_default().insert(key, row);
+    }
+
+    fn erase_replies(&mut self, entity: EntityKey) {
+        let rows = self.plain.get_mut(&Table::Key).into_iter().flatten();
+        for row in rows.filter(|(key, _)| keys::is_of(key, &entity)).filter_map(|(_, row)| row.as_mut()) {
+            // A row that is not valid is reported when it is read.
+            if let Ok(erased) = keys::erased(row) {
+                *row = erased;
+            }
+        }
+        self.erased.insert(entity);
+    }
+
     /// Drops outcomes that expire before they were ever written.
     fn forget_expired(&mut self) {
         for lane in Lane::ALL {
@@ -199,7 +241,16 @@ fn bytes_of(changes: &Changes) -> usize {
     let outcomes: usize = changes.outcomes.iter().map(outcome).sum();
     let row = |change: &AgendaChange| ENTRY_BYTES + change.key.len() + change.row.as_ref().map_or(0, Bytes::len);
     let agenda: usize = changes.agenda.iter().map(row).sum();
-    ENTRY_BYTES + changes.head.membership.bytes.len() + entities + outcomes + agenda
+    let rows: usize = changes.rows.iter().map(row_bytes).sum();
+    ENTRY_BYTES + changes.head.membership.bytes.len() + entities + outcomes + agenda + rows
+}
+
+fn row_bytes(change: &RowChange) -> usize {
+    match change {
+        RowChange::Put { key, row, .. } => ENTRY_BYTES + key.len() + row.len(),
+        RowChange::Remove { key, .. } => ENTRY_BYTES + key.len(),
+        RowChange::EraseReplies(entity) => ENTRY_BYTES + entity.as_str().len(),
+    }
 }
 
 fn entity_bytes(change: &EntityChange) -> usize {

@@ -7,6 +7,7 @@ use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use super::model::{HashMark, HashMarks, Lane, Membership, OutcomeRow, ShardHead, Snapshot, StoredEvent};
+use super::tables::Table;
 use crate::record::{Fingerprint, Outcome, Scope, Status};
 
 /// Events of one entity that are written together share a row up to this size; a larger event has a row of its own.
@@ -24,47 +25,6 @@ pub enum RowError {
     Checksum,
     #[error("{0} is missing or not valid")]
     Field(&'static str),
-}
-
-/// Table of a row. The checksum covers it, because entities and snapshots have the same keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum Row {
-    Shard = 1,
-    Entity = 2,
-    Snapshot = 3,
-    Events = 4,
-    Outcome = 5,
-    Agenda = 6,
-}
-
-impl Row {
-    /// Newest layout version of this table's rows. All versions up to it are readable.
-    pub(super) fn version(self) -> u8 {
-        match self {
-            // Version 1 of a shard had no installed entry. Version 1 of the others has no metadata and no state version, and is
-            // written where there is none.
-            Self::Shard | Self::Snapshot | Self::Events => 2,
-            Self::Entity | Self::Outcome | Self::Agenda => 1,
-        }
-    }
-
-    pub(super) fn of_number(number: u8) -> Option<Self> {
-        [Self::Shard, Self::Entity, Self::Snapshot, Self::Events, Self::Outcome, Self::Agenda]
-            .into_iter()
-            .find(|row| *row as u8 == number)
-    }
-
-    pub(super) fn table(self) -> &'static str {
-        match self {
-            Self::Shard => "shards",
-            Self::Entity => "entities",
-            Self::Snapshot => "snapshots",
-            Self::Events => "events",
-            Self::Outcome => "outcomes",
-            Self::Agenda => "agenda",
-        }
-    }
 }
 
 /// Everything stored of an entity besides its events and its snapshot.
@@ -139,17 +99,24 @@ pub(super) fn first_version_of_events_key(key: &[u8]) -> Result<Version, RowErro
     key.last_chunk::<8>().map(|bytes| Version::from_be_bytes(*bytes)).ok_or(RowError::Field("a first version"))
 }
 
-/// Key of a row of a shard's agenda, whose own part is `key`.
-pub(super) fn agenda_key(shard: ShardId, generation: u32, key: &[u8]) -> Vec<u8> {
+/// Reads a kind, a zero byte and an id.
+pub(super) fn decode_name(name: &[u8]) -> Result<EntityKey, RowError> {
+    let invalid = RowError::Field("a key");
+    let (kind, id) = std::str::from_utf8(name).ok().and_then(|text| text.split_once('\0')).ok_or(invalid)?;
+    EntityKey::new(kind, id).map_err(|_| invalid)
+}
+
+/// Key of a row of a plain table, whose own part is `key`.
+pub(super) fn plain_key(shard: ShardId, generation: u32, key: &[u8]) -> Vec<u8> {
     [&generation_key(shard, generation)[..], key].concat()
 }
 
-pub(super) fn encode_agenda(key: &[u8], row: &[u8]) -> Vec<u8> {
-    close(Row::Agenda, key, Row::Agenda.version(), row)
+pub(super) fn encode_plain(table: Table, key: &[u8], row: &[u8]) -> Vec<u8> {
+    close(table, key, table.version(), row)
 }
 
-pub(super) fn decode_agenda<'r>(key: &[u8], row: &'r [u8]) -> Result<&'r [u8], RowError> {
-    open(Row::Agenda, key, row).map(|(_, row)| row)
+pub(super) fn decode_plain<'r>(table: Table, key: &[u8], row: &'r [u8]) -> Result<&'r [u8], RowError> {
+    open(table, key, row).map(|(_, row)| row)
 }
 
 pub(super) fn outcome_key(shard: ShardId, generation: u32, lane: Lane, row: u64) -> [u8; 15] {
@@ -173,7 +140,7 @@ pub(super) fn lane_and_row_of_key(key: &[u8]) -> Result<(Lane, u64), RowError> {
 }
 
 pub(super) fn encode_shard(key: &[u8], head: &ShardHead) -> Vec<u8> {
-    let mut out = start(Row::Shard, 192 + head.membership.bytes.len() + head.hash_marks.as_slice().len() * 24);
+    let mut out = start(Table::Shard, 192 + head.membership.bytes.len() + head.hash_marks.as_slice().len() * 24);
     put_log_id(&mut out, head.applied);
     put_log_id(&mut out, head.membership.log_id);
     put_u32_sized(&mut out, &head.membership.bytes);
@@ -187,11 +154,11 @@ pub(super) fn encode_shard(key: &[u8], head: &ShardHead) -> Vec<u8> {
         out.extend_from_slice(&mark.content_hash.to_le_bytes());
     }
     put_log_id(&mut out, head.installed);
-    seal(Row::Shard, key, out)
+    seal(Table::Shard, key, out)
 }
 
 pub(super) fn decode_shard(key: &[u8], row: &[u8]) -> Result<ShardHead, RowError> {
-    let mut fields = Fields::open(Row::Shard, key, row)?;
+    let mut fields = Fields::open(Table::Shard, key, row)?;
     let applied = fields.log_id("an applied id")?;
     let membership = Membership { log_id: fields.log_id("a membership")?, bytes: fields.u32_sized("a membership")? };
     let shard_time_micros = fields.u64("a time")?;
@@ -219,16 +186,16 @@ pub(super) fn decode_shard(key: &[u8], row: &[u8]) -> Result<ShardHead, RowError
 }
 
 pub(super) fn encode_entity(key: &[u8], head: &EntityHead) -> Vec<u8> {
-    let mut out = start(Row::Entity, 25);
+    let mut out = start(Table::Entity, 25);
     out.extend_from_slice(&head.version.to_le_bytes());
     out.push(u8::from(head.deleted));
     out.extend_from_slice(&head.last_event_time_micros.to_le_bytes());
     out.extend_from_slice(&head.snapshot_version.to_le_bytes());
-    seal(Row::Entity, key, out)
+    seal(Table::Entity, key, out)
 }
 
 pub(super) fn decode_entity(key: &[u8], row: &[u8]) -> Result<EntityHead, RowError> {
-    let mut fields = Fields::open(Row::Entity, key, row)?;
+    let mut fields = Fields::open(Table::Entity, key, row)?;
     let head = EntityHead {
         version: fields.u64("a version")?,
         deleted: fields.bool("a deletion mark")?,
@@ -240,7 +207,7 @@ pub(super) fn decode_entity(key: &[u8], row: &[u8]) -> Result<EntityHead, RowErr
 }
 
 pub(super) fn encode_snapshot(key: &[u8], snapshot: &Snapshot) -> Vec<u8> {
-    let mut out = start(Row::Snapshot, 16 + snapshot.state.len());
+    let mut out = start(Table::Snapshot, 16 + snapshot.state.len());
     out.extend_from_slice(&snapshot.version.to_le_bytes());
     put_u32_sized(&mut out, &snapshot.state);
     if snapshot.state_version == 0 {
@@ -248,11 +215,11 @@ pub(super) fn encode_snapshot(key: &[u8], snapshot: &Snapshot) -> Vec<u8> {
     } else {
         out.extend_from_slice(&snapshot.state_version.to_le_bytes());
     }
-    seal(Row::Snapshot, key, out)
+    seal(Table::Snapshot, key, out)
 }
 
 pub(super) fn decode_snapshot(key: &[u8], row: &[u8]) -> Result<Snapshot, RowError> {
-    let mut fields = Fields::open(Row::Snapshot, key, row)?;
+    let mut fields = Fields::open(Table::Snapshot, key, row)?;
     let snapshot = Snapshot {
         version: fields.u64("a version")?,
         state: fields.u32_sized("a state")?,
@@ -282,7 +249,7 @@ pub(super) fn events_in_first_row(events: &[StoredEvent]) -> usize {
 pub(super) fn encode_events(key: &[u8], events: &[StoredEvent]) -> Vec<u8> {
     let bytes: u64 = events.iter().map(StoredEvent::stored_bytes).sum();
     let has_metadata = events.iter().any(|event| !event.metadata.is_empty());
-    let mut out = start(Row::Events, 4 + bytes as usize);
+    let mut out = start(Table::Events, 4 + bytes as usize);
     out[0] = if has_metadata { 2 } else { 1 };
     out.extend_from_slice(&(events.len() as u32).to_le_bytes());
     for event in events {
@@ -295,13 +262,13 @@ pub(super) fn encode_events(key: &[u8], events: &[StoredEvent]) -> Vec<u8> {
             out.extend_from_slice(&event.metadata);
         }
     }
-    seal(Row::Events, key, out)
+    seal(Table::Events, key, out)
 }
 
 /// The events share one copy of `row`.
 pub(super) fn decode_events(key: &[u8], row: &[u8]) -> Result<Vec<StoredEvent>, RowError> {
     let first = first_version_of_events_key(key)?;
-    let mut fields = Fields::open(Row::Events, key, row)?;
+    let mut fields = Fields::open(Table::Events, key, row)?;
     let count = fields.u32("an event count")?;
     // Capacity for no more events than the row can hold, whatever the count says.
     let mut events = Vec::with_capacity((count as usize).min(row.len() / 13));
@@ -319,7 +286,7 @@ pub(super) fn decode_events(key: &[u8], row: &[u8]) -> Result<Vec<StoredEvent>, 
 }
 
 pub(super) fn encode_outcome(key: &[u8], row: &OutcomeRow) -> Vec<u8> {
-    let mut out = start(Row::Outcome, 54 + row.outcome.reply.len() + row.outcome.reason.len());
+    let mut out = start(Table::Outcome, 54 + row.outcome.reply.len() + row.outcome.reason.len());
     out.extend_from_slice(&row.scope.0);
     out.extend_from_slice(&row.fingerprint.0);
     out.extend_from_slice(&row.expires_micros.to_le_bytes());
@@ -328,12 +295,12 @@ pub(super) fn encode_outcome(key: &[u8], row: &OutcomeRow) -> Vec<u8> {
     put_u32_sized(&mut out, &row.outcome.reply);
     out.push(row.outcome.reason.len() as u8);
     out.extend_from_slice(&row.outcome.reason);
-    seal(Row::Outcome, key, out)
+    seal(Table::Outcome, key, out)
 }
 
 pub(super) fn decode_outcome(key: &[u8], row: &[u8]) -> Result<OutcomeRow, RowError> {
     let (lane, number) = lane_and_row_of_key(key)?;
-    let mut fields = Fields::open(Row::Outcome, key, row)?;
+    let mut fields = Fields::open(Table::Outcome, key, row)?;
     let scope = Scope(fields.array("a scope")?);
     let fingerprint = Fingerprint(fields.array("a fingerprint")?);
     let expires_micros = fields.u64("an expiry")?;
@@ -345,7 +312,7 @@ pub(super) fn decode_outcome(key: &[u8], row: &[u8]) -> Result<OutcomeRow, RowEr
 }
 
 /// Verifies a row, and returns its layout version and its fields.
-pub(super) fn open<'r>(kind: Row, key: &[u8], row: &'r [u8]) -> Result<(u8, &'r [u8]), RowError> {
+pub(super) fn open<'r>(kind: Table, key: &[u8], row: &'r [u8]) -> Result<(u8, &'r [u8]), RowError> {
     let (prefix, fields) = row.split_at_checked(PREFIX_BYTES).ok_or(RowError::Field("a checksum"))?;
     if !(1..=kind.version()).contains(&prefix[0]) {
         return Err(RowError::Version(prefix[0]));
@@ -357,28 +324,28 @@ pub(super) fn open<'r>(kind: Row, key: &[u8], row: &'r [u8]) -> Result<(u8, &'r 
 }
 
 /// Inverse of [`open`], possibly under another key.
-pub(super) fn close(kind: Row, key: &[u8], version: u8, fields: &[u8]) -> Vec<u8> {
+pub(super) fn close(kind: Table, key: &[u8], version: u8, fields: &[u8]) -> Vec<u8> {
     let mut row = start(kind, fields.len());
     row[0] = version;
     row.extend_from_slice(fields);
     seal(kind, key, row)
 }
 
-fn start(kind: Row, field_bytes: usize) -> Vec<u8> {
+fn start(kind: Table, field_bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(PREFIX_BYTES + field_bytes);
     out.push(kind.version());
     out.extend_from_slice(&[0; 4]);
     out
 }
 
-fn seal(kind: Row, key: &[u8], mut row: Vec<u8>) -> Vec<u8> {
+fn seal(kind: Table, key: &[u8], mut row: Vec<u8>) -> Vec<u8> {
     let sum = checksum(kind, key, &row[PREFIX_BYTES..]);
     row[1..PREFIX_BYTES].copy_from_slice(&sum.to_le_bytes());
     row
 }
 
 /// Covers the key and the table too, so that an intact row in the wrong place is detected.
-fn checksum(kind: Row, key: &[u8], fields: &[u8]) -> u32 {
+fn checksum(kind: Table, key: &[u8], fields: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&[kind as u8]), key), fields)
 }
 
@@ -401,7 +368,7 @@ struct Fields {
 }
 
 impl Fields {
-    fn open(kind: Row, key: &[u8], row: &[u8]) -> Result<Self, RowError> {
+    fn open(kind: Table, key: &[u8], row: &[u8]) -> Result<Self, RowError> {
         let (version, fields) = open(kind, key, row)?;
         Ok(Self { version, rest: Bytes::copy_from_slice(fields) })
     }
@@ -559,7 +526,7 @@ mod tests {
         let entity_key = entity_key(SHARD, GENERATION, &key());
         let events_key = events_key(&entity_key, 11);
         let outcome_key = outcome_key(SHARD, GENERATION, Lane::Client, 77).to_vec();
-        let agenda = agenda_key(SHARD, GENERATION, b"\x03\x00\x07key");
+        let agenda = plain_key(SHARD, GENERATION, b"\x03\x00\x07key");
         vec![
             ("shard", shard_key.clone(), encode_shard(&shard_key, &head()), |k, r| decode_shard(k, r).is_ok()),
             ("entity", entity_key.clone(), encode_entity(&entity_key, &entity()), |k, r| decode_entity(k, r).is_ok()),
@@ -582,7 +549,9 @@ mod tests {
             ("outcome", outcome_key.clone(), encode_outcome(&outcome_key, &outcome()), |k, r| {
                 decode_outcome(k, r).is_ok()
             }),
-            ("agenda", agenda.clone(), encode_agenda(&agenda, b"{}"), |k, r| decode_agenda(k, r).is_ok()),
+            ("agenda", agenda.clone(), encode_plain(Table::Agenda, &agenda, b"{}"), |k, r| {
+                decode_plain(Table::Agenda, k, r).is_ok()
+            }),
         ]
     }
 
@@ -645,8 +614,8 @@ mod tests {
     #[test]
     fn a_row_under_another_key_keeps_its_layout_version() {
         let (key, row) = sample(SAMPLES_V1, "shard");
-        let (version, fields) = open(Row::Shard, &key, &row).unwrap();
-        let moved = close(Row::Shard, &shard_key(ShardId(9)), version, fields);
+        let (version, fields) = open(Table::Shard, &key, &row).unwrap();
+        let moved = close(Table::Shard, &shard_key(ShardId(9)), version, fields);
         assert_eq!((moved[0], moved.len()), (1, row.len()));
         assert_eq!(decode_shard(&shard_key(ShardId(9)), &moved), decode_shard(&key, &row));
         assert_eq!(decode_shard(&key, &moved), Err(RowError::Checksum));
@@ -720,7 +689,7 @@ mod tests {
     proptest! {
         #[test]
         fn hostile_rows_never_panic(fields in proptest::collection::vec(any::<u8>(), 0..200)) {
-            for kind in [Row::Shard, Row::Entity, Row::Snapshot, Row::Events, Row::Outcome] {
+            for kind in [Table::Shard, Table::Entity, Table::Snapshot, Table::Events, Table::Outcome] {
                 let key = outcome_key(SHARD, GENERATION, Lane::Client, u64::MAX);
                 let mut row = start(kind, 0);
                 row.extend_from_slice(&fields);

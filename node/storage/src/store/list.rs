@@ -8,10 +8,11 @@ use redb::ReadOnlyTable;
 
 use berth_shared::ids::{ShardId, Version};
 
-use super::file::{self, ENTITIES};
+use super::file;
 use super::layer::Layer;
 use super::layout::{self, GENERATION_BYTES, RowError};
 use super::queue::Queue;
+use super::tables::Table;
 use super::{Error, Store};
 
 /// Selects entities by kind and id prefix, in any shard.
@@ -82,7 +83,7 @@ impl Store {
             if !is_same {
                 continue;
             }
-            let table = transaction.open_table(ENTITIES).map_err(redb::Error::from)?;
+            let table = transaction.open_table(Table::Entity.definition()).map_err(redb::Error::from)?;
             let mut stretches = Vec::with_capacity(starts.len());
             for ((shard, after), pending) in starts.iter().zip(pending) {
                 stretches.push(match pending {

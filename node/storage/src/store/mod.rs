@@ -15,7 +15,7 @@
 //!
 //! # Layout of the file
 //!
-//! A redb database with six tables from bytes to bytes. Numbers in keys are big-endian, so that they sort; numbers in rows
+//! A redb database with tables from bytes to bytes, which [`tables`] declares. Numbers in keys are big-endian, so that they sort; numbers in rows
 //! are little-endian. A kind or id contains no zero byte, so one can terminate it. A *generation* is one complete content of
 //! a shard; the shard's head names the current one. Rows of other generations belong to snapshots being received, or are
 //! garbage, which is cleared in small steps beside the other work.
@@ -27,11 +27,11 @@
 //! | `snapshots` | like `entities` |
 //! | `events` | like `entities`, a zero byte, version of the row's first event (8) |
 //! | `outcomes` | shard (2), generation (4), lane (1): 0 gateway keys, 1 client keys; row (8) |
-//! | `agenda` | shard (2), generation (4), own key |
+//! | `agenda`, `segments`, `keys` | shard (2), generation (4), own key |
 //!
 //! Every row starts with a layout version (1 byte: 2 in `shards`, in `events` with metadata, and in
 //! `snapshots` with a state version, else 1) and a CRC32C (4 bytes)
-//! of the table's number (1 byte: 1 to 6 in the order above), the key and everything after the checksum. The fields follow,
+//! of the table's number (1 byte: 1 to 8 in the order above), the key and everything after the checksum. The fields follow,
 //! where `n` stands for a length in the bytes before:
 //!
 //! | row | bytes | field |
@@ -65,6 +65,7 @@
 //! | | 4 + n | reply |
 //! | | 1 + n | reason |
 //! | `agenda` | … | all of it, see [`berth_node_shard::messaging::agenda`] |
+//! | `segments`, `keys` | … | see [`keys`]; from cluster version 9 on, they take the place of `outcomes` |
 //!
 //! Events of one entity that are written in the same batch share rows of up to 64 KiB, so that a hot entity costs few rows.
 //! Event rows are immutable. The snapshot is not part of its entity's row, so that a head that changes with every batch does
@@ -83,13 +84,13 @@
 //! | 4 | number of the chunk in the snapshot, from 0 |
 //! | 1 | 1 in the last chunk, else 0 |
 //! | … | rows; each: |
-//! | 1 | table, 1 to 6 as above |
+//! | 1 | table, 1 to 8 as above |
 //! | 1 | layout version of the row |
 //! | 2 + n | key: the shard in the first row; in the others, the key without shard and generation |
 //! | 4 + n | fields |
 //!
 //! The first row is the shard's head. Then come the entities in key order, each with its head, its snapshot if it has one,
-//! and all its events; then the outcomes, by lane and row, and the agenda. Sender and receiver both check that no row is missing, so that a
+//! and all its events; then the outcomes, by lane and row, and the plain tables. Sender and receiver both check that no row is missing, so that a
 //! damaged copy does not spread. Everything is read in one transaction. Changes are in the file together with the head that
 //! counts them (3), and with the deletion of the outcomes that they expire. So the head describes the snapshot exactly, and
 //! outcomes that only a layer above expires are still in that head's window.
@@ -139,11 +140,14 @@ pub mod fuzz;
 mod gate;
 mod generation;
 mod generations;
+mod key_removal;
+pub mod keys;
 mod layer;
 mod layout;
 mod list;
 mod model;
 mod parts;
+mod plain;
 mod queue;
 mod read;
 mod redaction;
@@ -152,6 +156,7 @@ mod snapshot;
 mod staging;
 mod statistics;
 mod sums;
+mod tables;
 mod usage;
 mod vacuum;
 
@@ -181,14 +186,16 @@ pub use layout::RowError;
 pub use list::{Span, Stretch};
 pub use model::{
     Changes, Checkpointed, EntityChange, EventsPage, HashMark, HashMarks, Lane, Membership, OutcomeIndexRow,
-    OutcomeRow, RowBounds, ShardHead, Snapshot, StoredEntity, StoredEvent,
+    OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity, StoredEvent,
 };
 pub use parts::{Part, Parts};
+pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
 pub use snapshot::SnapshotReader;
 pub use staging::{Installed, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
+pub use tables::Table;
 
 /// Handle to the store; clones share it. If the last one is dropped without [`Store::close`], the file stays at the last
 /// checkpoint, as after a crash.
@@ -351,9 +358,15 @@ impl Shared {
         let transaction = file.begin_read()?;
         let heads = file::shard_heads(&transaction)?;
         let orphans = generation::orphans(&transaction, &heads)?;
+        let mut queue = Queue::new(heads.clone(), Generations::new(orphans));
+        for (shard, head) in heads {
+            if key_removal::has_expired(&transaction, shard, head.generation)? {
+                queue.mark_expired_keys(shard, head.generation);
+            }
+        }
         drop(transaction);
         let shared = Self {
-            queue: Mutex::new(Queue::new(heads, Generations::new(orphans))),
+            queue: Mutex::new(queue),
             file_size: Mutex::new(file.size.clone()),
             database: RwLock::new(Some(file)),
             copy: Mutex::default(),

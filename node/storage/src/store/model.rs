@@ -8,6 +8,7 @@ use bytes::Bytes;
 use berth_shared::ids::{LogId, LogIndex, ShardId, Version};
 use berth_shared::key::EntityKey;
 
+use super::tables::Table;
 use crate::record::{AgendaChange, Fingerprint, Outcome, Scope};
 
 /// Changes made by applying log entries of one shard. They become durable atomically.
@@ -22,6 +23,24 @@ pub struct Changes {
     pub expired: RowBounds,
     /// Rows of the shard's agenda, in the order of their changes.
     pub agenda: Vec<AgendaChange>,
+    /// Changes of other plain tables, in their order.
+    pub rows: Vec<RowChange>,
+}
+
+/// A change of a plain table. Keys are without shard and generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RowChange {
+    Put {
+        table: Table,
+        key: Bytes,
+        row: Bytes,
+    },
+    Remove {
+        table: Table,
+        key: Bytes,
+    },
+    /// Blanks the replies that the table `keys` has for this entity so far.
+    EraseReplies(EntityKey),
 }
 
 /// Applied position of a shard, and the metadata that belongs to it.

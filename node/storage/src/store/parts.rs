@@ -5,9 +5,11 @@ use bytes::Bytes;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
-use super::chunk::{FileRow, Received, SnapshotError};
-use super::layout::{self, EntityHead, GENERATION_BYTES, Row, RowError};
+use super::chunk::{FileRow, Received, SnapshotError, own_part};
+use super::keys::{KeyName, KeyRow};
+use super::layout::{self, EntityHead, GENERATION_BYTES, RowError};
 use super::model::{EntityChange, OutcomeRow, ShardHead, Snapshot};
+use super::tables::Table;
 use crate::record::AgendaChange;
 
 /// A part of a shard's content.
@@ -17,6 +19,7 @@ pub enum Part {
     Entity(EntityChange),
     Outcome(OutcomeRow),
     Agenda(AgendaChange),
+    Key(KeyName, KeyRow),
 }
 
 /// Reads the chunks of one snapshot.
@@ -47,7 +50,7 @@ impl Parts {
         let mut parts = Vec::with_capacity(taken.rows.len());
         parts.extend(taken.agenda.into_iter().map(Part::Agenda));
         for row in taken.rows {
-            let table = row.kind.table();
+            let table = row.kind.name();
             parts.extend(self.read(row).map_err(|error| SnapshotError::Row { table, error })?);
         }
         Ok(parts)
@@ -55,15 +58,14 @@ impl Parts {
 
     fn read(&mut self, FileRow { kind, key, row }: FileRow) -> Result<Option<Part>, RowError> {
         match kind {
-            Row::Shard | Row::Agenda => {}
-            Row::Entity => {
+            Table::Entity => {
                 self.entity = Some((entity_key(&key)?, layout::decode_entity(&key, &row)?, None));
             }
-            Row::Snapshot => {
+            Table::Snapshot => {
                 let snapshot = layout::decode_snapshot(&key, &row)?;
                 self.entity.as_mut().ok_or(RowError::Field("an entity"))?.2 = Some(snapshot);
             }
-            Row::Events => {
+            Table::Events => {
                 let events = layout::decode_events(&key, &row)?;
                 let (key, head, snapshot) = self.entity.as_mut().ok_or(RowError::Field("an entity"))?;
                 let version = events.last().map_or(0, |event| event.version);
@@ -77,17 +79,20 @@ impl Parts {
                     beginning: None,
                 })));
             }
-            Row::Outcome => return layout::decode_outcome(&key, &row).map(|row| Some(Part::Outcome(row))),
+            Table::Outcome => return layout::decode_outcome(&key, &row).map(|row| Some(Part::Outcome(row))),
+            Table::Key => {
+                let outcome = KeyRow::decode(layout::decode_plain(kind, &key, &row)?)?;
+                return Ok(Some(Part::Key(KeyName::decode(own_part(kind, &key))?, outcome)));
+            }
+            // The caller adds the agenda. The other tables describe the shard, and are made anew for each new one.
+            _ => {}
         }
         Ok(None)
     }
 }
 
 pub(super) fn entity_key(key: &[u8]) -> Result<EntityKey, RowError> {
-    let invalid = || RowError::Field("a key");
-    let text = std::str::from_utf8(key.get(GENERATION_BYTES..).ok_or_else(invalid)?).map_err(|_| invalid())?;
-    let (kind, id) = text.split_once('\0').ok_or_else(invalid)?;
-    EntityKey::new(kind, id).map_err(|_| invalid())
+    layout::decode_name(key.get(GENERATION_BYTES..).unwrap_or_default())
 }
 
 impl std::fmt::Debug for Parts {

@@ -2,7 +2,7 @@
 //! checkpoint, and the time of the next step. Pure: the flusher passes time in, and handles lock it only briefly.
 //! [`super::generations`] tracks generations that are not the current content of a shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,10 @@ use super::generations::{Generations, InstallRequest};
 use super::layer::{self, Layer, SequenceError};
 use super::model::{Changes, Checkpointed, ShardHead};
 use super::{Config, Error};
+
+/// So many written bytes earn one step of clearing expired keys. A step removes more keys than they can hold, so clearing keeps up
+/// even if the flusher is never idle.
+const BYTES_PER_KEY_STEP: usize = 128 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Queue {
@@ -40,6 +44,10 @@ pub(super) struct Queue {
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
     generations: Generations,
+    /// Generations that may have idempotency keys in the file whose segment was removed.
+    expired_keys: BTreeSet<(ShardId, u32)>,
+    /// Steps of clearing expired keys that may come before the next write.
+    key_steps_due: usize,
     /// True if rows were cleared since the last write.
     has_cleared: bool,
     state: State,
@@ -64,6 +72,8 @@ pub(super) enum Step {
     Checkpoint,
     /// Delete some rows of this generation.
     Clear(ShardId, u32),
+    /// Delete some expired idempotency keys of this generation.
+    ClearKeys(ShardId, u32),
     Close,
     Stop,
 }
@@ -84,6 +94,8 @@ impl Queue {
             waiters: Vec::new(),
             checkpointed,
             generations,
+            expired_keys: BTreeSet::new(),
+            key_steps_due: 0,
             has_cleared: false,
             state: State::Open,
         }
@@ -168,10 +180,10 @@ impl Queue {
         }
         let step = self.next_write(now, config);
         // Clearing is never urgent, but tasks may wait for it, so it also gets its turn between any two writes.
-        match self.generations.to_clear() {
-            Some((shard, generation)) if matches!(step, Step::Wait(_)) || !self.has_cleared => {
-                Step::Clear(shard, generation)
-            }
+        let is_idle = matches!(step, Step::Wait(_));
+        match (self.generations.to_clear(), self.expired_keys.first()) {
+            (Some((shard, generation)), _) if is_idle || !self.has_cleared => Step::Clear(shard, generation),
+            (_, Some((shard, generation))) if is_idle || self.key_steps_due > 0 => Step::ClearKeys(*shard, *generation),
             _ => step,
         }
     }
@@ -212,6 +224,9 @@ impl Queue {
     pub(super) fn written(&mut self) -> Option<Arc<Layer>> {
         let layer = self.writing.take();
         self.dirty_bytes += layer.as_ref().map_or(0, |layer| layer.bytes as u64);
+        self.key_steps_due = layer.as_ref().map_or(0, |layer| layer.bytes.div_ceil(BYTES_PER_KEY_STEP));
+        let expired = layer.iter().flat_map(|layer| &layer.shards).filter(|(_, changes)| changes.removes_segment());
+        self.expired_keys.extend(expired.map(|(shard, changes)| (*shard, changes.head.generation)));
         layer
     }
 
@@ -274,6 +289,21 @@ impl Queue {
         self.wrote(bytes, now);
         if is_all {
             self.generations.cleared(shard, generation);
+        }
+    }
+
+    /// Notes that the file may have expired idempotency keys of this generation.
+    pub(super) fn mark_expired_keys(&mut self, shard: ShardId, generation: u32) {
+        self.expired_keys.insert((shard, generation));
+    }
+
+    /// Records that expired idempotency keys of this size were cleared. 0 means that none is left.
+    pub(super) fn cleared_keys(&mut self, shard: ShardId, generation: u32, bytes: u64, now: BootInstant) {
+        if bytes == 0 {
+            self.expired_keys.remove(&(shard, generation));
+        } else {
+            self.key_steps_due = self.key_steps_due.saturating_sub(1);
+            self.wrote(bytes, now);
         }
     }
 

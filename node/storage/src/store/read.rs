@@ -5,19 +5,17 @@
 //! versions only grow. If a snapshot has replaced the shard's content in between, the read starts over, because rows of the
 //! former content may be missing in the transaction.
 
-use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use redb::ReadOnlyTable;
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
-use super::file::{self, AGENDA, EntityTables, Reading};
+use super::file::{self, EntityTables, Reading};
 use super::layer::{Layer, PendingEntity, newer};
-use super::layout::{self, EntityHead, GENERATION_BYTES, RowError};
+use super::layout::{self, EntityHead, RowError};
 use super::model::{EventsPage, Lane, OutcomeIndexRow, OutcomeRow, RowBounds, StoredEntity, StoredEvent};
 use super::queue::Queue;
 use super::{Error, Store};
@@ -145,76 +143,6 @@ impl Store {
         file::outcome(&transaction, &layout::outcome_key(shard, generation, lane, row))
     }
 
-    /// Reads rows of a shard's agenda whose keys begin with `prefix`, after the key `after`, in the order of their keys. Returns at
-    /// most `limit`. Blocks.
-    pub fn agenda(
-        &self,
-        shard: ShardId,
-        prefix: &[u8],
-        after: &[u8],
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.agenda_within(shard, prefix, after, limit, usize::MAX)
-    }
-
-    /// Like [`Self::agenda`], with rows of `bytes_max` together at most. A single row may be larger.
-    pub fn agenda_within(
-        &self,
-        shard: ShardId,
-        prefix: &[u8],
-        after: &[u8],
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let look = |queue: &Queue| {
-            // The newest first: a row that it removes must not count towards the limit.
-            let layers = [Some(queue.filling()), queue.writing().map(Arc::as_ref)];
-            let mut pending = BTreeMap::new();
-            for layer in layers.into_iter().flatten().filter_map(|layer| layer.shard(shard)) {
-                let mut written = 0;
-                for (key, row) in layer.agenda.range::<[u8], _>((start, Bound::Unbounded)) {
-                    // Later rows cannot be among the first ones.
-                    if !key.starts_with(prefix) || written == limit {
-                        break;
-                    }
-                    written += usize::from(pending.entry(key.clone()).or_insert_with(|| row.clone()).is_some());
-                }
-            }
-            pending
-        };
-        let Some(View { generation, mut pending, transaction }) = self.view(shard, look)? else {
-            return Ok(Vec::new());
-        };
-        let table = transaction.open_table(AGENDA).map_err(redb::Error::from)?;
-        let start = start.map(|key| layout::agenda_key(shard, generation, key));
-        let prefix = layout::agenda_key(shard, generation, prefix);
-        let (mut count, mut bytes) = (0, 0);
-        let stored = table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))?;
-        for row in stored {
-            let (key, row) = row?;
-            if !key.value().starts_with(&prefix) || count == limit || bytes > bytes_max {
-                break;
-            }
-            let content = layout::decode_agenda(key.value(), row.value());
-            let content = content.map_err(|error| Error::damaged("agenda", key.value(), error))?;
-            let own = Bytes::copy_from_slice(&key.value()[GENERATION_BYTES..]);
-            if let Some(row) = pending.entry(own).or_insert_with(|| Some(Bytes::copy_from_slice(content))) {
-                count += 1;
-                bytes += row.len();
-            }
-        }
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        for (key, row) in pending.into_iter().filter_map(|(key, row)| Some((key, row?))).take(limit) {
-            bytes += row.len();
-            if bytes > bytes_max && !rows.is_empty() {
-                break;
-            }
-            rows.push((key, row));
-        }
-        Ok(rows)
-    }
-
     /// Visits every outcome in a shard's window, each lane by ascending row, to rebuild an index at startup. Blocks.
     pub fn outcomes(&self, shard: ShardId, visit: &mut dyn FnMut(OutcomeIndexRow)) -> Result<(), Error> {
         let look = |queue: &Queue| {
@@ -242,7 +170,7 @@ impl Store {
 
     /// Takes what `look` returns from the layers, and then begins the transaction that it belongs on top of. `None` if
     /// nothing of the shard was ever written.
-    fn view<T>(&self, shard: ShardId, look: impl Fn(&Queue) -> T) -> Result<Option<View<T>>, Error> {
+    pub(super) fn view<T>(&self, shard: ShardId, look: impl Fn(&Queue) -> T) -> Result<Option<View<T>>, Error> {
         let generation_now = |queue: &Queue| queue.head(shard).map(|head| head.generation);
         loop {
             let (generation, pending) = {
@@ -259,10 +187,10 @@ impl Store {
     }
 }
 
-struct View<T> {
-    generation: u32,
-    pending: T,
-    transaction: Reading,
+pub(super) struct View<T> {
+    pub(super) generation: u32,
+    pub(super) pending: T,
+    pub(super) transaction: Reading,
 }
 
 /// State of an outcome in the layers.

@@ -6,43 +6,45 @@ use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
 use super::chunk::{self, FileRow, SnapshotError};
-use super::layout::{self, EntityHead, Row, RowError};
+use super::keys::{self, KeyName};
+use super::layout::{self, EntityHead, RowError};
 use super::model::StoredEvent;
 use super::parts::entity_key;
+use super::tables::Table;
 use crate::record::{AgendaChange, EventBody, Outcome, Status};
 
 /// The data to take out of a snapshot.
 #[expect(missing_debug_implementations, reason = "it holds closures")]
 pub struct Redaction<'a> {
-    /// These entities lose their state, and each of their events becomes a tombstone that erases.
+    /// These entities lose their state and their replies, and each of their events becomes a tombstone that erases.
     pub is_erased: &'a dyn Fn(&EntityKey) -> bool,
     /// Returns the replacement for a row of the agenda, if it needs one.
     pub message: &'a dyn Fn(&AgendaChange) -> Option<Bytes>,
-    /// Outcomes that have expired by this time lose their replies.
+    /// Outcomes that do not name their entity and have expired by this time lose their replies.
     pub expired_micros: u64,
 }
 
 impl Redaction<'_> {
     pub fn apply(&self, shard: ShardId, chunk: &Bytes) -> Result<Bytes, SnapshotError> {
         chunk::rewrite(shard, chunk, |row| {
-            if row.kind == Row::Agenda
+            if row.kind == Table::Agenda
                 && let Some(message) = (self.message)(&chunk::agenda_change(row)?)
             {
-                return Ok(Some(layout::encode_agenda(&row.key, &message)));
+                return Ok(Some(layout::encode_plain(Table::Agenda, &row.key, &message)));
             }
-            self.row(row).map_err(|error| SnapshotError::Row { table: row.kind.table(), error })
+            self.row(row).map_err(|error| SnapshotError::Row { table: row.kind.name(), error })
         })
     }
 
     fn row(&self, FileRow { kind, key, row }: &FileRow) -> Result<Option<Vec<u8>>, RowError> {
         let is_erased = |key: &[u8]| entity_key(key).map(|entity| (self.is_erased)(&entity));
         Ok(Some(match kind {
-            Row::Entity if is_erased(key)? => {
+            Table::Entity if is_erased(key)? => {
                 let head = EntityHead { deleted: true, snapshot_version: 0, ..layout::decode_entity(key, row)? };
                 layout::encode_entity(key, &head)
             }
-            Row::Snapshot if is_erased(key)? => return Ok(None),
-            Row::Events if is_erased(layout::entity_of_events_key(key)?)? => {
+            Table::Snapshot if is_erased(key)? => return Ok(None),
+            Table::Events if is_erased(layout::entity_of_events_key(key)?)? => {
                 let erase = |event| {
                     let EventBody { event_type, data } = EventBody::erasure();
                     StoredEvent { event_type, data, metadata: Bytes::new(), ..event }
@@ -50,12 +52,15 @@ impl Redaction<'_> {
                 let events: Vec<StoredEvent> = layout::decode_events(key, row)?.into_iter().map(erase).collect();
                 layout::encode_events(key, &events)
             }
-            Row::Outcome => {
+            Table::Outcome => {
                 let mut stored = layout::decode_outcome(key, row)?;
                 if stored.expires_micros <= self.expired_micros {
                     stored.outcome = without_reply(&stored.outcome);
                 }
                 layout::encode_outcome(key, &stored)
+            }
+            Table::Key if (self.is_erased)(&KeyName::decode(chunk::own_part(*kind, key))?.entity) => {
+                layout::encode_plain(*kind, key, &keys::erased(layout::decode_plain(*kind, key, row)?)?)
             }
             _ => row.clone(),
         }))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::file::{Definition, TABLES};
+use super::tables::Table;
 use super::{Error, Shared};
 
 /// Time between the start and the first pass, in which a node catches up.
@@ -32,7 +32,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 async fn pass(shared: &Arc<Shared>) -> Result<(), Error> {
     let spawner = shared.seams.spawner;
-    for table in TABLES {
+    for table in Table::ALL.iter().copied() {
         let mut next = Some(Vec::new());
         while let Some(from) = next {
             let shared = shared.clone();
@@ -44,10 +44,10 @@ async fn pass(shared: &Arc<Shared>) -> Result<(), Error> {
 }
 
 /// Reads rows from the key `from` on. Returns the key with which to continue; `None` at the end of the table.
-fn read_slice(shared: &Shared, table: Definition, from: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+fn read_slice(shared: &Shared, table: Table, from: &[u8]) -> Result<Option<Vec<u8>>, Error> {
     let reading = shared.begin_read()?;
     let mut bytes = 0;
-    for row in reading.open_table(table).map_err(redb::Error::from)?.range::<&[u8]>(from..)? {
+    for row in reading.open_table(table.definition()).map_err(redb::Error::from)?.range::<&[u8]>(from..)? {
         let (key, row) = row?;
         if bytes >= SLICE_BYTES {
             return Ok(Some(key.value().to_vec()));

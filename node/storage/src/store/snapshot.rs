@@ -12,9 +12,10 @@ use berth_shared::ids::ShardId;
 use berth_shared::seam::Spawner;
 
 use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content};
-use super::file::{self, AGENDA, Definition, ENTITIES, EVENTS, OUTCOMES, Reading, SHARDS, SNAPSHOTS};
-use super::layout::{self, Row, RowError};
+use super::file::{self, Reading};
+use super::layout;
 use super::model::ShardHead;
+use super::tables::Table;
 use super::{Error, Store};
 
 /// A shard at one moment. While this lives the file keeps the pages of that moment, so read it soon, or drop it.
@@ -85,12 +86,12 @@ struct Cursor {
     /// Number of the next chunk.
     number: u32,
     /// Table and key of the last row returned.
-    last: Option<(Row, Vec<u8>)>,
+    last: Option<(Table, Vec<u8>)>,
     content: Content,
     is_ended: bool,
 }
 
-type Table = ReadOnlyTable<file::Bytes, file::Bytes>;
+type Opened = ReadOnlyTable<file::Bytes, file::Bytes>;
 
 /// Tables at the moment of the snapshot. Their transaction ends when this is dropped.
 struct Source {
@@ -100,49 +101,34 @@ struct Source {
     chunk_bytes_max: usize,
     head: ShardHead,
     head_row: Vec<u8>,
-    entities: Table,
-    snapshots: Table,
-    events: Table,
-    outcomes: Table,
-    agenda: Table,
+    /// The tables of [`Table::of_generations`].
+    tables: Vec<(Table, Opened)>,
     _transaction: Reading,
 }
 
 impl Source {
     fn open(transaction: Reading, shard: ShardId, number: u64) -> Result<Self, Error> {
-        let open = |table: Definition| transaction.open_table(table).map_err(redb::Error::from);
+        let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
         let key = layout::shard_key(shard);
         let head_row =
-            open(SHARDS)?.get(key.as_slice())?.map(|row| row.value().to_vec()).ok_or(Error::Absent(shard))?;
+            open(Table::Shard)?.get(key.as_slice())?.map(|row| row.value().to_vec()).ok_or(Error::Absent(shard))?;
         let head = layout::decode_shard(&key, &head_row).map_err(|error| Error::damaged("shards", &key, error))?;
-        let (entities, snapshots, events) = (open(ENTITIES)?, open(SNAPSHOTS)?, open(EVENTS)?);
-        let (outcomes, agenda, chunk_bytes_max) = (open(OUTCOMES)?, open(AGENDA)?, CHUNK_BYTES_MAX);
-        Ok(Self {
-            shard,
-            number,
-            chunk_bytes_max,
-            head,
-            head_row,
-            entities,
-            snapshots,
-            events,
-            outcomes,
-            agenda,
-            _transaction: transaction,
-        })
+        let tables = Table::of_generations().map(|table| open(table).map(|opened| (table, opened)));
+        let (tables, chunk_bytes_max) = (tables.collect::<Result<_, _>>()?, CHUNK_BYTES_MAX);
+        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, _transaction: transaction })
     }
 
     fn chunk(&self, mut cursor: Cursor) -> Result<(Bytes, Cursor), Error> {
         let mut chunk = ChunkBuilder::new(self.number, cursor.number, self.chunk_bytes_max);
         if cursor.last.is_none() {
             let key = layout::shard_key(self.shard);
-            cursor.content.next(Row::Shard, &key, &self.head_row)?;
-            chunk.add(Row::Shard, &key, &self.head_row).map_err(|error| Error::damaged("shards", &key, error))?;
-            cursor.last = Some((Row::Shard, Vec::new()));
+            cursor.content.next(Table::Shard, &key, &self.head_row)?;
+            chunk.add(Table::Shard, &key, &self.head_row).map_err(|error| Error::damaged("shards", &key, error))?;
+            cursor.last = Some((Table::Shard, Vec::new()));
         }
         let mut rows = Rows::after(self, cursor.last.as_ref())?;
         while let Some((kind, key, row)) = rows.first()? {
-            let damaged = |error| Error::damaged(kind.table(), key, error);
+            let damaged = |error| Error::damaged(kind.name(), key, error);
             if !chunk.add(kind, key, row).map_err(damaged)? {
                 break;
             }
@@ -159,75 +145,63 @@ impl Source {
     }
 }
 
-/// Rows of a generation in the order of sending: head, snapshot and events of each entity, then the outcomes and the agenda. The first three
-/// tables are sorted by entity, so one merge reads each of them once.
-struct Rows {
-    entities: Walk,
-    snapshots: Walk,
-    events: Walk,
-    outcomes: Walk,
-    agenda: Walk,
-}
+/// Rows of a generation in the order of sending: head, snapshot and events of each entity, then the other tables by number. The
+/// first three tables are sorted by entity, so one merge reads each of them once.
+struct Rows(Vec<(Table, Walk)>);
 
 /// Table, key and row.
-type FirstRow<'r> = (Row, &'r [u8], &'r [u8]);
+type FirstRow<'r> = (Table, &'r [u8], &'r [u8]);
 
 impl Rows {
-    fn after(source: &Source, last: Option<&(Row, Vec<u8>)>) -> Result<Self, Error> {
+    fn after(source: &Source, last: Option<&(Table, Vec<u8>)>) -> Result<Self, Error> {
         let first = layout::generation_key(source.shard, source.head.generation);
         let end = layout::end_of_generation(first);
-        let (all, none) = (Bound::Included(first.as_slice()), Bound::Excluded(end.as_slice()));
-        let [entities, snapshots, events, outcomes, agenda] = match last {
-            None | Some((Row::Shard, _)) => [all, all, all, all, all],
-            Some((Row::Entity, key)) => {
-                [Bound::Excluded(key.as_slice()), Bound::Included(key), Bound::Included(key), all, all]
-            }
-            Some((Row::Snapshot, key)) => {
-                [Bound::Excluded(key.as_slice()), Bound::Excluded(key), Bound::Included(key), all, all]
-            }
-            Some((Row::Events, key)) => {
-                let damaged = |error| Error::damaged("events", key, error);
-                let entity_key = Bound::Excluded(layout::entity_of_events_key(key).map_err(damaged)?);
-                [entity_key, entity_key, Bound::Excluded(key), all, all]
-            }
-            Some((Row::Outcome, key)) => [none, none, none, Bound::Excluded(key), all],
-            Some((Row::Agenda, key)) => [none, none, none, none, Bound::Excluded(key)],
-        };
-        Ok(Self {
-            entities: Walk::from(&source.entities, entities, &end)?,
-            snapshots: Walk::from(&source.snapshots, snapshots, &end)?,
-            events: Walk::from(&source.events, events, &end)?,
-            outcomes: Walk::from(&source.outcomes, outcomes, &end)?,
-            agenda: Walk::from(&source.agenda, agenda, &end)?,
-        })
+        let last = last.filter(|(table, _)| *table != Table::Shard);
+        let mut walks = Vec::with_capacity(source.tables.len());
+        for (table, opened) in &source.tables {
+            let start = match last {
+                None => Bound::Included(first.as_slice()),
+                Some((sent, key)) if sent == table => Bound::Excluded(key.as_slice()),
+                Some((sent, key)) => match entity_of(*sent, key)?.filter(|_| *table <= Table::Events) {
+                    Some(entity) if table < sent => Bound::Excluded(entity),
+                    Some(entity) => Bound::Included(entity),
+                    None if table < sent => continue,
+                    None => Bound::Included(first.as_slice()),
+                },
+            };
+            walks.push((*table, Walk::from(opened, start, &end)?));
+        }
+        Ok(Self(walks))
     }
 
     fn first(&self) -> Result<Option<FirstRow<'_>>, Error> {
-        let entity = self.entities.row().map(|(key, row)| (key, Row::Entity, key, row));
-        let snapshot = self.snapshots.row().map(|(key, row)| (key, Row::Snapshot, key, row));
-        let events = match self.events.row() {
-            Some((key, row)) => {
-                let damaged = |error: RowError| Error::damaged("events", key, error);
-                Some((layout::entity_of_events_key(key).map_err(damaged)?, Row::Events, key, row))
+        let mut first: Option<(&[u8], FirstRow<'_>)> = None;
+        for (table, walk) in &self.0 {
+            let Some((key, row)) = walk.row() else { continue };
+            match entity_of(*table, key)? {
+                Some(entity) if first.is_none_or(|(least, _)| entity < least) => {
+                    first = Some((entity, (*table, key, row)));
+                }
+                Some(_) => {}
+                None => return Ok(Some(first.map_or((*table, key, row), |(_, first)| first))),
             }
-            None => None,
-        };
-        let of_entities = [entity, snapshot, events].into_iter().flatten();
-        let first = of_entities.min_by_key(|(entity_key, kind, ..)| (*entity_key, *kind as u8));
-        let outcome = || self.outcomes.row().map(|(key, row)| (Row::Outcome, key, row));
-        let agenda = || self.agenda.row().map(|(key, row)| (Row::Agenda, key, row));
-        Ok(first.map(|(_, kind, key, row)| (kind, key, row)).or_else(outcome).or_else(agenda))
+        }
+        Ok(first.map(|(_, first)| first))
     }
 
-    fn advance(&mut self, kind: Row) -> Result<(), Error> {
-        match kind {
-            Row::Shard => Ok(()),
-            Row::Entity => self.entities.advance(),
-            Row::Snapshot => self.snapshots.advance(),
-            Row::Events => self.events.advance(),
-            Row::Outcome => self.outcomes.advance(),
-            Row::Agenda => self.agenda.advance(),
+    fn advance(&mut self, kind: Table) -> Result<(), Error> {
+        self.0.iter_mut().filter(|(table, _)| *table == kind).try_for_each(|(_, walk)| walk.advance())
+    }
+}
+
+/// The key of a row's entity; `None` unless the table is one of the three that are merged.
+fn entity_of(table: Table, key: &[u8]) -> Result<Option<&[u8]>, Error> {
+    match table {
+        Table::Entity | Table::Snapshot => Ok(Some(key)),
+        Table::Events => {
+            layout::entity_of_events_key(key).map(Some).map_err(|error| Error::damaged(table.name(), key, error))
         }
+        _ => Ok(None),
     }
 }
 
@@ -240,7 +214,7 @@ struct Walk {
 }
 
 impl Walk {
-    fn from(table: &Table, start: Bound<&[u8]>, end: &[u8]) -> Result<Self, Error> {
+    fn from(table: &Opened, start: Bound<&[u8]>, end: &[u8]) -> Result<Self, Error> {
         let mut walk = Self { rest: table.range::<&[u8]>((start, Bound::Excluded(end)))?, row: None };
         walk.advance()?;
         Ok(walk)

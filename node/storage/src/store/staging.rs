@@ -1,7 +1,7 @@
 //! Receives a snapshot: its rows are written under a generation that no head names, and a final commit makes that generation
 //! the shard's content. Until then the shard stays as it was, whatever happens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use berth_shared::ids::ShardId;
 
 use super::chunk::{Received, SnapshotError, Taken};
 use super::model::{OutcomeIndexRow, ShardHead};
+use super::plain::{Rows, Scan};
 use super::vacuum::Change;
 use super::{Error, Shared, Store, generation};
 use crate::record::{AgendaChange, MEMORY_LANE_MAX};
@@ -134,6 +135,12 @@ impl Staging {
 }
 
 impl Installed {
+    /// Reads rows of a plain table in the new content. Blocks.
+    pub fn rows(&self, scan: Scan<'_>) -> Result<Rows, Error> {
+        let Reservation { shard, generation, .. } = *self.reservation;
+        scan.read(&*self.shared.begin_read()?, shard, generation, BTreeMap::new())
+    }
+
     /// Index rows of the shard's new outcomes, in the store's order.
     pub fn take_outcomes(&mut self) -> Vec<OutcomeIndexRow> {
         std::mem::take(&mut self.outcomes)
@@ -148,7 +155,13 @@ impl Installed {
     ///
     /// Does not wait, so that a caller that keeps state of the shard in memory can switch both under one lock.
     pub fn publish(self) -> ShardHead {
-        let head = self.shared.queue.lock().publish(self.reservation.shard).unwrap_or_default();
+        let Reservation { shard, generation, .. } = *self.reservation;
+        let head = {
+            let mut queue = self.shared.queue.lock();
+            // The sender may not have cleared them yet.
+            queue.mark_expired_keys(shard, generation);
+            queue.publish(shard).unwrap_or_default()
+        };
         self.shared.work.notify_one();
         head
     }

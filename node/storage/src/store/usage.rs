@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use redb::ReadableTableMetadata;
 
-use super::file::TABLES;
+use super::tables::Table;
 use super::{Error, Shared};
 
 /// The result of a count.
@@ -24,8 +24,8 @@ impl Usage {
     pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
         let mut usage = Self { page_bytes: 0, row_bytes: 0, growth: shared.counters.growth.load(Ordering::Relaxed) };
         let reading = shared.begin_read()?;
-        for table in TABLES {
-            let stats = reading.open_table(table).map_err(redb::Error::from)?.stats()?;
+        for table in Table::ALL {
+            let stats = reading.open_table(table.definition()).map_err(redb::Error::from)?.stats()?;
             // Pages differ in size, so their number would not do. Every byte of a page is in one of these three.
             usage.page_bytes += stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
             usage.row_bytes += stats.stored_bytes();

@@ -16,16 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use redb::{Durability, ReadTransaction, TableHandle};
+use redb::{Durability, ReadTransaction};
 
 use berth_shared::ids::ShardId;
 
 use super::chunk::FileRow;
-use super::file::{self, File, Reading, TABLES, Written};
+use super::file::{self, File, Reading, Written};
 use super::layer::Layer;
 use super::sums::Sums;
+use super::tables::Table;
 use super::usage::Usage;
-use super::{Config, Error, Shared, generation, layout, name_of_sums};
+use super::{Config, Error, Shared, generation, key_removal, layout, name_of_sums};
 use crate::disk::Disk;
 
 /// Rows and bytes copied in one transaction; a single row may be larger.
@@ -46,6 +47,7 @@ pub(super) enum Change {
     Layer(Arc<Layer>),
     Stage(ShardId, Arc<Vec<FileRow>>),
     Clear(ShardId, u32),
+    ClearKeys(ShardId, u32),
 }
 
 /// The copy that is being made, if any.
@@ -277,9 +279,9 @@ impl Shared {
         let transaction = file::begin_write(&copy.file.database, durability)?;
         let (prefix, mut written) = (layout::shard_key(shard), Written::default());
         let (mut number, mut last) = after;
-        while let Some(definition) = TABLES.get(number) {
-            let from = reading.open_table(*definition).map_err(redb::Error::from)?;
-            let mut to = transaction.open_table(*definition).map_err(redb::Error::from)?;
+        while let Some(table) = Table::ALL.get(number) {
+            let from = reading.open_table(table.definition()).map_err(redb::Error::from)?;
+            let mut to = transaction.open_table(table.definition()).map_err(redb::Error::from)?;
             let start = if last.is_empty() { prefix.to_vec() } else { [&last[..], &[0]].concat() };
             for row in from.range::<&[u8]>(start.as_slice()..)? {
                 let (key, row) = row?;
@@ -388,14 +390,17 @@ impl Change {
             Self::Clear(shard, generation) if wanted(*shard) => {
                 generation::clear(&file.database, *shard, *generation).map(drop)
             }
-            Self::Stage(..) | Self::Clear(..) => Ok(()),
+            Self::ClearKeys(shard, generation) if wanted(*shard) => {
+                key_removal::clear_expired(&file.database, *shard, *generation).map(drop)
+            }
+            Self::Stage(..) | Self::Clear(..) | Self::ClearKeys(..) => Ok(()),
         }
     }
 
     fn concerns(&self, shard: ShardId) -> bool {
         match self {
             Self::Layer(layer) => layer.shard(shard).is_some(),
-            Self::Stage(of, _) | Self::Clear(of, _) => *of == shard,
+            Self::Stage(of, _) | Self::Clear(of, _) | Self::ClearKeys(of, _) => *of == shard,
         }
     }
 
@@ -405,21 +410,21 @@ impl Change {
             _ if !self.concerns(shard) => 0,
             Self::Layer(layer) => layer.bytes,
             Self::Stage(_, rows) => rows.iter().map(|row| row.key.len() + row.row.len()).sum(),
-            Self::Clear(..) => 0,
+            Self::Clear(..) | Self::ClearKeys(..) => 0,
         }
     }
 }
 
 fn shards_of(transaction: &ReadTransaction) -> Result<BTreeSet<ShardId>, Error> {
     let mut shards = BTreeSet::new();
-    for definition in &TABLES {
-        let table = transaction.open_table(*definition).map_err(redb::Error::from)?;
+    for kind in Table::ALL {
+        let table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         let mut from = Some(ShardId(0));
         while let Some(first) = from {
             let Some(row) = table.range::<&[u8]>(layout::shard_key(first).as_slice()..)?.next() else { break };
             let (key, _) = row?;
             let prefix = key.value().get(..2).unwrap_or_default();
-            let damaged = |error| Error::damaged(definition.name(), key.value(), error);
+            let damaged = |error| Error::damaged(kind.name(), key.value(), error);
             let shard = layout::shard_of_key(prefix).map_err(damaged)?;
             shards.insert(shard);
             from = shard.0.checked_add(1).map(ShardId);

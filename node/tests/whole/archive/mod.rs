@@ -388,8 +388,12 @@ async fn keys_of_any_lifetime_go_to_their_own_shards_only() {
     lost.shard.key_lifetime.0 = Duration::from_secs(72 * 3600);
     // The first round is in the bases only, and older than a day at the second.
     let url = lost.archive.url.take();
-    for round in 1..=2 {
+    // Outcomes name their entities in the second round only.
+    for (round, newest) in [(1, 8), (2, berth_shared::peer::PROTOCOL_VERSION)] {
+        lost.peer.versions.newest = newest;
         let nodes = alone(&lost, &disk, &seams).await;
+        // The cluster version rises.
+        seams.spawner.sleep(Duration::from_secs(20)).await;
         Client { nodes: &nodes, shards: SHARDS, seams: &seams }.count(round).await;
         end(nodes).await;
         lost.archive.url.clone_from(&url);
@@ -397,7 +401,7 @@ async fn keys_of_any_lifetime_go_to_their_own_shards_only() {
     }
     let mut divided = config("divided", 1, 7, folder.path());
     // A shard with the keys of all would refuse new ones.
-    divided.shard.window_keys_max = COUNTERS;
+    divided.shard.window_keys_max = Some(COUNTERS);
     restore(divided, Restore::Latest, 2, &seams).await;
 }
 

@@ -135,7 +135,7 @@ async fn shards_whose_time_is_ahead_are_reported_and_serve() {
 
 #[tokio::test(start_paused = true)]
 async fn timers_ring_while_the_window_of_keys_is_full() {
-    let cluster = Cluster::start(1, |config| config.shard.window_keys_max = 10).await;
+    let cluster = Cluster::start(1, |config| config.shard.window_keys_max = Some(10)).await;
     set_reminders(&cluster, 5).await;
     for id in IDS {
         for key in 0..10 {

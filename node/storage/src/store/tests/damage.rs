@@ -209,7 +209,15 @@ async fn damage_that_nobody_reads_is_found_in_the_background() {
     };
     let (entities, expired) = ((0..400).map(entity).collect(), RowBounds::default());
     store
-        .write(Changes { shard: SHARD, head: head(1), entities, outcomes: vec![], expired, agenda: vec![] })
+        .write(Changes {
+            shard: SHARD,
+            head: head(1),
+            entities,
+            outcomes: vec![],
+            expired,
+            agenda: vec![],
+            rows: vec![],
+        })
         .await
         .unwrap();
     store.close().await.unwrap();

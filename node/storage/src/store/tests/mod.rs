@@ -88,6 +88,7 @@ fn changes(index: u64, entities: Vec<EntityChange>) -> Changes {
         outcomes: Vec::new(),
         expired: RowBounds::default(),
         agenda: Vec::new(),
+        rows: Vec::new(),
     }
 }
 

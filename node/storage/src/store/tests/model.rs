@@ -63,7 +63,15 @@ impl Model {
         let entities = (0..count).map(|_| shard.random_entity(random)).collect();
         let outcomes = (0..below(4)).map(|_| shard.random_outcome(random)).collect();
         let expired = shard.random_expiry(random);
-        Changes { shard: shard_id, head: shard.head.clone(), entities, outcomes, expired, agenda: Vec::new() }
+        Changes {
+            shard: shard_id,
+            head: shard.head.clone(),
+            entities,
+            outcomes,
+            expired,
+            agenda: Vec::new(),
+            rows: Vec::new(),
+        }
     }
 }
 

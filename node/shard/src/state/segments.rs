@@ -1,0 +1,268 @@
+//! A shard's idempotency keys on disk: the segments that hold them ([`berth_node_storage::store::keys`]), each with a filter in
+//! memory. Pure.
+//!
+//! A key is known if the store has a row for it that has not expired. Filters only say which segments need not be read, and a
+//! segment is removed only after its last key has expired. So all replicas reach the same verdict, whatever memory they have.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use berth_node_storage::record::Scope;
+use berth_node_storage::store::keys::{self, BLOCK_BYTES, BLOCKS_LOG_MAX, Gaps, KeyRow, Segment, SegmentId};
+use berth_node_storage::store::{self, Lane, RowChange, RowError, Rows, Scan, Table};
+use berth_shared::key::EntityKey;
+
+use crate::state::filter::{Filter, KEYS_PER_BLOCK, Probe};
+
+/// The smallest segment is planned for 6,400 keys.
+const BLOCKS_LOG_MIN: u8 = 8;
+/// A new segment is planned for at most this fraction of its lane's keys. Each segment costs a probe per lookup, while inserts
+/// into a larger one touch more pages.
+const SEGMENTS_PER_LANE: usize = 32;
+/// A segment takes keys for this fraction of their lifetime, so an expired key stays on disk for that long.
+const SEGMENTS_PER_LIFETIME: u64 = 16;
+/// Limit on the bytes of one read while segments are loaded.
+const PAGE_BYTES_MAX: usize = 512 * 1024;
+
+#[derive(Debug, Default)]
+pub struct Segments {
+    /// Oldest first. The last segment of a lane is open: it takes new keys, and its filter is not stored yet.
+    lanes: [VecDeque<Filtered>; 2],
+    /// The number of keys in each lane.
+    keys: [usize; 2],
+    /// Whether the header of a lane's open segment has changed since it was stored.
+    is_changed: [bool; 2],
+    gaps: Gaps,
+    /// Whether a segment was opened since [`Self::take_has_grown`].
+    has_grown: bool,
+}
+
+#[derive(Debug)]
+struct Filtered {
+    header: Segment,
+    filter: Filter,
+}
+
+/// The rows that may hold some keys, with the time by which their expiry is judged.
+#[derive(Debug, Default)]
+pub struct Lookup {
+    pub names: Vec<Bytes>,
+    pub key_time_micros: u64,
+}
+
+/// The memory of filters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FilterBytes {
+    /// Of open segments, whose filters cannot shrink.
+    pub open: usize,
+    pub closed: usize,
+    /// What the closed ones lack to their planned size.
+    pub lacking: usize,
+}
+
+impl Segments {
+    /// Loads the headers and filters through `read`, and keeps the filters within `bytes_max`. Of the keys, it reads only those of
+    /// the open segments.
+    pub fn load(read: impl Fn(Scan<'_>) -> Result<Rows, store::Error>, bytes_max: usize) -> Result<Self, store::Error> {
+        let mut segments = Self { gaps: gaps(&read)?, ..Self::default() };
+        let mut headers = Vec::new();
+        visit(&read, Table::Segment, &Segment::PREFIX, |key, row| Segment::decode(key, row).map(|h| headers.push(h)))?;
+        for header in headers {
+            let mut stored = None;
+            visit(&read, Table::Segment, &header.id.filter_key(), |_, row| {
+                stored = Some(Filter::decode(row).ok_or(RowError::Field("a filter"))?);
+                Ok(())
+            })?;
+            let filter = match stored {
+                Some(filter) => filter,
+                None => {
+                    let mut filter = Filter::new(header.blocks_log);
+                    let insert = |key: &[u8], _: &[u8]| keys::scope_of(key).map(|s| filter.insert(&Probe::new(&s)));
+                    visit(&read, Table::Key, &header.id.prefix(), insert)?;
+                    filter
+                }
+            };
+            segments.keys[header.id.lane as usize] += header.keys as usize;
+            segments.lanes[header.id.lane as usize].push_back(Filtered { header, filter });
+            while segments.bytes().closed > bytes_max && segments.halve_sparsest() > 0 {}
+        }
+        Ok(segments)
+    }
+
+    /// The number of keys, including expired ones whose segment has not expired.
+    pub fn len(&self) -> usize {
+        self.keys.iter().sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.lanes.iter().all(VecDeque::is_empty)
+    }
+
+    /// The number of keys that [`Self::finish`] would leave at this time of the shard.
+    pub fn len_at(&self, time_micros: u64) -> usize {
+        let now = self.gaps.key_time(time_micros);
+        let left = self.lanes.iter().flat_map(|lane| lane.iter().skip_while(|segment| segment.has_expired(now)));
+        left.map(|segment| segment.header.keys as usize).sum()
+    }
+
+    /// Returns the rows to read in order to know these keys at this time of the shard. Usually there are none.
+    pub fn lookup<'k>(&self, keys: impl Iterator<Item = (&'k EntityKey, Scope)>, time_micros: u64) -> Lookup {
+        let mut names = Vec::new();
+        for (entity, scope) in keys {
+            let probe = Probe::new(&scope);
+            let candidates = self.lanes.iter().flatten().filter(|segment| segment.filter.may_contain(&probe));
+            candidates.for_each(|segment| names.push(segment.header.id.key(entity, &scope)));
+        }
+        Lookup { names, key_time_micros: self.gaps.key_time(time_micros) }
+    }
+
+    /// Adds a key at `time_micros`, and appends the changes that store it. Both that time and the row's expiry are in the shard's
+    /// time. [`Self::finish`] must follow before the changes go to the store.
+    pub fn insert(
+        &mut self,
+        lane: Lane,
+        (entity, scope): (&EntityKey, &Scope),
+        mut row: KeyRow,
+        time_micros: u64,
+        changes: &mut Vec<RowChange>,
+    ) {
+        let now = self.gaps.key_time(time_micros);
+        row.expires_micros = self.gaps.key_time(row.expires_micros);
+        let mut open = match self.lanes[lane as usize].pop_back() {
+            Some(open) if open.takes_keys(now) => open,
+            last => {
+                let number = last.as_ref().map_or(0, |last| last.header.id.number + 1).max(time_micros);
+                self.lanes[lane as usize].extend(last.map(|last| last.close(changes)));
+                let span_micros = row.expires_micros.saturating_sub(now) / SEGMENTS_PER_LIFETIME;
+                self.open(SegmentId { lane, number }, now + span_micros.max(1))
+            }
+        };
+        open.filter.insert(&Probe::new(scope));
+        open.header.keys += 1;
+        open.header.expires_micros = open.header.expires_micros.max(row.expires_micros);
+        changes.push(RowChange::Put { table: Table::Key, key: open.header.id.key(entity, scope), row: row.encode() });
+        self.lanes[lane as usize].push_back(open);
+        self.keys[lane as usize] += 1;
+        self.is_changed[lane as usize] = true;
+    }
+
+    /// Appends the changes that store the open segments' headers, and remove the segments that have expired at this time of the
+    /// shard.
+    pub fn finish(&mut self, time_micros: u64, changes: &mut Vec<RowChange>) {
+        let now = self.gaps.key_time(time_micros);
+        for (at, lane) in self.lanes.iter_mut().enumerate() {
+            if std::mem::take(&mut self.is_changed[at]) {
+                changes.extend(lane.back().map(|open| open.header.change()));
+            }
+            while let Some(expired) = lane.pop_front_if(|segment| segment.has_expired(now)) {
+                self.keys[at] -= expired.header.keys as usize;
+                changes.extend(expired.header.id.removal());
+            }
+        }
+    }
+
+    /// Keeps all present keys longer by `micros`. Returns the change that stores this, unless there are no keys.
+    pub fn extend(&mut self, micros: u64) -> Option<RowChange> {
+        (!self.is_empty()).then(|| {
+            self.gaps.0 = self.gaps.0.saturating_add(micros);
+            self.gaps.change()
+        })
+    }
+
+    /// Returns whether filters may have grown since the last call.
+    pub fn take_has_grown(&mut self) -> bool {
+        std::mem::take(&mut self.has_grown)
+    }
+
+    pub fn bytes(&self) -> FilterBytes {
+        let mut bytes = FilterBytes::default();
+        for lane in &self.lanes {
+            bytes.open += lane.back().map_or(0, |open| open.filter.blocks() * BLOCK_BYTES);
+            for closed in lane.iter().rev().skip(1) {
+                bytes.closed += closed.filter.blocks() * BLOCK_BYTES;
+                bytes.lacking += closed.blocks_needed().saturating_sub(closed.filter.blocks()) * BLOCK_BYTES;
+            }
+        }
+        bytes
+    }
+
+    /// The keys per block of the filter that [`Self::halve_sparsest`] would halve.
+    pub fn sparsest(&self) -> Option<usize> {
+        let closed = self.lanes.iter().flat_map(|lane| lane.iter().rev().skip(1));
+        closed.filter_map(Filtered::keys_per_block).min()
+    }
+
+    /// Halves the closed filter with the most memory per key. Returns the freed bytes, which are 0 if no filter can shrink.
+    pub fn halve_sparsest(&mut self) -> usize {
+        let closed = self.lanes.iter_mut().flat_map(|lane| lane.iter_mut().rev().skip(1));
+        let halvable = closed.filter_map(|segment| Some((segment.keys_per_block()?, segment)));
+        let Some((_, segment)) = halvable.min_by_key(|(keys, _)| *keys) else { return 0 };
+        segment.filter.halve();
+        segment.filter.blocks() * BLOCK_BYTES
+    }
+
+    fn open(&mut self, id: SegmentId, closes_micros: u64) -> Filtered {
+        let blocks = self.keys[id.lane as usize] / SEGMENTS_PER_LANE / KEYS_PER_BLOCK;
+        let blocks_log = (blocks.max(1).ilog2() as u8).clamp(BLOCKS_LOG_MIN, BLOCKS_LOG_MAX);
+        self.has_grown = true;
+        let header = Segment { id, keys: 0, blocks_log, closes_micros, expires_micros: 0 };
+        Filtered { header, filter: Filter::new(blocks_log) }
+    }
+}
+
+impl Filtered {
+    fn takes_keys(&self, key_time_micros: u64) -> bool {
+        let Segment { keys, blocks_log, closes_micros, .. } = self.header;
+        (keys as usize) < KEYS_PER_BLOCK << blocks_log && key_time_micros < closes_micros
+    }
+
+    fn has_expired(&self, key_time_micros: u64) -> bool {
+        self.header.expires_micros <= key_time_micros
+    }
+
+    fn blocks_needed(&self) -> usize {
+        (self.header.keys as usize).div_ceil(KEYS_PER_BLOCK).next_power_of_two()
+    }
+
+    /// `None` if the filter cannot shrink.
+    fn keys_per_block(&self) -> Option<usize> {
+        (self.filter.blocks() > 1).then(|| self.header.keys as usize / self.filter.blocks())
+    }
+
+    /// Fits the filter to the keys that came, and appends the changes that store it and the final header.
+    fn close(mut self, changes: &mut Vec<RowChange>) -> Self {
+        while self.filter.blocks() > self.blocks_needed() {
+            self.filter.halve();
+        }
+        let filter =
+            RowChange::Put { table: Table::Segment, key: self.header.id.filter_key(), row: self.filter.encode() };
+        changes.extend([self.header.change(), filter]);
+        self
+    }
+}
+
+/// Reads the sum of a shard's gaps through `read`.
+pub fn gaps(read: &impl Fn(Scan<'_>) -> Result<Rows, store::Error>) -> Result<Gaps, store::Error> {
+    let mut gaps = Gaps::default();
+    visit(read, Table::Segment, &Gaps::KEY, |_, row| Gaps::decode(row).map(|stored| gaps = stored))?;
+    Ok(gaps)
+}
+
+/// Visits all rows whose keys begin with `prefix`, a page at a time.
+fn visit(
+    read: &impl Fn(Scan<'_>) -> Result<Rows, store::Error>,
+    table: Table,
+    prefix: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
+) -> Result<(), store::Error> {
+    let mut after = Bytes::new();
+    loop {
+        let page = read(Scan { table, prefix, after: &after, limit: usize::MAX, bytes_max: PAGE_BYTES_MAX })?;
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after = last.clone();
+        for (key, row) in page {
+            visit(&key, &row).map_err(|error| store::Error::damaged(table.name(), &key, error))?;
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Reads of plain tables, merged with the layers as [`super::read`] describes. All calls block.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::ReadTransaction;
+
+use berth_shared::ids::ShardId;
+
+use super::keys::{self, KeyRow};
+use super::layout::{self, GENERATION_BYTES};
+use super::queue::Queue;
+use super::read::View;
+use super::tables::Table;
+use super::{Error, Store};
+
+/// Selects rows of a plain table, in the order of their keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Scan<'a> {
+    pub table: Table,
+    /// The start of all wanted keys.
+    pub prefix: &'a [u8],
+    /// Only later keys are wanted.
+    pub after: &'a [u8],
+    pub limit: usize,
+    /// Limit on the bytes of all rows together. A single row may be larger.
+    pub bytes_max: usize,
+}
+
+/// Keys without shard and generation, each with the fields of its row.
+pub type Rows = Vec<(Bytes, Bytes)>;
+
+/// Rows in the layers, and removed ones as `None`.
+type Pending = BTreeMap<Bytes, Option<Bytes>>;
+
+impl Store {
+    /// Reads rows of a plain table. Replies in the table `keys` may predate an erasure; [`Self::keys`] has the current ones.
+    pub fn rows(&self, shard: ShardId, scan: Scan<'_>) -> Result<Rows, Error> {
+        let look = |queue: &Queue| {
+            // The newest first: a row that it removes must not count towards the limit.
+            let layers = [Some(queue.filling()), queue.writing().map(Arc::as_ref)];
+            let mut pending = Pending::new();
+            for rows in layers.into_iter().flatten().filter_map(|layer| layer.shard(shard)?.plain.get(&scan.table)) {
+                let mut written = 0;
+                for (key, row) in rows.range::<[u8], _>((scan.start(), Bound::Unbounded)) {
+                    // Later rows cannot be among the first ones.
+                    if !key.starts_with(scan.prefix) || written == scan.limit {
+                        break;
+                    }
+                    written += usize::from(pending.entry(key.clone()).or_insert_with(|| row.clone()).is_some());
+                }
+            }
+            pending
+        };
+        match self.view(shard, look)? {
+            Some(View { generation, pending, transaction }) => scan.read(&transaction, shard, generation, pending),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Reads at most `limit` rows of a shard's agenda whose keys begin with `prefix`, after the key `after`.
+    pub fn agenda(&self, shard: ShardId, prefix: &[u8], after: &[u8], limit: usize) -> Result<Rows, Error> {
+        self.agenda_within(shard, prefix, after, limit, usize::MAX)
+    }
+
+    /// Like [`Self::agenda`], with rows of `bytes_max` together at most. A single row may be larger.
+    pub fn agenda_within(
+        &self,
+        shard: ShardId,
+        prefix: &[u8],
+        after: &[u8],
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Rows, Error> {
+        self.rows(shard, Scan { table: Table::Agenda, prefix, after, limit, bytes_max })
+    }
+
+    /// Reads the rows with these names from the table `keys`, whether they have expired or not.
+    pub fn keys(&self, shard: ShardId, names: &[Bytes]) -> Result<Vec<Option<KeyRow>>, Error> {
+        // Returns the newest row in the layers, and whether an erasure follows that row, or else the one in the file.
+        let look_up = |queue: &Queue, name: &Bytes| {
+            let (layers, mut is_erased) = ([Some(queue.filling()), queue.writing().map(Arc::as_ref)], false);
+            for layer in layers.into_iter().flatten().filter_map(|layer| layer.shard(shard)) {
+                if let Some(row) = layer.plain.get(&Table::Key).and_then(|rows| rows.get(name)) {
+                    return (Some(row.clone()), is_erased);
+                }
+                is_erased |= layer.erased.iter().any(|entity| keys::is_of(name, entity));
+            }
+            (None, is_erased)
+        };
+        let look = |queue: &Queue| names.iter().map(|name| look_up(queue, name)).collect::<Vec<_>>();
+        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else {
+            return Ok(vec![None; names.len()]);
+        };
+        let table = transaction.open_table(Table::Key.definition()).map_err(redb::Error::from)?;
+        let read = |(name, (pending, is_erased)): (&Bytes, (Option<Option<Bytes>>, bool))| {
+            let key = layout::plain_key(shard, generation, name);
+            let row = match pending {
+                Some(row) => row.map(|row| KeyRow::decode(&row)),
+                None => table
+                    .get(key.as_slice())?
+                    .map(|row| layout::decode_plain(Table::Key, &key, row.value()).and_then(KeyRow::decode)),
+            };
+            let mut row = row.transpose().map_err(|error| Error::damaged(Table::Key.name(), &key, error))?;
+            if let Some(row) = row.as_mut().filter(|_| is_erased) {
+                row.outcome = super::without_reply(&row.outcome);
+            }
+            Ok(row)
+        };
+        names.iter().zip(pending).map(read).collect()
+    }
+}
+
+impl<'a> Scan<'a> {
+    fn start(self) -> Bound<&'a [u8]> {
+        if self.after < self.prefix { Bound::Included(self.prefix) } else { Bound::Excluded(self.after) }
+    }
+
+    /// Reads the rows in the file, with `pending` on top of them.
+    pub(super) fn read(
+        self,
+        transaction: &ReadTransaction,
+        shard: ShardId,
+        generation: u32,
+        mut pending: Pending,
+    ) -> Result<Rows, Error> {
+        let table = transaction.open_table(self.table.definition()).map_err(redb::Error::from)?;
+        let start = self.start().map(|key| layout::plain_key(shard, generation, key));
+        let prefix = layout::plain_key(shard, generation, self.prefix);
+        let (mut count, mut bytes) = (0, 0);
+        for row in table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))? {
+            let (key, row) = row?;
+            if !key.value().starts_with(&prefix) || count == self.limit || bytes > self.bytes_max {
+                break;
+            }
+            let content = layout::decode_plain(self.table, key.value(), row.value());
+            let content = content.map_err(|error| Error::damaged(self.table.name(), key.value(), error))?;
+            let own = Bytes::copy_from_slice(&key.value()[GENERATION_BYTES..]);
+            if let Some(row) = pending.entry(own).or_insert_with(|| Some(Bytes::copy_from_slice(content))) {
+                count += 1;
+                bytes += row.len();
+            }
+        }
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for (key, row) in pending.into_iter().filter_map(|(key, row)| Some((key, row?))).take(self.limit) {
+            bytes += row.len();
+            if bytes > self.bytes_max && !rows.is_empty() {
+                break;
+            }
+            rows.push((key, row));
+        }
+        Ok(rows)
+    }
+}
