@@ -21,6 +21,8 @@ pub(crate) enum Case {
     Writes,
     /// The same by the service on PostgreSQL.
     PostgresWrites,
+    /// Durable writes to many counters, each with a client's idempotency key.
+    KeyedWrites,
     /// Durable writes to one counter.
     Hot,
     /// The same by the service on PostgreSQL.
@@ -58,12 +60,13 @@ struct Run {
 }
 
 impl Case {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Constant,
         Self::Reads,
         Self::PostgresReads,
         Self::Writes,
         Self::PostgresWrites,
+        Self::KeyedWrites,
         Self::Hot,
         Self::PostgresHot,
         Self::Messages,
@@ -76,6 +79,7 @@ impl Case {
             Self::PostgresReads => "postgres-reads",
             Self::Writes => "writes",
             Self::PostgresWrites => "postgres-writes",
+            Self::KeyedWrites => "keyed-writes",
             Self::Hot => "hot",
             Self::PostgresHot => "postgres-hot",
             Self::Messages => "messages",
@@ -85,7 +89,7 @@ impl Case {
     pub(crate) fn server(self) -> Server {
         match self {
             Self::Constant => Server::Constant,
-            Self::Reads | Self::Writes | Self::Hot | Self::Messages => Server::Berth,
+            Self::Reads | Self::Writes | Self::KeyedWrites | Self::Hot | Self::Messages => Server::Berth,
             Self::PostgresReads | Self::PostgresWrites | Self::PostgresHot => Server::Postgres,
         }
     }
@@ -107,6 +111,7 @@ impl Case {
             Self::PostgresReads => "reads, PostgreSQL",
             Self::Writes => "durable writes",
             Self::PostgresWrites => "durable writes, PostgreSQL",
+            Self::KeyedWrites => "writes with a client's key",
             Self::Hot => "one hot entity",
             Self::PostgresHot => "one hot entity, PostgreSQL",
             Self::Messages => "messages",
@@ -177,6 +182,7 @@ impl Report {
                 }
             }
         }
+        text.extend(connections.iter().filter_map(|connections| self.keyed_to_plain_writes(*connections)));
         text.extend(connections.into_iter().filter_map(|connections| self.messages_to_writes(connections)));
         if !self.is_clean() {
             text.push_str("\nSome requests failed: the figures do not count.\n");
@@ -212,6 +218,13 @@ impl Report {
             value(|m| m.server_user_micros),
             value(|m| m.server_kernel_micros),
         );
+    }
+
+    /// Compares writes with and without a client's key, if both were measured.
+    fn keyed_to_plain_writes(&self, connections: u32) -> Option<String> {
+        let rate = |case| self.median(case, connections, |measured| measured.requests_per_second);
+        let ratio = rate(Case::KeyedWrites)? / rate(Case::Writes)?;
+        Some(format!("\n{connections} connections: writes with a client's key {ratio:.2} × those without\n"))
     }
 
     /// Compares messages with writes, if both were measured.

@@ -69,17 +69,33 @@ fn write_script(case: Case, counters: u32, out: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
+/// Adds a new idempotency key after the first line of each request. A key of an earlier run would be replayed instead of written,
+/// so keys begin with the time; runs are seconds apart.
+const WITH_KEYS: &str = r#"
+local without_key, began, sent = request, os.time(), 0
+
+function request()
+  local text = without_key()
+  local at = text:find("\n", 1, true)
+  sent = sent + 1
+  return text:sub(1, at) .. "Idempotency-Key: bench-" .. began .. "-" .. seed .. "-" .. sent .. "\r\n" .. text:sub(at + 1)
+end
+"#;
+
 /// Lua script of a case. It formats all requests in advance, so that wrk spends its time on sending and not on Lua.
 fn script(case: Case, counters: u32) -> String {
     let (method, path, count) = match case {
         Case::Constant | Case::Reads | Case::PostgresReads => {
             ("GET", "/v1/entities/counter/bench-\" .. number .. \"", counters)
         }
-        Case::Writes | Case::PostgresWrites => ("POST", "/v1/entities/counter/bench-\" .. number .. \"/add", counters),
+        Case::Writes | Case::KeyedWrites | Case::PostgresWrites => {
+            ("POST", "/v1/entities/counter/bench-\" .. number .. \"/add", counters)
+        }
         Case::Hot | Case::PostgresHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
         Case::Messages => unreachable!("messages have a driver of their own"),
     };
     let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };
+    let keys = if case == Case::KeyedWrites { WITH_KEYS } else { "" };
     format!(
         r#"-- Made by berth-bench for the case "{name}".
 local count = {count}
@@ -102,7 +118,7 @@ end
 function request()
   return requests[math.random(count)]
 end
-
+{keys}
 function done(summary, latency, requests)
   local errors = summary.errors
   io.write(string.format(
@@ -169,6 +185,10 @@ mod tests {
                 .contains("wrk.format(\"GET\", \"/v1/entities/counter/bench-\" .. number .. \"\", nil, nil)")
         );
         assert!(script(Case::Writes, 7).contains("bench-\" .. number .. \"/add\", nil, '{\"by\":1}')"));
+        assert_eq!(
+            [Case::Writes, Case::KeyedWrites].map(|case| script(case, 7).contains("Idempotency-Key")),
+            [false, true]
+        );
         assert!(script(Case::Hot, 7).contains("local count = 1\n"));
     }
 }
