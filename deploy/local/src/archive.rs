@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::NODES_MAX;
 use crate::cluster::{self, Cluster};
 use crate::output;
+use crate::settings::Settings;
 use crate::staging::Staging;
 
 /// Events read at once.
@@ -79,7 +80,7 @@ fn entity(text: &str) -> Result<EntityKey, String> {
     EntityKey::new(kind, id).map_err(|error| error.to_string())
 }
 
-pub(crate) async fn restore(arguments: &RestoreArguments, seams: &Seams, tracing: Tracing) -> anyhow::Result<()> {
+pub(crate) async fn restore(arguments: &RestoreArguments, kinds: Registry, seams: &Seams, tracing: Tracing) -> anyhow::Result<()> {
     let RestoreArguments { archive, data, nodes, accept_loss } = arguments;
     let config = ArchiveConfig {
         key_file: archive.key_file.clone(),
@@ -91,25 +92,30 @@ pub(crate) async fn restore(arguments: &RestoreArguments, seams: &Seams, tracing
         ..ArchiveConfig::default()
     };
     ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);
-    let options = cluster::Options { nodes: *nodes, archive: config, ..cluster::Options::default() };
+    let mut settings = Settings::default();
+    settings.node.archive = config;
+    let options = cluster::Options { nodes: *nodes, gateway_port: 0, admin_port: 0, node_port: 0, kinds, settings };
     let staging = Staging::begin(data)?;
-    let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await;
-    match started.and_then(|started| started.context("the cluster did not start")) {
-        Ok(cluster) => cluster.shutdown().await,
-        Err(error) => {
-            if let Err(left) = staging.abandon() {
-                eprintln!("berth: {left:#}");
-            }
-            return Err(error);
+    let restored = async {
+        let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await?;
+        started.context("the cluster did not start")?.shutdown().await
+    };
+    if let Err(error) = restored.await {
+        if let Err(left) = staging.abandon() {
+            eprintln!("berth: {left:#}");
         }
+        return Err(error);
     }
     staging.commit()?;
-    output::line(&format!("Restored. Run it with: berth --data {} --nodes {nodes}", data.display()))
+    // A program with its own kinds has another name, and `berth` could not serve its data.
+    let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+    let program = program.file_name().unwrap_or("berth".as_ref()).display();
+    output::line(&format!("Restored. Run it with: {program} --data {} --nodes {nodes}", data.display()))
         .context("the cluster is restored")?;
     Ok(())
 }
 
-pub(crate) async fn verify(arguments: &VerifyArguments, seams: &Seams) -> anyhow::Result<()> {
+pub(crate) async fn verify(arguments: &VerifyArguments, kinds: Registry, seams: &Seams) -> anyhow::Result<()> {
     let VerifyArguments { archive, entity } = arguments;
     let source = source(archive, false, seams).await?;
     let source = source.with_context(|| format!("there is no archive at {}", archive.from))?;
@@ -117,8 +123,8 @@ pub(crate) async fn verify(arguments: &VerifyArguments, seams: &Seams) -> anyhow
         Some(key) => vec![key.shard(source.shards())],
         None => (0..source.shards()).map(ShardId).collect(),
     };
-    let folder = tempfile::tempdir().context("no temporary folder")?;
-    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(Registry::all_examples()));
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
+    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(kinds));
     let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds, seams).await?;
     match entity {
         Some(key) => print_events(&store, shards[0], key)?,

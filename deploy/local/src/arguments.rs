@@ -2,12 +2,14 @@
 
 use std::path::PathBuf;
 
-use berth_node::config::{ArchiveConfig, Restore, ShardConfig};
+use berth_node::config::ShardConfig;
+use berth_node::entity::Registry;
 use berth_shared::config::{ByteSize, Validate};
 use berth_shared::telemetry;
 use clap::{Parser, Subcommand};
 
 use crate::cluster::Options;
+use crate::settings::Settings;
 use crate::{archive, recover, secure, status};
 
 /// Levels of log lines by default.
@@ -30,23 +32,33 @@ pub(crate) struct Arguments {
     /// Number of nodes, 1 to 64; fixed when the data folder is first used.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
-    /// Port of the REST API; 0 takes a free one.
+    /// Number of shards, 1 to 16384; fixed when the data folder is first used. By default, twice the number of nodes, and at least 6.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16_384))]
+    pub(crate) shards: Option<u16>,
+    /// Let web pages from this origin call the API, such as `http://localhost:3000`, or "*" for all. May be repeated.
+    #[arg(long, value_name = "ORIGIN", value_parser = cors_origin)]
+    pub(crate) cors_origin: Vec<String>,
+    /// TOML file with further settings: those of config/node.toml in the table "node", and those of config/gateway.toml in the
+    /// table "gateway".
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Port of the REST API; 0 picks a free port.
     #[arg(long, value_name = "P", default_value_t = 8080)]
     pub(crate) gateway_port: u16,
-    /// Port of the gateway's health and metrics; 0 takes a free one.
+    /// Port of the gateway's health and metrics; 0 picks a free port.
     #[arg(long, value_name = "P", default_value_t = 8090)]
     pub(crate) admin_port: u16,
-    /// Peer port of the first node; the others follow, and their admin ports are 90 higher. 0 takes free ones.
+    /// Peer port of the first node; further nodes count up from it. A node's admin port is 90 higher. 0 picks free ports.
     #[arg(long, value_name = "P", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=65_000))]
     pub(crate) node_port: u16,
-    /// Memory for entities per node; beyond it, the least recently used are evicted from memory.
-    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = resident_cap)]
-    pub(crate) resident_cap: ByteSize,
+    /// Memory for entities per node; beyond it, the least recently used are evicted. By default, 256MiB.
+    #[arg(long, value_name = "SIZE", value_parser = resident_cap)]
+    pub(crate) resident_cap: Option<ByteSize>,
     /// Object storage or a folder for a copy of all data, such as s3://BUCKET/FOLDER. If the data folder is empty, the cluster
     /// is restored from it.
     #[arg(long, value_name = "URL")]
     pub(crate) archive: Option<String>,
-    /// Log filter: a level, or levels by module such as "info,berth_node::journal=debug".
+    /// Log filter: a level, or levels by module such as "info,berth_node_storage=debug".
     #[arg(long, value_name = "FILTER", default_value = LOG_FILTER, value_parser = log_filter)]
     pub(crate) log: String,
 }
@@ -62,11 +74,9 @@ pub(crate) enum Command {
 }
 
 impl Arguments {
-    pub(crate) fn options(&self) -> Options {
-        let Self { nodes, gateway_port, admin_port, node_port, resident_cap, archive, .. } = self.clone();
-        let restore = archive.is_some().then_some(Restore::Latest);
-        let archive = ArchiveConfig { url: archive, restore, ..ArchiveConfig::default() };
-        Options { nodes, gateway_port, admin_port, node_port, resident_cap, archive }
+    pub(crate) fn options(&self, kinds: Registry, settings: Settings) -> Options {
+        let Self { nodes, gateway_port, admin_port, node_port, .. } = *self;
+        Options { nodes, gateway_port, admin_port, node_port, kinds, settings }
     }
 }
 
@@ -74,6 +84,14 @@ fn resident_cap(text: &str) -> Result<ByteSize, String> {
     let size = text.parse().map_err(|error: berth_shared::config::UnitError| error.to_string())?;
     let config = ShardConfig { resident_bytes_max: size, ..ShardConfig::default() };
     config.validate().map(|()| size).map_err(|error| error.to_string())
+}
+
+fn cors_origin(text: &str) -> Result<String, String> {
+    let config = berth_gateway::Config { cors_origins: vec![text.to_owned()], ..berth_gateway::Config::default() };
+    if config.validate().is_ok() && config.warnings().is_empty() {
+        return Ok(text.to_owned());
+    }
+    Err("expected \"*\", or a scheme, a host and an optional port, such as http://localhost:3000".to_owned())
 }
 
 fn log_filter(text: &str) -> Result<String, String> {
@@ -92,13 +110,16 @@ mod tests {
         Arguments::command().debug_assert();
         let arguments = Arguments::parse_from(["berth"]);
         assert_eq!((arguments.nodes, arguments.gateway_port, arguments.admin_port), (3, 8080, 8090));
-        assert_eq!(arguments.resident_cap, ShardConfig::default().resident_bytes_max);
+        assert_eq!(ShardConfig::default().resident_bytes_max.to_string(), "256MiB", "as --help says");
     }
 
     #[test]
     fn values_that_are_not_allowed_are_refused_with_what_is() {
         for (values, parts) in [
             (&["--nodes", "0"][..], &["--nodes", "1..=64"][..]),
+            (&["--shards", "0"], &["--shards", "1..=16384"]),
+            (&["--cors-origin", "localhost:3000"], &["--cors-origin", "http://localhost:3000"]),
+            (&["--cors-origin", "http://a:99999"], &["--cors-origin", "http://localhost:3000"]),
             (&["--resident-cap", "5"], &["--resident-cap", "64MiB"]),
             (&["--resident-cap", "1KiB"], &["--resident-cap", "1KiB is not allowed", "1MiB to 1TiB"]),
             (&["--log", "info,="], &["--log", "info,berth_node=debug"]),

@@ -5,24 +5,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
-use berth_node::config::{ArchiveConfig, ShardConfig};
 use berth_node::disk::{DirectoryDisk, Disk};
 use berth_node::entity::Registry;
 use berth_shared::cause::in_one_line;
-use berth_shared::config::ByteSize;
 use berth_shared::ids::ShardId;
 use berth_shared::open_files;
 use berth_shared::report::ReplicaReport;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
+use berth_shared::tls::PortConfig;
 use futures_util::future::{join_all, select_all};
 use tokio_util::sync::CancellationToken;
 
 use crate::arguments::NODES_MAX;
 use crate::names::Names;
+use crate::settings::Settings;
 
 /// Offset from a node's peer port to its admin port.
 const ADMIN_PORT_DISTANCE: u16 = 90;
@@ -46,16 +46,8 @@ pub(crate) struct Options {
     pub(crate) gateway_port: u16,
     pub(crate) admin_port: u16,
     pub(crate) node_port: u16,
-    pub(crate) resident_cap: ByteSize,
-    pub(crate) archive: ArchiveConfig,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        let resident_cap = ShardConfig::default().resident_bytes_max;
-        let archive = ArchiveConfig::default();
-        Self { nodes: 3, gateway_port: 0, admin_port: 0, node_port: 0, resident_cap, archive }
-    }
+    pub(crate) kinds: Registry,
+    pub(crate) settings: Settings,
 }
 
 pub(crate) struct Cluster {
@@ -92,14 +84,18 @@ impl Cluster {
         if let Ok(Some(gateway)) = gateway {
             return Ok(Some(Self { nodes, gateway }));
         }
-        shutdown_nodes(nodes).await;
-        gateway.map(|_| None)
+        match (gateway, shutdown_nodes(nodes).await) {
+            (Err(error), Err(nodes)) => Err(anyhow!("{}: {nodes}", in_one_line(&*error))),
+            (gateway, stopped) => gateway.and(stopped).map(|()| None),
+        }
     }
 
-    /// The text for a user once the cluster is up: addresses, data folder, and commands to try.
-    pub(crate) fn greeting(&self, data: &Path, is_temporary: bool) -> String {
-        let (url, admin) = (format!("http://{}", self.gateway.public_address()), self.gateway.admin_address());
-        let nodes: Vec<String> = self.nodes.iter().map(|node| format!("http://{}", node.admin_address())).collect();
+    /// The text for a user once the cluster is up: addresses, kinds, data folder, and commands to try.
+    pub(crate) fn greeting(&self, options: &Options, data: &Path, is_temporary: bool) -> String {
+        let Settings { node, gateway } = &options.settings;
+        let url = url_of(&gateway.tls, self.gateway.public_address());
+        let admin = url_of(&gateway.admin_tls, self.gateway.admin_address());
+        let nodes: Vec<_> = self.nodes.iter().map(|handle| url_of(&node.admin_tls, handle.admin_address())).collect();
         let nodes = nodes.join("\n            ");
         let lifetime = if is_temporary { " (removed at the end)" } else { "" };
         let count = match self.nodes.len() {
@@ -110,32 +106,53 @@ impl Cluster {
             "Berth is ready: {count} and a gateway in this process.
 
   REST API  {url}
-  admin     http://{admin} (gateway: /livez /readyz /metrics; nodes below)
+  docs      {url}/docs
+  kinds     {kinds}
+  admin     {admin} (gateway: /livez /readyz /metrics; nodes below)
             {nodes}
   data      {data}{lifetime}
 
 Try:
-  curl -X POST {url}/v1/entities/counter/visits/add -H 'content-type: application/json' -d '{{\"by\":1}}'
-  curl {url}/v1/entities/counter/visits
+  {examples}
 
 Ctrl-C stops.",
+            kinds = options.kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", "),
             data = data.display(),
+            examples = examples(&options.kinds, &url),
         )
     }
 
-    /// Stops the gateway first, so that no request meets a node that is stopping.
-    pub(crate) async fn shutdown(self) {
+    /// Stops the gateway first, so that no request meets a node that is stopping. Fails if a node does, for example because it
+    /// could not archive its last writes.
+    pub(crate) async fn shutdown(self) -> anyhow::Result<()> {
         self.gateway.shutdown().await;
-        shutdown_nodes(self.nodes).await;
+        shutdown_nodes(self.nodes).await
     }
 }
 
-async fn shutdown_nodes(nodes: Vec<app::Handle>) {
-    for ended in join_all(nodes.into_iter().map(app::Handle::shutdown)).await {
-        if let Err(error) = ended {
-            eprintln!("berth: a node could not go on: {}", in_one_line(&error));
-        }
+fn url_of(tls: &PortConfig, address: &str) -> String {
+    let scheme = if tls.certificate_file.is_some() { "https" } else { "http" };
+    format!("{scheme}://{address}")
+}
+
+/// Commands that work with these kinds.
+fn examples(kinds: &Registry, url: &str) -> String {
+    // A program may have its own kind named `counter`, with other commands.
+    let body = r#"{"by":1}"#;
+    if kinds.get("counter").is_none_or(|counter| counter.decode("add", body.as_bytes()).is_err()) {
+        return format!("curl {url}/v1/kinds");
     }
+    let entity = format!("{url}/v1/entities/counter/visits");
+    format!("curl -X POST {entity}/add -H 'content-type: application/json' -d '{body}'\n  curl {entity}")
+}
+
+/// Stops all nodes. The error names each one that failed.
+async fn shutdown_nodes(nodes: Vec<app::Handle>) -> anyhow::Result<()> {
+    let ended = join_all(nodes.into_iter().map(app::Handle::shutdown)).await;
+    let failures = (1..).zip(ended).filter_map(|(number, ended)| Some(format!("node {number}: {}", in_one_line(&ended.err()?))));
+    let failures: Vec<String> = failures.collect();
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
 }
 
 /// The address under which the other nodes know a node. It stays the same across restarts.
@@ -162,13 +179,11 @@ async fn start_node(
         listen: loopback(peer),
         advertise: Some(name(number)),
         admin_listen: loopback(admin),
-        ..berth_node::config::Config::default()
+        ..options.settings.node.clone()
     };
     config.cluster.seeds = (0..options.nodes).map(name).collect();
     config.cluster.expect = Some(options.nodes);
-    config.shard.resident_bytes_max = options.resident_cap;
-    config.archive = options.archive.clone();
-    let started = app::start(config, Registry::all_examples(), disk, Arc::new(Chitchat), seams.clone(), tracing).await;
+    let started = app::start(config, options.kinds.clone(), disk, Arc::new(Chitchat), seams.clone(), tracing).await;
     started.with_context(|| format!("node {}", number + 1))
 }
 
@@ -208,24 +223,25 @@ async fn start_gateway(
     tracing: Tracing,
     given_up: &CancellationToken,
 ) -> anyhow::Result<Option<berth_gateway::Handle>> {
-    let default = berth_gateway::Config::default();
+    let given = options.settings.gateway.clone();
     let config = berth_gateway::Config {
         listen: loopback(options.gateway_port),
         admin_listen: loopback(options.admin_port),
         nodes: (0..options.nodes).map(name).collect(),
-        connections_max: open_files::connections(default.connections_max, open_files::raise()),
-        ..default
+        connections_max: open_files::connections(given.connections_max, open_files::raise()),
+        ..given
     };
+    config.warnings().iter().for_each(|warning| eprintln!("berth: {warning}"));
     let metrics = Metrics::new(&[("role", "gateway")])?;
     let gateway = berth_gateway::start(config, seams.clone(), tracing, metrics).await;
-    let gateway = gateway.context("the gateway, whose ports are chosen by --gateway-port and --admin-port")?;
+    let gateway = gateway.context("cannot start the gateway (its ports are set by --gateway-port and --admin-port)")?;
     let all_ready = async {
         gateway.ready().await;
         while !nodes.iter().all(app::Handle::is_ready) {
             seams.spawner.sleep(READY_PAUSE).await;
         }
     };
-    let ready_max = if options.archive.restore.is_some() { RESTORED_MAX } else { READY_MAX };
+    let ready_max = if options.settings.node.archive.restore.is_some() { RESTORED_MAX } else { READY_MAX };
     let ready = seams.spawner.timeout(ready_max, all_ready);
     // Its error is told when all nodes are shut down.
     let ended = select_all(nodes.iter().map(|node| Box::pin(node.ended())));
@@ -240,9 +256,9 @@ async fn start_gateway(
         waited => {
             gateway.shutdown().await;
             match waited {
-                Some(None) => bail!("a node has ended"),
+                Some(None) => bail!("the cluster did not start"),
                 Some(Some(_)) => bail!(
-                    "some shards still have no owner, or replicas that do not follow it, after {} s: {}",
+                    "the cluster is not ready after {} s: {}",
                     ready_max.as_secs(),
                     unsettled(nodes)
                 ),
@@ -273,5 +289,32 @@ fn unsettled(nodes: &[app::Handle]) -> String {
         format!("shard {shard}: {}", at.collect::<Vec<_>>().join(", "))
     });
     let told = described.collect::<Vec<_>>().join("; ");
-    if told.is_empty() { "the nodes are not ready for another reason".to_owned() } else { told }
+    if told.is_empty() { "all shards have an owner, so run with --log info to see the cause".to_owned() } else { told }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node::entity::kinds::Reminder;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cluster_serves_the_given_kinds_only() {
+        let (folder, seams) = (tempfile::tempdir().unwrap(), Seams::simulated(1));
+        let (kinds, mut settings) = (Registry::new().add(Reminder).unwrap(), Settings::default());
+        settings.node.cluster.shards = Some(1);
+        let options = Options { nodes: 1, gateway_port: 80, admin_port: 90, node_port: 7400, kinds, settings };
+        let cluster = Cluster::start(&options, folder.path(), &seams, Tracing::OFF, &CancellationToken::new()).await;
+        let cluster = cluster.unwrap().unwrap();
+        let greeting = cluster.greeting(&options, folder.path(), false);
+        assert!(greeting.contains("kinds     reminder\n") && !greeting.contains("counter"), "{greeting}");
+
+        let mut stream = seams.network.connect(cluster.gateway.public_address()).await.unwrap();
+        stream.write_all(b"GET /v1/kinds HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains(r#""kind":"reminder""#) && !response.contains(r#""kind":"counter""#), "{response}");
+        cluster.shutdown().await.unwrap();
+    }
 }

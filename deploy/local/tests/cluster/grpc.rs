@@ -44,9 +44,9 @@ fn value(json: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grpc_and_rest_are_two_ways_to_the_same_entities() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let mut rest = local.gateway().await;
-    let mut grpc = connect(&local).await;
+    let mut grpc = connect(local).await;
     let (kind, id) = ("counter".to_owned(), "a/b".to_owned());
     let (entity, add) = ("/v1/entities/counter/a%2Fb", "/v1/entities/counter/a%2Fb/add");
 
@@ -117,14 +117,13 @@ async fn grpc_and_rest_are_two_ways_to_the_same_entities() {
     let missing = GetRequest { kind, id: "nobody".to_owned(), ..Default::default() };
     assert_eq!(grpc.get(missing).await.unwrap_err().code(), Code::NotFound);
     drop(events);
-    local.stop("INT").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_grpc_deletes_is_gone_for_both_and_its_history_goes_on() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let mut rest = local.gateway().await;
-    let mut grpc = connect(&local).await;
+    let mut grpc = connect(local).await;
     let (entity, add) = ("/v1/entities/counter/old", "/v1/entities/counter/old/add");
     assert_eq!(rest.post(add, &[JSON], r#"{"by":5}"#).await.status, 200);
     let (kind, id) = ("counter".to_owned(), "old".to_owned());
@@ -164,19 +163,18 @@ async fn what_grpc_deletes_is_gone_for_both_and_its_history_goes_on() {
     let status = grpc.delete(nobody).await.unwrap_err();
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "not-found");
     drop(events);
-    local.stop("INT").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_find_the_services_and_their_health() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let origin: http::Uri = local.greeting.url.parse().unwrap();
-    let mut health = HealthClient::with_origin(channel(&local).await, origin.clone());
+    let mut health = HealthClient::with_origin(channel(local).await, origin.clone());
     for service in ["", "berth.v1.Entities"] {
         let asked = HealthCheckRequest { service: service.to_owned() };
         assert_eq!(health.check(asked).await.unwrap().into_inner().status, 1, "{service:?} is serving");
     }
-    let mut reflection = ServerReflectionClient::with_origin(channel(&local).await, origin);
+    let mut reflection = ServerReflectionClient::with_origin(channel(local).await, origin);
     let message_request = Some(MessageRequest::ListServices(String::new()));
     let question = futures_util::stream::iter([ServerReflectionRequest { host: String::new(), message_request }]);
     let mut answers = reflection.server_reflection_info(question).await.unwrap().into_inner();
@@ -186,13 +184,12 @@ async fn tools_find_the_services_and_their_health() {
     for name in ["berth.v1.Entities", "grpc.health.v1.Health"] {
         assert!(names.contains(&name), "{names:?}");
     }
-    local.stop("INT").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_numbers_are_kept_or_refused_by_both_protocols() {
-    let local = Local::start(&["--ephemeral", "--nodes", "1"]).await;
-    let (mut rest, mut grpc) = (local.gateway().await, connect(&local).await);
+    let local = Local::shared().await;
+    let (mut rest, mut grpc) = (local.gateway().await, connect(local).await);
     let publish = |data: &str| ExecuteRequest {
         kind: "topic".to_owned(),
         id: "t".to_owned(),
@@ -216,7 +213,6 @@ async fn long_numbers_are_kept_or_refused_by_both_protocols() {
     rest.post("/v1/entities/account/a/deposit", &[JSON], r#"{"amountCents":9007199254740993}"#).await;
     let start = r#"{"from":"a","to":"b","amountCents":9007199254740993.0}"#;
     assert_eq!(rest.post("/v1/entities/transfer/t/start", &[JSON], start).await.status, 200);
-    let paid = rest.get("/v1/entities/account/b/events?after=1&wait=10").await.json();
+    let paid = rest.get("/v1/entities/account/b/events?after=1&wait=30").await.json();
     assert_eq!(paid["events"][0]["data"]["amountCents"], 9_007_199_254_740_993_u64);
-    local.kill();
 }

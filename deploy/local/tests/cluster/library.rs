@@ -8,10 +8,10 @@ use crate::program::Local;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_library_finds_a_gateway_and_does_what_it_says() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     // Nobody listens at the first address.
     let client = Client::builder("http://127.0.0.1:1").address(&local.greeting.url).deadline(TIMEOUT).build().unwrap();
-    let cart = client.entity("cart", "a/ü");
+    let cart = client.entity("cart", "library/ü");
     let tea = json!({ "sku": "tea", "quantity": 2, "unitPriceCents": 450 });
     let first = cart.execute("add-item", &tea).idempotency_key("once").if_absent().await.unwrap();
     assert_eq!((first.version, first.replayed, &first.reply), (1, false, &json!({ "totalCents": 900 })));
@@ -34,12 +34,12 @@ async fn the_client_library_finds_a_gateway_and_does_what_it_says() {
     assert_eq!((page.events[0].event_type.as_str(), page.next), ("item-added", Some(1)));
     assert_eq!(cart.events().after(1).await.unwrap().events.len(), 1);
 
-    client.entity("cart", "b").execute("add-item", &tea).await.unwrap();
-    let page = client.list("cart").limit(1).await.unwrap();
-    assert_eq!((page.entities[0].id.as_str(), page.entities[0].version), ("a/ü", 2));
-    let rest = client.list("cart").limit(1).cursor(page.next.unwrap()).await.unwrap();
-    assert_eq!((rest.entities[0].id.as_str(), rest.next), ("b", None));
-    assert!(client.list("cart").prefix("c").await.unwrap().entities.is_empty());
+    client.entity("cart", "library2").execute("add-item", &tea).await.unwrap();
+    let page = client.list("cart").prefix("library").limit(1).await.unwrap();
+    assert_eq!((page.entities[0].id.as_str(), page.entities[0].version), ("library/ü", 2));
+    let rest = client.list("cart").prefix("library").limit(1).cursor(page.next.unwrap()).await.unwrap();
+    assert_eq!((rest.entities[0].id.as_str(), rest.next), ("library2", None));
+    assert!(client.list("cart").prefix("library3").await.unwrap().entities.is_empty());
 
     let deleted = cart.delete().if_version(2).await.unwrap();
     assert_eq!((deleted.version, deleted.replayed), (Some(3), false));
@@ -50,5 +50,4 @@ async fn the_client_library_finds_a_gateway_and_does_what_it_says() {
     assert!(client.session_token().is_some() && client.session().session_token().is_none());
     assert_eq!(client.kind("cart").await.unwrap()["kind"], "cart");
     assert_eq!(client.kinds().await.unwrap()["kinds"].as_array().unwrap().len(), 7);
-    local.stop("INT").await;
 }

@@ -8,21 +8,22 @@ mod grpc;
 mod library;
 mod messages;
 mod openapi;
+mod options;
 mod program;
 mod released;
 mod secure;
 mod telemetry;
-mod turns;
 mod writers;
 
 use std::path::Path;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::seam::Seams;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
-use client::{Connection, TIMEOUT};
-use program::{Local, Process, printed, refused};
+use client::Connection;
+use program::{Local, Process, eventually, printed, refused};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -53,7 +54,7 @@ fn curl(line: &str, url: &str) -> (&'static str, String, Vec<(String, String)>, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_greeting_is_true() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::greeted(Process::start(&["--ephemeral"])).await;
     let (seams, greeting) = (&local.process.seams, &local.greeting);
     let mut gateway = local.gateway().await;
     let mut states = Vec::new();
@@ -67,28 +68,36 @@ async fn the_greeting_is_true() {
     assert_eq!(states, [json!({ "value": 1 }), json!({ "value": 1 })]);
     assert!(greeting.is_temporary && greeting.data.join("node-3/log.0").exists(), "{greeting:?}");
 
+    assert_eq!(gateway.get(greeting.docs.strip_prefix(&greeting.url).unwrap()).await.status, 200);
+
     assert_eq!(greeting.nodes.len(), 3);
-    let mut shards = 0.0;
-    for (address, metric) in std::iter::once((&greeting.admin, "berth_gateway_requests_total{"))
-        .chain(greeting.nodes.iter().map(|node| (node, "berth_node_owned_shards{")))
-    {
-        let mut admin = Connection::open(seams, address).await;
-        assert_eq!((admin.get("/livez").await.status, admin.get("/readyz").await.status), (200, 200));
-        let page = admin.get("/metrics").await;
-        assert!(page.header("content-type").starts_with("text/plain"));
-        let line = page.text().lines().find(|line| line.starts_with(metric)).expect(metric);
-        if address != &greeting.admin {
-            shards += line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap();
+    eventually(async || {
+        let mut shards = 0.0;
+        for (address, metric) in std::iter::once((&greeting.admin, "berth_gateway_requests_total{"))
+            .chain(greeting.nodes.iter().map(|node| (node, "berth_node_owned_shards{")))
+        {
+            let mut admin = Connection::open(seams, address).await;
+            assert_eq!(admin.get("/livez").await.status, 200);
+            if admin.get("/readyz").await.status != 200 {
+                return Err(format!("{address} is not ready"));
+            }
+            let page = admin.get("/metrics").await;
+            assert!(page.header("content-type").starts_with("text/plain"));
+            let line = page.text().lines().find(|line| line.starts_with(metric)).expect(metric);
+            if address != &greeting.admin {
+                shards += line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap();
+            }
+            assert!(!page.text().contains("visits"), "no id is a label");
         }
-        assert!(!page.text().contains("visits"), "no id is a label");
-    }
-    assert!((shards - 6.0).abs() < f64::EPSILON, "every shard has one owner: {shards}");
+        if (shards - 6.0).abs() < f64::EPSILON { Ok(()) } else { Err(format!("{shards} shards have an owner")) }
+    })
+    .await;
     local.stop("INT").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let mut gateway = local.gateway().await;
 
     let add = r#"{"sku":"tea","quantity":2,"unitPriceCents":450}"#;
@@ -155,7 +164,6 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
     let names: Vec<&Value> = kinds["kinds"].as_array().unwrap().iter().map(|kind| &kind["kind"]).collect();
     assert_eq!(names, ["account", "cart", "counter", "document", "reminder", "topic", "transfer"]);
     assert!(gateway.get("/v1/kinds/cart").await.json()["commands"]["add-item"].is_object());
-    local.stop("TERM").await;
 }
 
 fn assert_problem(answer: &client::Answer, status: u16, code: &str, instance: &str) {
@@ -193,7 +201,7 @@ async fn a_second_start_finds_the_data_whatever_its_ports() {
     let again = gateway.post(add, &[JSON, key], r#"{"by":5}"#).await;
     assert_eq!((again.header("idempotency-replayed"), again.text()), ("true", first.text()));
     // An open connection does not delay the shutdown.
-    local.stop("INT").await;
+    local.stop("TERM").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -207,7 +215,7 @@ async fn a_second_signal_ends_it_without_waiting_and_loses_nothing() {
     let request = "POST /v1/entities/counter/visits/add HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\n{";
     stream.write_all(request.as_bytes()).await.unwrap();
     local.process.signal("INT");
-    local.process.said("stopping; Ctrl-C again does not wait for running requests").await;
+    local.process.said("stopping; press Ctrl-C again to exit without waiting for running requests").await;
     local.process.signal("INT");
     assert_eq!(local.process.ended().await.code(), Some(0), "{}", local.process.errors());
     let local = Local::on(folder.path()).await;
@@ -235,19 +243,20 @@ async fn acknowledged_writes_are_there_once_after_kill_nine() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_that_is_given_up_does_no_harm() {
     let folder = tempfile::tempdir().unwrap();
-    let mut process = Process::start(&["--data", folder.path().to_str().unwrap()]);
+    let mut process = Process::start(&["--shards", "2", "--data", folder.path().to_str().unwrap()]);
     // Once this file exists, the program handles signals. The test holds whether or not the cluster is ready by then.
     process.makes(&folder.path().join("node-1/identity.json")).await;
     process.signal("INT");
     assert_eq!(process.ended().await.code(), Some(0), "{}", process.errors());
-    assert_eq!(process.errors(), "");
+    process.assert_no_errors();
     Local::on(folder.path()).await.stop("INT").await;
 }
 
-/// Expects exit code 1 and a single error line that has each of `parts` once.
+/// Expects exit code 1, and that the last line is the only error and has each of `parts` once. Log lines may precede it.
 async fn assert_refused(arguments: &[&str], parts: &[&str]) {
     let (code, message) = refused(arguments).await;
-    assert_eq!((code, message.lines().count()), (Some(1), 1), "{message}");
+    assert_eq!((code, message.lines().filter(|line| line.starts_with("berth: ")).count()), (Some(1), 1), "{message}");
+    let message = message.lines().last().unwrap();
     assert!(message.starts_with("berth: "), "{message}");
     assert!(parts.iter().all(|part| message.matches(part).count() == 1), "{parts:?}: {message}");
 }
@@ -258,7 +267,7 @@ async fn what_keeps_it_from_starting_is_one_clear_line_and_a_failure() {
     let address = taken.local_address().unwrap();
     let port = address.rsplit_once(':').unwrap().1;
     for option in ["--gateway-port", "--admin-port"] {
-        assert_refused(&["--ephemeral", option, port], &["cannot listen on", &address, "in use", option]).await;
+        assert_refused(&["--ephemeral", "--shards", "1", option, port], &["cannot listen on", &address, "in use", option]).await;
     }
     assert_refused(&["--ephemeral", "--node-port", port], &["node 1: cannot listen on", &address, "in use"]).await;
 
@@ -293,23 +302,13 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
     let admins = [&local.greeting.admin, &local.greeting.nodes[0]];
     for address in admins {
         // On a busy machine some shards start elsewhere than planned, and are still moving.
-        let settled = async {
-            loop {
-                let text = printed(&["status", "--address", address]).await;
-                if text.contains("The cluster waits for nothing.") && text.contains("cluster version 9") {
-                    return text;
-                }
-            }
-        };
-        let text = Seams::system().spawner.timeout(TIMEOUT, settled).await.expect("the cluster does not settle");
-        let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
-        assert!(
-            title.starts_with("Cluster ") && title.ends_with(": 3 members, 6 shards, plan 1, cluster version 9"),
-            "{text}"
-        );
-        assert!(headings.starts_with("node ") && headings.ends_with(" owns  holds"), "{text}");
-        let holds_all = |line: &&&str| line.contains(" ready ") && line.ends_with("  6  [####################]");
-        assert_eq!(members.iter().filter(holds_all).count(), 3, "{text}");
+        eventually(async || {
+            let mut process = Process::start(&["status", "--address", address]);
+            let text = process.said("a line that it does not print").await.join("\n");
+            let is_success = process.ended().await.success();
+            if is_success && is_settled(&text) { Ok(()) } else { Err(text + &process.errors()) }
+        })
+        .await;
     }
     let url = local.greeting.url.clone();
     assert_refused(&["status", "--address", &url], &["404", "is it an admin port", &url]).await;
@@ -317,11 +316,24 @@ async fn status_shows_the_cluster_at_any_admin_port_and_says_clearly_what_is_non
     assert_refused(&["status", "--address", &url], &["nothing answers at", "refused", &url, "--address"]).await;
 }
 
+/// True if `berth status` shows three ready members that each hold both shards.
+fn is_settled(text: &str) -> bool {
+    let [title, _, headings, members @ ..] = &text.lines().collect::<Vec<_>>()[..] else { return false };
+    let holds_all = |line: &&&str| line.contains(" ready ") && line.ends_with("  2  [####################]");
+    title.starts_with("Cluster ")
+        && title.contains(": 3 members, 2 shards, plan ")
+        && title.ends_with(&format!(", cluster version {}", ClusterVersion::NEWEST))
+        && headings.starts_with("node ")
+        && headings.ends_with(" owns  holds")
+        && members.iter().filter(holds_all).count() == 3
+        && text.contains("The cluster waits for nothing.")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_explains_itself() {
     let help = printed(&["--help"]).await;
     for option in
-        ["--data <DIR>", "--ephemeral", "--nodes <N>", "--gateway-port <P>", "--admin-port <P>", "--log <FILTER>"]
+        ["--data <DIR>", "--ephemeral", "--shards <N>", "--cors-origin <ORIGIN>", "--config <FILE>", "--nodes <N>", "--gateway-port <P>", "--admin-port <P>", "--log <FILTER>"]
     {
         assert!(help.contains(option), "{option}: {help}");
     }

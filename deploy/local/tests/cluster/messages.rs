@@ -13,7 +13,7 @@ async fn transfer(local: &Local, id: &str, from: &str, to: &str, amount_cents: u
     assert_eq!(started.status, 200, "{}", started.text());
     let mut version = 1;
     loop {
-        let path = format!("/v1/entities/transfer/{id}/events?after={version}&wait=10");
+        let path = format!("/v1/entities/transfer/{id}/events?after={version}&wait=30");
         let events = rest.get(&path).await.json()["events"].as_array().cloned().unwrap_or_default();
         assert!(!events.is_empty(), "transfer {id} does not go on after version {version}");
         version += events.len();
@@ -29,23 +29,22 @@ async fn balance(local: &Local, account: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_moves_money_or_leaves_both_accounts_as_they_were() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let mut rest = local.gateway().await;
-    for account in ["alice", "bob"] {
+    for account in ["payer", "payee"] {
         assert_eq!(rest.post(&format!("/v1/entities/account/{account}/open"), &[JSON], "").await.status, 200);
     }
-    let paid_in = rest.post("/v1/entities/account/alice/deposit", &[JSON], r#"{"amountCents":100}"#).await;
+    let paid_in = rest.post("/v1/entities/account/payer/deposit", &[JSON], r#"{"amountCents":100}"#).await;
     assert_eq!(paid_in.status, 200);
 
-    assert_eq!(transfer(&local, "1", "alice", "bob", 30).await["phase"], "completed");
-    assert_eq!((balance(&local, "alice").await, balance(&local, "bob").await), (json!(70), json!(30)));
-    let refused = transfer(&local, "2", "alice", "bob", 71).await;
+    assert_eq!(transfer(local, "1", "payer", "payee", 30).await["phase"], "completed");
+    assert_eq!((balance(local, "payer").await, balance(local, "payee").await), (json!(70), json!(30)));
+    let refused = transfer(local, "2", "payer", "payee", 71).await;
     assert_eq!((&refused["phase"], &refused["reason"]), (&json!("refused"), &json!("insufficient-funds")));
-    let refused = transfer(&local, "3", "alice", "nobody", 70).await;
+    let refused = transfer(local, "3", "payer", "nobody", 70).await;
     assert_eq!((&refused["phase"], &refused["reason"]), (&json!("refused"), &json!("not-open")));
-    assert_eq!((balance(&local, "alice").await, balance(&local, "bob").await), (json!(70), json!(30)));
+    assert_eq!((balance(local, "payer").await, balance(local, "payee").await), (json!(70), json!(30)));
 
     let hidden = rest.post("/v1/entities/transfer/4/withdrawn", &[JSON], r#"{"outcome":{"accepted":null}}"#).await;
     assert_eq!(hidden.status, 404, "only accounts may answer");
-    local.stop("INT").await;
 }

@@ -14,9 +14,8 @@ use crate::program::Local;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_description_is_the_one_in_the_repository() {
-    let local = Local::start(&["--ephemeral", "--nodes", "1"]).await;
+    let local = Local::shared().await;
     let served = local.gateway().await.get("/openapi.json").await.json();
-    local.stop("INT").await;
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../gateway/openapi.json");
     if std::env::var_os("BERTH_WRITE_GOLDEN").is_some() {

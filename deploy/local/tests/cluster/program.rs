@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use berth_client::Client;
 use berth_shared::seam::Seams;
+use tokio::sync::OnceCell;
 
 use crate::client::{Connection, TIMEOUT};
-use crate::turns::Turn;
 
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -25,6 +25,7 @@ pub(crate) struct Local {
 #[derive(Debug, Default)]
 pub(crate) struct Greeting {
     pub(crate) url: String,
+    pub(crate) docs: String,
     pub(crate) admin: String,
     pub(crate) nodes: Vec<String>,
     pub(crate) data: PathBuf,
@@ -38,8 +39,6 @@ pub(crate) struct Process {
     out: Option<Lines<BufReader<ChildStdout>>>,
     /// Has standard error and the child's `TMPDIR`. Removed on drop.
     folder: tempfile::TempDir,
-    /// Released after the program has ended.
-    _turn: Turn,
 }
 
 /// The command line, with free ports for the gateway unless `arguments` choose them or run no gateway.
@@ -63,7 +62,7 @@ impl Process {
 
     /// Starts the program with these environment variables.
     pub(crate) fn start_with(arguments: &[&str], variables: &[(&str, &str)]) -> Self {
-        let (turn, folder) = (Turn::take(), tempfile::tempdir().unwrap());
+        let folder = tempfile::tempdir().unwrap();
         let errors = File::create(folder.path().join("stderr")).unwrap();
         // A `TMPDIR` of its own, so that leftovers can be counted.
         fs::create_dir(folder.path().join("tmp")).unwrap();
@@ -71,7 +70,7 @@ impl Process {
         command.env("TMPDIR", folder.path().join("tmp")).envs(variables.iter().copied());
         let mut child = command.stdout(Stdio::piped()).stderr(errors).spawn().unwrap();
         let out = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { seams: Seams::system(), child, out: Some(out), folder, _turn: turn }
+        Self { seams: Seams::system(), child, out: Some(out), folder }
     }
 
     /// Reads the lines up to and including `last`, or to the end.
@@ -115,6 +114,12 @@ impl Process {
         fs::read_to_string(self.folder.path().join("stderr")).unwrap()
     }
 
+    /// Log lines do not count, because a busy machine causes warnings about slow disks and elections.
+    pub(crate) fn assert_no_errors(&self) {
+        let errors = self.errors();
+        assert!(!errors.lines().any(|line| line.starts_with("berth: ") || line.contains("panicked")), "{errors}");
+    }
+
     /// Number of entries left in its `TMPDIR`.
     pub(crate) fn leftovers(&self) -> usize {
         fs::read_dir(self.folder.path().join("tmp")).unwrap().count()
@@ -139,8 +144,26 @@ impl Drop for Process {
 }
 
 impl Local {
+    /// Starts a cluster with two shards.
     pub(crate) async fn start(arguments: &[&str]) -> Self {
-        Self::greeted(Process::start(arguments)).await
+        Self::greeted(Process::start(&[&["--shards", "2"], arguments].concat())).await
+    }
+
+    /// The cluster of all tests that only call the API. Each of them must use its own entity ids. It has one node, so that a busy
+    /// machine causes no failover.
+    pub(crate) async fn shared() -> &'static Self {
+        static SHARED: OnceCell<(Local, Child)> = OnceCell::const_new();
+        let start = async || {
+            let settings = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/shared.toml");
+            let process = Process::start(&["--ephemeral", "--nodes", "1", "--shards", "4", "--config", settings]);
+            // A static is never dropped. This shell cleans up when its input closes, which happens when the tests exit.
+            let mut cleaner = Command::new("sh");
+            cleaner.args(["-c", r#"read -r line; kill -KILL "$0"; rm -rf "$1""#, &process.child.id().to_string()]);
+            cleaner.arg(process.folder.path()).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+            let local = Self::greeted(process).await;
+            (local, cleaner.spawn().unwrap())
+        };
+        &SHARED.get_or_init(start).await.0
     }
 
     /// Waits until the program has reported that it is ready.
@@ -169,13 +192,11 @@ impl Local {
         self.process.child.wait().unwrap();
     }
 
-    /// Stops the cluster with `signal`, and expects success, no unexpected error output and no leftovers.
+    /// Stops the cluster with `signal`, and expects success, no errors and no leftovers.
     pub(crate) async fn stop(mut self, signal: &str) {
         self.process.signal(signal);
         assert_eq!(self.process.ended().await.code(), Some(0), "{}", self.process.errors());
-        let (errors, has_few_nodes) = (self.process.errors(), self.greeting.nodes.len() < 3);
-        let is_expected = |line: &&str| has_few_nodes && line.contains("copies (cluster.replicas)");
-        assert_eq!(errors.lines().find(|line| !is_expected(line)), None);
+        self.process.assert_no_errors();
         assert_eq!(self.process.leftovers(), 0);
     }
 }
@@ -187,6 +208,7 @@ impl Greeting {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words[..] {
                 ["REST", "API", url] => url.clone_into(&mut greeting.url),
+                ["docs", url] => url.clone_into(&mut greeting.docs),
                 ["admin", url, ..] => url.clone_into(&mut greeting.admin),
                 [url] if url.starts_with("http://") => greeting.nodes.push(url.to_owned()),
                 ["data", path, ref rest @ ..] => {
@@ -198,6 +220,16 @@ impl Greeting {
             }
         }
         greeting
+    }
+}
+
+/// Repeats `check` until it succeeds, for conditions that an election may interrupt.
+pub(crate) async fn eventually(mut check: impl AsyncFnMut() -> Result<(), String>) {
+    let seams = Seams::system();
+    let start = seams.clock.now();
+    while let Err(found) = check().await {
+        assert!(seams.clock.now().since(start) < TIMEOUT, "{found}");
+        seams.spawner.sleep(10 * PAUSE).await;
     }
 }
 

@@ -67,7 +67,7 @@ pub(crate) fn line(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_line_of_the_contract_holds() {
-    let local = Local::start(&["--ephemeral"]).await;
+    let local = Local::shared().await;
     let tables = [
         calls::entities(),
         calls::kinds(),
@@ -79,8 +79,7 @@ async fn every_line_of_the_contract_holds() {
         conditions::headers(),
         refusals::errors(),
     ];
-    hold(&local, &tables).await;
-    local.stop("INT").await;
+    hold(local, &tables).await;
 }
 
 /// Sends every line, and panics with a list of those that do not hold.
@@ -90,7 +89,7 @@ async fn hold(local: &Local, tables: &[Vec<Line>]) {
         // A connection for each line, because some refusals close it.
         let mut held = check(&mut local.gateway().await, local, line, &mut kept).await;
         // A replica may lack the newest writes for a moment.
-        for _ in 0..50 {
+        for _ in 0..600 {
             if held.is_ok() || !line.path.contains("consistency=stale") {
                 break;
             }

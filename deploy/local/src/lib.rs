@@ -1,0 +1,163 @@
+//! A whole Berth cluster in one process, on loopback: some nodes and a gateway, for trying it out. It runs the same code as the
+//! separate programs; only the wiring is here.
+//!
+//! [`main_with`] is the whole public interface. The program `berth` calls it with the example kinds.
+
+mod admin_port;
+mod archive;
+mod arguments;
+mod cluster;
+mod names;
+mod output;
+mod recover;
+mod secure;
+mod settings;
+mod staging;
+mod status;
+
+use std::future::Future;
+use std::path::Path;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use berth_node::entity::{Registry, registry};
+use berth_shared::cause::in_one_line;
+use berth_shared::seam::Seams;
+use berth_shared::{private, telemetry};
+use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use arguments::{Arguments, Command, LOG_FILTER};
+use cluster::{Cluster, Options};
+use settings::Settings;
+
+/// Time limit for tasks that still run when the cluster has stopped or failed to start.
+const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
+
+/// Runs the program `berth` with the given kinds: a one-process cluster, or a subcommand such as `status`. Call it as the whole
+/// `main` of a program, like `berth_local::main_with(|| Registry::new().add(Lamp))`.
+///
+/// An error, such as an invalid kind, is printed as one line on standard error, and the exit code reports the failure. This
+/// library does not select an allocator, because a program can have only one; `node/README.md` shows how to use Berth's.
+pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> ExitCode {
+    let ended = match Arguments::try_parse() {
+        Ok(arguments) => kinds().map_err(anyhow::Error::from).and_then(|kinds| run(&arguments, kinds)),
+        Err(mistake) if mistake.use_stderr() => mistake.exit(),
+        Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
+    };
+    match ended {
+        Ok(code) => code,
+        Err(error) => {
+            eprintln!("berth: {}", in_one_line(&*error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: &Arguments, kinds: Registry) -> anyhow::Result<ExitCode> {
+    if let Some(command) = &arguments.command {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        return match command {
+            Command::Status(arguments) => runtime.block_on(status::run(arguments)),
+            Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
+            Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
+            Command::Restore(_) | Command::Verify(_) => {
+                runtime.block_on(read_archive(command, kinds)).map(|()| ExitCode::SUCCESS)
+            }
+        };
+    }
+    if let Some(ignored) = ignored(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
+        eprintln!("berth: {ignored}");
+    }
+    let options = arguments.options(kinds, Settings::load(arguments)?);
+    // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
+    let temporary = arguments.ephemeral.then(tempfile::tempdir).transpose().context("cannot create a temporary folder")?;
+    let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
+    staging::check_before_start(data)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
+    let served = runtime.block_on(serve(arguments, &options, data));
+    runtime.shutdown_timeout(LEFT_OVER_MAX);
+    served.map(|()| ExitCode::SUCCESS)
+}
+
+/// Names the settings of `berth-node` and `berth-gateway` among the environment variables, because the local cluster has options instead.
+fn ignored(variables: impl Iterator<Item = String>) -> Option<String> {
+    let mut names: Vec<String> = variables.filter(|name| name.starts_with("BERTH_")).collect();
+    names.sort();
+    let names = (!names.is_empty()).then(|| names.join(", "))?;
+    Some(format!("a one-process cluster ignores these variables: {names}; use --config or the options in --help"))
+}
+
+async fn serve(arguments: &Arguments, options: &Options, data: &Path) -> anyhow::Result<()> {
+    let config = telemetry::Config { filter: arguments.log.clone(), ..telemetry::Config::default() };
+    let seams = Seams::system();
+    let instance = telemetry::instance_at(&arguments.gateway_port.to_string());
+    let telemetry = telemetry::init(&config, "berth", &instance, &seams).await?;
+    private::warn_if_config_is_open(arguments.config.clone(), &seams).await;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
+    let mut told_to_stop = async || {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let given_up = CancellationToken::new();
+    let mut start = pin!(Cluster::start(options, data, &seams, telemetry.tracing(), &given_up));
+    let started = match unless(told_to_stop(), &mut start).await {
+        Some(started) => Some(started),
+        None => {
+            given_up.cancel();
+            say("stopping before the cluster is ready; press Ctrl-C again to exit at once");
+            unless(told_to_stop(), start).await
+        }
+    };
+    let Some(Some(cluster)) = started.transpose()? else { return Ok(()) };
+    say(&cluster.greeting(options, data, arguments.ephemeral));
+    told_to_stop().await;
+    say("stopping; press Ctrl-C again to exit without waiting for running requests");
+    let Some(stopped) = unless(told_to_stop(), cluster.shutdown()).await else { return Ok(()) };
+    telemetry.shutdown(seams.spawner).await;
+    stopped
+}
+
+async fn read_archive(command: &Command, kinds: Registry) -> anyhow::Result<()> {
+    let (seams, config) =
+        (Seams::system(), telemetry::Config { filter: LOG_FILTER.to_owned(), ..telemetry::Config::default() });
+    let telemetry = telemetry::init(&config, "berth", "archive", &seams).await?;
+    match command {
+        Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
+        Command::Verify(arguments) => archive::verify(arguments, kinds, &seams).await,
+        Command::Status(_) | Command::Recover(_) | Command::Secure(_) => Ok(()),
+    }
+}
+
+/// Returns the result of `work`, or `None` if `stop` completes first.
+async fn unless<T>(stop: impl Future<Output = ()>, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        done = work => Some(done),
+        () = stop => None,
+    }
+}
+
+/// Prints a line about the running cluster, which serves on even if that fails.
+fn say(text: &str) {
+    if let Err(error) = output::line(text) {
+        eprintln!("berth: {}", in_one_line(&*error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_of_other_programs_are_named_and_nothing_else() {
+        let told = |names: &[&str]| ignored(names.iter().map(|name| (*name).to_owned()));
+        assert_eq!(told(&["PATH", "OTEL_SERVICE_NAME"]), None);
+        assert!(told(&["PATH", "BERTH_LISTEN", "BERTH_DATA_DIR"]).unwrap().contains(": BERTH_DATA_DIR, BERTH_LISTEN;"));
+    }
+}

@@ -1,0 +1,168 @@
+//! The settings of the nodes and the gateway, from the file of `--config` and the command line. Nothing is started here.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use berth_node::config::Restore;
+use berth_shared::config::{self, Validate};
+use serde::{Deserialize, Serialize};
+use toml_edit::DocumentMut;
+
+use crate::arguments::Arguments;
+
+/// Keys that the file may not set, each with what to do instead.
+const RESERVED: &[(&str, &str)] = &[
+    ("node.data_dir", "use --data"),
+    ("node.listen", "use --node-port"),
+    ("node.advertise", "use --node-port"),
+    ("node.admin_listen", "use --node-port"),
+    ("node.cluster.seeds", "use --nodes"),
+    ("node.cluster.expect", "use --nodes"),
+    ("node.telemetry", "use --log and the OTEL_ variables"),
+    ("node.peer", SEPARATE_ONLY),
+    ("node.dns_servers", SEPARATE_ONLY),
+    ("node.consensus_threads", SEPARATE_ONLY),
+    ("node.cluster.leave_on_sigterm", SEPARATE_ONLY),
+    ("gateway.listen", "use --gateway-port"),
+    ("gateway.admin_listen", "use --admin-port"),
+    ("gateway.nodes", "use --nodes"),
+    ("gateway.telemetry", "use --log and the OTEL_ variables"),
+    ("gateway.peer", SEPARATE_ONLY),
+    ("gateway.dns_servers", SEPARATE_ONLY),
+    ("gateway.cluster_id", SEPARATE_ONLY),
+    ("gateway.leave_delay", SEPARATE_ONLY),
+];
+const SEPARATE_ONLY: &str = "it applies only to berth-node and berth-gateway, so remove it";
+
+/// The content of the file. Addresses are filled in when the cluster starts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// The same for all nodes.
+    pub(crate) node: berth_node::config::Config,
+    pub(crate) gateway: berth_gateway::Config,
+}
+
+impl Settings {
+    /// Reads the file, if there is one, and adds the options. A setting that both give is an error.
+    pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<Self> {
+        let Some(path) = &arguments.config else { return Self::default().with_options(arguments) };
+        let text = read(path).with_context(|| format!("cannot read the configuration file {}", path.display()))?;
+        Self::parse(&path.display().to_string(), &text, arguments)
+    }
+
+    fn parse(name: &str, text: &str, arguments: &Arguments) -> anyhow::Result<Self> {
+        // The loader below reports syntax errors, without quoting lines that may hold secrets.
+        if let Ok(document) = text.parse::<DocumentMut>() {
+            check_keys(name, &document, arguments)?;
+        }
+        config::load_from::<Self>(Some((name, text)), config::PREFIX, [])?.with_options(arguments)
+    }
+
+    fn with_options(mut self, arguments: &Arguments) -> anyhow::Result<Self> {
+        let Self { node, gateway } = &mut self;
+        node.cluster.shards = arguments.shards.or(node.cluster.shards);
+        node.shard.resident_bytes_max = arguments.resident_cap.unwrap_or(node.shard.resident_bytes_max);
+        if let Some(url) = &arguments.archive {
+            node.archive.url = Some(url.clone());
+            node.archive.restore = Some(Restore::Latest);
+        }
+        gateway.cors_origins.extend(arguments.cors_origin.iter().cloned());
+        self.validate()?;
+        Ok(self)
+    }
+}
+
+impl Validate for Settings {
+    fn validate(&self) -> Result<(), config::Error> {
+        config::nested("node", &self.node)?;
+        config::nested("gateway", &self.gateway)
+    }
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    #[expect(clippy::disallowed_methods, reason = "read at the start, before there is anything to simulate")]
+    let bytes = std::fs::read(path)?;
+    Ok(berth_shared::text::decode(&bytes)?.into_owned())
+}
+
+/// Refuses keys that would have no effect: those outside the two tables, reserved ones, and those that an option also sets.
+fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyhow::Result<()> {
+    if let Some((key, _)) = document.iter().find(|(key, _)| !["node", "gateway"].contains(key)) {
+        bail!(
+            "{name} sets {key} outside [node] and [gateway]; write node.{key} for a setting of config/node.toml, or \
+             gateway.{key} for one of config/gateway.toml"
+        );
+    }
+    let has = |key: &str| key.split('.').try_fold(document.as_item(), |item, part| item.get(part)).is_some();
+    if let Some((key, remedy)) = RESERVED.iter().find(|(key, _)| has(key)) {
+        bail!("{name} sets {key}, which a one-process cluster does not take from a file; {remedy}");
+    }
+    for (is_given, option, key) in [
+        (arguments.shards.is_some(), "--shards", "node.cluster.shards"),
+        (arguments.resident_cap.is_some(), "--resident-cap", "node.shard.resident_bytes_max"),
+        (!arguments.cors_origin.is_empty(), "--cors-origin", "gateway.cors_origins"),
+    ] {
+        if is_given && has(key) {
+            bail!("{option} conflicts with {key} in {name}; remove one of them");
+        }
+    }
+    if arguments.archive.is_some() && has("node.archive") {
+        bail!(
+            "--archive conflicts with [node.archive] in {name}; replace the option with url and restore = \"latest\" in that table"
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shared::cause::in_one_line;
+    use clap::Parser;
+
+    use super::*;
+
+    fn parse(text: &str, options: &[&str]) -> Result<Settings, String> {
+        let arguments = Arguments::parse_from(["berth"].iter().chain(options));
+        Settings::parse("my.toml", text, &arguments).map_err(|error| in_one_line(&*error))
+    }
+
+    #[test]
+    fn file_and_options_are_combined() {
+        let text = "[node.cluster]\nreplicas = 1\n[gateway]\nstreams_max = 7";
+        let options = ["--shards", "5", "--cors-origin", "http://a", "--cors-origin", "*", "--resident-cap", "2MiB"];
+        let Settings { node, gateway } = parse(text, &options).unwrap();
+        assert_eq!((node.cluster.replicas, node.cluster.shards, gateway.streams_max), (1, Some(5), 7));
+        assert_eq!(node.shard.resident_bytes_max.to_string(), "2MiB");
+        assert_eq!(gateway.cors_origins, ["http://a", "*"]);
+        assert_eq!(parse("node.cluster.shards = 9", &[]).unwrap().node.cluster.shards, Some(9));
+    }
+
+    #[test]
+    fn mistakes_name_the_file_the_key_and_the_remedy() {
+        for (text, options, parts) in [
+            ("[cluster]\nshards = 2", &[][..], &["node.cluster", "gateway.cluster"][..]),
+            ("node.cluster.shard = 2", &[], &["node.cluster.shard is not", "shards"]),
+            ("node.cluster.shards = 0", &[], &["node.cluster.shards: 0", "1 to 16384"]),
+            ("node = 3", &[], &["node: 3"]),
+            ("[gateway]\nstream_secret = hidden", &[], &["not valid TOML"]),
+            ("gateway = { listen = \"0.0.0.0:80\" }", &[], &["gateway.listen", "--gateway-port"]),
+            ("[node.cluster]\nshards = 2", &["--shards", "2"], &["--shards conflicts with node.cluster.shards"]),
+            ("gateway.cors_origins = []", &["--cors-origin", "*"], &["--cors-origin conflicts"]),
+            ("node.shard.resident_bytes_max = \"2MiB\"", &["--resident-cap", "3MiB"], &["--resident-cap conflicts"]),
+            ("[node.archive]", &["--archive", "a"], &["--archive conflicts", "restore = \"latest\""]),
+        ] {
+            let error = parse(text, options).unwrap_err();
+            assert!(error.contains("my.toml") && parts.iter().all(|part| error.contains(part)), "{text}: {error}");
+            assert!(!error.contains("hidden"), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_reserved_key_is_a_setting() {
+        let defaults = serde_json::to_value(Settings::default()).unwrap();
+        for (key, _) in RESERVED {
+            assert!(defaults.pointer(&format!("/{}", key.replace('.', "/"))).is_some(), "{key}");
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The options `--shards`, `--cors-origin`, `--config` and `--archive` take effect in a running cluster.
+#![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
+
+use std::fs;
+
+use crate::assert_refused;
+use crate::program::{Local, Process, eventually, printed};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn options_and_the_file_reach_the_gateway() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("berth.toml").display().to_string();
+    assert_refused(&["--ephemeral", "--config", &file], &["cannot read", &file]).await;
+    fs::write(&file, "[gateway.rate_limit]\nrequests = 1234\n").unwrap();
+    let origin = "http://localhost:3000";
+    let local = Local::start(&["--ephemeral", "--nodes", "1", "--config", &file, "--cors-origin", origin]).await;
+    let (mut gateway, add) = (local.gateway().await, "/v1/entities/counter/a/add");
+    let allowed = gateway.post(add, &[("origin", origin)], "").await;
+    assert_eq!((allowed.status, allowed.header("access-control-allow-origin")), (200, origin));
+    assert!(allowed.header("ratelimit-policy").contains("1234"), "{allowed:?}");
+    assert_eq!(gateway.post(add, &[("origin", "http://localhost:3001")], "").await.status, 403);
+    local.stop("INT").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_folder_keeps_its_number_of_shards() {
+    let folder = tempfile::tempdir().unwrap();
+    let arguments = ["--nodes", "1", "--data", folder.path().to_str().unwrap()];
+    Local::start(&arguments).await.stop("INT").await;
+    assert_refused(&[&arguments[..], &["--shards", "3"]].concat(), &["shards"][..0]).await;
+    let local = Local::greeted(Process::start(&arguments)).await;
+    eventually(async || {
+        let text = printed(&["status", "--address", &local.greeting.admin]).await;
+        if text.contains(" 2 shards") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    local.stop("INT").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_are_not_archived_at_the_end_are_a_failure() {
+    let folder = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| folder.path().join(name).display().to_string());
+    let mut local = Local::start(&["--nodes", "1", "--data", &data, "--archive", &archive]).await;
+    local.process.makes(archive.as_ref()).await;
+    // A file takes the place of the folder. The node may create the folder again in between.
+    let mut moves = 0;
+    while fs::write(&archive, "").is_err() {
+        moves += 1;
+        fs::rename(&archive, format!("{archive}-{moves}")).unwrap();
+    }
+    local.client().entity("counter", "a").execute("add", ()).await.unwrap();
+    local.process.signal("INT");
+    let (code, errors) = (local.process.ended().await.code(), local.process.errors());
+    let last = errors.lines().last().unwrap_or_default();
+    assert!(code == Some(1) && last.starts_with("berth: node 1: ") && last.contains("archive"), "{code:?}: {errors}");
+}
