@@ -23,7 +23,7 @@ use crate::entity::Registry;
 use crate::entity::registry;
 use crate::threads::Threads;
 
-/// A Berth node: owns shards of entities and keeps them on its disk.
+/// Runs a Berth node, which owns shards of entities and stores them on its disk.
 #[derive(Debug, Default, Parser)]
 #[command(version)]
 struct Arguments {
@@ -31,8 +31,8 @@ struct Arguments {
     /// defaults. Environment variables BERTH_… override keys.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Founds a cluster of exactly the nodes in `--members`, replacing one that could not be completed. Use it when a first
-    /// start is stuck, on one of these nodes. Refused if a cluster is seen.
+    /// Form a cluster from exactly the nodes in `--members`. Run it on one of them if the first start hangs. It fails if one of
+    /// them already belongs to a cluster.
     #[arg(long, requires = "members")]
     init: bool,
     /// Peer addresses, separated by commas, such as node-1:7400,node-2:7400,node-3:7400.

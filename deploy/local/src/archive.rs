@@ -80,7 +80,12 @@ fn entity(text: &str) -> Result<EntityKey, String> {
     EntityKey::new(kind, id).map_err(|error| error.to_string())
 }
 
-pub(crate) async fn restore(arguments: &RestoreArguments, kinds: Registry, seams: &Seams, tracing: Tracing) -> anyhow::Result<()> {
+pub(crate) async fn restore(
+    arguments: &RestoreArguments,
+    kinds: Registry,
+    seams: &Seams,
+    tracing: Tracing,
+) -> anyhow::Result<()> {
     let RestoreArguments { archive, data, nodes, accept_loss } = arguments;
     let config = ArchiveConfig {
         key_file: archive.key_file.clone(),

@@ -149,7 +149,8 @@ fn examples(kinds: &Registry, url: &str) -> String {
 /// Stops all nodes. The error names each one that failed.
 async fn shutdown_nodes(nodes: Vec<app::Handle>) -> anyhow::Result<()> {
     let ended = join_all(nodes.into_iter().map(app::Handle::shutdown)).await;
-    let failures = (1..).zip(ended).filter_map(|(number, ended)| Some(format!("node {number}: {}", in_one_line(&ended.err()?))));
+    let failures =
+        (1..).zip(ended).filter_map(|(number, ended)| Some(format!("node {number}: {}", in_one_line(&ended.err()?))));
     let failures: Vec<String> = failures.collect();
     ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
@@ -257,11 +258,9 @@ async fn start_gateway(
             gateway.shutdown().await;
             match waited {
                 Some(None) => bail!("the cluster did not start"),
-                Some(Some(_)) => bail!(
-                    "the cluster is not ready after {} s: {}",
-                    ready_max.as_secs(),
-                    unsettled(nodes)
-                ),
+                Some(Some(_)) => {
+                    bail!("the cluster is not ready after {} s: {}", ready_max.as_secs(), unsettled(nodes))
+                }
                 None => Ok(None),
             }
         }

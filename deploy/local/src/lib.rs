@@ -74,7 +74,8 @@ fn run(arguments: &Arguments, kinds: Registry) -> anyhow::Result<ExitCode> {
     }
     let options = arguments.options(kinds, Settings::load(arguments)?);
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
-    let temporary = arguments.ephemeral.then(tempfile::tempdir).transpose().context("cannot create a temporary folder")?;
+    let temporary =
+        arguments.ephemeral.then(tempfile::tempdir).transpose().context("cannot create a temporary folder")?;
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;

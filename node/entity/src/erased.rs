@@ -7,6 +7,7 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -27,6 +28,10 @@ pub const EVENTS_MAX: usize = 1_024;
 pub const MESSAGES_MAX: usize = 1_024;
 /// Limit on event data per command.
 pub const EVENT_BYTES_MAX: usize = 1024 * 1024;
+/// Limit on the state of an entity, as JSON.
+pub const STATE_BYTES_MAX: usize = 1024 * 1024;
+/// Least time between two calls of one entity's timer.
+pub const TIMER_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Limit on texts for people: rejection details and panic messages.
 const DETAIL_BYTES_MAX: usize = 1_024;
 

@@ -2,7 +2,8 @@
 //! its events. Pure: no clock, randomness, disk, network or async. A shard's executor passes in the time and carries out the
 //! decisions.
 //!
-//! Users implement [`Entity`]; the kinds in [`kinds`] are meant to be copied. [`Registry`] checks an implementation and
+//! Users implement [`Entity`]; the kinds in [`kinds`] are meant to be copied, and [`testing`] tests them.
+//! [`Registry`] checks an implementation and
 //! turns it into an [`erased::Kind`], the type-erased form that shards work with.
 
 mod describe;
@@ -15,6 +16,7 @@ mod message;
 mod numbers;
 pub mod registry;
 mod retention;
+pub mod testing;
 #[doc(hidden)]
 pub mod timestamp;
 mod variant;

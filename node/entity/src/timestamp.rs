@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Add;
 use std::str::FromStr;
+use std::time::Duration;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -27,6 +29,15 @@ impl Timestamp {
 
     pub fn as_micros(self) -> u64 {
         self.0
+    }
+}
+
+/// Saturates at the latest time that can be printed.
+impl Add<Duration> for Timestamp {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self::from_micros(self.0.saturating_add(duration.as_micros().try_into().unwrap_or(u64::MAX)))
     }
 }
 
@@ -95,6 +106,7 @@ mod tests {
     #[test]
     fn a_time_past_the_end_is_the_last_one() {
         assert_eq!(Timestamp::from_micros(u64::MAX).to_string(), Timestamp::from_micros(MICROS_MAX).to_string());
+        assert_eq!(Timestamp::from_micros(1) + Duration::MAX, Timestamp::from_micros(MICROS_MAX));
     }
 
     #[test]

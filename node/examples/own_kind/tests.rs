@@ -1,82 +1,94 @@
-//! The kind on a whole node, with disk, network and time simulated, through the protocol that gateways speak.
+//! Tests of the kind. They need no cluster, and use only the public interface.
 
-#[path = "../../tests/support/mod.rs"]
-mod support;
-
-use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node::app;
-use berth_node::disk::SimulatedDisk;
-use berth_shared::message::{Request, Response};
-use berth_shared::problem::Code;
-use berth_shared::seam::Seams;
-use serde_json::Value;
-use support::{Call, Caller, config, decode};
+use berth_node::entity::Timestamp;
+use berth_node::entity::testing::{Scenario, start};
+use serde_json::{Value, json};
 
-const SEAT: &str = "hamlet/12";
+use crate::seat::{Event, Reply, Seat, State};
 
-async fn start(disk: &Arc<SimulatedDisk>, seams: &Seams) -> (app::Handle, Caller) {
-    let mut config = config();
-    // Minutes pass in these tests, and every shard has something to do in each of their seconds.
-    config.cluster.shards = Some(1);
-    let node = support::start_with(super::kinds().unwrap(), config, disk.clone(), seams).await;
-    (node, Caller::new(seams, 1))
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn minute(number: u32) -> Timestamp {
+    start() + number * MINUTE
 }
 
-/// Version and state after the command, or the kind's own code of its refusal.
-async fn run(caller: &Caller, command: &str, guest: &str, key: &str) -> Result<(u64, Value), String> {
-    let body = serde_json::json!({ "guest": guest }).to_string();
-    let answer = caller.execute(&Call::new("seat", SEAT, command, &body, key)).await.unwrap();
-    match decode(&answer) {
-        Response::Executed(executed) => Ok((executed.version, json(executed.state.unwrap()))),
-        Response::Refused(refusal) => {
-            assert_eq!(refusal.code, Code::Rejected, "{refusal:?}");
-            Err(refusal.reason.unwrap().to_owned())
-        }
-        other => panic!("{other:?}"),
+fn guest(name: &str) -> Value {
+    json!({ "guest": name })
+}
+
+fn free_seat() -> Scenario<Seat> {
+    Scenario::new(Seat { hold_minutes: 10 }).id("hamlet/12")
+}
+
+fn held_by_ann() -> Scenario<Seat> {
+    free_seat().given([Event::Held { guest: "ann".into(), until: minute(10) }])
+}
+
+#[test]
+fn a_seat_is_held_and_then_bought() {
+    free_seat()
+        .when("hold", guest("ann"))
+        .then_events([Event::Held { guest: "ann".into(), until: minute(10) }])
+        .then_reply(Reply { held_until: Some(minute(10)) })
+        .when_time_passes(9 * MINUTE)
+        .when("buy", guest("ann"))
+        .then_state(json!({ "held": null, "soldTo": "ann" }))
+        .then_no_timer();
+}
+
+#[test]
+fn a_hold_keeps_others_away_until_it_expires() {
+    held_by_ann()
+        .when_time_passes(9 * MINUTE)
+        .when("hold", guest("bob"))
+        .then_rejected("held-by-another")
+        .when_time_passes(MINUTE)
+        .then_events([Event::Expired])
+        .when("buy", guest("ann"))
+        .then_rejected("not-held")
+        .when("hold", guest("bob"))
+        .then_timer_at(minute(20));
+}
+
+#[test]
+fn a_hold_is_over_even_if_its_timer_is_late() {
+    free_seat()
+        .given([Event::Held { guest: "ann".into(), until: start() }])
+        .when("buy", guest("ann"))
+        .then_rejected("not-held");
+}
+
+#[test]
+fn a_sold_seat_stays_sold() {
+    for command in ["hold", "buy", "release"] {
+        held_by_ann().given([Event::Sold { guest: "ann".into() }]).when(command, guest("ann")).then_rejected("sold");
     }
 }
 
-fn json(text: &[u8]) -> Value {
-    serde_json::from_slice(text).unwrap()
+#[test]
+fn only_the_holder_releases_a_seat() {
+    held_by_ann()
+        .when("release", guest("bob"))
+        .then_rejected("not-held")
+        .when("release", guest("ann"))
+        .then_state(State::default())
+        .when("release", guest("ann"))
+        .then_events([]);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_node_runs_the_kind_and_knows_it_again_after_a_restart() {
-    let seams = Seams::simulated(1);
-    let disk = Arc::new(SimulatedDisk::new());
-    let (node, caller) = start(&disk, &seams).await;
-    let (version, state) = run(&caller, "hold", "ann", "1").await.unwrap();
-    assert_eq!((version, state["held"]["guest"].as_str()), (1, Some("ann")));
-    assert_eq!(run(&caller, "hold", "bob", "2").await, Err("held-by-another".to_owned()));
-    // The owner's clock, which the node hands in, ends the hold.
-    seams.spawner.sleep(Duration::from_mins(11)).await;
-    assert_eq!(run(&caller, "buy", "ann", "3").await, Err("not-held".to_owned()));
-    run(&caller, "hold", "bob", "4").await.unwrap();
-    let sold = run(&caller, "buy", "bob", "5").await.unwrap();
-    assert_eq!(sold, (3, serde_json::json!({ "held": null, "soldTo": "bob" })));
-    node.shutdown().await.unwrap();
-
-    let (node, caller) = start(&disk, &seams).await;
-    let answer = caller.read("seat", SEAT).await.unwrap();
-    let Response::State { version, state, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
-    assert_eq!((version, json(state)), sold);
-    assert_eq!(run(&caller, "hold", "eve", "6").await, Err("sold".to_owned()));
-    let answer = caller.events("seat", SEAT, 0).await.unwrap();
-    let Response::Events { events, .. } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
-    assert_eq!(events.iter().map(|event| event.event_type).collect::<Vec<_>>(), ["held", "held", "sold"]);
-    node.shutdown().await.unwrap();
+#[test]
+fn clients_cannot_expire_a_hold_or_send_unknown_fields() {
+    held_by_ann()
+        .when("expire", json!({}))
+        .then_unknown_command()
+        .when("hold", json!({ "guest": "ann", "minutes": 99 }))
+        .then_invalid("/minutes");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_node_describes_the_kind_next_to_the_built_in_ones() {
-    let seams = Seams::simulated(2);
-    let (node, caller) = start(&Arc::new(SimulatedDisk::new()), &seams).await;
-    let answer = caller.request(&Request::Kinds).await.unwrap();
-    let Response::Kinds { json: kinds } = decode(&answer) else { panic!("{:?}", decode(&answer)) };
-    let names: Vec<String> =
-        json(kinds).as_array().unwrap().iter().map(|kind| kind["kind"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(names, ["account", "cart", "counter", "document", "seat"]);
-    node.shutdown().await.unwrap();
+#[test]
+fn the_kind_is_served_next_to_the_built_in_ones() {
+    let kinds = crate::kinds().unwrap();
+    assert!(kinds.get("seat").is_some() && kinds.get("cart").is_some());
 }

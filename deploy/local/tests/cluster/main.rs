@@ -5,6 +5,7 @@ mod archives;
 mod client;
 mod contract;
 mod grpc;
+mod guide;
 mod library;
 mod messages;
 mod openapi;
@@ -267,7 +268,11 @@ async fn what_keeps_it_from_starting_is_one_clear_line_and_a_failure() {
     let address = taken.local_address().unwrap();
     let port = address.rsplit_once(':').unwrap().1;
     for option in ["--gateway-port", "--admin-port"] {
-        assert_refused(&["--ephemeral", "--shards", "1", option, port], &["cannot listen on", &address, "in use", option]).await;
+        assert_refused(
+            &["--ephemeral", "--shards", "1", option, port],
+            &["cannot listen on", &address, "in use", option],
+        )
+        .await;
     }
     assert_refused(&["--ephemeral", "--node-port", port], &["node 1: cannot listen on", &address, "in use"]).await;
 
@@ -332,9 +337,17 @@ fn is_settled(text: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_explains_itself() {
     let help = printed(&["--help"]).await;
-    for option in
-        ["--data <DIR>", "--ephemeral", "--shards <N>", "--cors-origin <ORIGIN>", "--config <FILE>", "--nodes <N>", "--gateway-port <P>", "--admin-port <P>", "--log <FILTER>"]
-    {
+    for option in [
+        "--data <DIR>",
+        "--ephemeral",
+        "--shards <N>",
+        "--cors-origin <ORIGIN>",
+        "--config <FILE>",
+        "--nodes <N>",
+        "--gateway-port <P>",
+        "--admin-port <P>",
+        "--log <FILTER>",
+    ] {
         assert!(help.contains(option), "{option}: {help}");
     }
     assert_eq!(printed(&["--version"]).await, concat!("berth ", env!("CARGO_PKG_VERSION")));

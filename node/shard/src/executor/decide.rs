@@ -12,7 +12,7 @@ use berth_shared::message::Precondition;
 use crate::executor::command::{Action, Command};
 
 /// Limit on the state of an entity, as JSON.
-pub const STATE_BYTES_MAX: usize = 1024 * 1024;
+pub const STATE_BYTES_MAX: usize = erased::STATE_BYTES_MAX;
 
 /// An entity as a decision sees it: as applied, or speculatively with the changes in flight.
 #[derive(Clone, Debug)]

@@ -16,7 +16,7 @@ use crate::messaging::agenda::{self, Sending};
 use crate::messaging::internal::InternalCommand;
 
 /// Least time between two calls of one entity's timer.
-const CALLS_MICROS_MIN: u64 = 100_000;
+const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
 /// Interval at which a timer is tried while there is no room for its messages.
 const NO_ROOM_MICROS: u64 = 5 * 1_000_000;
 

@@ -1,0 +1,204 @@
+//! Given-when-then tests for one entity, without a cluster or an async runtime. Commands, events and states pass through the
+//! same JSON and schema checks as on a node.
+//!
+//! ```
+//! # mod berth_node { pub use berth_node_entity as entity; }
+//! use std::time::Duration;
+//!
+//! use berth_node::entity::kinds::reminder::{Event, Reminder};
+//! use berth_node::entity::testing::{Scenario, start};
+//! use serde_json::json;
+//!
+//! let due_at = start() + Duration::from_secs(60);
+//! Scenario::new(Reminder)
+//!     .when("set", json!({ "dueAt": due_at }))
+//!     .then_events([Event::Set { due_at }])
+//!     .when_time_passes(Duration::from_secs(90))
+//!     .then_events([Event::Rang { due_at, rang_at: due_at }])
+//!     .then_no_timer();
+//! ```
+//!
+//! A scenario does not run other entities, and has no retention, idempotency keys or loop protection.
+
+mod assertions;
+mod runner;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use berth_types::event::EventBody;
+use serde_json::Value;
+
+use crate::{Entity, EntityKey, Happened, Message, Outcome, Registry, Timestamp, event};
+use runner::{Effects, Runner};
+
+/// The time at which every scenario starts: 2026-01-01T00:00:00Z.
+pub fn start() -> Timestamp {
+    Timestamp::from_micros(1_767_225_600_000_000)
+}
+
+/// A test of one entity. `given` methods set up its history, `when` methods run a step, and `then` methods check the last step.
+/// A scenario may have any number of steps.
+///
+/// A failed check panics with the expected and the actual value. So does a refusal that the test does not expect, and any fault
+/// of the kind for which a node would return 500 or park a message.
+///
+/// The clock stands still, except in [`when_time_passes`](Self::when_time_passes). After each step the state is read back from
+/// its JSON, as after a restart.
+pub struct Scenario<E: Entity> {
+    runner: Runner,
+    principal: String,
+    /// Description of the last step, for failure messages.
+    step: String,
+    effects: Effects,
+    entity: PhantomData<E>,
+}
+
+impl<E: Entity> Scenario<E> {
+    /// Starts with an entity that has the id `test` and no events. Panics if a node would refuse the kind.
+    #[track_caller]
+    pub fn new(entity: E) -> Self {
+        let registry = or_panic(Registry::new().add(entity));
+        let runner = Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start());
+        let step = "before the first step".to_owned();
+        Self { runner, principal: String::new(), step, effects: Effects::default(), entity: PhantomData }
+    }
+
+    /// Sets the entity's id.
+    #[must_use]
+    #[track_caller]
+    pub fn id(mut self, id: &str) -> Self {
+        self.runner.key = or_panic(EntityKey::new(E::KIND, id));
+        self
+    }
+
+    /// Sets `context.principal` for the following client commands. It is empty by default.
+    #[must_use]
+    pub fn principal(mut self, principal: &str) -> Self {
+        principal.clone_into(&mut self.principal);
+        self
+    }
+
+    /// Checks that every message to another kind names a command of these kinds, with a valid body.
+    #[must_use]
+    pub fn receivers(mut self, kinds: Registry) -> Self {
+        self.runner.receivers = Some(kinds);
+        self
+    }
+
+    /// Adds a reaction to the entity's events, like [`Registry::on`].
+    #[must_use]
+    pub fn on(
+        mut self,
+        react: impl Fn(Happened<'_, E::Event>, &EntityKey) -> Vec<Message> + Send + Sync + 'static,
+    ) -> Self {
+        self.runner.registry = self.runner.registry.on::<E>(react);
+        self
+    }
+
+    /// Appends events to the history. They may set the timer, but send no messages.
+    #[must_use]
+    #[track_caller]
+    pub fn given(self, events: impl IntoIterator<Item = E::Event>) -> Self {
+        let events: Result<Vec<_>, _> = events.into_iter().map(|event| event::encode(&event)).collect();
+        let events = or_panic(events.map_err(|error| format!("a given event cannot be stored: {error}")));
+        self.run("after the given events".to_owned(), |runner, _| runner.replay(&events))
+    }
+
+    /// Appends an event as an older version of the kind stored it, to test defaults and [`Entity::upcast`].
+    #[must_use]
+    #[track_caller]
+    pub fn given_stored(self, event_type: &str, data: Value) -> Self {
+        let event = EventBody { event_type: event_type.to_owned().into(), data: data.to_string().into() };
+        self.run(format!("after the given event {event_type} {data}"), |runner, _| runner.replay(&[event]))
+    }
+
+    /// Runs a client's command, named as in the URL. As on a node, [internal](Entity::INTERNAL) commands are refused.
+    #[must_use = "check the result with a `then` method"]
+    #[track_caller]
+    pub fn when(self, command: &str, body: Value) -> Self {
+        let principal = self.principal.clone();
+        self.run(format!("after the command {command} {body}"), |runner, effects| {
+            runner.request(command, &body, &principal, effects)
+        })
+    }
+
+    /// Delivers a message from the entity `from`, written as `kind/id`. It may run an internal command.
+    #[must_use = "check the result with a `then` method"]
+    #[track_caller]
+    pub fn when_message(self, from: &str, command: &str, body: Value) -> Self {
+        let (kind, id) = or_panic(from.split_once('/').ok_or(format!("the sender {from:?} is not written as kind/id")));
+        let from = or_panic(EntityKey::new(kind, id));
+        self.run(format!("after the message {command} {body}"), |runner, effects| {
+            runner.receive(&from, &Message::new(E::KIND, runner.key.id(), command, body), effects).map(drop)
+        })
+    }
+
+    /// Answers the oldest unanswered message that an earlier step sent with [`answer(command)`](Message::answer). Panics if there
+    /// is none. To answer a message that belongs to given events, use [`when_message`](Self::when_message).
+    #[must_use = "check the result with a `then` method"]
+    #[track_caller]
+    pub fn when_answered(self, command: &str, outcome: Outcome) -> Self {
+        self.run(format!("after the answer {command} {outcome:?}"), |runner, effects| {
+            runner.answer(command, &outcome, effects)
+        })
+    }
+
+    /// Advances the clock. Whatever falls due runs at its own time: the [timer](Entity::due), and messages that the entity has
+    /// sent to itself. The following checks see the events and messages of all these commands.
+    #[must_use = "check the result with a `then` method"]
+    #[track_caller]
+    pub fn when_time_passes(self, duration: Duration) -> Self {
+        self.run(format!("after {duration:?} passed"), |runner, effects| runner.advance(duration, effects))
+    }
+
+    /// Deletes the entity, as a client would. This is rejected with `not-deletable` unless [`Entity::deletable`] allows it.
+    #[must_use = "check the result with a `then` method"]
+    #[track_caller]
+    pub fn when_deleted(self) -> Self {
+        self.run("after the deletion".to_owned(), Runner::delete)
+    }
+
+    /// The time on the scenario's clock.
+    pub fn now(&self) -> Timestamp {
+        self.runner.now
+    }
+
+    /// The current state, for checks of your own.
+    #[track_caller]
+    pub fn state(&self) -> E::State {
+        self.assert_not_refused();
+        or_panic(serde_json::from_slice(&or_panic(self.runner.state_json())))
+    }
+
+    #[track_caller]
+    fn run(
+        mut self,
+        step: String,
+        action: impl FnOnce(&mut Runner, &mut Effects) -> Result<(), runner::Error>,
+    ) -> Self {
+        self.assert_not_refused();
+        (self.step, self.effects) = (step, Effects::default());
+        if let Err(error) = action(&mut self.runner, &mut self.effects) {
+            panic!("{}, {}: {error}", self.runner.key.as_str(), self.step);
+        }
+        self
+    }
+}
+
+impl<E: Entity> fmt::Debug for Scenario<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Scenario({}, {})", self.runner.key.as_str(), self.step)
+    }
+}
+
+#[track_caller]
+fn or_panic<T>(result: Result<T, impl fmt::Display>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("{error}"),
+    }
+}

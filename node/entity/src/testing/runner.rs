@@ -1,0 +1,320 @@
+//! Runs one entity for a scenario, by the rules of a shard's executor: internal commands, the timer, messages, deletion and
+//! size limits. It reports results and never panics.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_types::event::EventBody;
+use berth_types::ids::Version;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use crate::erased::{self, Command, CommandError, Kind, STATE_BYTES_MAX, State, TIMER_INTERVAL_MIN, Verdict};
+use crate::violations::Violation;
+use crate::{Context, EntityKey, Message, Outcome, Registry, Timestamp};
+
+/// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
+const COMMANDS_MAX: usize = 100_000;
+
+pub(super) struct Runner {
+    pub(super) registry: Registry,
+    /// Kinds against which outgoing messages are checked.
+    pub(super) receivers: Option<Registry>,
+    pub(super) key: EntityKey,
+    pub(super) now: Timestamp,
+    pub(super) version: Version,
+    pub(super) timer: Option<Timestamp>,
+    kind: Arc<dyn Kind>,
+    state: State,
+    exists: bool,
+    /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
+    own: BTreeMap<Timestamp, VecDeque<Message>>,
+    /// Receivers and answer commands of unanswered messages to other entities, oldest first.
+    unanswered: Vec<(EntityKey, String)>,
+}
+
+/// What one step of a scenario did.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) events: Vec<EventBody>,
+    pub(super) messages: Vec<Message>,
+    pub(super) reply: Option<Bytes>,
+    /// Refusals that the test has not checked yet.
+    pub(super) refusals: VecDeque<Refusal>,
+}
+
+/// An outcome that a test may expect.
+pub(super) enum Refusal {
+    Rejected { code: &'static str, detail: String },
+    Invalid { detail: String, violations: Vec<Violation> },
+    Unknown(String),
+}
+
+/// A fault of the kind or of the test.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Kind(#[from] erased::Error),
+    #[error("the state changes in a round trip through JSON\n  written: {written}\nread back: {again}")]
+    RoundTrip { written: Value, again: Value },
+    #[error("a node would park the message {command} to {kind}: {cause}")]
+    Parked { kind: String, command: String, cause: String },
+    #[error("no message waits for the answer {command}; the outstanding answers are {outstanding:?}")]
+    NotAsked { command: String, outstanding: Vec<String> },
+    #[error(
+        "the timer and the entity's own messages ran more than {COMMANDS_MAX} commands; end the loop, or let less time pass"
+    )]
+    Loop,
+}
+
+impl Runner {
+    /// The registry must contain the kind of `key`.
+    pub(super) fn new(registry: Registry, key: EntityKey, now: Timestamp) -> Self {
+        let kind = registry.get(key.kind()).expect("the scenario has just added the kind").clone();
+        let (state, own, unanswered) = (kind.initial(), BTreeMap::new(), Vec::new());
+        Self {
+            registry,
+            receivers: None,
+            key,
+            now,
+            version: 0,
+            timer: None,
+            kind,
+            state,
+            exists: false,
+            own,
+            unanswered,
+        }
+    }
+
+    pub(super) fn state_json(&self) -> Result<Bytes, Error> {
+        Ok(self.kind.state_json(&self.state)?)
+    }
+
+    /// Applies events that were decided earlier.
+    pub(super) fn replay(&mut self, events: &[EventBody]) -> Result<(), Error> {
+        let state = events.iter().try_fold(self.state.clone(), |state, event| self.kind.evolve(state, event))?;
+        self.commit(&self.kind.state_json(&state)?, events)
+    }
+
+    /// Runs a client's command.
+    pub(super) fn request(
+        &mut self,
+        name: &str,
+        body: &Value,
+        principal: &str,
+        effects: &mut Effects,
+    ) -> Result<(), Error> {
+        let refusal = match self.kind.decode(name, body.to_string().as_bytes()) {
+            _ if self.kind.is_internal(name) => {
+                Refusal::Unknown("it is internal, so only messages and timers may run it".to_owned())
+            }
+            Ok(command) => return self.execute(&command, principal, effects).map(drop),
+            Err(CommandError::Unknown(detail)) => Refusal::Unknown(detail),
+            Err(CommandError::Invalid { detail, violations }) => Refusal::Invalid { detail, violations },
+            Err(CommandError::Failed(error)) => return Err(error.into()),
+        };
+        effects.refusals.push_back(refusal);
+        Ok(())
+    }
+
+    /// Runs the command of a message, and returns the outcome for its sender.
+    pub(super) fn receive(
+        &mut self,
+        from: &EntityKey,
+        message: &Message,
+        effects: &mut Effects,
+    ) -> Result<Outcome, Error> {
+        let command = decode(&*self.kind, &message.command, &message.body)?;
+        if message.if_exists && !self.exists {
+            return Ok(effects.reject("not-found", "the entity does not exist".to_owned()));
+        }
+        self.execute(&command, &format!("entity:{}", from.as_str()), effects)
+    }
+
+    pub(super) fn answer(&mut self, command: &str, outcome: &Outcome, effects: &mut Effects) -> Result<(), Error> {
+        let Some(position) = self.unanswered.iter().position(|(_, answer)| answer == command) else {
+            let outstanding = self.unanswered.iter().map(|(_, answer)| answer.clone()).collect();
+            return Err(Error::NotAsked { command: command.to_owned(), outstanding });
+        };
+        let (from, _) = self.unanswered.remove(position);
+        self.receive(&from, &self.answer_message(command, outcome), effects).map(drop)
+    }
+
+    /// Moves the clock, and runs the entity's own messages and its timer in the order of their times.
+    pub(super) fn advance(&mut self, duration: Duration, effects: &mut Effects) -> Result<(), Error> {
+        let end = self.now + duration;
+        for _ in 0..=COMMANDS_MAX {
+            let message_at = self.own.keys().next().copied();
+            let Some(next) = message_at.into_iter().chain(self.timer).min().filter(|next| *next <= end) else {
+                self.now = end;
+                return Ok(());
+            };
+            self.now = self.now.max(next);
+            if message_at == Some(next) { self.deliver_own(effects)? } else { self.ring(effects)? }
+        }
+        Err(Error::Loop)
+    }
+
+    pub(super) fn delete(&mut self, effects: &mut Effects) -> Result<(), Error> {
+        if self.version == 0 {
+            effects.reject("not-found", "the entity has no events".to_owned());
+        } else if self.exists && !self.kind.deletable(&self.state)? {
+            effects.reject("not-deletable", "`deletable` returned false".to_owned());
+        } else if self.exists {
+            self.send(self.registry.react(&self.key, &[EventBody::tombstone()])?, effects)?;
+            (self.state, self.exists, self.timer) = (self.kind.initial(), false, None);
+            self.version += 1;
+        }
+        Ok(())
+    }
+
+    fn deliver_own(&mut self, effects: &mut Effects) -> Result<(), Error> {
+        let Some((at, mut messages)) = self.own.pop_first() else { return Ok(()) };
+        let Some(message) = messages.pop_front() else { return Ok(()) };
+        if !messages.is_empty() {
+            self.own.insert(at, messages);
+        }
+        let outcome = self.receive(&self.key.clone(), &message, effects)?;
+        if let Some(answer) = &message.answer {
+            let answer = self.answer_message(answer, &outcome);
+            self.own.entry(self.now).or_default().push_back(answer);
+        }
+        Ok(())
+    }
+
+    /// Runs the timer's command. Only an event sets the timer again.
+    fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
+        self.timer = None;
+        if let Some((_, command)) = self.kind.due(&self.state)? {
+            self.execute(&command, "", effects)?;
+        }
+        self.timer = self.timer.map(|at| at.max(self.now + TIMER_INTERVAL_MIN));
+        Ok(())
+    }
+
+    fn execute(&mut self, command: &Command, principal: &str, effects: &mut Effects) -> Result<Outcome, Error> {
+        let context = Context { now: self.now, key: &self.key, version: self.version, principal };
+        let accepted = match self.kind.decide(&self.state, command, &context) {
+            Ok(Verdict::Accepted(accepted)) => accepted,
+            Ok(Verdict::Rejected(rejected)) => return Ok(effects.reject(rejected.reason, rejected.detail)),
+            Err(error @ erased::Error::TooLarge { .. }) => return Ok(effects.reject("too-large", error.to_string())),
+            Err(error) => return Err(error.into()),
+        };
+        let json = self.kind.state_json(&accepted.state)?;
+        if json.len() > STATE_BYTES_MAX {
+            return Ok(effects.reject("too-large", "the state would be larger than 1 MiB".to_owned()));
+        }
+        self.commit(&json, &accepted.events)?;
+        self.send(accepted.messages, effects)?;
+        self.send(self.registry.react(&self.key, &accepted.events)?, effects)?;
+        effects.events.extend(accepted.events);
+        let outcome = Outcome::Accepted(parsed(&accepted.reply));
+        effects.reply = Some(accepted.reply);
+        Ok(outcome)
+    }
+
+    /// Continues from the state that a node would read from its snapshot after these events.
+    fn commit(&mut self, json: &[u8], events: &[EventBody]) -> Result<(), Error> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        self.state = self.kind.state_from_json(json)?;
+        let (written, again) = (parsed(json), parsed(&self.state_json()?));
+        if !has_same_content(&written, &again) {
+            return Err(Error::RoundTrip { written, again });
+        }
+        self.version += events.len() as Version;
+        self.exists = true;
+        self.timer = self.kind.due(&self.state)?.map(|(at, _)| at);
+        Ok(())
+    }
+
+    fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
+        for message in messages {
+            self.check(&message)?;
+            if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
+                let at = message.at.map_or(self.now, |at| at.max(self.now));
+                self.own.entry(at).or_default().push_back(message.clone());
+            } else if let (Some(answer), Ok(to)) = (&message.answer, EntityKey::new(&message.kind, &message.id)) {
+                self.unanswered.push((to, answer.clone()));
+            }
+            effects.messages.push(message);
+        }
+        Ok(())
+    }
+
+    /// Fails if the message or its answer could not be read, as far as the kinds are known.
+    fn check(&self, message: &Message) -> Result<(), Error> {
+        let Message { kind, command, body, answer, .. } = message;
+        let receivers = if kind == self.key.kind() { Some(&self.registry) } else { self.receivers.as_ref() };
+        if let Some(receivers) = receivers {
+            let cause = "there is no such kind".to_owned();
+            let unknown = Error::Parked { kind: kind.clone(), command: command.clone(), cause };
+            decode(&**receivers.get(kind).ok_or(unknown)?, command, body)?;
+        }
+        if let Some(answer) = answer {
+            // Any message may get this answer, because an operator can drop it.
+            decode(&*self.kind, answer, &json!({ "outcome": Outcome::Rejected("failed".to_owned()) }))?;
+        }
+        Ok(())
+    }
+
+    fn answer_message(&self, command: &str, outcome: &Outcome) -> Message {
+        Message::new(self.key.kind(), self.key.id(), command, json!({ "outcome": outcome })).if_exists()
+    }
+}
+
+impl Effects {
+    fn reject(&mut self, code: &'static str, detail: String) -> Outcome {
+        self.refusals.push_back(Refusal::Rejected { code, detail });
+        Outcome::Rejected(code.to_owned())
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rejected { code, detail } => write!(f, "rejected with {code} ({detail})"),
+            Self::Unknown(detail) => write!(f, "unknown command ({detail})"),
+            Self::Invalid { detail, violations } => {
+                let places: Vec<&str> = violations.iter().map(|violation| violation.pointer.as_str()).collect();
+                write!(f, "invalid body at {places:?} ({detail})")
+            }
+        }
+    }
+}
+
+/// Parses the command of a message.
+fn decode(kind: &dyn Kind, command: &str, body: &Value) -> Result<Command, Error> {
+    kind.decode(command, body.to_string().as_bytes()).map_err(|error| Error::Parked {
+        kind: kind.name().to_owned(),
+        command: command.to_owned(),
+        cause: error.to_string(),
+    })
+}
+
+fn parsed(json: &[u8]) -> Value {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+/// True if the values differ at most in the order of array items, because a `HashSet` writes its items in any order.
+fn has_same_content(left: &Value, right: &Value) -> bool {
+    fn sorted(value: &Value) -> Value {
+        match value {
+            Value::Array(items) => {
+                let mut items: Vec<Value> = items.iter().map(sorted).collect();
+                items.sort_by_cached_key(Value::to_string);
+                items.into()
+            }
+            Value::Object(fields) => {
+                let fields: BTreeMap<_, _> = fields.iter().map(|(name, field)| (name.clone(), sorted(field))).collect();
+                Value::Object(fields.into_iter().collect())
+            }
+            other => other.clone(),
+        }
+    }
+    left == right || sorted(left) == sorted(right)
+}
