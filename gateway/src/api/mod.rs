@@ -54,6 +54,7 @@ use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::guard::{check_framing, check_host};
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED, check_size, trace_context, tracestate};
+use crate::operations::kinds::Named;
 use crate::operations::problem::Problem;
 use crate::operations::{self, BAD_NODE_RESPONSE, HistoryRequest, Operations, StateRequest};
 
@@ -93,7 +94,10 @@ impl<N: Nodes> Api<N> {
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
             quota = spent;
             let principal = principal?;
-            self.serve(resource?, &parts, &mut body, &principal, &passed_on).await
+            match self.serve(resource?, &parts, &mut body, &principal, &passed_on).await {
+                Ok(response) => Ok(response),
+                Err(problem) => Err(self.operations.with_known_kinds(problem, &principal).await),
+            }
         })
         .instrument(trace.span.clone())
         .await;
@@ -408,12 +412,6 @@ fn route(method: &Method, resource: &Resource<'_>) -> Route {
     }
 }
 
-/// The only field of a kind's description that is read here.
-#[derive(serde::Deserialize)]
-struct Named {
-    kind: String,
-}
-
 /// Filters the nodes' array of descriptions for the kinds that the caller may read, at least in part.
 fn visible_kinds<'a>(json: &'a [u8], principal: &Principal) -> serde_json::Result<Cow<'a, [u8]>> {
     if principal.grants.allow(auth::Role::Read, Target::Everything) {
@@ -439,7 +437,7 @@ fn kind_of(json: &[u8], kind: &str) -> Result<Response<Body>, Problem> {
             return Ok(answer::json_response(Bytes::copy_from_slice(description.get().as_bytes())));
         }
     }
-    Err(Problem::new(Code::UnknownKind, "no such kind is served"))
+    Err(Problem::new(Code::UnknownKind, "there is no such kind"))
 }
 
 fn reads(method: &Method) -> bool {
@@ -447,7 +445,13 @@ fn reads(method: &Method) -> bool {
 }
 
 fn not_allowed(resource: &Resource<'_>) -> Problem {
-    Problem::method_not_allowed(resource.allow(), "this method is not allowed here")
+    let problem =
+        Problem::method_not_allowed(resource.allow(), format!("this path supports only {}", resource.allow()));
+    match resource {
+        // `cart/a/b` may have been meant as the entity `a/b`.
+        Resource::Command(_, command) if command != EVENTS => problem.with_hint(path::SLASH_HINT),
+        _ => problem,
+    }
 }
 
 fn options(resource: &Resource<'_>) -> Response<Body> {

@@ -31,6 +31,8 @@ pub(crate) enum Resource<'a> {
 /// Last path segment of an entity's history, where POST makes a token for it. No command has this name.
 pub(crate) const EVENTS: &str = "events";
 
+pub(super) const SLASH_HINT: &str = "if the id contains a slash, write it as %2F";
+
 impl<'a> Resource<'a> {
     pub(crate) fn parse(path: &'a str) -> Result<Self, Problem> {
         if let Some(rest) = path.strip_prefix("/v1/entities/") {
@@ -60,7 +62,8 @@ impl<'a> Resource<'a> {
         };
         let command = segments.next();
         if segments.next().is_some() || command == Some("") {
-            return Err(unknown_path());
+            let detail = "the path must be /v1/entities/KIND/ID, optionally followed by /COMMAND or /events";
+            return Err(Problem::new(Code::NotFound, detail).with_hint(SLASH_HINT));
         }
         let key = entity_key(&kind, &decode(id)?)?;
         match command {
@@ -86,12 +89,12 @@ impl<'a> Resource<'a> {
 }
 
 fn unknown_path() -> Problem {
-    Problem::new(Code::NotFound, "nothing is served at this path")
+    Problem::new(Code::NotFound, "nothing is served at this path; /docs describes the API")
 }
 
 fn parse_kind(segment: &str) -> Result<Cow<'_, str>, Problem> {
     let kind = decode(segment)?;
-    check_kind(&kind)?;
+    check_kind(&kind).map_err(|problem| problem.with_hint("GET /v1/kinds lists the kinds"))?;
     Ok(kind)
 }
 

@@ -43,19 +43,19 @@ impl<N: Nodes> Entities for Service<N> {
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteResponse>, Status> {
         let call = Call::of(&request)?;
         let ran = self.run(request.into_inner(), &call).await;
-        ran.map(Response::new).map_err(|refusal| refusal.into_status(call.traceparent))
+        self.finish(ran.map(Response::new), &call).await
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         let call = Call::of(&request)?;
         let deleted = self.remove(request.into_inner(), &call).await;
-        deleted.map(Response::new).map_err(|refusal| refusal.into_status(call.traceparent))
+        self.finish(deleted.map(Response::new), &call).await
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let call = Call::of(&request)?;
         let read = self.read(request.into_inner(), &call).await;
-        read.map(Response::new).map_err(|refusal| refusal.into_status(call.traceparent))
+        self.finish(read.map(Response::new), &call).await
     }
 
     type WatchStream = Live;
@@ -63,13 +63,23 @@ impl<N: Nodes> Entities for Service<N> {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Live>, Status> {
         let call = Call::of(&request)?;
         let begun = self.begin(request.into_inner(), &call).await;
-        begun.map_err(|refusal| refusal.into_status(call.traceparent))
+        self.finish(begun, &call).await
     }
 }
 
 impl<N: Nodes> Service<N> {
     pub(super) fn new(operations: Arc<Operations<N>>) -> Self {
         Self { operations }
+    }
+
+    /// Converts a refusal to the status of the call.
+    async fn finish<T>(&self, result: Result<T, Refusal>, call: &Call) -> Result<T, Status> {
+        let mut refusal = match result {
+            Ok(response) => return Ok(response),
+            Err(refusal) => refusal,
+        };
+        refusal.problem = self.operations.with_known_kinds(refusal.problem, &call.principal).await;
+        Err(refusal.into_status(call.traceparent))
     }
 
     /// Time left for the response to a call.

@@ -27,7 +27,7 @@ const ARGUMENTS: &str = "arguments";
 /// A problem, and the field of the message that caused it, if one did.
 #[derive(Debug)]
 pub(super) struct Refusal {
-    problem: Problem,
+    pub(super) problem: Problem,
     field: Option<&'static str>,
 }
 

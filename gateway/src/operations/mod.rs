@@ -5,6 +5,7 @@ pub(crate) mod body;
 mod execute;
 pub(crate) mod guard;
 pub(crate) mod header;
+pub(crate) mod kinds;
 pub(crate) mod live;
 pub(crate) mod parse;
 pub(crate) mod problem;

@@ -193,6 +193,12 @@ impl Problem {
         self
     }
 
+    /// Appends advice to the detail.
+    pub(crate) fn with_hint(mut self, hint: &str) -> Self {
+        self.0.detail = format!("{}; {hint}", self.0.detail).into();
+        self
+    }
+
     /// Adds the staleness of the refusal.
     pub(crate) fn with_lag(mut self, lag: Option<Lag>) -> Self {
         self.0.lag = lag;

@@ -117,8 +117,8 @@ pub trait Entity: Send + Sync + 'static {
     /// [`STATE_VERSION`](Self::STATE_VERSION) needs [`upcast_state`](Self::upcast_state).
     const RETENTION: Retention = Retention::Forever;
 
-    /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients are told
-    /// that there is no such command.
+    /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients get
+    /// 404 (`unknown-command`).
     const INTERNAL: &'static [&'static str] = &[];
 
     /// The state on which commands are decided, and the result of a read. `default` is the state before the first event. It

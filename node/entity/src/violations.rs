@@ -55,25 +55,32 @@ impl BodySchema {
         let mut violations = Vec::new();
         if body.len() > LISTED_BODY_BYTES_MAX {
             if let Err(error) = self.validator.validate(&value) {
-                tell(&error, &mut violations);
+                tell(&error, &value, &mut violations);
             }
         } else {
-            self.validator.iter_errors(&value).for_each(|error| tell(&error, &mut violations));
+            self.validator.iter_errors(&value).for_each(|error| tell(&error, &value, &mut violations));
         }
         violations.truncate(VIOLATIONS_MAX);
         violations
     }
 }
 
-fn tell(error: &ValidationError<'_>, violations: &mut Vec<Violation>) {
+fn tell(error: &ValidationError<'_>, body: &Value, violations: &mut Vec<Violation>) {
     let place = error.instance_path().as_str();
-    match error.kind() {
-        ValidationErrorKind::AdditionalProperties { unexpected } => {
-            violations.extend(unexpected.iter().take(VIOLATIONS_MAX).map(|name| {
-                let mut pointer = place.to_owned();
-                push_segment(&mut pointer, name);
-                Violation::new(&pointer, "there is no such property here".to_owned())
-            }));
+    let unknown = |name: &String| {
+        let mut pointer = place.to_owned();
+        push_segment(&mut pointer, name);
+        Violation::new(&pointer, "unknown field; remove it or correct its name".to_owned())
+    };
+    match (error.kind(), body.pointer(place)) {
+        (ValidationErrorKind::AdditionalProperties { unexpected }, _) => {
+            violations.extend(unexpected.iter().take(VIOLATIONS_MAX).map(unknown));
+        }
+        // If an object may have no fields at all, the validator reports the object itself.
+        (ValidationErrorKind::FalseSchema, Some(Value::Object(fields)))
+            if error.schema_path().as_str().ends_with("/additionalProperties") =>
+        {
+            violations.extend(fields.keys().take(VIOLATIONS_MAX).map(unknown));
         }
         // Masked, because the value is the client's and may be long.
         _ => violations.push(Violation::new(place, error.masked_with("the value").to_string())),

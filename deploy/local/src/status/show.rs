@@ -193,11 +193,14 @@ fn bytes(count: u64) -> String {
 // ---- Moves
 
 fn moves(out: &mut String, seen: &Seen, style: Style) {
-    let placed: Vec<bool> = seen.groups().filter_map(|(_, group)| is_placed(group)).collect();
+    let placed: Vec<bool> = seen.shards.shards.iter().filter_map(|shard| is_placed(&shard.group)).collect();
     if !placed.is_empty() {
         let (are, all) = (placed.iter().filter(|is| **is).count(), placed.len());
         let bar = style.bar(are as u64, all as u64);
-        line(out, &format!("{}  {bar}  {are} of {all} shards", style.paint(Colour::Bold, "As planned")));
+        // The system shard is not among those that the title counts.
+        let is_system_misplaced = seen.cluster.system.as_ref().and_then(is_placed) == Some(false);
+        let system = if is_system_misplaced { ", but not the system shard" } else { "" };
+        line(out, &format!("{}  {bar}  {are} of {all} shards{system}", style.paint(Colour::Bold, "As planned")));
         line(out, "");
     }
     let moves: Vec<(String, &MoveView)> = seen.groups().filter_map(moving).collect();

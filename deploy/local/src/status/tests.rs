@@ -93,7 +93,7 @@ node              address  state  zone  program            cpu   memory  request
 0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
 0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
 
-As planned  [####################]  4 of 4 shards
+As planned  [####################]  3 of 3 shards
 
 The cluster waits for nothing.
 ";
@@ -111,7 +111,7 @@ node              address  state    zone  program            cpu   memory  reque
 0000000000000003  n3:7400  ready    -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
 0000000000000004  n4:7400  joining  b     berth-node/0.1.0  12 %  3.0 MiB         120     0      0  [....................]
 
-As planned  [#####...............]  1 of 4 shards
+As planned  [######..............]  1 of 3 shards, but not the system shard
 
 Moves
   shard 0       catch-up        0000000000000004  [#############.......]  66 %  for 7 s
@@ -120,7 +120,7 @@ Moves
 Waiting for
   - node 0000000000000001 to leave: 4 replicas to move away from it
   - node 0000000000000004 to join: it has 0 of 3 planned replicas
-  - 3 shards to be where the plan wants them; 2 of them move just now
+  - 2 shards and the system shard to be placed as planned; 2 moves in progress
 ";
     assert_eq!(show(&changing(), PLAIN), expected);
 }
@@ -183,7 +183,7 @@ fn shards_without_owners_or_copies_are_named_until_there_are_too_many() {
         [
             "an owner of shard 1: requests wait until it is elected",
             "the missing copies of shard 1",
-            "1 shard to be where the plan wants them; 0 of them move just now",
+            "1 shard to be placed as planned; 0 moves in progress",
         ]
     );
     let many = waits(|seen| {

@@ -35,19 +35,23 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
     if !incomplete.is_empty() {
         found.push(format!("the missing copies of {}", list(&incomplete)));
     }
-    let (misplaced, moving) =
-        (names(seen, |group| is_placed(group) == Some(false)).len(), names(seen, |group| group.moving.is_some()).len());
-    match (misplaced, moving) {
-        (0, 0) => {}
-        (0, moving) => found.push(format!("{} to finish", counted(moving, "move"))),
-        (misplaced, moving) => {
-            found.push(format!(
-                "{} to be where the plan wants them; {moving} of them move just now",
-                counted(misplaced, "shard")
-            ));
-        }
-    }
+    found.extend(placement(seen));
     found
+}
+
+/// Shards that are not on their planned nodes, or else moves that are still running.
+fn placement(seen: &Seen) -> Option<String> {
+    let is_misplaced = |group: &GroupView| is_placed(group) == Some(false);
+    let count = seen.shards.shards.iter().filter(|shard| is_misplaced(&shard.group)).count();
+    let moving = names(seen, |group| group.moving.is_some()).len();
+    let moves = counted(moving, "move");
+    let misplaced = match (count, seen.cluster.system.as_ref().is_some_and(is_misplaced)) {
+        (0, false) => return (moving > 0).then(|| format!("{moves} to finish")),
+        (0, true) => "the system shard".to_owned(),
+        (count, false) => counted(count, "shard"),
+        (count, true) => format!("{} and the system shard", counted(count, "shard")),
+    };
+    Some(format!("{misplaced} to be placed as planned; {moves} in progress"))
 }
 
 /// Conditions without which there is nothing else to report: a cluster and its first plan.

@@ -48,6 +48,10 @@ impl Connection {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+        // The longest deadline, because the default may pass on a busy machine.
+        if headers.iter().all(|(name, _)| *name != "prefer") {
+            request = request.header("prefer", "wait=30");
+        }
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).unwrap();
         let answered = async {
             self.sender.ready().await?;

@@ -115,7 +115,9 @@ async fn grpc_and_rest_are_two_ways_to_the_same_entities() {
         (Code::Aborted, "version-mismatch", "2")
     );
     let missing = GetRequest { kind, id: "nobody".to_owned(), ..Default::default() };
-    assert_eq!(grpc.get(missing).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(grpc.get(missing.clone()).await.unwrap_err().code(), Code::NotFound);
+    let status = grpc.get(GetRequest { kind: "boat".to_owned(), ..missing }).await.unwrap_err();
+    assert!(status.message().contains("the kinds are: account, cart"), "{status}");
     drop(events);
 }
 

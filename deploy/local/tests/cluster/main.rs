@@ -167,6 +167,30 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
     assert!(gateway.get("/v1/kinds/cart").await.json()["commands"]["add-item"].is_object());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusals_name_the_remedy() {
+    let mut gateway = Local::shared().await.gateway().await;
+    for (method, path, body, remedy) in [
+        ("POST", "/v1/entities/boat/a/sail", "", "the kinds are: account, cart, counter"),
+        ("GET", "/v1/entities/boat", "", "the kinds are: account, cart, counter"),
+        ("GET", "/v1/entities/Cart/a", "", "GET /v1/kinds"),
+        ("POST", "/v1/entities/counter/a/fly", "", "are: add, reset"),
+        ("POST", "/v1/entities/reminder/a/ring", "", "internal"),
+        ("POST", "/v1/entities/counter/a/b/add", "", "%2F"),
+        ("GET", "/v1/entities/counter/a/b", "", "%2F"),
+        (
+            "POST",
+            "/v1/entities/counter/a/reset",
+            r#"{"to":1}"#,
+            r#""pointer":"/to","detail":"unknown field; remove it"#,
+        ),
+        ("GET", "/", "", "/docs"),
+    ] {
+        let answer = gateway.try_send(method, path, &[JSON], body).await.unwrap();
+        assert!(answer.status >= 400 && answer.text().contains(remedy), "{method} {path}: {answer:?}");
+    }
+}
+
 fn assert_problem(answer: &client::Answer, status: u16, code: &str, instance: &str) {
     assert_eq!((answer.status, answer.header("content-type")), (status, "application/problem+json"), "{answer:?}");
     let problem = answer.json();

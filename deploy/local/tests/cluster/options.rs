@@ -18,7 +18,8 @@ async fn options_and_the_file_reach_the_gateway() {
     let allowed = gateway.post(add, &[("origin", origin)], "").await;
     assert_eq!((allowed.status, allowed.header("access-control-allow-origin")), (200, origin));
     assert!(allowed.header("ratelimit-policy").contains("1234"), "{allowed:?}");
-    assert_eq!(gateway.post(add, &[("origin", "http://localhost:3001")], "").await.status, 403);
+    let refused = gateway.post(add, &[("origin", "http://localhost:3001")], "").await;
+    assert!(refused.status == 403 && refused.text().contains("--cors-origin"), "{refused:?}");
     local.stop("INT").await;
 }
 
@@ -54,4 +55,18 @@ async fn writes_that_are_not_archived_at_the_end_are_a_failure() {
     let (code, errors) = (local.process.ended().await.code(), local.process.errors());
     let last = errors.lines().last().unwrap_or_default();
     assert!(code == Some(1) && last.starts_with("berth: node 1: ") && last.contains("archive"), "{code:?}: {errors}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unknown_kind_lists_only_the_kinds_that_the_caller_may_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("berth.toml").display().to_string();
+    let (hash, roles) = (blake3::hash(b"shop").to_hex(), r#"["write:cart:a", "read:boat", "read:topic"]"#);
+    fs::write(&file, format!("[[gateway.auth.keys]]\nname = 'shop'\nhash = 'blake3:{hash}'\nroles = {roles}\n"))
+        .unwrap();
+    let local = Local::start(&["--ephemeral", "--nodes", "1", "--config", &file]).await;
+    let key = [("authorization", "Bearer shop")];
+    let answer = local.gateway().await.try_send("GET", "/v1/entities/boat/a", &key, "").await.unwrap();
+    assert_eq!(answer.json()["detail"], "there is no such kind; the kinds are: cart, topic");
+    local.stop("INT").await;
 }

@@ -37,7 +37,7 @@ fn all_places_of_a_body_are_told_at_once() {
     let mut found = violations(&registry, "cart", "add-item", body);
     found.sort();
     let expected = [
-        ("/co~1lor", "there is no such property here"),
+        ("/co~1lor", "unknown field; remove it or correct its name"),
         ("/quantity", "the value is less than the minimum of 1"),
         ("/sku", "the value is not of type \"string\""),
         ("/unitPriceCents", "the value is less than the minimum of 0"),
@@ -47,6 +47,13 @@ fn all_places_of_a_body_are_told_at_once() {
     let found = violations(&registry, "cart", "add-item", r#"{"sku":"tea"}"#);
     let missing = |name: &str| (String::new(), format!("\"{name}\" is a required property"));
     assert_eq!(found, [missing("quantity"), missing("unitPriceCents")]);
+}
+
+#[test]
+fn a_command_without_fields_names_each_unknown_one() {
+    let found = violations(&Registry::built_in(), "cart", "checkout", r#"{"a":1,"b":{"c":2}}"#);
+    let unknown = |pointer: &str| (pointer.to_owned(), "unknown field; remove it or correct its name".to_owned());
+    assert_eq!(found, [unknown("/a"), unknown("/b")]);
 }
 
 #[test]
