@@ -112,7 +112,7 @@ type Named = Result<Path<(String, String)>, PathRejection>;
 async fn explain(State(admin): State<Arc<Admin>>, path: Named, uri: Uri) -> Response {
     let key = match &path {
         Ok(Path((kind, id))) => EntityKey::new(kind, id).map_err(|error| error.to_string()),
-        Err(_) => Err("kind and id are not UTF-8 once their percent-encoding is undone".to_owned()),
+        Err(_) => Err("the percent-decoded kind or id is not valid UTF-8".to_owned()),
     };
     let key = match key {
         Ok(key) => key,
@@ -133,7 +133,8 @@ async fn unknown_path(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 }
 
 async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {
-    let mut response = admin.problem(Problem::method_not_allowed("GET, HEAD", "this is only for reading"), &uri);
+    let mut response =
+        admin.problem(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD"), &uri);
     if method == Method::OPTIONS {
         *response.status_mut() = StatusCode::NO_CONTENT;
         response.headers_mut().remove(header::CONTENT_TYPE);
@@ -144,7 +145,7 @@ async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri)
 
 impl Admin {
     fn unmapped(&self, uri: &Uri) -> Response {
-        self.problem(Problem::new(Code::Unavailable, "no node has said yet how many shards there are"), uri)
+        self.problem(Problem::new(Code::Unavailable, "no node has reported the number of shards yet; try again"), uri)
     }
 
     fn problem(&self, problem: Problem, uri: &Uri) -> Response {

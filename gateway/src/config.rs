@@ -264,7 +264,7 @@ impl Validate for CloudEventsConfig {
         let fits = |text: &str| text.len() <= EVENT_NAME_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
         let base = &self.source_base;
         let is_base = fits(base) && !base.ends_with('/') && !base.contains(['?', '#', '"', '<', '>', '\\']);
-        let bases = "beginnings of addresses without a slash at their end, such as \"https://eu.shop.example\"";
+        let bases = "URL prefixes without a trailing slash, such as \"https://eu.shop.example\"";
         config::allow(is_base, "source_base", format!("{base:?}"), bases)?;
         let prefixes = "texts without blanks, such as \"example.shop.\"";
         config::allow(fits(&self.type_prefix), "type_prefix", format!("{:?}", self.type_prefix), prefixes)

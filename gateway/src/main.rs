@@ -21,7 +21,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// The configuration file; without it, BERTH_CONFIG names one or the defaults hold. BERTH_… variables override keys.
+    /// Configuration file in TOML; `config/gateway.toml` describes the keys. Default: the file named by BERTH_CONFIG, or
+    /// built-in defaults. Environment variables BERTH_… override keys.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }

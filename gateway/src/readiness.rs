@@ -24,7 +24,7 @@ impl Readiness {
         if self.guard.is_locked() {
             return Some("no credential can be accepted, because no API key or signing key is known");
         }
-        (!self.is_routable()).then_some("no owner is known of some shard, or no node is connected")
+        (!self.is_routable()).then_some("some shard has no known owner, or no node is connected")
     }
 
     /// Returns whether requests can be routed, and no shutdown has begun.

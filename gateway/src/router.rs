@@ -14,9 +14,9 @@ pub(crate) struct Table {
 /// Invalid number of shards. The number is fixed when a cluster is created, so the node belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("a node speaks of {said} shards, but the cluster has {known}")]
+    #[error("a node reports {said} shards, but the cluster has {known}")]
     OtherShards { known: u16, said: u16 },
-    #[error("a node speaks of a cluster without shards")]
+    #[error("a node reports a cluster without shards")]
     NoShards,
 }
 

@@ -27,7 +27,7 @@ use crate::threads::Threads;
 #[derive(Debug, Default, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Configuration file in TOML; `config/node.toml` lists every key. Default: the file named by BERTH_CONFIG, or built-in
+    /// Configuration file in TOML; `config/node.toml` describes the keys. Default: the file named by BERTH_CONFIG, or built-in
     /// defaults. Environment variables BERTH_… override keys.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,

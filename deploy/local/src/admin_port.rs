@@ -141,10 +141,10 @@ pub(crate) enum Error {
     #[error("{0}")]
     Problem(String),
     #[error(
-        "{address} answers {path} with {status}: is it an admin port? Gateways and nodes have ports of their own for that"
+        "{address} answers {path} with {status}: is it an admin port? By default, that is 8090 on a gateway and 7490 on a node"
     )]
     Refused { address: Address, path: String, status: StatusCode },
-    #[error("{address} answers {path} with something else: {cause}")]
+    #[error("{address} answers {path} with an unexpected body: {cause}")]
     Garbled { address: Address, path: String, cause: String },
 }
 
@@ -157,7 +157,7 @@ impl FromStr for Address {
         let authority = text.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
         match network::parts(authority)? {
             ("", _) => Err(invalid("the host is missing, as in http://127.0.0.1:8090")),
-            _ if authority.contains('/') => Err(invalid("only host and port, as in http://127.0.0.1:8090")),
+            _ if authority.contains('/') => Err(invalid("give only a host and a port, as in http://127.0.0.1:8090")),
             _ => Ok(Self { is_encrypted, authority: authority.to_owned() }),
         }
     }

@@ -34,7 +34,7 @@ pub(crate) struct Archive {
     /// The archive: s3://BUCKET/FOLDER, gs://…, az://…, or a folder. The cluster that wrote last is used, unless the URL ends with the id of another one.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// Only what had happened by this time, such as 2026-01-31T12:00:00Z.
+    /// Use only the writes up to this time, such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME")]
     at: Option<Timestamp>,
     /// File with the secret that the archive is encrypted with.
@@ -43,7 +43,7 @@ pub(crate) struct Archive {
     /// File with an earlier secret, for objects from before the key was changed. May be repeated.
     #[arg(long, value_name = "FILE")]
     old_key_file: Vec<PathBuf>,
-    /// Accept objects from before a key was set.
+    /// Accept unencrypted objects, which were written before a key was set.
     #[arg(long)]
     read_unencrypted: bool,
 }
@@ -53,24 +53,24 @@ pub(crate) struct Archive {
 pub(crate) struct RestoreArguments {
     #[command(flatten)]
     archive: Archive,
-    /// Folder for the cluster's data. It must not have any yet. Other files in it stay as they are.
+    /// Folder for the restored cluster. It must not contain a cluster yet; other files in it are kept.
     #[arg(long, value_name = "DIR", default_value = "data")]
     data: PathBuf,
     /// Number of nodes, 1 to 64.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
-    /// Restore what is there, even if a damaged or missing object has cost some writes.
+    /// Restore even if some writes are lost because objects are damaged or missing.
     #[arg(long)]
     accept_loss: bool,
 }
 
 /// Checks that an archive can be restored, and shows how recent each shard is. Needs disk space for a full restore to a
-/// temporary folder. Exit code 1: something is missing.
+/// temporary folder. Exits with 1 if data is missing.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyArguments {
     #[command(flatten)]
     archive: Archive,
-    /// Prints the events of this entity instead, such as cart/alice, one JSON object a line.
+    /// Instead, print the events of this entity, such as cart/alice, as one JSON object per line.
     #[arg(long, value_name = "KIND/ID", value_parser = entity)]
     entity: Option<EntityKey>,
 }

@@ -17,9 +17,9 @@ const HINT: &str = "Give the admin port of a node with --node URL";
 /// Exit code: a shard has lost its quorum, and nothing was done.
 const LOST: u8 = 3;
 
-/// Lists the shards of a node that have lost their quorum for good, and recovers them from what the node has.
+/// Lists a node's shards that have lost their quorum, and recovers them from that node's data.
 ///
-/// Only for when a majority of a shard's disks is gone. Exit codes: 0 when no shard has lost its quorum or all were recovered,
+/// Use it only if a majority of a shard's disks is permanently lost. Exit codes: 0 when no shard has lost its quorum or all were recovered,
 /// 3 when one has and nothing was done, 1 when a recovery was refused or failed.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
@@ -61,9 +61,12 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         None => match words(&view) {
             Some(words) => {
-                anyhow::bail!("nothing is done, because these are not the words for what is there now: {words}")
+                anyhow::bail!(
+                    "nothing was done, because --confirm does not match the current state; check the loss again, \
+                    then confirm with: {words}"
+                )
             }
-            None => anyhow::bail!("nothing is done, because there is nothing to recover on this node"),
+            None => anyhow::bail!("nothing was done, because there is nothing to recover on this node"),
         },
     };
     // Once the shards go on, the node can no longer tell.
@@ -141,7 +144,7 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
         }
     }
     if !silent.is_empty() {
-        line(&mut out, &format!("These nodes do not answer; what they have is not known: {}", silent.join(", ")));
+        line(&mut out, &format!("These nodes do not answer, so they may have newer data: {}", silent.join(", ")));
     }
     let Some(words) = only.map_or_else(|| words(view), |_| shards.first().and_then(|lost| lost.confirm.clone())) else {
         return out;
@@ -158,7 +161,10 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
     let chosen = only.map_or_else(String::new, |shard| format!(" --shard {shard}"));
     line(&mut out, &format!("  {command}{chosen} --confirm \"{words}\""));
     if only.is_none() && recoverable(view).count() > 1 {
-        line(&mut out, "or one alone: add --shard to the command that has printed this, for the words.");
+        line(
+            &mut out,
+            "To recover a single shard, run the listing again with --shard; it prints the words for that shard.",
+        );
     }
     out
 }
@@ -175,7 +181,9 @@ fn row(lost: &LostShard) -> String {
 fn told(recovered: &RecoveredView) -> String {
     let RecoveredView { shard, node, incarnation, kept, .. } = recovered;
     let (index, term) = (kept.index, kept.term);
-    format!("shard {shard}: goes on after entry {index} of term {term} on node {node}, as incarnation {incarnation}\n")
+    format!(
+        "shard {shard}: continues after entry {index} of term {term} on node {node}, as incarnation {incarnation}\n"
+    )
 }
 
 fn line(out: &mut String, text: &str) {
@@ -237,7 +245,7 @@ mod tests {
             "  system  12 of term 3                  2026-01-01T00:00:00.000Z  1 of 3   0000000000000002 0000000000000003\n",
             "  7       5 of term 3                   2026-01-01T00:00:00.000Z  2 of 3 ",
             "  7       not to be recovered here: recover it on node 4\n",
-            "do not answer; what they have is not known: b:7400\n",
+            "do not answer, so they may have newer data: b:7400\n",
             &format!("\n  berth recover --node http://a:7490 --confirm \"{words}\"\n"),
         ] {
             assert!(text.contains(part), "{part} is not in\n{text}");

@@ -20,7 +20,7 @@ use certificates::Authority;
 use existing::{Plan, Read};
 use files::{File, Keys, Program};
 
-/// Makes certificates, keys and configuration files for a cluster on several machines, closed to everybody else.
+/// Makes certificates, keys and configuration files for a cluster on several machines, with TLS and authentication.
 ///
 /// To add machines later, run it again with the same folder and all addresses, old and new: authority and keys stay the same.
 /// Your edits are kept, and new machines get the settings and API keys that all others have.

@@ -34,7 +34,7 @@ pub(crate) fn check_json(headers: &HeaderMap) -> Result<(), Problem> {
     match best {
         Some((_, true)) => Ok(()),
         _ if wants_events => Err(Problem::not_acceptable(
-            "only histories (…/events) are served as text/event-stream; this is application/json",
+            "this resource is served only as application/json; text/event-stream is for histories (…/events)",
         )),
         _ => Err(Problem::not_acceptable("answers are application/json")),
     }

@@ -62,7 +62,7 @@ impl Untagged {
         match self {
             Self::Met => Ok(answer),
             Self::Failed => {
-                Err(Problem::new(Code::VersionMismatch, "this has no entity tag that If-Match could match"))
+                Err(Problem::new(Code::VersionMismatch, "this resource has no ETag, so If-Match cannot match"))
             }
             Self::Known => {
                 *answer.status_mut() = StatusCode::NOT_MODIFIED;

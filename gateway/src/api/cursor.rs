@@ -24,9 +24,9 @@ const TEXT_BYTES_MAX: usize = (PREFIX_BYTES + key::ID_BYTES_MAX).div_ceil(3) * 4
 /// Reason to refuse a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
-    #[error("a cursor is what an earlier page gave as its next, unchanged")]
+    #[error("the cursor is invalid; pass the value of next from the previous page, unchanged")]
     Text,
-    #[error("the cursor is of a version that this gateway does not know")]
+    #[error("this gateway does not know the cursor's format; start the listing again without a cursor")]
     LayoutVersion,
     #[error("the cursor belongs to a listing of another kind or prefix, or was changed")]
     Checksum,

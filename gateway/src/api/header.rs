@@ -77,7 +77,9 @@ pub(super) fn parse_last_event_id(text: &str) -> Result<Option<Version>, Problem
         // An event stream may reset the id to the empty string.
         Err(_) if text.is_empty() => Ok(None),
         Ok(version) if is_number => Ok(Some(version)),
-        _ => Err(Problem::invalid("Last-Event-ID must be the id of an event of this entity: its version")),
+        _ => Err(Problem::invalid(
+            "Last-Event-ID must be a version of this entity, as sent in the id field of its events",
+        )),
     }
 }
 

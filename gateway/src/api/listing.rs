@@ -114,9 +114,8 @@ fn given_up(code: berth_shared::problem::Code) -> &'static str {
 pub(super) fn parse(kind: &str, query: Option<&str>) -> Result<Parameters, Problem> {
     let [prefix, limit, cursor] = query::parameters(query, ["prefix", "limit", "cursor"])?;
     let prefix = prefix.unwrap_or_default();
-    key::check_prefix(&prefix).map_err(|_| {
-        Problem::invalid("prefix must be what an id may begin with: at most 512 bytes, without control characters")
-    })?;
+    key::check_prefix(&prefix)
+        .map_err(|_| Problem::invalid("prefix must have at most 512 bytes and no control characters"))?;
     let limit = match limit {
         None => LIMIT_DEFAULT,
         Some(text) => match query::number(&text) {

@@ -245,7 +245,7 @@ impl<N: Nodes> Api<N> {
         B: hyper::body::Body<Data = Bytes> + Unpin,
     {
         let began = self.operations.seams.clock.now();
-        // The response to a deletion has no body, so any `Accept` will do.
+        // The response to a deletion must not have a body, so any `Accept` will do.
         if matches!(action, Action::Run(_)) {
             query::none(parts.uri.query())?;
             accept::check_json(&parts.headers)?;

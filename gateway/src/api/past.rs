@@ -52,7 +52,7 @@ impl<N: Nodes> Api<N> {
 pub(super) fn parse(query: Option<&str>, now_micros: u64) -> Result<(Moment, Consistency), Problem> {
     let [version, at, consistency] = query::parameters(query, ["version", "at", "consistency"])?;
     let moment = match (version, at) {
-        (Some(_), Some(_)) => return Err(Problem::invalid("version and at name two states; give one of them")),
+        (Some(_), Some(_)) => return Err(Problem::invalid("the parameters version and at cannot be combined")),
         (Some(version), None) => {
             let invalid = || Problem::invalid("version must be a positive integer");
             Moment::Version(query::number(&version).ok_or_else(invalid)?)

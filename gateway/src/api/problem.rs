@@ -132,7 +132,7 @@ pub(crate) struct Document<'a> {
     /// With `rejected`: the kind's own code.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
-    /// With `invalid-request`: what in the body breaks the command's schema, at most 16 places.
+    /// For `invalid-request`: up to 16 violations of the command's schema.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     errors: &'a [Violation],
 }

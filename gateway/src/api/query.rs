@@ -104,7 +104,7 @@ fn unknown(name: &str) -> Problem {
     match name {
         "consistency" | "after" | "limit" | "wait" | "version" | "at" | "prefix" | "cursor" | "lastEventId"
         | ACCESS_TOKEN => Problem::invalid(format!("the parameter {name} does not apply here")),
-        _ => Problem::invalid("the query has a parameter that is not known"),
+        _ => Problem::invalid("the query has an unknown parameter; /docs lists the supported ones"),
     }
 }
 

@@ -57,7 +57,7 @@ impl Call {
 
     pub(super) fn of<T>(request: &tonic::Request<T>) -> Result<Self, Status> {
         let call = request.extensions().get::<Self>().cloned();
-        call.ok_or_else(|| Status::internal("the call did not come in by the door"))
+        call.ok_or_else(|| Status::internal("internal error: the call has no request context"))
     }
 
     /// Time left for a response. A longer time-out of the client is cut to the maximum, and not refused.

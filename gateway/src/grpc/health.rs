@@ -76,7 +76,8 @@ impl health_server::Health for Health {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let call = Call::of(&request)?;
-        let overloaded = || Problem::new(Code::Overloaded, "this gateway's health has as many watchers as it may");
+        let overloaded =
+            || Problem::new(Code::Overloaded, "this gateway has reached its limit of health watchers; try again later");
         let permit = self.watches.enter().ok_or_else(overloaded);
         let permit = permit.map_err(|problem| Refusal::from(problem).into_status(call.traceparent))?;
         let is_known = is_known(&request.get_ref().service);
@@ -110,7 +111,7 @@ async fn next(watching: Option<Watching>) -> Option<(Result<HealthCheckResponse,
         let changed = tokio::select! {
             biased;
             () = &mut watching.old => {
-                let problem = Problem::new(Code::Unavailable, "this watch lasted as long as one may; watch again");
+                let problem = Problem::new(Code::Unavailable, "this watch has reached its maximum duration; start a new one");
                 return Some((Err(Refusal::from(problem).into_status(watching.traceparent)), None));
             }
             changed = watching.readiness.changed() => changed,

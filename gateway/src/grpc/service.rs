@@ -98,7 +98,11 @@ impl<N: Nodes> Service<N> {
     async fn run(&self, asked: ExecuteRequest, call: &Call) -> Result<ExecuteResponse, Refusal> {
         let key = self.entity(&asked.kind, &asked.id, call, Role::Write)?;
         if asked.command.len() > COMMAND_BYTES_MAX {
-            return Err(Problem::new(Code::UnknownCommand, "no command has such a long name").into());
+            return Err(Problem::new(
+                Code::UnknownCommand,
+                "the command's name is too long; GET /v1/kinds lists the commands",
+            )
+            .into());
         }
         let action = Action::Run(&asked.command);
         let _permit = self.operations.admit_entity(&key, Access::Command)?;
@@ -238,7 +242,7 @@ pub(super) fn precondition(asked: Option<protobuf::Precondition>) -> Result<Prec
 
 pub(super) fn check_length(field: &'static str, versions: &[u64]) -> Result<(), Refusal> {
     if versions.len() > VERSIONS_MAX {
-        return Err(Refusal::at(field)(Problem::invalid("a list may have 1024 versions")));
+        return Err(Refusal::at(field)(Problem::invalid("a list may have at most 1024 versions")));
     }
     Ok(())
 }

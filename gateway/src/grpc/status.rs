@@ -116,7 +116,7 @@ pub(super) fn check_read<B>(response: Response<B>) -> Result<Response<B>, Proble
     let headers = response.headers();
     let is_refused = headers.get(Status::GRPC_STATUS).is_some_and(|code| code != "0");
     if is_refused && !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
-        return Err(Problem::invalid("the message is not the one that this method takes"));
+        return Err(Problem::invalid("the request message cannot be decoded for this method"));
     }
     Ok(response)
 }

@@ -172,7 +172,7 @@ enum Change {
 /// Reason to ignore a node's message.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
-    #[error("it is of cluster {said}, and this gateway serves {known}")]
+    #[error("it belongs to cluster {said}, but this gateway serves {known}")]
     OtherCluster { known: ClusterId, said: ClusterId },
     #[error(transparent)]
     Map(#[from] router::Error),

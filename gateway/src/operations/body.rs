@@ -25,7 +25,8 @@ where
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let broken = |_| Problem::invalid("the body broke off or is not framed as its headers say");
+        let broken =
+            |_| Problem::invalid("the body is incomplete, or does not match its Content-Length or Transfer-Encoding");
         // Trailers are ignored.
         let Ok(data) = frame.map_err(broken)?.into_data() else { continue };
         if first.len() + rest.len() + data.len() > most {
@@ -71,7 +72,7 @@ pub(crate) fn without_mark(body: &Bytes) -> Result<Bytes, Problem> {
         [0xFE, 0xFF, ..] | [0xFF, 0xFE, ..] | [0, _, ..] | [_, 0, ..] => "UTF-16",
         _ => return Ok(if body.starts_with(MARK) { body.slice(MARK.len()..) } else { body.clone() }),
     };
-    Err(Problem::invalid(format!("the body is {encoding}, and JSON is sent as UTF-8")))
+    Err(Problem::invalid(format!("the body is {encoding}, but JSON must be sent as UTF-8")))
 }
 
 /// Limits the nesting of JSON that is parsed later, elsewhere. The kind's decoder checks whether it is JSON at all.
@@ -88,7 +89,7 @@ pub(crate) fn check_depth(json: &[u8]) -> Result<(), Problem> {
             b'{' | b'[' if !in_string => {
                 depth += 1;
                 if depth > DEPTH_MAX {
-                    return Err(Problem::invalid("JSON may be nested 64 deep"));
+                    return Err(Problem::invalid("the body is nested deeper than 64 levels"));
                 }
             }
             b'}' | b']' if !in_string => depth = depth.saturating_sub(1),
@@ -104,7 +105,7 @@ pub(crate) fn check_size(bytes: usize) -> Result<(), Problem> {
 }
 
 fn too_large() -> Problem {
-    Problem::new(Code::TooLarge, "a body may have 1 MiB")
+    Problem::new(Code::TooLarge, "the body is larger than 1 MiB")
 }
 
 #[cfg(test)]

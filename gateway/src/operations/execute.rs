@@ -37,7 +37,7 @@ pub(crate) struct Executed {
 pub(crate) fn arguments(action: Action<'_>, body: Bytes) -> Result<Bytes, Problem> {
     match action {
         Action::Delete | Action::Erase if body.is_empty() => Ok(body),
-        Action::Delete | Action::Erase => Err(Problem::invalid("a deletion has no body")),
+        Action::Delete | Action::Erase => Err(Problem::invalid("a deletion must not have a body")),
         Action::Run(_) => {
             body::check_size(body.len())?;
             let text = body::without_mark(&body)?;

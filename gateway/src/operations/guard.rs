@@ -43,7 +43,7 @@ pub(crate) fn check_host(parts: &Parts) -> Result<(), Problem> {
     let mut hosts = parts.headers.get_all(HOST).iter();
     let Some(host) = hosts.next() else {
         return match parts.version {
-            Version::HTTP_11 => Err(Problem::invalid("a request of HTTP/1.1 must have the header Host")),
+            Version::HTTP_11 => Err(Problem::invalid("an HTTP/1.1 request must have a Host header")),
             _ => Ok(()),
         };
     };
@@ -55,6 +55,8 @@ pub(crate) fn check_host(parts: &Parts) -> Result<(), Problem> {
     if plain && agrees && hosts.next().is_none() {
         Ok(())
     } else {
-        Err(Problem::invalid("Host must be one host, with or without a port, and the one that is asked"))
+        Err(Problem::invalid(
+            "there must be one Host header, with a host and an optional port; in HTTP/2 it must match :authority",
+        ))
     }
 }

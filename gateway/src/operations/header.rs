@@ -35,7 +35,7 @@ pub(crate) fn is_idempotency_key(key: &str) -> bool {
 
 pub(crate) fn invalid_key() -> Problem {
     Problem::invalid(
-        "Idempotency-Key must be one value of 1 to 255 visible ASCII characters; in quotes it may have blanks",
+        "Idempotency-Key must be one value of 1 to 255 visible ASCII characters; a key with spaces must be in quotes",
     )
 }
 

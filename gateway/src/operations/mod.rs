@@ -42,7 +42,7 @@ pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
 /// Maximum deadline that a request may ask for.
 pub(crate) const DEADLINE_SECONDS_MAX: u64 = 30;
 /// Detail for a response of a node that cannot be used. The forwarder has already filtered out most of them.
-pub(crate) const BAD_NODE_RESPONSE: &str = "a node gave an answer that does not fit the question";
+pub(crate) const BAD_NODE_RESPONSE: &str = "a node sent an unexpected response";
 /// Name in the rate limits that all unauthenticated requests share.
 const NOBODY: &str = "";
 
@@ -96,7 +96,8 @@ impl<N: Nodes> Operations<N> {
 
     /// A permit for a long poll or a live history.
     pub(crate) fn enter_stream(&self) -> Result<StreamPermit, Problem> {
-        let overloaded = "this gateway has as many long polls and live histories as it may";
+        let overloaded =
+            "this gateway has reached its limit of long polls and live histories (streams_max); try again later";
         self.streams.enter().ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 

@@ -90,7 +90,7 @@ impl Problem {
     }
 
     pub(crate) fn headers_too_large() -> Self {
-        Self::of(ProblemCode::HeadersTooLarge, "the request line and headers may have 8 KiB in all")
+        Self::of(ProblemCode::HeadersTooLarge, "the request line and headers together exceed 8 KiB")
     }
 
     pub(crate) fn request_timeout() -> Self {
@@ -98,7 +98,11 @@ impl Problem {
     }
 
     pub(crate) fn cross_origin() -> Self {
-        Self::of(ProblemCode::CrossOrigin, "pages of this origin may not call; nothing was applied")
+        Self::of(
+            ProblemCode::CrossOrigin,
+            "this origin is not allowed; add it to the gateway's cors_origins, or start berth \
+            with --cors-origin. Nothing was applied",
+        )
     }
 
     /// The problem for a refusal by the port's guard.
@@ -148,7 +152,7 @@ impl Problem {
                 "the owner of this entity has too many requests in flight; this request was not applied"
             }
             Code::UnknownOutcome => {
-                "the command may or may not have been applied; try again with the same Idempotency-Key to learn which"
+                "the command may or may not have been applied; retry with the same Idempotency-Key to get its outcome"
             }
             _ => "no owner of this entity answered in time; this request was not applied",
         };
@@ -173,7 +177,7 @@ impl Problem {
     /// The caller has used up its quota. In `seconds` there is more.
     pub(crate) fn quota_exceeded(seconds: u64) -> Self {
         let mut problem =
-            Self::new(Code::Overloaded, "this caller has made as many requests as it may; this one was not applied");
+            Self::new(Code::Overloaded, "this caller has exceeded its rate limit; this request was not applied");
         problem.0.retry_in = Some(Duration::from_secs(seconds));
         problem
     }

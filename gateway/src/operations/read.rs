@@ -155,7 +155,9 @@ fn mismatch(moment: Option<Moment>, version: Version) -> Problem {
     match moment {
         None => Problem::version_mismatch(version),
         // Without the entity's current version, which this read does not know.
-        Some(_) => Problem::new(Code::VersionMismatch, "that state has another version"),
+        Some(_) => {
+            Problem::new(Code::VersionMismatch, "the requested state does not have the version that If-Match requires")
+        }
     }
 }
 

@@ -232,5 +232,5 @@ async fn a_gateway_does_not_start_with_keys_that_make_no_sense() {
     let metrics = berth_shared::telemetry::Metrics::new(&[]).unwrap();
     let config = Config { auth, ..Config::default() };
     let error = berth_gateway::start(config, seams, berth_shared::telemetry::Tracing::OFF, metrics).await.unwrap_err();
-    assert!(error.to_string().starts_with("auth: API keys: the key \"reader\": its hash is not"), "{error}");
+    assert!(error.to_string().starts_with("auth: API keys: the key \"reader\": its hash must be"), "{error}");
 }

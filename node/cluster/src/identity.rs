@@ -94,8 +94,8 @@ pub enum Error {
     )]
     Foreign { file: String },
     #[error(
-        "{file} is missing, and {FILE} beside it says that this node has held data: without that data it is not this node any \
-         more; put the file back, or remove the whole data directory and start as a new node"
+        "{file} is missing, although {FILE} shows that this node has stored data. Restore the file, or delete the whole data \
+         directory to start as a new node"
     )]
     Lost { file: String },
     #[error(
@@ -250,16 +250,16 @@ impl Identity {
     pub fn check_settings(&self, shards: Option<u16>, replicas: u16) -> Result<(), Error> {
         let record = if self.cluster.is_some() { self.record() } else { self.accepted.as_ref() };
         if let Some((stored, configured)) = record.map(|record| record.shards).or(self.planned_shards).zip(shards) {
-            unchanged("a cluster of this many shards:", &stored, &configured)?;
+            unchanged("a cluster whose number of shards is", &stored, &configured)?;
         }
         let Some(record) = record else { return Ok(()) };
-        unchanged("a cluster with this many replicas of each shard:", &record.replicas, &replicas)
+        unchanged("a cluster whose number of replicas per shard is", &record.replicas, &replicas)
     }
 
     /// Refuses a configuration whose numbers of shards and replicas differ from the cluster's plan.
     pub fn check_plan(&self, planned: (u16, u16), configured: (u16, u16)) -> Result<(), Error> {
-        unchanged("a cluster of this many shards:", &planned.0, &configured.0)?;
-        unchanged("a cluster with this many replicas of each shard:", &planned.1, &configured.1)
+        unchanged("a cluster whose number of shards is", &planned.0, &configured.0)?;
+        unchanged("a cluster whose number of replicas per shard is", &planned.1, &configured.1)
     }
 }
 
@@ -358,7 +358,7 @@ mod tests {
         assert_eq!(marked, Identity { hosted: true, ..identity });
         for files in [["journal.redb", "other.redb"], ["other.redb", "store.redb"], ["other.redb", "another.redb"]] {
             let line = open(&disk, &files).unwrap_err().to_string();
-            assert!(line.starts_with("other.redb") && line.contains("remove the whole data directory"), "{line}");
+            assert!(line.starts_with("other.redb") && line.contains("delete the whole data directory"), "{line}");
         }
     }
 

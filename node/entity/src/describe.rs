@@ -25,15 +25,15 @@ pub(super) struct Description {
 /// Reasons why types do not form a valid kind.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("its {0} are not an enum in serde's external form with at least one variant")]
+    #[error("its {0} must be an enum with at least one variant, and without serde's attributes tag or untagged")]
     NotAnEnum(&'static str),
     #[error(
         "its command '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
     )]
     CommandName(String),
-    #[error("its command '{0}' has the name under which an entity's history is read")]
+    #[error("its command '{0}' has a reserved name, which is the path of an entity's history; rename it")]
     ReservedCommand(String),
-    #[error("its command '{0}' takes something else than an object")]
+    #[error("the body of its command '{0}' is not a JSON object; use a variant with named fields, or without fields")]
     CommandBody(String),
     #[error("the schema of its command '{name}' cannot be used: {message}")]
     CommandSchema { name: String, message: String },

@@ -145,7 +145,7 @@ pub enum Error {
     RejectionCode { kind: &'static str, code: &'static str },
     #[error("kind {kind} sends a message that cannot be delivered: {message}")]
     Message { kind: String, message: String },
-    #[error("{what} of kind {kind} would have {size}, but at most {size_max} are kept")]
+    #[error("{what} of kind {kind} would exceed a limit: the size is {size}, and the maximum is {size_max}")]
     TooLarge { kind: &'static str, what: &'static str, size: usize, size_max: usize },
 }
 
@@ -165,7 +165,11 @@ impl<E: Entity> Erased<E> {
     fn unknown_command(&self) -> CommandError {
         let names = self.description.commands.iter().map(|(name, _)| name.as_str());
         let names: Vec<&str> = names.filter(|name| !E::INTERNAL.contains(name)).collect();
-        CommandError::Unknown(format!("the commands of kind {} are: {}", E::KIND, names.join(", ")))
+        CommandError::Unknown(format!(
+            "there is no such command; the commands of kind {} are: {}",
+            E::KIND,
+            names.join(", ")
+        ))
     }
 
     fn read(command: &str, arguments: &str) -> Result<Result<E::Command, variant::Error>, CommandError> {
@@ -340,7 +344,12 @@ fn check_messages<E: Entity>(decision: &Decision<E::Event, E::Reply>) -> Result<
     for message in messages {
         check_receiver(E::KIND, message)?;
         if decision.events.is_empty() {
-            return Err(Error::Message { kind: E::KIND.to_owned(), message: "no event goes with it".to_owned() });
+            return Err(Error::Message {
+                kind: E::KIND.to_owned(),
+                message: "a decision that sends messages must also write \
+                an event"
+                    .to_owned(),
+            });
         }
         bytes += serde_json::to_string(&message.body).map_or(0, |body| body.len());
         check_size::<E>("the messages' bodies", bytes, EVENT_BYTES_MAX)?;

@@ -5,7 +5,7 @@ use super::{DEPTH_MAX, numbers};
 /// Reasons why bytes are not the body of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
-    #[error("the body is not UTF-8: byte {0} does not continue it")]
+    #[error("the body is not valid UTF-8 at byte {0}")]
     Utf8(usize),
     #[error("the body must be a JSON object")]
     NotAnObject,

@@ -23,7 +23,7 @@ pub enum Error {
     Duplicate(&'static str),
     #[error("the kind {kind} breaks the rules: {source}")]
     Types { kind: &'static str, source: describe::Error },
-    #[error("the initial state of kind {0} does not come back from JSON as it went in")]
+    #[error("the initial state of kind {0} changes in a round trip through JSON; check its serde attributes")]
     InitialState(&'static str),
     #[error(transparent)]
     Kind(#[from] erased::Error),

@@ -29,7 +29,11 @@ pub(super) async fn guard(State(admin): State<Admin>, request: Request, next: Ne
     if Origins::new(&[]).refuse(&parts) {
         admin.guard.note_foreign_page(&about);
         let head = (StatusCode::FORBIDDEN, "forbidden", "Forbidden");
-        return admin.problem(head, "pages in browsers may change nothing here; nothing was done", &parts.uri);
+        return admin.problem(
+            head,
+            "web pages may not make changes through the admin port; nothing was done",
+            &parts.uri,
+        );
     }
     let role = match parts.method {
         Method::GET | Method::HEAD => Role::Read,

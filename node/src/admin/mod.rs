@@ -176,7 +176,7 @@ type Named = Result<Path<(String, String)>, PathRejection>;
 async fn explain(State(admin): State<Admin>, path: Named, uri: Uri) -> Response {
     let key = match &path {
         Ok(Path((kind, id))) => EntityKey::new(kind, id).map_err(|error| error.to_string()),
-        Err(_) => Err("kind and id are not UTF-8 once their percent-encoding is undone".to_owned()),
+        Err(_) => Err("the percent-decoded kind or id is not valid UTF-8".to_owned()),
     };
     match (key, (admin.shards)()) {
         (Ok(key), Some(shards)) => json((admin.gather)().await.explain(&key, shards)),
@@ -207,7 +207,7 @@ async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
             ("a message is tried again with POST, and dropped with DELETE", "POST, DELETE")
         }
         path if path.starts_with("/v1/recovery/") => ("a shard is recovered with POST", "POST"),
-        _ => ("this is only for reading", "GET, HEAD"),
+        _ => ("this path supports only GET and HEAD", "GET, HEAD"),
     };
     let mut response = admin.problem(refusal, why, &uri);
     response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));

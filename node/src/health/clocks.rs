@@ -39,7 +39,9 @@ pub(crate) async fn watch(links: Links, clock: Arc<NodeClock>, seams: Seams) {
         let seconds = clock.correction_micros() / 1_000_000;
         match (std::mem::replace(&mut was_off, seconds != 0), seconds != 0) {
             (true, false) => tracing::info!("the clock agrees with those of the other nodes again"),
-            (false, true) => tracing::error!(seconds, "the clock is off; the node goes by those of the others"),
+            (false, true) => {
+                tracing::error!(seconds, "this node's clock is off, so it uses the time of the other nodes");
+            }
             _ => {}
         }
         let ahead = ahead_notice(&links.shard_table, clock);

@@ -59,7 +59,8 @@ impl Notices {
         self.0.lock().push(Box::new(move || {
             let seconds = of.correction_micros() / 1_000_000;
             let way = if seconds > 0 { "behind" } else { "ahead" };
-            (seconds != 0).then(|| format!("its clock is {} s {way}; it goes by those of the others", seconds.abs()))
+            (seconds != 0)
+                .then(|| format!("its clock is {} s {way}; it uses the time of the other nodes", seconds.abs()))
         }));
         let (clock, table) = (clock.clone(), shard_table.clone());
         self.0.lock().push(Box::new(move || clocks::ahead_notice(&table, &clock)));
@@ -159,8 +160,8 @@ impl Notices {
                 false => (hosted.shard.machine().window.len() >= keys_max).then_some("shard.window_keys_max"),
             })?;
             Some(format!(
-                "it remembers as many idempotency keys as it may, so commands get 429 until some expire: raise {setting}, or \
-                 shorten shard.key_lifetime for later keys"
+                "it has reached its limit of idempotency keys, so commands get 429 until some expire. Raise {setting}, or \
+                 lower shard.key_lifetime, which affects only new keys"
             ))
         }));
     }

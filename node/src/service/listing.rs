@@ -22,13 +22,17 @@ impl Service {
     pub(super) fn list(&self, list: &List<'_>, deadline: BootInstant, reply: Reply) {
         let shards = self.shard_table.shards();
         if list.shards.len() > usize::from(shards) || list.shards.iter().any(|shard| shard.0 >= shards) {
-            return refuse(reply, Code::InvalidRequest, "the gateway counts other shards than this cluster has");
+            return refuse(
+                reply,
+                Code::InvalidRequest,
+                "the gateway and this node disagree about the number of shards",
+            );
         }
         if let Err(error) = key::check_prefix(list.prefix).and_then(|()| key::check_prefix(list.after)) {
             return refuse(reply, Code::InvalidRequest, &error.to_string());
         }
         if self.registry.get(list.kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "no node knows this kind");
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
         let mut asked = list.shards.clone();

@@ -180,13 +180,13 @@ impl Service {
             return self.refuse_unlocated(execute.shard, execute.kind, execute.id, reply);
         };
         let Some(kind) = self.registry.get(execute.kind) else {
-            return refuse(reply, Code::UnknownKind, "no node knows this kind");
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
         };
         if execute.principal.len() > PRINCIPAL_BYTES_MAX {
             return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
         }
         let Some(room) = self.backlog.enter(execute.body.len()) else {
-            return refuse(reply, Code::Overloaded, "the node holds as many unanswered commands as it may");
+            return refuse(reply, Code::Overloaded, "the node has reached its limit of pending commands");
         };
         let Some(permit) = self.permits.enter(&key) else {
             return refuse(reply, Code::Overloaded, "too many commands wait for this entity");
@@ -199,7 +199,12 @@ impl Service {
         };
         let decoded = match deletion {
             None if kind.is_internal(name) => {
-                return refuse(reply, Code::UnknownCommand, "only other entities may run this command");
+                return refuse(
+                    reply,
+                    Code::UnknownCommand,
+                    "the command is internal, so only messages and timers may run it; \
+                    GET /v1/kinds lists the public ones",
+                );
             }
             None => kind.decode(name, body).map(Action::Run),
             Some(deletion) => Ok(deletion),
@@ -219,7 +224,11 @@ impl Service {
             return refuse(reply, Code::Overloaded, "the node's journal is full");
         }
         if hosted.shard.lacks_room() {
-            return refuse(reply, Code::Overloaded, "the disks of the entity's nodes are nearly full; reads go on");
+            return refuse(
+                reply,
+                Code::Overloaded,
+                "the disks of the entity's nodes are nearly full; reads still work",
+            );
         }
         let request = RequestKey {
             scope: Scope::new(execute.principal, &key, execute.idempotency_key),
@@ -299,7 +308,7 @@ impl Service {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
         if self.registry.get(kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "no node knows this kind");
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
         let answering = Answering { reader: hosted.reader.clone(), owners: self.owners.clone(), lag: None };
@@ -333,7 +342,7 @@ impl Service {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
         if self.registry.get(kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "no node knows this kind");
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
         // Permit of a long poll, released with the answer, or when the caller has given up.
@@ -341,7 +350,7 @@ impl Service {
             true => None,
             false => match self.polls.clone().try_acquire_owned() {
                 Ok(place) => Some((place, reply.given_up())),
-                Err(_) => return refuse(reply, Code::Overloaded, "the node has as many long polls as it may"),
+                Err(_) => return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls"),
             },
         };
         let answering = Answering { reader: hosted.reader.clone(), owners: self.owners.clone(), lag: None };
@@ -383,7 +392,7 @@ impl Service {
         match EntityKey::new(kind, id) {
             Err(error) => refuse(reply, Code::InvalidRequest, &error.to_string()),
             Ok(key) if key.shard(self.shard_table.shards()) != shard => {
-                refuse(reply, Code::InvalidRequest, "the gateway counts other shards than this cluster has");
+                refuse(reply, Code::InvalidRequest, "the gateway and this node disagree about the number of shards");
             }
             Ok(_) => send(reply, &Response::WrongOwner { owner: self.owners.owner(shard) }),
         }

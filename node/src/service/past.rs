@@ -42,7 +42,7 @@ impl Service {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
         if self.registry.get(kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "no node knows this kind");
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
         let passed = match wanted.moment {

@@ -269,7 +269,7 @@ async fn what_keeps_a_node_from_starting_is_one_clear_line_and_a_failure() {
     assert_one_clear_line(&message, &[data.to_str().unwrap(), "in use by another process"]);
     drop(node);
     let message = refusal(quiet(&data).env("BERTH_CLUSTER__SHARDS", "8"));
-    assert_one_clear_line(&message, &["this many shards: 4", "the configuration says 8"]);
+    assert_one_clear_line(&message, &["number of shards is 4", "the configuration says 8"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

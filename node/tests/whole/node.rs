@@ -276,7 +276,7 @@ async fn a_node_is_not_started_on_a_part_of_its_data() {
         (&["identity.json"], "identity.json is missing"),
         (&["log.0"], "log.0 is missing"),
         (&["store.redb"], "store.redb is missing"),
-        (&["log.0", "store.redb"], "remove the whole data directory and start as a new node"),
+        (&["log.0", "store.redb"], "delete the whole data directory to start as a new node"),
     ];
     for (missing, reason) in cases {
         for file in missing {

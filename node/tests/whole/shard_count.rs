@@ -92,7 +92,7 @@ async fn a_single_node_has_six_shards_and_refuses_another_number() {
     let node = start(0, &[], Some(64), &disk, &seams).await;
     node.ended().await;
     let error = node.shutdown().await.unwrap_err().to_string();
-    assert!(error.contains("this many shards: 6, but the configuration says 64"), "{error}");
+    assert!(error.contains("number of shards is 6, but the configuration says 64"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -97,11 +97,12 @@ impl Builder {
     pub(crate) fn build_with(self, transport: Box<dyn Transport>) -> Result<Client, Error> {
         let addresses = self.parsed()?;
         if self.attempts_max == 0 || self.deadline.is_zero() || self.attempt.is_zero() {
-            return Err(Error::Invalid("a call needs time, and at least one attempt".to_owned()));
+            return Err(Error::Invalid("time limits and the number of attempts must be greater than zero".to_owned()));
         }
         let bearer = self.bearer.map(|credential| HeaderValue::from_str(&format!("Bearer {credential}"))).transpose();
-        let mut bearer =
-            bearer.map_err(|_| Error::Invalid("the bearer credential cannot stand in a header".to_owned()))?;
+        let mut bearer = bearer.map_err(|_| {
+            Error::Invalid("the bearer credential contains characters that a header cannot carry".to_owned())
+        })?;
         if let Some(bearer) = &mut bearer {
             bearer.set_sensitive(true);
         }

@@ -123,8 +123,8 @@ impl Call {
             headers.insert(BERTH_SESSION, token.clone());
         }
         if let Some(key) = &self.idempotency_key {
-            let key =
-                HeaderValue::from_str(key).map_err(|_| Error::Invalid(format!("{key:?} is no idempotency key")))?;
+            let key = HeaderValue::from_str(key)
+                .map_err(|_| Error::Invalid(format!("{key:?} is not a valid idempotency key")))?;
             headers.insert(IDEMPOTENCY_KEY, key);
         }
         if let Some(attempt) = attempt {

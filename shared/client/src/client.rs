@@ -78,7 +78,8 @@ impl Client {
 
     /// The same, going on from a token that [`Self::session_token`] gave, perhaps in another process.
     pub fn session_from(&self, token: &str) -> Result<Self, Error> {
-        let token = HeaderValue::from_str(token).map_err(|_| Error::Invalid("this is no session token".to_owned()))?;
+        let token =
+            HeaderValue::from_str(token).map_err(|_| Error::Invalid("this is not a valid session token".to_owned()))?;
         Ok(Self { shared: self.shared.clone(), session: Arc::new(Session::starting_with(Some(token))) })
     }
 

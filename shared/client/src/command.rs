@@ -75,7 +75,7 @@ macro_rules! settings {
             let is_key = (1..=255).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic());
             match is_key {
                 true => change(&mut self.call, |call| call.idempotency_key = Some(key)),
-                false => self.call = Err(Error::Invalid(format!("{key:?} is no idempotency key"))),
+                false => self.call = Err(Error::Invalid(format!("{key:?} is not a valid idempotency key"))),
             }
             self
         }

@@ -29,7 +29,7 @@ pub enum Error {
     #[error("{0}")]
     Invalid(String),
     /// The answer to a read is none that this client understands.
-    #[error("an answer that is not to be understood: {0}")]
+    #[error("the response cannot be understood: {0}")]
     Unexpected(String),
 }
 

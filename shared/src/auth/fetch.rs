@@ -36,7 +36,7 @@ const SIGNERS_MAX: usize = 1024;
 const SIGNERS_KEPT: Duration = Duration::from_mins(10);
 
 /// [`Fault::what`] while fetching fails.
-const STALE: &str = "the keys that verify tokens cannot be fetched, and earlier ones hold on";
+const STALE: &str = "the keys that verify tokens cannot be fetched, so the earlier ones stay in use";
 
 /// Address of a key set: `https://host[:port]/path`, or `http://` for loopback, which has no on-path attacker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,11 +82,11 @@ enum Error {
     Late,
     #[error(transparent)]
     Unanswered(#[from] outgoing::Error),
-    #[error("the answer is {0}, and 200 is needed")]
+    #[error("the response has status {0} instead of 200")]
     Status(StatusCode),
     #[error("{0}")]
     Senseless(String),
-    #[error("the description of the issuer {expected} is of {found}")]
+    #[error("the discovery document of the issuer {expected} names another issuer, {found}")]
     OtherIssuer { expected: String, found: String },
     #[error("the issuer's key set is at {0}, which is neither https:// nor an address of this machine")]
     Address(String),
@@ -245,7 +245,7 @@ impl Fetching {
             Source::Issuer { name, description } => (name, description),
         };
         let description: Description = serde_json::from_slice(&self.get(description).await?)
-            .map_err(|error| Error::Senseless(format!("this is no description of an issuer: {error}")))?;
+            .map_err(|error| Error::Senseless(format!("this is not an OpenID discovery document: {error}")))?;
         if description.issuer != *name {
             return Err(Error::OtherIssuer { expected: name.clone(), found: description.issuer });
         }

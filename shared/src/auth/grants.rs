@@ -64,9 +64,9 @@ const NAME: &str = "{name}";
 /// An entry that is not a role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a role; roles are read, write, erase, audit and admin; as in read:KIND, all but admin may be for one kind, and as in \
-     read:KIND:PREFIX, for the ids that begin so; {{name}} in a prefix needs a named credential, and after it a character \
-     that the name does not have, as in write:cart:{{name}}/"
+    "{0:?} is not a role. Use read, write, erase, audit or admin. All but admin can be limited to a kind (read:KIND) or to \
+     an id prefix (read:KIND:PREFIX). {{name}} in a prefix stands for the credential's name, and must be followed by a \
+     character that the name does not contain, as in write:cart:{{name}}/"
 )]
 pub struct Error(String);
 

@@ -91,7 +91,7 @@ impl Ring {
             return Err(format!("a name has 1 to {NAME_BYTES_MAX} visible ASCII characters without blanks"));
         }
         let (algorithm, hash) = parse_hash(&key.hash).ok_or(
-            "its hash is not sha256: or blake3: and 64 hexadecimal digits, as of printf %s \"$KEY\" | sha256sum",
+            "its hash must be sha256: or blake3: followed by 64 hexadecimal digits; compute it with: printf %s \"$KEY\" | sha256sum",
         )?;
         let grants =
             Grants::parse(key.roles.iter().map(String::as_str), &key.name).map_err(|error| error.to_string())?;

@@ -281,7 +281,7 @@ fn lacking(principal: &Principal, role: Role, target: Target<'_>) -> String {
         Target::Kind(kind) => (format!("the kind {kind}"), format!("the role {name} or {name}:{kind}")),
         Target::Entity(key) => {
             let kind = key.kind();
-            let roles = format!("the role {name}, {name}:{kind}, or {name}:{kind}: and how its id begins");
+            let roles = format!("the role {name}, {name}:{kind}, or {name}:{kind}:PREFIX with a prefix of its id");
             (format!("this entity of the kind {kind}"), roles)
         }
     };

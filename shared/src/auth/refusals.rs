@@ -127,24 +127,24 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Missing => "this needs a credential, in Authorization: Bearer",
-            Self::Malformed => "Authorization must be one line, Bearer and a credential",
-            Self::OtherScheme => "this needs a credential in Authorization: Bearer, and no other scheme",
+            Self::Missing => "this request needs a credential; send it as Authorization: Bearer CREDENTIAL",
+            Self::Malformed => "there must be one Authorization header, of the form Bearer CREDENTIAL",
+            Self::OtherScheme => "only the Bearer scheme is supported; send Authorization: Bearer CREDENTIAL",
             Self::UnknownKey => "the API key is not known",
-            Self::BadToken => "the credential is not a token as this port takes them",
+            Self::BadToken => "the credential is not a well-formed token for this port",
             Self::WrongAlgorithm => "the token is signed with an algorithm that is not accepted",
             Self::UnknownSigner => "the token is signed with a key that is not known",
             Self::WrongSignature => "the signature of the token is wrong",
-            Self::WrongIssuer => "the token is of another issuer",
+            Self::WrongIssuer => "the token is from another issuer",
             Self::WrongAudience => "the token is for another audience",
             Self::Expired => "the token has expired",
             Self::Early => "the token is not valid yet",
-            Self::NoKeys => "the keys that tokens are checked with are not known yet",
+            Self::NoKeys => "the keys that verify tokens have not been loaded yet; try again later",
             Self::NewSigner { .. } => {
                 "the token is signed with a key that is not known yet; the keys are being fetched again, so try again later"
             }
             Self::Forbidden => "this credential does not allow that",
-            Self::ForeignPage => "a browser page of another origin may change nothing here",
+            Self::ForeignPage => "a web page from another origin may not make changes here",
         })
     }
 }

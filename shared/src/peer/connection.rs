@@ -49,11 +49,11 @@ pub(super) enum Ended {
     ByPeer,
     #[error("{0}")]
     Stream(#[from] io::Error),
-    #[error("the peer sent nonsense: {0}")]
+    #[error("the peer sent an invalid frame: {0}")]
     Malformed(#[from] frame::Error),
-    #[error("the peer sent a frame that is not its to send")]
+    #[error("the peer sent an unexpected frame")]
     Misplaced,
-    #[error("the peer said nothing for too long")]
+    #[error("the peer was silent for too long")]
     Silent,
     #[error("the peer does not read what it is sent")]
     Unread,

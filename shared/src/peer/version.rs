@@ -41,8 +41,8 @@ impl Versions {
     /// Error text for a peer that speaks none of these.
     pub(super) fn mismatch(self, theirs: u16) -> String {
         format!(
-            "one side speaks protocol version {theirs}, and the other {self}: these releases cannot run side by side; \
-             stop all pods of the cluster, then start all of them with the newer release, which opens their data"
+            "peer protocol versions {theirs} and {self} are incompatible, so these releases cannot run side by side. Stop \
+             all pods, then start them all with the newer release, on the same data"
         )
     }
 }

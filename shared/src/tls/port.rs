@@ -31,7 +31,7 @@ impl Validate for PortConfig {
     fn validate(&self) -> Result<(), config::Error> {
         let both = self.certificate_file.is_some() == self.key_file.is_some();
         let key = if self.key_file.is_some() { "certificate_file" } else { "key_file" };
-        allow(both, key, "no value", "files, because the other one of certificate and key is given")
+        allow(both, key, "no value", "file names, because certificate_file and key_file must be set together")
     }
 }
 

@@ -27,9 +27,9 @@ pub struct EntityKey {
 pub enum Error {
     #[error("a kind is a lower-case letter followed by up to 63 lower-case letters, digits or hyphens")]
     Kind,
-    #[error("an id has 1 to 512 bytes")]
+    #[error("an id must have 1 to 512 bytes")]
     IdLength,
-    #[error("an id has no control characters")]
+    #[error("an id must not contain control characters")]
     IdControl,
     #[error("the ids '.' and '..' are not allowed, because clients and proxies rewrite them")]
     IdDots,

@@ -194,7 +194,11 @@ pub(super) fn told(folder: &Path, programs: &[Program]) -> String {
             "  berth status --address https://{admin} --credential-file {shown}/{OPERATOR_KEY} --ca-file {shown}/{AUTHORITY}"
         );
     }
-    let _ = writeln!(text, "\nKeep {AUTHORITY_KEY} off the machines: whoever has it can make pods of this cluster.");
+    let _ = writeln!(
+        text,
+        "\nKeep {AUTHORITY_KEY} off the machines: whoever has it can issue certificates that this cluster \
+        trusts."
+    );
     text
 }
 

@@ -151,8 +151,7 @@ fn what_a_cluster_waits_for_is_named() {
     let since = "2025-12-31T23:59:52.000Z";
     assert_eq!(waits(|_| ()), [""; 0]);
     let silent = waits(|seen| seen.cluster.members[2].suspected_since = Some(since.to_owned()));
-    let text =
-        "a word from node 0000000000000003, silent for 8 s; if it stays silent, its 4 replicas are made elsewhere";
+    let text = "a heartbeat from node 0000000000000003, silent for 8 s; if it stays silent, other nodes will take over its 4 replicas";
     assert_eq!(silent, [text]);
     assert_eq!(
         waits(|seen| seen.cluster.members[2].answered = false),
@@ -167,9 +166,9 @@ fn what_a_cluster_waits_for_is_named() {
     let recovering = waits(|seen| seen.cluster.members[0].state = Some(NodeState::Recovering));
     assert_eq!(recovering, ["node 0000000000000001 to catch up with its owners"]);
     let left = waits(|seen| seen.cluster.members.push(member(4, NodeState::Leaving)));
-    assert_eq!(left, ["node 0000000000000004 to end: it leaves, and holds nothing any more"]);
+    assert_eq!(left, ["node 0000000000000004 to exit: it is leaving, and holds no replicas"]);
     let joining = waits(|seen| seen.cluster.members.push(member(4, NodeState::Joining)));
-    assert_eq!(joining, ["node 0000000000000004 to have a place in a plan"]);
+    assert_eq!(joining, ["node 0000000000000004 to be included in a plan"]);
 }
 
 #[test]
@@ -283,7 +282,7 @@ fn an_address_is_a_host_and_a_port() {
         ("localhost", "localhost is not host:port"),
         ("http://a:x", "a:x is not host:port"),
         (":80", "the host is missing"),
-        ("http://a/b:80", "only host and port"),
+        ("http://a/b:80", "only a host and a port"),
     ] {
         let error = address(text).unwrap_err().to_string();
         assert!(error.contains(why), "{text}: {error}");

@@ -92,15 +92,15 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
         let then = match held {
             0 => "it holds nothing".to_owned(),
             _ if needs_it(seen, node) => "shards without a quorum need it".to_owned(),
-            held => format!("if it stays silent, its {} are made elsewhere", counted(held, "replica")),
+            held => format!("if it stays silent, other nodes will take over its {}", counted(held, "replica")),
         };
-        return Some(format!("a word from node {node}{ago}; {then}"));
+        return Some(format!("a heartbeat from node {node}{ago}; {then}"));
     }
     if !member.answered {
         return Some(format!("an answer from node {node} at {}", member.address));
     }
     match (member.state?, held) {
-        (NodeState::Leaving, 0) => Some(format!("node {node} to end: it leaves, and holds nothing any more")),
+        (NodeState::Leaving, 0) => Some(format!("node {node} to exit: it is leaving, and holds no replicas")),
         (NodeState::Leaving, held) if planned == Some(held) => {
             Some(format!("node {node} to leave: no plan moves its {} away yet", counted(held, "replica")))
         }
@@ -108,7 +108,7 @@ fn of_member(seen: &Seen, counts: &Counts, member: &MemberView) -> Option<String
             Some(format!("node {node} to leave: {} to move away from it", counted(held, "replica")))
         }
         (NodeState::Joining, held) => Some(match planned {
-            None => format!("node {node} to have a place in a plan"),
+            None => format!("node {node} to be included in a plan"),
             Some(planned) => format!("node {node} to join: it has {held} of {}", counted(planned, "planned replica")),
         }),
         (NodeState::Recovering, _) => Some(format!("node {node} to catch up with its owners")),

@@ -28,7 +28,7 @@ async fn a_data_folder_keeps_its_number_of_shards() {
     let folder = tempfile::tempdir().unwrap();
     let arguments = ["--nodes", "1", "--data", folder.path().to_str().unwrap()];
     Local::start(&arguments).await.stop("INT").await;
-    assert_refused(&[&arguments[..], &["--shards", "3"]].concat(), &["shards"][..0]).await;
+    assert_refused(&[&arguments[..], &["--shards", "3"]].concat(), &["number of shards is 2", "says 3"]).await;
     let local = Local::greeted(Process::start(&arguments)).await;
     eventually(async || {
         let text = printed(&["status", "--address", &local.greeting.admin]).await;

@@ -91,7 +91,7 @@ impl<N: Nodes> Api<N> {
         let token = self.operations.guard.issue_stream_token(principal, key).ok_or_else(|| {
             Problem::new(
                 Code::NotFound,
-                "tokens for histories need stream_secret or peer.secret, alike on all gateways",
+                "stream tokens are not configured; set the same stream_secret or peer.secret on all gateways",
             )
         })?;
         let json = format!("{{\"accessToken\":\"{token}\",\"expiresIn\":{}}}", STREAM_TOKEN_LIFE.as_secs());

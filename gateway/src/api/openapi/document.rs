@@ -11,12 +11,13 @@ use super::kind;
 use super::{operation, parameter, response, schema};
 
 const TITLE: &str = "Berth";
-const DESCRIPTION: &str = "Event-sourced entities, each addressed by kind and id. A command runs at the node that owns \
-the entity and is answered once its events are on the disks of a majority. Every answer carries the entity's version, as \
-`ETag` and in the body. 429, 503 and 409 promise that the request was not applied; 504 says that this is not known, and \
-names the `Idempotency-Key` to ask again with. Where requests are limited by credential, every answer tells in `RateLimit` \
-and `RateLimit-Policy` what is left. Pages in browsers may call where their origin is configured (CORS), and see all headers \
-that are described here. Answers over 1 KiB may be compressed, live histories never; the `ETag` is the same.";
+const DESCRIPTION: &str = "Event-sourced entities, each addressed by kind and id. A command runs on the node that owns the \
+entity, and succeeds once a majority of the replicas have stored its events. The response carries the entity's version, as \
+`ETag` and in the body. After 409, 429 or 503, the request was not applied. After 504 the outcome is unknown: retry with the \
+same `Idempotency-Key`, which the response contains if you sent none. If rate limits are configured, `RateLimit` and \
+`RateLimit-Policy` show the remaining quota. Web pages from configured origins may call the API (CORS) and read all headers \
+described here. Responses over 1 KiB may be compressed, which does not change the `ETag`. Live histories are never \
+compressed.";
 /// Name of the security scheme.
 const BEARER: &str = "bearer";
 

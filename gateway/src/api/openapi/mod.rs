@@ -75,9 +75,7 @@ impl OpenApi {
             }
             (_, Some(last)) => Ok(last),
             (Ok(None), None) => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
-            (Err(_), None) => {
-                Err(Problem::new(Code::Unavailable, "no node has said yet which kinds there are; try again"))
-            }
+            (Err(_), None) => Err(Problem::new(Code::Unavailable, "no node has reported its kinds yet; try again")),
         }
     }
 }

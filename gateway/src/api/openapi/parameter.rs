@@ -39,12 +39,13 @@ macro_rules! shared {
 
 shared! {
     kind => "kind", in_path("kind", "The kind of the entity.", name().build(), "cart");
-    id => "id", in_path("id", "The id of the entity: 1 to 512 bytes of UTF-8, opaque, never a path; percent-encoded as one segment.",
+    id => "id", in_path("id", "The id of the entity: 1 to 512 bytes of UTF-8. Percent-encode it as one path segment, with \
+        `%2F` for a slash.",
         text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(ID_PATTERN)).build(), "alice");
     command => "command", in_path("command", "The command.", name().build(), "add-item");
     consistency => "consistency", in_query("consistency", consistency_description(), consistency_levels());
     erase => "erase", in_query("erase",
-        "Removes the history too: of all events, only the deletion is left. Needs the role `erase`.",
+        "Also removes the history, so that only the deletion event remains. Needs the role `erase`.",
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
     after => "after", in_query("after", "The page starts after this version.",
         number(0).maximum(Some(usize::MAX)).default(Some(json!(0))).build());
@@ -54,7 +55,7 @@ shared! {
         "The command runs only if the entity is at one of these versions (entity tags), or exists (`*`); otherwise 412.",
         entity_tags(), Some(json!("\"3\"")));
     if_none_match => "If-None-Match", in_header("If-None-Match",
-        "304 if the entity is at one of these versions, which the client has cached.",
+        "The versions that the client has cached. The response is 304 if the entity is at one of them.",
         entity_tags(), None);
     if_absent => "If-Absent", in_header("If-None-Match",
         "The command runs only if the entity does not exist (`*`), or is at none of these versions; otherwise 412.",
@@ -65,14 +66,14 @@ shared! {
         text().min_length(Some(1)).max_length(Some(2 * IDEMPOTENCY_KEY_BYTES_MAX + 2)).pattern(Some(KEY_PATTERN)).build(),
         None);
     berth_session => "Berth-Session", in_header("Berth-Session",
-        "The session token of an earlier response: reads include everything that it has seen.",
+        "The session token from an earlier response. Reads are then at least as recent as that response.",
         text().max_length(Some(session::TEXT_BYTES_MAX)).format(Some(SchemaFormat::Custom("berth-session".into()))).build(),
         None);
     prefer => "Prefer", in_header("Prefer", prefer_description(), text().build(), Some(json!("return=minimal, wait=10")));
     prefer_wait => "Prefer-Wait", in_header("Prefer", wait_description(), text().build(), Some(json!("wait=10")));
     traceparent => "traceparent", in_header("traceparent", "The trace to continue (W3C Trace Context).",
         text().build(), Some(json!("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")));
-    tracestate => "tracestate", in_header("tracestate", "Passed on with the trace.", text().build(), None);
+    tracestate => "tracestate", in_header("tracestate", "Vendor-specific trace data (W3C Trace Context), which is passed on.", text().build(), None);
 }
 
 /// Parameters of every operation.
@@ -132,8 +133,9 @@ fn consistency_levels() -> Schema {
 
 fn consistency_description() -> String {
     String::from(
-        "`linearizable`: includes every write acknowledged before. `strict`: the same, without trust in clocks. `session`: any \
-         replica that includes what `Berth-Session` has seen. `stale`: any replica; `Berth-Lag` tells its staleness.",
+        "`linearizable` includes every write that was acknowledged before the request. `strict` does too, without relying on \
+         clocks. `session` reads from any replica that is at least as recent as the `Berth-Session` token. `stale` reads from \
+         any replica, and reports its staleness in `Berth-Lag`.",
     )
 }
 
@@ -145,6 +147,6 @@ fn wait_description() -> String {
     let default = DEADLINE_DEFAULT.as_secs();
     format!(
         "`wait=S`: the deadline of this request in seconds, 1 to {DEADLINE_SECONDS_MAX}, by default {default}. Other values are \
-         clamped, and `Preference-Applied` tells the result."
+         clamped, and `Preference-Applied` reports the value used."
     )
 }

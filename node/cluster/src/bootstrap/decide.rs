@@ -369,12 +369,13 @@ impl fmt::Display for Obstacle {
             Self::NotASeed { address } => {
                 write!(
                     f,
-                    "no seed is part of a cluster, and this node founds none: its address {address} is none of the seeds'"
+                    "no seed belongs to a cluster yet, and this node cannot form one because its address {address} is not in \
+                     cluster.seeds"
                 )
             }
             Self::AwaitsProposal { node, address } => write!(f, "node {node} at {address} is about to propose"),
             Self::Settling { fresh, seeds } => {
-                write!(f, "{fresh} of {seeds} seeds are here, which is enough; the others are waited for a little")
+                write!(f, "{fresh} of {seeds} seeds are up, which is enough; waiting briefly for the rest")
             }
             Self::NotAccepted { member: Member { node, address } } => {
                 write!(f, "node {node} at {address} has not accepted the record yet")
@@ -386,8 +387,8 @@ impl fmt::Display for Obstacle {
             ),
             Self::Gone { member: Member { node, address }, by } => write!(
                 f,
-                "node {node} has accepted or should accept, but is gone: node {by} answers at its address {address}; start \
-                 with --init, or with empty data directories"
+                "the cluster cannot form: its founding member {node} was replaced by node {by} at {address}. Run one node \
+                 with --init, or restart all with empty data directories"
             ),
             Self::Settings { address, ours, theirs } => {
                 write!(f, "{address} is configured differently:")?;
@@ -420,8 +421,8 @@ impl fmt::Display for Obstacle {
             ),
             Self::Forgotten { cluster } => write!(
                 f,
-                "cluster {cluster} began with this node, but its data directory knows nothing of it: it is an old copy; start \
-                 with an empty one"
+                "this node is a founding member of cluster {cluster}, but its data directory is an old copy from before the \
+                 cluster formed. Start with an empty data directory"
             ),
             Self::ClusterExists { address, cluster } => write!(f, "{address} is part of cluster {cluster}"),
         }

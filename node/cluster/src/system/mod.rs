@@ -134,7 +134,7 @@ fn begin(state: &Plan, record: &InitRecord) -> Result<Plan, Refusal> {
 }
 
 /// Recorded as the reason for a restored plan.
-const RESTORED: &str = "members follow it, and the system shard was recovered from a replica that did not know it";
+const RESTORED: &str = "the plan was restored from the members, because the recovered system shard did not have it";
 
 fn check_next(state: &Plan, plan: &Plan) -> Result<(), Refusal> {
     if state.epoch > 0 && state.epoch.checked_add(1) != Some(plan.epoch) {

@@ -59,7 +59,7 @@ pub enum Refusal {
     NotOpen,
     #[error("the balance is {balance_cents} cents, {missing_cents} less than asked for")]
     InsufficientFunds { balance_cents: u64, missing_cents: u64 },
-    #[error("the balance would be larger than can be kept")]
+    #[error("the balance would exceed its maximum")]
     Overflow,
     #[error("the account still holds {0} cents")]
     NotEmpty(u64),

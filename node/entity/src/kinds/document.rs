@@ -43,7 +43,7 @@ pub struct Reply {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("operation {0}, a test, found another value")]
+    #[error("the test in operation {0} found a different value")]
     TestFailed(usize),
     #[error("operation {0} names a place that does not exist or cannot hold the value")]
     InvalidPath(usize),
@@ -51,7 +51,7 @@ pub enum Refusal {
     TooManyOperations,
     #[error("operation {0} would nest the document deeper than {DEPTH_MAX} levels")]
     TooDeep(usize),
-    #[error("operation {0} would bring what the patch copies to more than {COPIED_BYTES_MAX} bytes")]
+    #[error("with operation {0}, the patch would copy more than {COPIED_BYTES_MAX} bytes")]
     TooMuchCopied(usize),
 }
 

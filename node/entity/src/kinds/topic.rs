@@ -66,9 +66,9 @@ pub enum Event {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("only entities subscribe, by sending the command")]
+    #[error("only entities can subscribe, by sending this command as a message")]
     NoEntity,
-    #[error("the topic has as many subscribers as it may")]
+    #[error("the topic has reached its limit of subscribers")]
     Full,
 }
 

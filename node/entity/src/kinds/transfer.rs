@@ -98,7 +98,7 @@ pub enum Refusal {
     InvalidAccount(&'static str),
     #[error("an account cannot pay itself")]
     SameAccount,
-    #[error("the transfer does not wait for this")]
+    #[error("the transfer is not waiting for this answer")]
     Unexpected,
 }
 

@@ -31,7 +31,7 @@ fn bad_bodies_are_named_with_their_place() {
         (b"[1]", "the body must be a JSON object"),
         (b"1", "the body must be a JSON object"),
         (b"\xef\xbb\xbf{}", "the body must be a JSON object"),
-        (b"{\"by\":\xff}", "the body is not UTF-8: byte 6 does not continue it"),
+        (b"{\"by\":\xff}", "the body is not valid UTF-8 at byte 6"),
     ] {
         match refused("counter", "add", body) {
             CommandError::Invalid { detail: text, .. } => assert_eq!(text, message, "{}", body.escape_ascii()),
@@ -39,7 +39,9 @@ fn bad_bodies_are_named_with_their_place() {
         }
     }
     match refused("counter", "subtract", b"not even JSON") {
-        CommandError::Unknown(text) => assert_eq!(text, "the commands of kind counter are: add, reset"),
+        CommandError::Unknown(text) => {
+            assert_eq!(text, "there is no such command; the commands of kind counter are: add, reset");
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -202,14 +202,14 @@ fn types_that_break_the_rules_are_refused() {
         Deleted {},
     }
 
-    let not_an_enum = "the kind custom breaks the rules: its commands are not an enum in serde's external form with at least one variant";
+    let not_an_enum = "the kind custom breaks the rules: its commands must be an enum with at least one variant, and without serde's attributes tag or untagged";
     assert_eq!(refusal::<u8, LooksLikeAnEnum, Good>(), not_an_enum);
     assert_eq!(refusal::<u8, InternallyTagged, Good>(), not_an_enum);
     assert_eq!(refusal::<u8, Untagged, Good>(), not_an_enum);
     assert_eq!(refusal::<u8, String, Good>(), not_an_enum);
-    assert!(refusal::<u8, Good, Untagged>().contains("its events are not an enum"));
+    assert!(refusal::<u8, Good, Untagged>().contains("its events must be an enum"));
     assert!(refusal::<u8, Shouting, Good>().contains("its command 'Do' is not named by"));
-    assert!(refusal::<u8, Positional, Good>().contains("its command 'do' takes something else than an object"));
+    assert!(refusal::<u8, Positional, Good>().contains("the body of its command 'do' is not a JSON object"));
     assert!(refusal::<u8, Good, Shouting>().contains("its event 'Do' is not allowed: its type is not a lower-case"));
     assert!(refusal::<u8, Good, Reserved>().contains("its type starts with 'berth-', which is reserved"));
 }
@@ -227,7 +227,7 @@ fn a_state_that_does_not_survive_json_is_refused() {
         }
     }
     // A field that is not deserialized gets its type's own default, 0.
-    assert!(refusal::<Forgetful, Good, Good>().contains("does not come back from JSON"));
+    assert!(refusal::<Forgetful, Good, Good>().contains("changes in a round trip through JSON"));
 
     #[derive(Clone, Serialize, Deserialize, JsonSchema)]
     struct NotANumber(f64);

@@ -65,7 +65,11 @@ impl Executor {
             self.wake(&view, command, time_micros)?;
         }
         if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
-            return Err(Undecided::Refused(Code::InvalidRequest, "the time is not in the past of the entity's shard"));
+            return Err(Undecided::Refused(
+                Code::InvalidRequest,
+                "the time is not yet in the past by the clock of the \
+                entity's shard; try again later",
+            ));
         }
         let decided = decide(&view, command, time_micros).and_then(|mut verdict| {
             let reactions = self.shard.registry().react(&command.key, &verdict.events)?;

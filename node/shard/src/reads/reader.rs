@@ -43,7 +43,7 @@ pub enum Error {
     NotOwner,
     #[error("no quorum confirmed in time that this node owns the shard")]
     Unconfirmed,
-    #[error("this replica did not reach in time what the client has seen")]
+    #[error("this replica did not catch up with the session token in time")]
     Behind,
     #[error("the entity has no events")]
     NotFound,
@@ -53,7 +53,7 @@ pub enum Error {
     Removed { version: Version, time: Timestamp },
     #[error("this node cannot read the entity's history")]
     Unreadable,
-    #[error("the history up to there is too long to be folded within the deadline")]
+    #[error("the history up to that point is too long to replay within the deadline")]
     Late,
     #[error(transparent)]
     Store(#[from] store::Error),

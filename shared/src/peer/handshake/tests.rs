@@ -231,8 +231,8 @@ async fn a_refusal_says_which_version_the_server_speaks() {
 
 #[tokio::test]
 async fn releases_that_cannot_run_side_by_side_are_told_what_to_do() {
-    const TO_DO: &str = "one side speaks protocol version 4, and the other 5: these releases cannot run side by side; stop all \
-                         pods of the cluster, then start all of them with the newer release, which opens their data";
+    const TO_DO: &str = "peer protocol versions 4 and 5 are incompatible, so these releases cannot run side by side. Stop all \
+        pods, then start them all with the newer release, on the same data";
     let (mut a, mut b) = streams();
     a.write_all(b"BRTH\x04\x00\x00\x03\x00???").await.unwrap();
     assert_eq!(

@@ -45,7 +45,7 @@ fn operation(arguments: RefOr<Schema>, needs_body: bool, outcome: &str) -> Opera
     let required = if needs_body { Required::True } else { Required::False };
     let body = RequestBodyBuilder::new()
         .description(Some(
-            "The arguments. No body at all stands for `{}`, and so does `null`. At most 1 MiB, nested at most 64 deep.",
+            "The command's arguments. An empty body or `null` means `{}`. The limits are 1 MiB and 64 levels of nesting.",
         ))
         .required(Some(required))
         .content("application/json", ContentBuilder::new().schema(Some(arguments)).build());
@@ -56,7 +56,10 @@ fn operation(arguments: RefOr<Schema>, needs_body: bool, outcome: &str) -> Opera
         response::idempotency_replayed(),
         (
             "Preference-Applied",
-            response::header("`return=minimal`, if that was asked for, and `wait=S`, if another time was."),
+            response::header(
+                "Contains `return=minimal` if you requested it, and `wait=S` if your deadline was adjusted to S \
+                seconds.",
+            ),
         ),
     ];
     let done = response::json("The command's result, durable on a majority of the replicas.", outcome);

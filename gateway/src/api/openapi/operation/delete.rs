@@ -37,8 +37,8 @@ fn operation() -> OperationBuilder {
     let deleted = headers.into_iter().fold(deleted, |deleted, (name, header)| deleted.header(name, header));
     let operation = OperationBuilder::new()
         .description(Some(
-            "A deletion is an event; later reads answer 410. A later command starts from the initial state, and versions go on. \
-             Unless it erases, the history is kept, and deleting again writes no event.",
+            "A deletion is an event, after which reads return 410. A later command starts from the initial state, and \
+             continues the version numbers. Without `erase=true`, the history is kept, and a second deletion writes no event.",
         ))
         .parameter_ref(parameter::erase())
         .parameter_ref(parameter::idempotency_key())

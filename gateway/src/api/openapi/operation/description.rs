@@ -14,8 +14,7 @@ pub(super) fn add(paths: Paths) -> Paths {
     let document = ObjectBuilder::new().schema_type(Type::Object).build();
     let openapi = operation("getOpenApi", "This document", "application/json", document.into())
         .parameter_ref(parameter::prefer_wait());
-    let docs =
-        operation("getDocs", "A page to read this document and to try calls", "text/html", text().build().into());
+    let docs = operation("getDocs", "An interactive page for this document", "text/html", text().build().into());
     paths.path("/openapi.json", get(response::refused(openapi, &[]))).path("/docs", get(response::refused(docs, &[])))
 }
 

@@ -20,6 +20,6 @@ fn described(schema: &str, id: &str, summary: &str) -> OperationBuilder {
         .operation_id(Some(id))
         .summary(Some(summary))
         .parameter_ref(parameter::prefer_wait())
-        .response("200", response::json("The nodes' own description.", schema));
+        .response("200", response::json("The JSON Schemas of state, commands, events and reply.", schema));
     parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref)
 }

@@ -10,7 +10,7 @@ use super::super::response;
 use super::get;
 
 pub(super) fn add(paths: Paths) -> Paths {
-    let page = response::json("A page of ids in their byte order.", "Listing")
+    let page = response::json("A page of ids, sorted by their UTF-8 bytes.", "Listing")
         .header("Link", response::header("`rel=\"next\"`: the next page, if there is one (RFC 8288)."));
     let (name, session) = response::berth_session();
     let page = page.header(name, session);
@@ -26,7 +26,11 @@ pub(super) fn add(paths: Paths) -> Paths {
         .parameter_ref(parameter::kind())
         .parameter(in_query("prefix", "Only ids with this prefix.", prefix))
         .parameter_ref(parameter::limit())
-        .parameter(in_query("cursor", "The `next` of the previous page, with the same kind and prefix.", cursor))
+        .parameter(in_query(
+            "cursor",
+            "The value of `next` from the previous page. Keep the same kind and prefix.",
+            cursor,
+        ))
         .parameter_ref(parameter::berth_session())
         .parameter_ref(parameter::prefer_wait())
         .response("200", page);

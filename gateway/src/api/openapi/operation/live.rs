@@ -20,10 +20,11 @@ pub(super) fn add(operation: OperationBuilder, page: ResponseBuilder) -> Operati
     operation
         // `lastEventId` is no parameter of its own, because generated clients would have two with one name.
         .description(Some(
-            "With `Accept: text/event-stream` the history is live: the stream continues as events happen, and may start before the first \
-             one. If `Accept` prefers `application/json`, the response is a page. While a live history is unavailable, the stream ends \
-             at once and says when to reconnect (`retry`). Clients that cannot send headers may use the query: `lastEventId` for \
-             `Last-Event-ID`, and `access_token` for a token of `createStreamToken`.",
+            "With `Accept: text/event-stream`, the response streams new events as they happen, even if the entity does not \
+             exist yet. If `Accept` prefers `application/json`, the response is one page. If the history is temporarily \
+             unavailable, the stream ends at once, and its `retry` field says when to reconnect. Clients that cannot send \
+             headers may use query parameters: `lastEventId` instead of `Last-Event-ID`, and `access_token` with a token from \
+             `createStreamToken`.",
         ))
         .parameter(in_header(
             "Last-Event-ID",
@@ -41,8 +42,8 @@ pub(super) fn token() -> PathItem {
         .operation_id(Some("createStreamToken"))
         .summary(Some("Creates a short-lived token for a history"))
         .description(Some(
-            "For browsers, whose `EventSource` cannot send headers: as `access_token` in the query, the token reads this history and \
-             nothing else.",
+            "A browser's `EventSource` cannot send headers, so pass this token in the query parameter `access_token`. It \
+             allows reading this entity's history and nothing else.",
         ))
         .parameter_ref(parameter::kind())
         .parameter_ref(parameter::id())

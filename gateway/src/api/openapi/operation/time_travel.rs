@@ -13,12 +13,12 @@ pub(super) fn add(operation: OperationBuilder) -> OperationBuilder {
     operation
         .parameter(in_query(
             "version",
-            "The state at this version; 404 where it is not reached yet. Not together with `at`.",
+            "Returns the state at this version, or 404 if the entity has not reached it. Cannot be combined with `at`.",
             version,
         ))
         .parameter(in_query(
             "at",
-            "The state as of this time (RFC 3339), which must be more than a second ago. Not together with `version`.",
+            "Returns the state at this time (RFC 3339), which must be more than a second ago. Cannot be combined with `version`.",
             at.build(),
         ))
 }

@@ -9,7 +9,8 @@ use super::super::parameter::{in_query, number};
 const WAIT_SECONDS_MAX: usize = 30;
 
 pub(super) fn add(operation: OperationBuilder) -> OperationBuilder {
-    let description = "How many seconds an empty page may wait for the next event, or a history for its first one.";
+    let description = "Long poll: if there are no new events, or the entity does not exist yet, wait up to this many seconds \
+        for an event.";
     let wait = number(0).maximum(Some(WAIT_SECONDS_MAX)).default(Some(json!(0))).build();
     operation.parameter(in_query("wait", description, wait))
 }

@@ -60,7 +60,7 @@ async fn a_stalled_bootstrap_says_which_name_has_no_address_and_who_is_not_liste
     let lines = during(&warnings, &world, Duration::from_secs(12)).await;
     let line = lines.last().unwrap();
     let unresolved = "the seed nodes.test:7400 does not resolve: DNS knows no address of nodes.test";
-    assert!(line.contains(unresolved) && line.contains("its address 10.0.0.0:7400 is none of the seeds'"), "{line}");
+    assert!(line.contains(unresolved) && line.contains("its address 10.0.0.0:7400 is not in cluster.seeds"), "{line}");
 
     world.list([1]);
     let lines = during(&warnings, &world, Duration::from_secs(20)).await;
