@@ -165,10 +165,26 @@ async fn erase_in_successor(archive: &Path, seams: &Seams) -> (ClusterId, Timest
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_folder_of_a_lost_ancestor_is_erased_in_and_pruned() {
+async fn replies_leave_the_bases_with_the_first_pass() {
     let (seams, folder) = (Seams::simulated(10), tempfile::tempdir().unwrap());
     let archive = folder.path();
     let nodes = found(&config("first", 1, SHARDS, archive), &seams).await;
+    Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
+    end(nodes).await;
+    let (second, _) = erase_in_successor(archive, &seams).await;
+    assert!(!having(&archive.join(format!("{second}/bases")), AMOUNT).is_empty());
+    maintain_after(2, archive, second, &seams).await;
+    assert!(having(archive, AMOUNT).is_empty());
+}
+
+/// The ancestor has cluster version 8, so its outcomes do not name their entities.
+#[tokio::test(start_paused = true)]
+async fn the_folder_of_a_lost_ancestor_is_erased_in_and_pruned() {
+    let (seams, folder) = (Seams::simulated(10), tempfile::tempdir().unwrap());
+    let archive = folder.path();
+    let mut ancestor = config("first", 1, SHARDS, archive);
+    ancestor.peer.versions.newest = 8;
+    let nodes = found(&ancestor, &seams).await;
     let in_first = Client { nodes: &nodes, shards: SHARDS, seams: &seams }.write_secrets().await;
     end(nodes).await;
     let first = archive.join(clusters(archive)[0].to_string());
