@@ -19,10 +19,13 @@ RATIO_MIN = 0.8
 CONNECTIONS = (64, 256)
 SLOW_READS = """
 #define _GNU_SOURCE
+#include <stdio.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 ssize_t pread64(int file, void *bytes, size_t count, off64_t offset) {
+    static _Atomic int reads;
+    if (reads++ == 100) fputs("reads are slow\\n", stderr);
     usleep(1000);
     return syscall(SYS_pread64, file, bytes, count, offset);
 }
@@ -50,6 +53,9 @@ def measure(programs: str, port: int, shards: int, entities: int, library: str) 
             cluster.add((command(number, f"cold-{connections}") for number in chosen), connections, lambda *_: None)
             rates.append(len(chosen) / (time.monotonic() - began))
             print(f"{shards:>2} shards, {connections:>3} connections: {rates[-1]:.0f} commands a second", flush=True)
+        with open(f"{cluster.folder}/0.log", "rb") as log:
+            if b"reads are slow" not in log.read():
+                sys.exit("the nodes' reads were not delayed: use programs that link glibc dynamically")
     return rates
 
 
