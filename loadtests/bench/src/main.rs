@@ -5,6 +5,7 @@
 
 mod client;
 mod constant;
+mod hand_offs;
 mod machine;
 mod messages;
 mod output;
@@ -52,9 +53,12 @@ struct Options {
     /// Nodes of the cluster.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
     nodes: u16,
-    /// Shards of the cluster.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=16_384))]
-    shards: u16,
+    /// Shards of the cluster. By default the nodes choose: twice their number, and at least 6.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
+    shards: Option<u16>,
+    /// Hand-offs whose pause is measured at the end, while one more node joins and leaves. 0 skips them.
+    #[arg(long, default_value_t = 10)]
+    hand_offs: usize,
     /// Port of the gateway. Its admin port and the services to compare with take the next ones; nodes start 10 above.
     #[arg(long, default_value_t = 18_480)]
     port: u16,
@@ -122,7 +126,7 @@ fn measure(options: &Options) -> Result<bool> {
         }
         _ => None,
     };
-    let berth = Berth::start(&programs, options.nodes, options.shards, options.port, &out)?;
+    let mut berth = Berth::start(&programs, options.nodes, options.shards, options.port, &out)?;
     client::create_counters(options.port, options.counters)?;
     println!(
         "{} nodes, {} counters; {} rounds of {} s",
@@ -168,10 +172,14 @@ fn measure(options: &Options) -> Result<bool> {
             }
         }
     }
+    // Last, because it changes the cluster. A failure must not cost the other figures.
+    let pauses = hand_offs::measure(&mut berth, options.port, options.hand_offs);
+    report.hand_offs(pauses.as_deref().unwrap_or_default());
     let text = report.render();
     println!("\n{text}");
     write(&report_file, &text)?;
     println!("written to {}; logs are in {}", report_file.display(), out.display());
+    pauses.context("hand-offs were not measured")?;
     Ok(report.is_clean())
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::client::Connection;
 
@@ -13,7 +13,14 @@ pub(crate) struct Berth {
     nodes: Vec<Child>,
     admin_ports: Vec<u16>,
     gateway: Option<Child>,
-    data: PathBuf,
+    node_program: PathBuf,
+    /// Settings that all nodes share.
+    node_settings: Vec<(&'static str, String)>,
+    /// Number of nodes that were ever started, which names their folders and logs.
+    started: u32,
+    port: u16,
+    /// Folder for data and logs, on the disk whose flush latency is measured.
+    out: PathBuf,
 }
 
 /// Paths of the node and gateway programs.
@@ -28,6 +35,8 @@ pub(crate) struct Service {
     child: Child,
 }
 
+/// Subfolder with the data directories of the nodes.
+const DATA: &str = "data";
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Programs {
@@ -69,27 +78,24 @@ fn cargo() -> Command {
 }
 
 impl Berth {
-    /// Starts `nodes` nodes with `shards` shards, whose peer ports begin 10 above `port` and admin ports 50 above, and a gateway on
-    /// `port`.
-    pub(crate) fn start(programs: &Programs, nodes: u16, shards: u16, port: u16, out: &Path) -> Result<Self> {
-        // On the disk whose flush latency is measured.
-        let data = out.join("data");
-        let addresses: Vec<String> = (0..nodes).map(|number| format!("127.0.0.1:{}", port + 10 + number)).collect();
-        let seeds = addresses.join(",");
+    /// Starts `nodes` nodes, whose peer ports begin 10 above `port` and admin ports 50 above, and a gateway on `port`.
+    pub(crate) fn start(programs: &Programs, nodes: u16, shards: Option<u16>, port: u16, out: &Path) -> Result<Self> {
+        let seeds = (0..nodes).map(|number| peer_address(port, number)).collect::<Vec<_>>().join(",");
+        let mut node_settings = vec![("BERTH_CLUSTER__SEEDS", seeds.clone())];
+        node_settings.extend(shards.map(|shards| ("BERTH_CLUSTER__SHARDS", shards.to_string())));
         // Dropped if a process does not start, which kills those that did.
-        let mut berth = Self { nodes: Vec::new(), admin_ports: Vec::new(), gateway: None, data };
-        for (number, address) in (0..nodes).zip(&addresses) {
-            let admin_port = port + 50 + number;
-            berth.admin_ports.push(admin_port);
-            let folder = berth.data.join(format!("node-{}", number + 1));
-            let settings = [
-                ("BERTH_DATA_DIR", folder.to_string_lossy().into_owned()),
-                ("BERTH_LISTEN", address.clone()),
-                ("BERTH_ADMIN_LISTEN", format!("127.0.0.1:{admin_port}")),
-                ("BERTH_CLUSTER__SEEDS", seeds.clone()),
-                ("BERTH_CLUSTER__SHARDS", shards.to_string()),
-            ];
-            berth.nodes.push(start(&programs.node, &settings, &out.join(format!("node-{}.log", number + 1)))?);
+        let mut berth = Self {
+            nodes: Vec::new(),
+            admin_ports: Vec::new(),
+            gateway: None,
+            node_program: programs.node.clone(),
+            node_settings,
+            started: 0,
+            port,
+            out: out.to_owned(),
+        };
+        for _ in 0..nodes {
+            berth.add_node()?;
         }
         let admin_port = port + 1;
         let settings = [
@@ -101,6 +107,39 @@ impl Berth {
         wait_until_answering(gateway, admin_port, "/readyz")
             .with_context(|| format!("the cluster did not start; see the logs in {}", out.display()))?;
         Ok(berth)
+    }
+
+    /// Starts a node with an empty data directory.
+    pub(crate) fn add_node(&mut self) -> Result<()> {
+        let number = self.nodes.len() as u16;
+        self.started += 1;
+        let (name, admin_port) = (format!("node-{}", self.started), self.port + 50 + number);
+        let mut settings = vec![
+            ("BERTH_DATA_DIR", self.out.join(DATA).join(&name).to_string_lossy().into_owned()),
+            ("BERTH_LISTEN", peer_address(self.port, number)),
+            ("BERTH_ADMIN_LISTEN", format!("127.0.0.1:{admin_port}")),
+        ];
+        settings.extend(self.node_settings.iter().cloned());
+        self.nodes.push(start(&self.node_program, &settings, &self.out.join(format!("{name}.log")))?);
+        self.admin_ports.push(admin_port);
+        Ok(())
+    }
+
+    /// Tells the newest node to leave the cluster. It ends once it has.
+    pub(crate) fn drain_last_node(&self) -> Result<()> {
+        let port = self.admin_ports.last().context("there is no node")?;
+        let (status, body) = Connection::open(*port)?.send("POST", "/drain", "")?;
+        ensure!(status == 202, "POST /drain was answered with {status}: {body}");
+        Ok(())
+    }
+
+    /// Returns whether the newest node has ended, and then forgets it.
+    pub(crate) fn remove_last_node_if_ended(&mut self) -> Result<bool> {
+        let Some(status) = self.nodes.last_mut().context("there is no node")?.try_wait()? else { return Ok(false) };
+        ensure!(status.success(), "a leaving node ended with {status}");
+        self.nodes.pop();
+        self.admin_ports.pop();
+        Ok(true)
     }
 
     /// Process ids of the nodes, then of the gateway.
@@ -123,6 +162,10 @@ impl Berth {
     }
 }
 
+fn peer_address(port: u16, number: u16) -> String {
+    format!("127.0.0.1:{}", port + 10 + number)
+}
+
 fn start(program: &Path, settings: &[(&str, String)], log: &Path) -> Result<Child> {
     let log = std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(log)?;
     let mut command = Command::new(program);
@@ -134,7 +177,7 @@ fn start(program: &Path, settings: &[(&str, String)], log: &Path) -> Result<Chil
 impl Drop for Berth {
     fn drop(&mut self) {
         self.nodes.iter_mut().chain(&mut self.gateway).for_each(end);
-        let _ = std::fs::remove_dir_all(&self.data);
+        let _ = std::fs::remove_dir_all(self.out.join(DATA));
     }
 }
 

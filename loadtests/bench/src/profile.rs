@@ -122,12 +122,12 @@ fn row(line: &str) -> Option<(f64, &str, &str)> {
 fn part_of(object: &str, symbol: &str) -> &'static str {
     /// Ordered: the first match wins.
     const PARTS: [(&str, &str); 32] = [
-        ("berth_node::journal", "journal (ours)"),
-        ("berth_node::raft", "consensus adapter (ours)"),
-        ("berth_node::store", "store (ours)"),
-        ("berth_node::entity", "entities (ours)"),
-        ("berth_node::shard", "shard (ours)"),
-        ("berth_node::record", "shard (ours)"),
+        ("berth_node_storage::journal", "journal (ours)"),
+        ("berth_node_raft", "consensus adapter (ours)"),
+        ("berth_node_storage::store", "store (ours)"),
+        ("berth_node_entity", "entities (ours)"),
+        ("berth_node_shard", "shard (ours)"),
+        ("berth_node_storage::record", "shard (ours)"),
         ("berth_node", "node, other (ours)"),
         ("berth_gateway", "gateway (ours)"),
         ("berth_shared::peer", "peer transport (ours)"),
@@ -228,8 +228,8 @@ mod tests {
     #[test]
     fn symbols_are_sorted_into_parts() {
         for (object, symbol, part) in [
-            ("berth", "<berth_node::shard::executor::Executor>::run::{closure#0}", "shard (ours)"),
-            ("berth", "berth_node::journal::writer::commit", "journal (ours)"),
+            ("berth", "<berth_node_shard::executor::Executor>::run::{closure#0}", "shard (ours)"),
+            ("berth", "berth_node_storage::journal::writer::commit", "journal (ours)"),
             ("berth", "<redb::tree_store::btree::Btree>::get", "redb"),
             ("berth", "openraft::core::raft_core::RaftCore<C>::run", "openraft"),
             ("berth", "<openraft_rt_tokio::TokioRuntime as openraft::AsyncRuntime>::spawn", "openraft"),

@@ -1,6 +1,7 @@
 //! Renders the measurements as a Markdown table: medians and ranges over the rounds, and ratios to the other servers.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use clap::ValueEnum;
 
@@ -48,6 +49,8 @@ pub(crate) struct Report {
     /// Share of one core per idle node.
     idle: Option<f64>,
     owner_changes: Option<u64>,
+    /// Pauses of hand-offs, ascending.
+    pauses: Vec<Duration>,
     runs: Vec<Run>,
     profiles: Vec<(Case, u32, Profile)>,
 }
@@ -129,6 +132,7 @@ impl Report {
             load,
             idle: None,
             owner_changes: None,
+            pauses: Vec::new(),
             runs: Vec::new(),
             profiles: Vec::new(),
         }
@@ -144,6 +148,10 @@ impl Report {
 
     pub(crate) fn owner_changes(&mut self, count: u64) {
         self.owner_changes = Some(count);
+    }
+
+    pub(crate) fn hand_offs(&mut self, pauses: &[Duration]) {
+        self.pauses = pauses.to_vec();
     }
 
     pub(crate) fn flush_after(&mut self, flush: FlushLatency) {
@@ -169,6 +177,11 @@ impl Report {
         }
         if let Some(count) = self.owner_changes {
             let _ = write!(text, "\nElections and hand-offs during the runs: {count}.");
+        }
+        if let count @ 1.. = self.pauses.len() {
+            // By nearest rank, so that the p99 of fewer than 100 pauses is the longest.
+            let [p50, p99] = [50, 99].map(|percent| self.pauses[(count * percent).div_ceil(100) - 1].as_millis());
+            let _ = write!(text, "\nWrites paused for {p50} ms (p50) and {p99} ms (p99) in {count} hand-offs.");
         }
         text.push_str("\n\n| connections | case | requests/s | min – max | × PostgreSQL | × constant | p50 µs | × PostgreSQL | p99 µs | server CPU µs (user + kernel) | errors |\n");
         text.push_str("| ---: | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |\n");
