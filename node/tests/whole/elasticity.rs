@@ -128,6 +128,33 @@ async fn a_node_takes_no_more_replicas_at_a_time_than_it_is_told_to() {
     }
 }
 
+/// The first replicas are superfluous long before the last one is copied.
+#[tokio::test(start_paused = true)]
+async fn moved_replicas_are_deleted_after_the_hand_offs() {
+    let seams = Seams::simulated(4);
+    let config = |address| {
+        let mut config = config(address);
+        (config.cluster.shards, config.cluster.moves_per_node) = (Some(12), 1);
+        config
+    };
+    let first = start(config(ADDRESS), Arc::new(SimulatedDisk::new()), &seams).await;
+    let (second, third) = (come_as(config("second:7400"), &seams).await, come_as(config("third:7400"), &seams).await);
+    settle(&[&first, &second, &third], 12, &seams).await;
+    let hosted = || [&first, &second, &third].map(|node| node.report().unwrap().replicas.len()).iter().sum::<usize>();
+    let before = hosted();
+    let fourth = come_as(config("fourth:7400"), &seams).await;
+    let moving = async {
+        while hosted() == before {
+            seams.spawner.sleep(Duration::from_millis(20)).await;
+        }
+    };
+    seams.spawner.timeout(MOVING_MAX, moving).await.expect("a replica is deleted");
+    assert_eq!(fourth.owned().len(), 3);
+    for node in [first, second, third, fourth] {
+        node.shutdown().await.unwrap();
+    }
+}
+
 /// Other replicas wait for its place, so every wait adds to the time in which shards lack a copy.
 #[tokio::test(start_paused = true)]
 async fn a_learner_that_has_caught_up_does_not_wait_for_the_next_regular_inspection() {

@@ -29,6 +29,7 @@ use berth_shared::ids::{LogId, NodeId, ShardId, Term};
 use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 
+use super::turns::Deletions;
 use crate::membership::Members;
 use crate::plan::Plan;
 
@@ -66,11 +67,16 @@ impl Departing {
     }
 
     async fn check_repeatedly(self) {
+        let mut deletions = Deletions::default();
         loop {
             self.seams.spawner.sleep(INTERVAL).await;
             self.let_outlived_go().await;
             self.let_superseded_go().await;
             let Some(plan) = self.plan.borrow().clone() else { continue };
+            let is_due = self.hosted().any(|hosted| self.is_unwanted(&hosted, &plan));
+            if !is_due || deletions.wait(&plan, &self.members.borrow(), self.seams.clock.now()) {
+                continue;
+            }
             let unwanted = self.hosted().filter(|hosted| self.is_unwanted(hosted, &plan));
             let dealing = unwanted.map(|hosted| self.deal_with(hosted, &plan));
             futures_util::stream::iter(dealing).buffer_unordered(TOGETHER).collect::<Vec<()>>().await;

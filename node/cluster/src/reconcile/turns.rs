@@ -1,20 +1,24 @@
 //! Orders moves across nodes, as far as gossip tells. Copying replicas costs processor and disk time and would slow down
-//! hand-offs, so leaving nodes first hand over their shards, then replicas are copied, and finally shards go to their planned
-//! owners. Pure. This is only a preference: it expires, and replacing a silent node never waits.
+//! hand-offs, so leaving nodes first hand over their shards, then replicas are copied, then shards go to their planned
+//! owners, and finally the old replicas are deleted. Pure. This is only a preference: it expires, and replacing a silent node never
+//! waits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_shared::ids::NodeId;
+use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::report::NodeState;
 use berth_shared::seam::BootInstant;
 
 use crate::membership::Members;
+use crate::plan::Plan;
 
 /// Time that a leaving node is given to hand over its shards first.
 const LEAVING_MAX: Duration = Duration::from_secs(5);
 /// Maximum time for which hand-offs to planned owners wait for copies, from when the plan is known.
 const COPYING_MAX: Duration = Duration::from_secs(60);
+/// Maximum time for which deletions wait for hand-offs: once while replicas are copied, and once afterwards.
+const DELETING_MAX: Duration = Duration::from_secs(10);
 
 /// Kinds of moves that wait at the moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,9 +55,42 @@ impl Since {
             let since = *self.leaving.entry(member.node).or_insert(now);
             copies_wait |= !member.facts.led.is_empty() && now.since(since) < LEAVING_MAX;
         }
-        let is_copying = live().any(|member| member.facts.plan != epoch || member.facts.unsettled > 0);
-        Turns { copies_wait, owners_wait: is_copying && now.since(self.known) < COPYING_MAX }
+        Turns { copies_wait, owners_wait: is_copying(epoch, members) && now.since(self.known) < COPYING_MAX }
     }
+}
+
+/// Holds deletions of replicas back while shards change their owners. A deletion forces a checkpoint of the store, whose sync
+/// delays those of the journal, and a paused shard waits for several of them in a row.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    /// The plan's epoch and whether replicas are copied, and since when deletions have waited in that state.
+    waiting: Option<((u64, bool), BootInstant)>,
+}
+
+impl Deletions {
+    /// True if a deletion that is due should wait.
+    pub(super) fn wait(&mut self, plan: &Plan, members: &Members, now: BootInstant) -> bool {
+        let awaits_hand_off = |shard: ShardId| {
+            plan.owner_of(shard).and_then(|owner| members.get(owner.node)).is_some_and(|owner| {
+                let stays = !owner.facts.is_stopping && owner.facts.state != NodeState::Leaving;
+                stays && owner.suspected.is_none() && owner.facts.led.iter().all(|(led, _)| *led != shard)
+            })
+        };
+        if !(0..plan.shards()).map(ShardId).any(awaits_hand_off) {
+            self.waiting = None;
+            return false;
+        }
+        let state = (plan.epoch, is_copying(plan.epoch, members));
+        let since = self.waiting.filter(|(before, _)| *before == state).map_or(now, |(_, since)| since);
+        self.waiting = Some((state, since));
+        now.since(since) < DELETING_MAX
+    }
+}
+
+/// True if a live node does not know the plan of `epoch` yet, or owns a shard that lacks planned replicas.
+fn is_copying(epoch: u64, members: &Members) -> bool {
+    let mut live = members.iter().filter(|member| member.suspected.is_none());
+    live.any(|member| member.facts.plan != epoch || member.facts.unsettled > 0)
 }
 
 #[cfg(test)]
@@ -61,11 +98,11 @@ mod tests {
     use std::num::NonZeroU32;
     use std::sync::Arc;
 
-    use berth_shared::ids::ShardId;
-    use berth_shared::report::{Edition, Load};
+    use berth_shared::report::{self, Edition, Load};
 
     use super::*;
     use crate::membership::{GossipState, Member};
+    use crate::plan::Candidate;
 
     const EPOCH: u64 = 7;
 
@@ -139,5 +176,35 @@ mod tests {
         assert_eq!(turns(&mut Since::new(at(0)), 10, &without), (false, false));
         assert_eq!(turns(&mut since, 16, &members(|_, _| {})), (false, false));
         assert_eq!(turns(&mut since, 17, &leaving), (true, false), "it leaves anew");
+    }
+
+    /// A plan that gives the only shard to the second node.
+    fn plan() -> Plan {
+        let owner = Candidate::from(report::Member { node: NodeId(2), address: "n2:1".to_owned() });
+        let mut plan = Plan::first(&[owner], 1, 1);
+        plan.epoch = EPOCH;
+        plan
+    }
+
+    #[test]
+    fn deletions_wait_only_for_hand_offs_that_can_happen() {
+        let wait = |members: Members| Deletions::default().wait(&plan(), &members, at(0));
+        assert!(wait(members(|_, _| {})));
+        assert!(!wait(members(|facts, _| facts.led = vec![(ShardId(0), 2)])), "the shard has arrived");
+        assert!(!wait(members(|_, suspected| *suspected = Some(at(0)))));
+        assert!(!wait(members(|facts, _| facts.is_stopping = true)));
+        assert!(!wait(members(|facts, _| facts.state = NodeState::Leaving)));
+        assert!(!wait(Members::default()));
+    }
+
+    #[test]
+    fn deletions_wait_for_a_limited_time_during_copies_and_again_after_them() {
+        let (mut deletions, plan) = (Deletions::default(), plan());
+        let (copying, copied) = (members(|facts, _| facts.unsettled = 1), members(|_, _| {}));
+        assert_eq!(
+            [0, 9, 10, 30].map(|second| deletions.wait(&plan, &copying, at(second))),
+            [true, true, false, false]
+        );
+        assert_eq!([31, 40, 41].map(|second| deletions.wait(&plan, &copied, at(second))), [true, true, false]);
     }
 }
