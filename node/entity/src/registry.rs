@@ -113,6 +113,7 @@ impl Registry {
             }
         }
         messages.iter().try_for_each(|message| erased::check_receiver(key.kind(), message))?;
+        check_reactions(key.kind(), &messages)?;
         Ok(messages)
     }
 
@@ -151,6 +152,17 @@ impl Registry {
         json.push(b']');
         json.into()
     }
+}
+
+/// Reactions have the same limits as a kind's own messages, so that a record stays small enough to replicate.
+fn check_reactions(kind: &str, reactions: &[Message]) -> Result<(), erased::Error> {
+    let bytes: usize = reactions.iter().map(|message| message.body.to_string().len()).sum();
+    if reactions.len() <= erased::MESSAGES_MAX && bytes <= erased::EVENT_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("reactions send {} messages of {bytes} bytes; the limits are 1,024 and 1 MiB", reactions.len());
+    Err(erased::Error::Message { kind: kind.to_owned(), message })
 }
 
 /// Checks that the initial state survives a round trip through JSON. A state that does not would be lost with the first

@@ -95,7 +95,7 @@ impl<E: Entity> Scenario<E> {
         mut self,
         react: impl Fn(Happened<'_, E::Event>, &EntityKey) -> Vec<Message> + Send + Sync + 'static,
     ) -> Self {
-        self.runner.registry = self.runner.registry.on::<E>(react);
+        self.runner.registry = std::mem::take(&mut self.runner.registry).on::<E>(react);
         self
     }
 
@@ -186,6 +186,15 @@ impl<E: Entity> Scenario<E> {
             panic!("{}, {}: {error}", self.runner.key.as_str(), self.step);
         }
         self
+    }
+}
+
+/// Fails a test whose last step has a refusal that it did not check.
+impl<E: Entity> Drop for Scenario<E> {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.assert_not_refused();
+        }
     }
 }
 

@@ -17,6 +17,8 @@ use crate::{Context, EntityKey, Message, Outcome, Registry, Timestamp};
 
 /// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
 const COMMANDS_MAX: usize = 100_000;
+/// The gateway's limit on the body of a request.
+const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) struct Runner {
     pub(super) registry: Registry,
@@ -107,7 +109,11 @@ impl Runner {
         principal: &str,
         effects: &mut Effects,
     ) -> Result<(), Error> {
-        let refusal = match self.kind.decode(name, body.to_string().as_bytes()) {
+        let body = body.to_string();
+        let refusal = match self.kind.decode(name, body.as_bytes()) {
+            _ if body.len() > BODY_BYTES_MAX => {
+                Refusal::Rejected { code: "too-large", detail: "the body is larger than 1 MiB".to_owned() }
+            }
             _ if self.kind.is_internal(name) => {
                 Refusal::Unknown("it is internal, so only messages and timers may run it".to_owned())
             }

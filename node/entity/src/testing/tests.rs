@@ -145,6 +145,7 @@ fn a_refusal_fails_the_test_unless_it_is_expected() {
     );
     assert_fails(|| overflow().then_events([]), &["expected: accepted", "overflow"]);
     assert_fails(|| overflow().when("reset", json!({})), &["expected: accepted", "overflow"]);
+    assert_fails(|| drop(overflow()), &["expected: accepted", "overflow"]);
     assert_fails(|| overflow().state(), &["expected: accepted"]);
 }
 
@@ -154,6 +155,7 @@ fn bodies_are_checked_against_types_schemas_and_limits() {
     empty().then_invalid("/quantity");
     assert_fails(|| empty().then_invalid("/sku"), &[r#"actual: invalid body at ["/quantity"]"#]);
     Scenario::new(Counter).when("fly", json!({})).then_unknown_command();
+    Scenario::new(Counter).when("add", json!({ "by": "x".repeat(1 << 20) })).then_rejected("too-large");
     let half = |name: &str| json!({ "patch": { name: "x".repeat(600_000) } });
     Scenario::new(Document)
         .when("merge", half("a"))
@@ -211,6 +213,10 @@ fn a_timer_without_effect_waits_for_the_next_event() {
 
 #[test]
 fn a_saga_gets_its_answers_and_cannot_be_deleted_before() {
+    transfer()
+        .then_messages([Message::new("account", "a", "withdraw", json!({ "amountCents": 5 })).answer("withdrawn")])
+        .when_answered("withdrawn", Outcome::Rejected("insufficient-funds".into()))
+        .then_messages([]);
     let accepted = || Outcome::Accepted(json!({ "balanceCents": 0 }));
     let done = transfer()
         .receivers(Registry::built_in())
@@ -259,6 +265,8 @@ fn faults_of_the_kind_fail_the_test() {
     let send = |command, answer| probe("send", json!({ "command": command, "answer": answer, "at": start() }));
     assert_fails(|| send("typo", "answered"), &["would park the message typo"]);
     assert_fails(|| send("note", "note"), &["would park the message note", "outcome"]);
+    let flooding = Scenario::new(Counter).on(|_, _| vec![Message::new("cart", "a", "checkout", json!({})); 1025]);
+    assert_fails(|| flooding.when("add", json!({})), &["reactions send 1025 messages"]);
     let counting = || Scenario::new(Counter).on(|_, key| vec![Message::new("boat", key.id(), "sail", json!({}))]);
     counting().when("add", json!({})).then_events([counter::Event::Added { by: 1 }]);
     assert_fails(|| counting().receivers(Registry::built_in()).when("add", json!({})), &["no such kind"]);

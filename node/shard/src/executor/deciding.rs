@@ -12,7 +12,6 @@ use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
 use crate::messaging::agenda::{Envelope, erasure};
 use crate::state::machine::After;
-use berth_node_entity::{Message, erased};
 use berth_node_storage::record::{Agenda, AgendaChange, KeyOrigin, Record, metadata};
 
 /// The decision of an entity, with all that its record needs.
@@ -73,7 +72,6 @@ impl Executor {
         }
         let decided = decide(&view, command, time_micros).and_then(|mut verdict| {
             let reactions = self.shard.registry().react(&command.key, &verdict.events)?;
-            check_size(command, &reactions)?;
             verdict.messages.extend(reactions);
             Ok(verdict)
         });
@@ -127,17 +125,6 @@ impl Executor {
         });
         draft.decided.push(Recorded::Entity(Decided { command, outcome, version, json }));
     }
-}
-
-/// Reactions have the same limits as a kind's own messages, so that a record stays small enough to replicate.
-fn check_size(command: &Command, reactions: &[Message]) -> Result<(), erased::Error> {
-    let bytes: usize = reactions.iter().map(|message| message.body.to_string().len()).sum();
-    if reactions.len() <= erased::MESSAGES_MAX && bytes <= erased::EVENT_BYTES_MAX {
-        return Ok(());
-    }
-    let message =
-        format!("reactions send {} messages of {bytes} bytes; the limits are 1,024 and 1 MiB", reactions.len());
-    Err(erased::Error::Message { kind: command.key.kind().to_owned(), message })
 }
 
 fn metadata_of(command: &Command) -> Bytes {
