@@ -147,6 +147,7 @@ nodes:
   # outlives the loss of all pods at once. Cannot be changed for a running cluster.
   persistence:
     enabled: false
+    # Beside the events, a day of idempotency keys takes about 1.8 GB for each 100 commands a second; see deploy/KEYS.md.
     size: 10Gi
     storageClassName: ""
     # How long a restarted node must be ready before a rollout stops the next one, so that gateways have found its new address.

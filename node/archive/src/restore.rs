@@ -36,6 +36,8 @@ const EARLY_BYTES_MAX: usize = 256 << 20;
 
 /// Memory for entities while they are restored aside.
 const RESIDENT_BYTES_MAX: usize = 256 << 20;
+/// Memory for the filters of their idempotency keys.
+const FILTER_BYTES_MAX: usize = 256 << 20;
 
 /// Where shards are restored to.
 #[derive(Clone, Debug)]
@@ -235,7 +237,7 @@ pub async fn restore_aside(
     let config = store::Config { file_name: name.to_owned(), ..store::Config::default() };
     let no_journal: store::JournalFlushed = Arc::new(|| Box::pin(async { Ok(()) }));
     let store = Store::open(disk, no_journal, config, seams.clone()).await?;
-    let residency = Residency::new(RESIDENT_BYTES_MAX);
+    let residency = Residency::with_keys(RESIDENT_BYTES_MAX, FILTER_BYTES_MAX);
     let target = Target { store: store.clone(), registry, residency, seams: seams.clone() };
     let restored = restore(source, shards, &target).await?;
     Ok((store, restored))

@@ -96,6 +96,7 @@ impl Shard {
             }
         }
         let mut window: Window = rows.into_iter().collect();
+        let loading = residency.loading_filters.lock();
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
         let machine = Machine::new(id, registry.clone(), head, window, agenda);
         let shard = Arc::new(Self {
@@ -117,6 +118,7 @@ impl Shard {
         residency.register(&shard);
         shard.report(&shard.machine());
         residency.fit_filters();
+        drop(loading);
         Ok(shard)
     }
 

@@ -70,7 +70,8 @@ impl Repair<'_> {
     async fn fill(&self, journal: &Journal, store: &Store, gap: &Gap, entries: Vec<Salvaged>) -> Result<(), Error> {
         let (id, count) = (gap.shard, entries.len());
         let registry = if id == SYSTEM_SHARD { system::registry()?.into() } else { self.registry.clone() };
-        let residency = Residency::new(self.config.shard.resident_bytes_max.as_usize());
+        let residency =
+            Residency::with_keys(self.config.shard.resident_bytes_max.as_usize(), self.config.shard.keys_bytes());
         let (store, seams) = (store.clone(), self.seams.clone());
         let shard = self.seams.spawner.blocking(move || Shard::open(id, registry, store, residency, seams)).await?;
         apply(journal, &shard, entries).await.map_err(Error::Repair)?;

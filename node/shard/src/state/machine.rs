@@ -184,8 +184,8 @@ impl Machine {
             if !record.events.is_empty() {
                 self.evolve(record, known, tick, &mut entities);
             }
-            if record.erases() && !self.window.segments.is_empty() {
-                key_rows.push(RowChange::EraseReplies(record.key.clone()));
+            if record.erases() {
+                key_rows.extend(self.window.segments.erase_replies(&record.key));
             }
             match batch.keys() {
                 _ if !record.has_key() => {}

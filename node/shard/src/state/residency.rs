@@ -32,6 +32,8 @@ pub struct Residency {
     making_room: Mutex<()>,
     /// Held by the one task that halves filters.
     fitting_filters: Mutex<()>,
+    /// Held while a shard that is being opened loads and fits its filters. Until they are fitted, they may take a budget of their own.
+    pub(crate) loading_filters: Mutex<()>,
 }
 
 /// The idempotency keys of all replicas on a node.
@@ -77,6 +79,7 @@ impl Residency {
             listings: Semaphore::new(LISTINGS_MAX),
             making_room: Mutex::default(),
             fitting_filters: Mutex::default(),
+            loading_filters: Mutex::default(),
         })
     }
 

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use hashbrown::HashSet;
 
 use berth_node_storage::record::Scope;
 use berth_node_storage::store::keys::{self, BLOCK_BYTES, BLOCKS_LOG_MAX, Gaps, KeyRow, Segment, SegmentId};
@@ -22,6 +23,8 @@ const BLOCKS_LOG_MIN: u8 = 8;
 const SEGMENTS_PER_LANE: usize = 32;
 /// A segment takes keys for this fraction of their lifetime, so an expired key stays on disk for that long.
 const SEGMENTS_PER_LIFETIME: u64 = 16;
+/// Limit on the entities per shard that are known to have no stored replies.
+const BLANK_MAX: usize = 1024;
 /// Limit on the bytes of one read while segments are loaded.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
@@ -36,6 +39,9 @@ pub struct Segments {
     gaps: Gaps,
     /// Whether a segment was opened since [`Self::take_has_grown`].
     has_grown: bool,
+    /// Some entities whose stored replies are all blank. In a redacted archive every record of an erased entity is an erasure, and
+    /// a restore would otherwise visit all its keys for each one.
+    blank: HashSet<EntityKey>,
 }
 
 #[derive(Debug)]
@@ -138,6 +144,9 @@ impl Segments {
                 self.open(SegmentId { lane, number }, now + span_micros.max(1))
             }
         };
+        if !self.blank.is_empty() && store::without_reply(&row.outcome) != row.outcome {
+            self.blank.remove(entity);
+        }
         open.filter.insert(&Probe::new(scope));
         open.header.keys += 1;
         open.header.expires_micros = open.header.expires_micros.max(row.expires_micros);
@@ -160,6 +169,14 @@ impl Segments {
                 changes.extend(expired.header.id.removal());
             }
         }
+    }
+
+    /// Returns the change that blanks an entity's stored replies, unless it is known to have none.
+    pub fn erase_replies(&mut self, entity: &EntityKey) -> Option<RowChange> {
+        if self.blank.len() == BLANK_MAX {
+            self.blank.clear();
+        }
+        (self.blank.insert(entity.clone()) && !self.is_empty()).then(|| RowChange::EraseReplies(entity.clone()))
     }
 
     /// Keeps all present keys longer by `micros`. Returns the change that stores this, unless there are no keys.

@@ -227,6 +227,18 @@ async fn an_erasure_blanks_replies_and_keeps_keys() {
     }
 }
 
+#[test]
+fn repeated_erasures_visit_the_keys_only_after_a_new_reply() {
+    let (mut segments, Record { key, request, outcome, .. }) = (Segments::default(), record("a", 1, SECOND));
+    let blank = store::without_reply(&outcome);
+    for (outcome, is_visited) in [(&outcome, true), (&blank, false), (&outcome, true)] {
+        let row =
+            KeyRow { fingerprint: request.fingerprint, expires_micros: LIFETIME, version: 0, outcome: outcome.clone() };
+        segments.insert(store::Lane::Client, (&key, &request.scope), row, SECOND, &mut Vec::new());
+        assert_eq!(segments.erase_replies(&key).is_some(), is_visited);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_redacted_snapshot_keeps_the_keys_of_an_erased_entity_without_replies() {
     let replica = Replica::new(usize::MAX).await;

@@ -107,6 +107,11 @@ impl SegmentId {
         [HEADER, FILTER].map(|kind| RowChange::Remove { table: Table::Segment, key: self.row_key(kind) })
     }
 
+    /// The segment of a key in the table `keys`.
+    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
+        Self::decode(key.get(..SEGMENT_ID_BYTES)?).ok()
+    }
+
     pub(super) fn entity_prefix(self, entity: &EntityKey) -> Vec<u8> {
         let mut out = Vec::with_capacity(SEGMENT_ID_BYTES + entity.as_str().len() + 1 + SCOPE_BYTES);
         for part in [&self.prefix()[..], entity.kind().as_bytes(), &[0], entity.id().as_bytes(), &[0]] {

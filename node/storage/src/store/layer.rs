@@ -11,7 +11,7 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
-use super::keys;
+use super::keys::{self, SegmentId};
 use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
 use super::tables::Table;
 use crate::record::AgendaChange;
@@ -142,12 +142,19 @@ impl ShardLayer {
     }
 
     fn erase_replies(&mut self, entity: EntityKey) {
-        let rows = self.plain.get_mut(&Table::Key).into_iter().flatten();
-        for row in rows.filter(|(key, _)| keys::is_of(key, &entity)).filter_map(|(_, row)| row.as_mut()) {
-            // A row that is not valid is reported when it is read.
-            if let Ok(erased) = keys::erased(row) {
-                *row = erased;
+        let (rows, mut from) = (self.plain.entry(Table::Key).or_default(), Bytes::new());
+        // Each turn takes one segment.
+        while let Some(segment) = rows.range(from..).next().and_then(|(key, _)| SegmentId::of_key(key)) {
+            let prefix = Bytes::from(segment.entity_prefix(&entity));
+            let of_entity = rows.range_mut(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+            for row in of_entity.filter_map(|(_, row)| row.as_mut()) {
+                // A row that is not valid is reported when it is read.
+                if let Ok(erased) = keys::erased(row) {
+                    *row = erased;
+                }
             }
+            // No kind begins with this byte, which UTF-8 never uses.
+            from = [&segment.prefix()[..], &[u8::MAX]].concat().into();
         }
         self.erased.insert(entity);
     }
