@@ -73,7 +73,7 @@ pub enum Held {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DroppedCause {
     pub dropped: usize,
-    pub remaining: usize,
+    pub is_any_left: bool,
 }
 
 /// Operations behind the admin calls.
@@ -121,10 +121,12 @@ async fn drop_cause(admin: &Admin, held: Held, cause: Cause, uri: &Uri) -> Respo
         Held::Postponed => "postponed",
     };
     match admin.agendas.drop_cause(held, cause.clone()).await {
-        Some(DroppedCause { dropped, remaining: 0 }) => json(serde_json::json!({ "cause": cause, "dropped": dropped })),
-        Some(DroppedCause { dropped, remaining }) => {
+        Some(DroppedCause { dropped, is_any_left: false }) => {
+            json(serde_json::json!({ "cause": cause, "dropped": dropped }))
+        }
+        Some(DroppedCause { dropped, is_any_left: true }) => {
             let detail = format!(
-                "{dropped} messages were dropped, but {remaining} remain, because more have arrived or a shard was unavailable; \
+                "{dropped} messages were dropped, but some may remain, because more have arrived or a shard was unavailable; \
                  repeat the call on each node that lists the cause"
             );
             admin.problem((StatusCode::CONFLICT, "not-handled", "Conflict"), &detail, uri)

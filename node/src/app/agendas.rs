@@ -15,7 +15,7 @@ use super::stages::Stage;
 use crate::admin::agenda::{self, AgendaView, CauseView, DroppedCause, Held, ParkedView};
 use crate::health::messages::{owned, totals, waiting};
 use crate::shard::messaging::agenda::{Agenda, Envelope, Rows, Tally, is_parked};
-use crate::shard::messaging::dropping::drop_messages;
+use crate::shard::messaging::dropping::{Dropped, drop_messages};
 use crate::shard::table::{Replica, ShardTable};
 use crate::store;
 
@@ -65,7 +65,7 @@ impl agenda::Agendas for Agendas {
             let Some((key, row)) = rows.into_iter().next() else { return Ok(None) };
             let done = match is_dropped {
                 true => hosted.internal.discard(&key, &row).await,
-                false => hosted.internal.again(&key, &row),
+                false => hosted.internal.again_in_new_chain(&key, &row),
             };
             Ok(Some(match done {
                 Some(done) => done.await == Ok(true),
@@ -81,7 +81,7 @@ impl agenda::Agendas for Agendas {
             let shards: Vec<_> = stream::iter(shards).buffer_unordered(DROPPING_SHARDS_MAX).collect().await;
             shards.into_iter().flatten().reduce(|sum, shard| DroppedCause {
                 dropped: sum.dropped + shard.dropped,
-                remaining: sum.remaining + shard.remaining,
+                is_any_left: sum.is_any_left || shard.is_any_left,
             })
         })
     }
@@ -125,16 +125,21 @@ fn tally(agenda: &Agenda, held: Held) -> Option<&Tally> {
 /// Drops the messages of a cause in one shard; `None` if it has none.
 async fn drop_cause(hosted: Arc<Replica>, held: Held, cause: &str) -> Option<DroppedCause> {
     let count = || tally(&hosted.shard.machine().agenda, held)?.causes().get(cause).copied();
-    let before = count()?;
+    // A new owner may not have counted its postponed messages yet.
+    let is_counted = held == Held::Parked || hosted.shard.machine().agenda.has_counted_postponed();
+    if is_counted && count().is_none() {
+        return None;
+    }
     let lane = match held {
         Held::Parked => Rows::parked(&[]),
         Held::Postponed => Rows::due(),
     };
     let has_cause = |_: &[u8], row: &[u8]| Envelope::read(row).is_some_and(|envelope| envelope.cause() == cause);
-    let dropped = drop_messages(&hosted.shard, &hosted.internal, lane, has_cause).await.messages;
-    // A node that has lost the shard no longer has its current count.
-    let remaining = if hosted.group.term().is_some() { count().unwrap_or(0) } else { before.saturating_sub(dropped) };
-    Some(DroppedCause { dropped, remaining })
+    let Dropped { messages, is_complete } = drop_messages(&hosted.shard, &hosted.internal, lane, has_cause).await;
+    // A message that a retry has handled meanwhile makes the run incomplete, so a current count is the better evidence.
+    let is_count_current = is_counted && hosted.group.term().is_some();
+    let is_any_left = count().is_some() || !(is_complete || is_count_current);
+    (is_counted || messages > 0 || is_any_left).then_some(DroppedCause { dropped: messages, is_any_left })
 }
 
 async fn parked(hosted: &Replica) -> Vec<ParkedView> {

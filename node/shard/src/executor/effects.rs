@@ -30,7 +30,9 @@ impl Executor {
             let later = agenda::put_off(self.seams.clock.wall_micros(), NO_ROOM_MICROS, &command.key);
             return Err(Undecided::Rows(command.settled_with(Some(later))));
         }
-        Err(Undecided::Refused(Code::Overloaded, "the command sends messages, and too many wait already"))
+        let detail = "the command sends messages, and too many are pending, parked or postponed; try again later, or ask an \
+                      operator to check /v1/agenda and shard.agenda_max";
+        Err(Undecided::Refused(Code::Overloaded, detail))
     }
 
     /// Gives a timer the command for which its entity is due now, or corrects its row.

@@ -57,7 +57,17 @@ impl InternalMailbox {
 
     /// Submits a postponed or parked message. Also returns `None` for a parked one that still cannot be decoded.
     pub fn again(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
-        let envelope = Envelope::read(row)?;
+        self.retry(key, Envelope::read(row)?)
+    }
+
+    /// Like [`Self::again`], but exempt from the limits of its chain. This lets an operator continue work that is not a loop.
+    pub fn again_in_new_chain(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        let mut envelope = Envelope::read(row)?;
+        envelope.leave_chain();
+        self.retry(key, envelope)
+    }
+
+    fn retry(&self, key: &Bytes, envelope: Envelope) -> Option<Done> {
         let handler = self.handler(&envelope);
         if handler.is_none() && agenda::is_parked(key) {
             return None;

@@ -374,6 +374,20 @@ async fn a_stopped_loop_stays_stopped_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_operator_continues_a_stopped_chain() {
+    let stage = stage_with(reacting(1)).await;
+    assert!(stage.chains.count(7, 1_000_000));
+    receive(&stage, 0, 1, &addition(r#""chain":7,"#));
+    stage.apply_all().await;
+    let (key, row) = stage.shard.agenda(Rows::parked(&[]), 9).await.unwrap().remove(0);
+    stage.internal().again_in_new_chain(&key, &row).unwrap();
+    stage.apply_all().await;
+    let [(_, message)] = &sent(&stage).await[..] else { panic!("the handler has run") };
+    assert!(message.chain.is_some_and(|chain| chain != 7) && message.depth() == 1);
+    assert_eq!(stage.shard.machine().agenda.parked(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_loop_that_no_node_remembers_ends_after_a_million_hops() {
     let stage = stage_with(reacting(10)).await;
     receive(&stage, 0, 1, &addition(r#""chain":1,"hops":999999,"answer":"add","#));

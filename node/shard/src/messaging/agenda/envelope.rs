@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-use crate::messaging::chains::HOPS_MAX;
+use crate::messaging::chains::{HOPS_MAX, MESSAGES_MAX};
 
 /// The value of `loans` at which release 0.1.0 ends a chain.
 const LOANS_MAX: u32 = 10_000;
@@ -67,7 +67,7 @@ impl Envelope {
         match self.hops {
             Some(hops) => hops,
             // Release 0.1.0 has stopped this chain, and the upgrade must not restart it.
-            None if self.loans >= Some(LOANS_MAX) => HOPS_MAX.saturating_sub(self.left),
+            None if self.loans >= Some(LOANS_MAX) => HOPS_MAX,
             None => 1,
         }
     }
@@ -80,6 +80,11 @@ impl Envelope {
     /// Makes this the last hop, for nodes of every release.
     pub(crate) fn end_chain(&mut self) {
         (self.hops, self.left, self.loans) = (Some(HOPS_MAX), 0, Some(LOANS_MAX));
+    }
+
+    /// Takes it out of its chain, so that the messages which its handler sends begin a new one.
+    pub(crate) fn leave_chain(&mut self) {
+        (self.chain, self.hops, self.left, self.loans) = (None, Some(0), MESSAGES_MAX, None);
     }
 
     /// The name under which operators count and drop it: `loop-` and the chain if that has reached a limit, otherwise the
@@ -149,8 +154,8 @@ mod tests {
         assert_eq!((envelope.depth(), envelope.cause().as_str()), (1, "account:open"));
         envelope.end_chain();
         assert_eq!((envelope.left, envelope.loans), (0, Some(10_000)), "release 0.1.0 parks it");
-        // Release 0.1.0 drops the field when it writes the envelope again.
-        envelope.hops = None;
+        // Release 0.1.0 writes no depth, and may end a chain with some of `left` unused.
+        (envelope.hops, envelope.left) = (None, 9);
         assert_eq!(envelope.cause(), "loop-00000000000000ff");
     }
 }

@@ -110,6 +110,11 @@ impl Agenda {
         self.postponed.as_ref()
     }
 
+    /// True once [`Self::postponed_tally`] is complete.
+    pub fn has_counted_postponed(&self) -> bool {
+        self.postponed.is_some() && self.removed_while_counting.is_none()
+    }
+
     /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
     pub(crate) fn set_owned(&mut self, is_owned: bool) {
         self.pending.clear();
@@ -172,7 +177,9 @@ mod tests {
         agenda.apply(&added);
         agenda.apply(&AgendaChange { row: None, ..removed });
         agenda.count_due_page(&page);
+        assert!(!agenda.has_counted_postponed());
         agenda.count_due_page(&[]);
+        assert!(agenda.has_counted_postponed());
         assert_eq!((agenda.postponed_tally().unwrap().causes()["b:go"], agenda.bytes()), (2, 2048));
         [stored, added].into_iter().for_each(|change| agenda.apply(&AgendaChange { row: None, ..change }));
         assert_eq!((agenda.postponed_tally().unwrap().causes().len(), agenda.bytes()), (0, 0));
