@@ -94,7 +94,7 @@ def shards_given(rendered: Rendered, kind: str) -> str | None:
 
 
 def a_number_of_shards_stays_set(helm: str) -> None:
-    """Up to release 0.1.1, the default was 64."""
+    """In release 0.1.0, the default was 64."""
     running, kept = installed(helm, "cluster.shards=64"), uninstalled(installed(helm, f"{VOLUMES},cluster.shards=64"))
     one(running, "ConfigMap")["data"] = {"expect": "3"}
     for objects, values, kind in ((running, "nodes.replicas=3", "Deployment"), (kept, VOLUMES, "StatefulSet")):
