@@ -62,8 +62,8 @@ pub struct Identity {
     /// True if a long opening of the files has begun that is not finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_opening: bool,
-    /// The cluster's number of shards, once a node without a founding record has seen it in a plan. Releases up to 0.1.1
-    /// ignore this field, and drop it when they write the file.
+    /// The cluster's number of shards, once a node without a founding record has seen it in a plan. Release 0.1.0
+    /// ignores this field, and drops it when it writes the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     planned_shards: Option<u16>,
     /// The highest version that the cluster is known to have committed, if it has committed one.

@@ -2,7 +2,7 @@
 //! number would route keys to the wrong shards.
 //!
 //! Bootstrap usually knows the number. It does not if the node has no setting, joined after the founding, and has not stored a
-//! plan's number yet, which releases up to 0.1.1 never do. The number then comes from the node's replica of the system shard, or
+//! plan's number yet, which release 0.1.0 never does. The number then comes from the node's replica of the system shard, or
 //! from another node.
 
 use std::sync::Arc;

@@ -71,7 +71,7 @@ async fn count(nodes: &[app::Handle], shards: u16, version: u64, seams: &Seams) 
     }
 }
 
-/// Removes the number of shards from an identity, as releases up to 0.1.1 have written it, and returns it.
+/// Removes the number of shards from an identity, as release 0.1.0 has written it, and returns it.
 fn forget_shards(disk: &SimulatedDisk) -> Option<Value> {
     let mut fields: Map<String, Value> = serde_json::from_slice(&disk.read_small(identity::FILE).unwrap()?).unwrap();
     let shards = fields.remove("planned_shards");

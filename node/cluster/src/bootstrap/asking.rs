@@ -42,7 +42,7 @@ pub async fn ask_shards(
             tracing::warn!(
                 asked = ?seen.keys(),
                 "waiting for another node to report the cluster's number of shards, which this node has not stored yet. Start \
-                 the other nodes, or set cluster.shards to that number, which was 64 by default up to release 0.1.1"
+                 the other nodes, or set cluster.shards to that number, which was 64 by default in release 0.1.0"
             );
         }
         seams.spawner.sleep(ROUND_PAUSE).await;

@@ -93,7 +93,7 @@ pub struct Status {
 /// Settings that must be equal on all nodes of a first deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// `None` if any number will do. It is sent as 0, because releases up to 0.1.1 always expect a number. A node that has
+    /// `None` if any number will do. It is sent as 0, because release 0.1.0 always expects a number. A node that has
     /// joined a cluster reports the cluster's number once it knows it.
     #[serde(serialize_with = "none_as_zero", deserialize_with = "zero_as_none")]
     pub shards: Option<u16>,

@@ -29,8 +29,8 @@ pub(super) fn configured(members: &[Member], seen: &BTreeMap<String, Seen>) -> R
     }
 }
 
-/// The number that the node `own` reports while it has no cluster: that of the likely proposer. Releases up to 0.1.1 only
-/// propose to nodes that report their own number. A node only follows a lower id, so nodes cannot keep a number alive among
+/// The number that the node `own` reports while it has no cluster: that of the likely proposer. Release 0.1.0 only
+/// proposes to nodes that report the same number as its own. A node only follows a lower id, so nodes cannot keep a number alive among
 /// themselves after its setting was removed.
 pub(super) fn followed(own: NodeId, seen: &BTreeMap<String, Seen>) -> Option<u16> {
     let lower = answered(seen).map(|(_, status)| status).filter(|status| status.node < own && status.cluster.is_none());
