@@ -94,7 +94,7 @@ fn unknown_path() -> Problem {
 
 fn parse_kind(segment: &str) -> Result<Cow<'_, str>, Problem> {
     let kind = decode(segment)?;
-    check_kind(&kind).map_err(|problem| problem.with_hint("GET /v1/kinds lists the kinds"))?;
+    check_kind(&kind)?;
     Ok(kind)
 }
 

@@ -78,7 +78,10 @@ impl<N: Nodes> Service<N> {
             Ok(response) => return Ok(response),
             Err(refusal) => refusal,
         };
-        refusal.problem = self.operations.with_known_kinds(refusal.problem, &call.principal).await;
+        // A malformed field is refused without asking a node.
+        if refusal.field.is_none() {
+            refusal.problem = self.operations.with_known_kinds(refusal.problem, &call.principal).await;
+        }
         Err(refusal.into_status(call.traceparent))
     }
 
@@ -186,7 +189,7 @@ impl<N: Nodes> Service<N> {
 }
 
 pub(super) fn entity_key(kind: &str, id: &str) -> Result<EntityKey, Refusal> {
-    parse::check_kind(kind)?;
+    parse::check_kind(kind).map_err(Refusal::at("kind"))?;
     parse::entity_key(kind, id).map_err(Refusal::at("id"))
 }
 

@@ -28,7 +28,7 @@ const ARGUMENTS: &str = "arguments";
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) problem: Problem,
-    field: Option<&'static str>,
+    pub(super) field: Option<&'static str>,
 }
 
 impl Refusal {

@@ -11,7 +11,8 @@ const AGE_MICROS_MIN: u64 = 1_000_000;
 
 /// Checks the name of a kind. An invalid name is an unknown kind.
 pub(crate) fn check_kind(kind: &str) -> Result<(), Problem> {
-    key::check_kind(kind).map_err(|error| Problem::new(Code::UnknownKind, error.to_string()))
+    key::check_kind(kind)
+        .map_err(|error| Problem::new(Code::UnknownKind, format!("{error}; GET /v1/kinds lists the kinds")))
 }
 
 /// The key of an entity, whose kind must be checked already.
