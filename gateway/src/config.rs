@@ -462,7 +462,7 @@ mod tests {
                 "auth.mode = \"jwt\"\nauth.jwt = { issuer = \"i\", audience = \"a\", jwks_file = \"f\", algorithms = [\"HS256\"] }",
                 ["auth.jwt.algorithms", "HS256", "EdDSA"],
             ),
-            ("tls.key_file = \"k\"", ["tls.certificate_file", "no value", "certificate and key"]),
+            ("tls.key_file = \"k\"", ["tls.certificate_file", "no value", "must be set together"]),
             ("peer.security = \"secret\"", ["peer.secret", "none or two values", "secret_file"]),
             ("peer = { security = \"secret\", secret = \"short\" }", ["peer.secret", "a short value", "16 bytes"]),
             ("peer.security = \"mtls\"", ["peer.certificate_file", "no value", "mtls"]),

@@ -101,6 +101,15 @@ The cluster waits for nothing.
 }
 
 #[test]
+fn the_system_shard_is_named_and_not_counted() {
+    let mut seen = settled();
+    seen.cluster.system.as_mut().unwrap().joint = true;
+    let text = show(&seen, PLAIN);
+    assert!(text.contains("  3 of 3 shards, but not the system shard\n"), "{text}");
+    assert!(text.contains("  - the system shard to be placed as planned;"), "{text}");
+}
+
+#[test]
 fn moves_have_bars_and_what_is_waited_for_is_said() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 4 members, 3 shards, plan 8
@@ -111,7 +120,7 @@ node              address  state    zone  program            cpu   memory  reque
 0000000000000003  n3:7400  ready    -     berth-node/0.1.0  12 %  3.0 MiB         120     1      3  [####################]
 0000000000000004  n4:7400  joining  b     berth-node/0.1.0  12 %  3.0 MiB         120     0      0  [....................]
 
-As planned  [######..............]  1 of 3 shards, but not the system shard
+As planned  [....................]  0 of 3 shards
 
 Moves
   shard 0       catch-up        0000000000000004  [#############.......]  66 %  for 7 s
@@ -120,7 +129,7 @@ Moves
 Waiting for
   - node 0000000000000001 to leave: 4 replicas to move away from it
   - node 0000000000000004 to join: it has 0 of 3 planned replicas
-  - 2 shards and the system shard to be placed as planned; 2 moves in progress
+  - 3 shards to be placed as planned; 2 moves in progress
 ";
     assert_eq!(show(&changing(), PLAIN), expected);
 }

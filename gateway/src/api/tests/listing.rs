@@ -242,12 +242,14 @@ async fn without_an_owner_of_some_shard_a_listing_is_503_at_its_deadline_and_nev
 
 #[tokio::test(start_paused = true)]
 async fn what_a_node_refuses_for_good_is_told_at_once() {
-    for (code, status) in [(Code::UnknownKind, 404), (Code::InvalidRequest, 400), (Code::Internal, 500)] {
+    // After an unknown kind, the gateway also asks which kinds exist.
+    for (code, status, asked) in [(Code::UnknownKind, 404, 2), (Code::InvalidRequest, 400, 1), (Code::Internal, 500, 1)]
+    {
         let api = api(move |_, _| reply(&Reply::Refused(refused(code))));
         let answer = ask(&api, "GET", COUNTERS, &[], "").await;
         assert_eq!(
             (answer.status, answer.code().as_str(), api.operations.forward.nodes().asked()),
-            (status, code.as_str(), 1)
+            (status, code.as_str(), asked)
         );
     }
 }
