@@ -17,7 +17,7 @@ use crate::simulate_plan;
 use crate::watch::DURABLE;
 
 /// Seeds for a directed plan. Most cases need only the first; the others are for when a change of the programs shifts that run.
-const SEEDS: Range<u64> = 1..9;
+const SEEDS: Range<u64> = 1..17;
 
 /// Something that is wrong on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

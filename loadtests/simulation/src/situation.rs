@@ -16,6 +16,8 @@ pub enum Situation {
     LeavingLeaderInJointChange,
     /// A node hosts a replica, and knows a plan that places it elsewhere.
     UnplannedReplica,
+    /// A node still hosts a replica that was removed from its group, and knows a plan that places one there again.
+    RemovedReplicaPlannedAgain,
     /// An owner has added a learner whose node has meanwhile deleted the replica.
     LearnerWithoutReplica,
 }
@@ -37,6 +39,12 @@ impl Situation {
                 if replica.planned.as_ref().is_some_and(|planned| !planned.replicas.contains(&report.node)) {
                     seen.push(Self::UnplannedReplica);
                 }
+                if replica.planned.as_ref().is_some_and(|planned| planned.replicas.contains(&report.node))
+                    && replica.voters.contains(&report.node)
+                    && is_removed(reports, report.node, replica)
+                {
+                    seen.push(Self::RemovedReplicaPlannedAgain);
+                }
                 if replica.owns && replica.learners.iter().any(|learner| lacks(reports, *learner, replica)) {
                     seen.push(Self::LearnerWithoutReplica);
                 }
@@ -44,6 +52,13 @@ impl Situation {
         }
         seen
     }
+}
+
+/// True if the owner of the replica's shard does not have `node` as a member.
+fn is_removed(reports: &[NodeReport], node: NodeId, replica: &ReplicaReport) -> bool {
+    let mut replicas = reports.iter().flat_map(|report| &report.replicas);
+    let owned = replicas.find(|other| other.shard == replica.shard && other.owns);
+    owned.is_some_and(|owned| !owned.voters.contains(&node) && !owned.learners.contains(&node))
 }
 
 /// True if `node` runs without a replica of the same shard.

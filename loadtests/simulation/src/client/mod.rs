@@ -115,6 +115,7 @@ impl Client {
         }
         let mut entities = entities();
         entities.retain(|entity| self.style.writes_documents || entity.kind != Kind::Document);
+        entities.retain(|entity| !self.style.avoids_accounts || entity.kind != Kind::Account);
         if self.is_drawn(self.style.reads_percent) {
             entities.extend(self.deleted.iter().cloned());
             let entity = entities[self.draw(entities.len() as u64) as usize].clone();

@@ -14,6 +14,8 @@ pub struct Style {
     pub reads_percent: u64,
     /// Makes half of the reads that are neither session nor stale reads strict ones, which a quorum confirms.
     pub reads_strictly: bool,
+    /// Keeps clients from using accounts, whose writes are never conditional.
+    pub avoids_accounts: bool,
     /// Lets clients use documents, whose events are long.
     pub writes_documents: bool,
     /// Sends most writes to documents, so that journals and disks fill up. Needs `writes_documents`.

@@ -33,7 +33,8 @@ pub(super) fn uncommitted_decisions(seed: u64) -> Plan {
     const TURN: u64 = 3000;
     let mut plan = Plan::calm(seed, 3 * TURN);
     (plan.clients, plan.ending.settling) = (8, millis(500));
-    plan.style = Style { pause: millis(15), reads_percent: 75, conditions_percent: 100, ..plan.style };
+    plan.style =
+        Style { pause: millis(15), reads_percent: 75, conditions_percent: 100, avoids_accounts: true, ..plan.style };
     for at in (0..3).map(|turn| 500 + turn * TURN) {
         plan.at(at, Action::AssignRoles);
         plan.cut(at..at + 1500, &[OWNER, GATEWAY], &FOLLOWERS, How::Held);
@@ -128,7 +129,7 @@ pub(super) fn returning_founder(seed: u64) -> Plan {
     NODES[1..].iter().for_each(|node| plan.at(2500, Action::Join { host: (*node).to_owned() }));
     let host = || NODES[0].to_owned();
     plan.at(7000, Action::Leave { host: host() });
-    plan.at(7000, Action::SlowDisk { host: host(), pause_max: millis(100) });
+    plan.at(7000, Action::SlowDisk { host: host(), pause_max: millis(10) });
     let ambush =
         Ambush { step: Ambush::REPLAY, part: Part::Everybody, how: Stop::Kill, after: millis(10), down: millis(1000) };
     plan.at(7000, Action::Return { host: host(), ambush });

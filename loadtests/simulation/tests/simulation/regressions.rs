@@ -1,13 +1,18 @@
 //! Directed plans for situations in which drawn plans once found a bug. Each test asserts that its situation is reached.
 
-use berth_simulation::plan::directed::{MACHINE, millis};
+use std::ops::Range;
+
+use berth_simulation::plan::directed::{MACHINE, cuts, millis};
 use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Scheduled, Stop};
 use berth_simulation::simulate_plan;
 use berth_simulation::situation::Situation;
 
+/// A race is reached by only some seeds, and a change of the programs can shift which.
+const SEEDS: Range<u64> = 1..25;
+
 /// Runs seeds of a plan until one reaches the situation. All of them must keep every promise.
 fn assert_survives(situation: Situation, plan: impl Fn(u64) -> Plan) {
-    let is_reached = (1..=12).any(|seed| {
+    let is_reached = SEEDS.into_iter().any(|seed| {
         let report = simulate_plan(plan(seed), false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         println!("seed {seed} reached {:?}", report.situations);
         assert_eq!(report.violations, [], "seed {seed}");
@@ -53,24 +58,29 @@ fn a_leaving_voter_inherits_its_own_removal() {
     });
 }
 
-/// A node returns after it was replaced, and asks an owner whether it may delete its replicas. The link is held until the node is
-/// planned again, so that the question crosses the owner's request to host them. The learner must not become a voter.
+/// A node returns after it was replaced, and is still deleting its replicas when it is planned again. Its questions whether it may
+/// delete one cross the owners' requests to host it. A learner that has deleted its replica must not become a voter.
 #[test]
 fn a_former_member_is_added_while_it_deletes_its_replica() {
     assert_survives(Situation::LearnerWithoutReplica, |seed| {
-        let (back, crossing) = (7000, 10_900);
-        let mut plan = Plan::calm(seed, crossing + 500);
-        // So many shards that the node is still asking when the next plan comes.
-        (plan.shards, plan.replace_after) = (12, millis(3000));
-        plan.latency_max = millis(10);
-        plan.pause_clients(0..crossing);
-        plan.stop(0..back, "node-3", Stop::Kill);
-        let link = Cut { from: "node-3".to_owned(), to: "node-1".to_owned(), how: How::Held };
-        let then = vec![after(0, Action::Cut(link.clone()))];
-        plan.at(back, Action::When { situation: Situation::UnplannedReplica, then });
-        // Both requests arrive before either response does.
-        plan.at(crossing, Action::Mend(link));
-        plan.cut(crossing + 1..crossing + 100, &["node-3"], &["node-1"], How::Held);
+        let (node, back) = ("node-3", 5500);
+        let mut plan = Plan::calm(seed, back + 5500);
+        (plan.shards, plan.replace_after, plan.latency_max) = (16, millis(3000), millis(30));
+        (plan.style.pause, plan.ending.settling) = (millis(10), millis(2000));
+        plan.pause_clients(0..back + 6500);
+        plan.stop(0..back, node, Stop::Kill);
+        plan.at(back + 300, Action::SlowDisk { host: node.to_owned(), pause_max: millis(1500) });
+        // The links open for a moment, so that both requests arrive before either response does.
+        let mut then = Vec::new();
+        for link in cuts(&[node], &["node-1", "node-2"], How::Held) {
+            for span in [0..201, 204..301] {
+                then.extend([
+                    after(span.start, Action::Cut(link.clone())),
+                    after(span.end, Action::Mend(link.clone())),
+                ]);
+            }
+        }
+        plan.at(back, Action::When { situation: Situation::RemovedReplicaPlannedAgain, then });
         plan
     });
 }
