@@ -90,8 +90,8 @@ fn read(path: &Path) -> anyhow::Result<String> {
 fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyhow::Result<()> {
     if let Some((key, _)) = document.iter().find(|(key, _)| !["node", "gateway"].contains(key)) {
         bail!(
-            "{name} sets {key} outside [node] and [gateway]; write node.{key} for a setting of config/node.toml, or \
-             gateway.{key} for one of config/gateway.toml"
+            "{name} has {key} at the top level, where only the tables node and gateway are allowed; for example, [shard] of \
+             config/node.toml becomes [node.shard]"
         );
     }
     let has = |key: &str| key.split('.').try_fold(document.as_item(), |item, part| item.get(part)).is_some();
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn mistakes_name_the_file_the_key_and_the_remedy() {
         for (text, options, parts) in [
-            ("[cluster]\nshards = 2", &[][..], &["node.cluster", "gateway.cluster"][..]),
+            ("[cluster]\nshards = 2", &[][..], &["has cluster at the top level", "[node.shard]"][..]),
             ("node.cluster.shard = 2", &[], &["node.cluster.shard is not", "shards"]),
             ("node.cluster.shards = 0", &[], &["node.cluster.shards: 0", "1 to 16384"]),
             ("node = 3", &[], &["node: 3"]),

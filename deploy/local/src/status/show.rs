@@ -8,7 +8,7 @@ use berth_shared::cluster_view::{GroupView, MemberView, MoveView};
 use berth_shared::ids::NodeId;
 use berth_shared::report::{Load, NodeState};
 
-use super::waiting::waiting;
+use super::waiting::{counted, waiting};
 use super::{Seen, is_placed};
 
 const BAR_CELLS: usize = 20;
@@ -86,7 +86,7 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
     let shards = seen.shards.shards.len();
     let members = seen.cluster.members.len();
     let epoch = seen.cluster.plan_epoch;
-    let numbers = format!("{members} members, {shards} shards, plan {epoch}");
+    let numbers = format!("{}, {}, plan {epoch}", counted(members, "member"), counted(shards, "shard"));
     let version = seen.cluster.version.as_ref();
     let committed = version.map(|version| format!(", cluster version {}", version.committed)).unwrap_or_default();
     line(out, &format!("{}: {numbers}{committed}", style.paint(Colour::Bold, &name)));
@@ -197,10 +197,11 @@ fn moves(out: &mut String, seen: &Seen, style: Style) {
     if !placed.is_empty() {
         let (are, all) = (placed.iter().filter(|is| **is).count(), placed.len());
         let bar = style.bar(are as u64, all as u64);
+        let shards = counted(all, "shard");
         // The system shard is not among those that the title counts.
         let is_system_misplaced = seen.cluster.system.as_ref().and_then(is_placed) == Some(false);
         let system = if is_system_misplaced { ", but not the system shard" } else { "" };
-        line(out, &format!("{}  {bar}  {are} of {all} shards{system}", style.paint(Colour::Bold, "As planned")));
+        line(out, &format!("{}  {bar}  {are} of {shards}{system}", style.paint(Colour::Bold, "As planned")));
         line(out, "");
     }
     let moves: Vec<(String, &MoveView)> = seen.groups().filter_map(moving).collect();

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::Path;
 
+use futures_util::future::join_all;
 use tempfile::TempDir;
 
 use crate::program::{Local, Process, printed, refused};
@@ -50,8 +51,9 @@ async fn restores(name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archives_of_an_earlier_release_are_restored() {
-    for name in ["a866063", "a866063-encrypted", "indexed"] {
-        assert!(restores(name).await.contains("secret"));
+    // Side by side, because most of the time is spent waiting for elections.
+    for diary in join_all(["a866063", "a866063-encrypted", "indexed"].map(restores)).await {
+        assert!(diary.contains("secret"), "{diary}");
     }
 }
 

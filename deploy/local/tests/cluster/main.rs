@@ -232,7 +232,8 @@ async fn a_second_start_finds_the_data_whatever_its_ports() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_signal_ends_it_without_waiting_and_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let mut local = Local::on(folder.path()).await;
+    let arguments = ["--nodes", "1", "--data", folder.path().to_str().unwrap()];
+    let mut local = Local::start(&arguments).await;
     local.client().entity("counter", "visits").execute("add", ()).await.unwrap();
     // A graceful stop waits for a request whose body never ends.
     let mut stream =
@@ -243,7 +244,7 @@ async fn a_second_signal_ends_it_without_waiting_and_loses_nothing() {
     local.process.said("stopping; press Ctrl-C again to exit without waiting for running requests").await;
     local.process.signal("INT");
     assert_eq!(local.process.ended().await.code(), Some(0), "{}", local.process.errors());
-    let local = Local::on(folder.path()).await;
+    let local = Local::start(&arguments).await;
     assert_eq!(local.client().entity("counter", "visits").get().await.unwrap().version, 1);
     local.stop("INT").await;
 }

@@ -61,7 +61,7 @@ shared! {
         "The command runs only if the entity does not exist (`*`), or is at none of these versions; otherwise 412.",
         entity_tags(), Some(json!("*")));
     idempotency_key => "Idempotency-Key", in_header("Idempotency-Key",
-        "Retries with the same key get the outcome of the first request, for 24 hours. `k` and `\"k\"` are the same key; a quoted one \
+        "Retries with the same key get the outcome of the first request, for 24 hours by default. `k` and `\"k\"` are the same key; a quoted one \
          may contain blanks. Without this header the gateway generates a key and returns it.",
         text().min_length(Some(1)).max_length(Some(2 * IDEMPOTENCY_KEY_BYTES_MAX + 2)).pattern(Some(KEY_PATTERN)).build(),
         None);

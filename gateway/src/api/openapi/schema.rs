@@ -51,7 +51,7 @@ struct History {
 #[serde(rename_all = "camelCase")]
 struct StreamToken {
     access_token: String,
-    /// Seconds for which the token can begin to read.
+    /// The number of seconds in which the token can be used to start a read.
     expires_in: u64,
 }
 
@@ -87,7 +87,7 @@ struct Kinds {
     kinds: Vec<Kind>,
 }
 
-/// A kind, with a JSON Schema (2020-12) for everything that it takes and gives.
+/// A kind, with a JSON Schema (2020-12) for its state, commands, events and reply.
 #[derive(JsonSchema)]
 #[expect(clippy::struct_field_names, reason = "the names are those of the answer")]
 struct Kind {
