@@ -147,7 +147,7 @@ async fn timers_ring_while_the_window_of_keys_is_full() {
     cluster.pass(6).await;
     assert_eq!(rung(&cluster).await, IDS.len());
     let notices = cluster.view(0).await["notices"].to_string();
-    assert!(notices.contains("raise shard.window_keys_max"), "{notices}");
+    assert!(notices.contains("Raise shard.window_keys_max"), "{notices}");
 }
 
 #[tokio::test(start_paused = true)]
