@@ -154,7 +154,9 @@ async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Respo
         }
         Ok(None) => {
             let head = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");
-            admin.problem(head, "the shards that this node owns have no such message", uri)
+            let detail = "the shards that this node owns have no parked message with this id; GET /v1/agenda lists the ids, and \
+                          DELETE /v1/agenda/parked/{cause} drops all messages of a cause";
+            admin.problem(head, detail, uri)
         }
     }
 }

@@ -67,7 +67,7 @@ pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) 
         parts.push("it runs no messages or timers, because shard.agenda is false".to_owned());
     }
     if is_full(table, config) {
-        parts.push("shard.agenda_max is reached, so commands that send are refused".to_owned());
+        parts.push("shard.agenda_max is reached, so commands that send messages are refused".to_owned());
     }
     let waiting = waiting(table, now_micros);
     let oldest = waiting.iter().max_by_key(|waiting| waiting.seconds);
@@ -76,7 +76,7 @@ pub(crate) fn notice(table: &ShardTable, config: &ShardConfig, now_micros: u64) 
         parts.push(format!("{pending} messages are pending, the oldest for {seconds} s, to shard {to}"));
     }
     if parked > 0 {
-        parts.push(format!("{parked} messages cannot be handled by their receivers"));
+        parts.push(format!("{parked} messages are parked"));
     }
     // Postponed messages are normal, so they are mentioned only if they take much of the room.
     let percent = postponed_bytes * 100 / config.agenda_max.as_usize();
