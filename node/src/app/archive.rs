@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, ReplicaId, ShardId};
 use berth_shared::seam::BootInstant;
 
@@ -170,6 +171,7 @@ impl Node {
             false => self.restore_divided(source, first.shards(), &shards, &target).await?,
         };
         let until_micros = restored.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
+        self.require_version_of_keys(context, &shards).await?;
         for Restored { shard, last, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, context.identity.address.as_str());
@@ -181,6 +183,25 @@ impl Node {
         self.mark_founded(context).await?;
         for shard in shards {
             context.replicas.open(shard, &[], true).await?;
+        }
+        Ok(())
+    }
+
+    /// Raises the cluster version at once if the restored shards have keys on disk. Otherwise a rollback would be allowed while an
+    /// older program holds the version back, and that program would not see the keys and would run retries again.
+    async fn require_version_of_keys(&self, context: &Arc<NodeContext>, shards: &[ShardId]) -> Result<(), Error> {
+        let (store, shards) = (context.store.clone(), shards.to_vec());
+        let has_keys = move || {
+            let prefix = &store::keys::Segment::PREFIX;
+            let first = store::Scan { table: store::Table::Segment, prefix, after: &[], limit: 1, bytes_max: 1 };
+            shards
+                .iter()
+                .try_fold(false, |found, shard| store.rows(*shard, first).map(|rows| found || !rows.is_empty()))
+        };
+        let needed = ClusterVersion::KEYS_ON_DISK;
+        if self.seams.spawner.blocking(has_keys).await? && needed <= context.versions.supported {
+            self.mark(context, move |identity| identity.raise_cluster_version(needed)).await?;
+            context.versions.committed.raise(needed);
         }
         Ok(())
     }

@@ -429,3 +429,28 @@ async fn an_encrypted_archive_is_restored_with_its_key_only() {
     node.ended().await;
     assert!(node.shutdown().await.unwrap_err().to_string().contains("encrypted with another key"));
 }
+
+/// The older founder holds the cluster version back, which would otherwise allow a rollback to a program that cannot see the keys.
+#[tokio::test(start_paused = true)]
+async fn restored_keys_forbid_a_rollback() {
+    let (seams, archive) = (Seams::simulated(1), TempDir::new().unwrap());
+    lose(archive.path(), &seams).await;
+    let mut new = config("new", 3, SHARDS, archive.path());
+    new.archive.restore = Some(Restore::Latest);
+    let mut old = new.clone();
+    old.peer.versions = berth_shared::peer::Versions { oldest: 7, newest: 7 };
+    let disk = SimulatedDisk::new();
+    let nodes = vec![
+        start(&new, "new-0:7400", &disk, &seams).await,
+        start(&new, "new-1:7400", &SimulatedDisk::new(), &seams).await,
+        start(&old, "new-2:7400", &SimulatedDisk::new(), &seams).await,
+    ];
+    seams.spawner.sleep(ARCHIVED_WITHIN).await;
+    for node in nodes {
+        // The older node may have ended with an error, because the others refuse it.
+        drop(node.shutdown().await);
+    }
+    let rolled_back = app::start(old, Registry::shipped(), Arc::new(disk), Arc::new(Chitchat), seams, Tracing::OFF);
+    let error = rolled_back.await.unwrap_err().to_string();
+    assert!(error.contains("version 9"), "{error}");
+}
