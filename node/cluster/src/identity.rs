@@ -111,7 +111,8 @@ pub enum Error {
     Outdated { committed: ClusterVersion, supported: ClusterVersion },
     #[error(
         "the data directory belongs to {what} {stored}, but the configuration says {configured}: this is fixed when a \
-         cluster first starts; start with an empty data directory, or put the configuration back"
+         cluster first starts. Put the setting back; cluster.shards can also be removed. Only a restore into a new cluster \
+         changes the number of shards or replicas"
     )]
     Changed { what: &'static str, stored: String, configured: String },
 }

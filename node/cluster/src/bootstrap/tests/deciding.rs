@@ -388,9 +388,6 @@ fn what_stands_in_the_way_is_named() {
     let Decision::Propose { obstacles, .. } = decision else { panic!() };
     let line = obstacles[0].to_string();
     assert!(line.contains("member 0000000000000002 was replaced by node 0000000000000009"), "{line}");
-        line.contains("member 0000000000000002") && line.contains("was replaced by node 0000000000000009"),
-        "{line}"
-    );
 
     // This node's directory is an old copy, from before it accepted the record.
     let mut three = Three::new();
