@@ -115,6 +115,11 @@ async fn until_empty(mut stage: watch::Receiver<Stage>, has_data: bool, deadline
     let began = seams.clock.now();
     let (mut said, mut is_late) = (began, false);
     loop {
+        if matches!(*stage.borrow(), Stage::Stopping(..) | Stage::Alone) {
+            // The node has failed. Its replicas are closed, but still on its disk, so it is not drained.
+            while stage.changed().await.is_ok() {}
+            return;
+        }
         let left = left(&context);
         if left == 0 {
             tracing::info!(node = %context.identity.node, "node drained");
