@@ -94,6 +94,16 @@ adminAuth:
   # narrows who reaches them.
   metricsOpen: true
 
+# The change feed: see gateway/FEED.md.
+feed:
+  # The kinds in the feed, such as [cart, account], or ["*"] for all. Without any, the feed is off.
+  kinds: []
+  # Retention spares events that are younger than this, so that live readers get them all. Without a value, 1h.
+  keep: ""
+
+# Indexes for queries and totals, such as [{kind: cart, on: [status, "@updated"], with: [totalCents]}]: see gateway/QUERIES.md.
+indexes: []
+
 # A copy of all shards in object storage, written within seconds. It outlives the release: see deploy/BACKUP.md.
 archive:
   # Such as s3://bucket/folder, gs://… or az://…. Without a value there is no archive.

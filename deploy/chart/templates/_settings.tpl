@@ -240,3 +240,27 @@ printf %s "$TOKEN" | {{ $kubectl }} exec -i deploy/{{ $full }}-gateways --
 {{- end -}}
 {{- end -}}
 {{- end -}}
+
+{{/* The feed and indexes. There are no variables while they are off, because earlier releases refuse unknown ones. */}}
+{{- define "berth.derivedVariables" -}}
+{{- with .Values.feed.kinds }}
+- name: BERTH_FEED__KINDS
+  value: {{ join "," . | quote }}
+{{- end }}
+{{- with .Values.feed.keep }}
+- name: BERTH_FEED__KEEP
+  value: {{ quote . }}
+{{- end }}
+{{- $tables := list }}
+{{- range $place, $index := .Values.indexes }}
+{{- /* YAML reads the key `on` without quotes as true. */}}
+{{- $on := get $index "on" | default (get $index "true") }}
+{{- if not $on }}{{ fail (printf "indexes[%d]: the index of %s needs `on`, the list of fields that it is sorted by" $place $index.kind) }}{{ end }}
+{{- $tables = append $tables (printf "{kind = %s, on = %s, with = %s}" (toJson $index.kind) (toJson $on) (toJson ($index.with | default list))) }}
+{{- end }}
+{{- with $tables }}
+{{- /* Kubernetes expands $(NAME) in a value, and reduces $$ to $. */}}
+- name: BERTH_INDEXES
+  value: {{ printf "[%s]" (join ", " .) | replace "$" "$$" | quote }}
+{{- end }}
+{{- end -}}

@@ -4,7 +4,7 @@
 {{- $name := printf "%s-nodes" (include "berth.fullname" .) }}
 {{- $persistent := $nodes.persistence.enabled }}
 {{- $settings := mergeOverwrite (deepCopy .Values.settings) (deepCopy $nodes.settings) }}
-{{- $owned := dict "data_dir" "it is a volume" "listen" "see ipFamily" "advertise" "see ipFamily" "admin_listen" "see ipFamily" "zone" "use nodes.zone" "peer" "use peer" "admin_auth" "use adminAuth" "admin_metrics_open" "use adminAuth.metricsOpen" "archive.url" "use archive.url" "archive.key_file" "use archive.keySecret" "archive.old_key_files" "use archive.oldKeySecrets" "archive.restore" "use archive.restore" "archive.restore_from" "use archive.restoreFrom" }}
+{{- $owned := dict "data_dir" "it is a volume" "listen" "see ipFamily" "advertise" "see ipFamily" "admin_listen" "see ipFamily" "zone" "use nodes.zone" "peer" "use peer" "admin_auth" "use adminAuth" "admin_metrics_open" "use adminAuth.metricsOpen" "archive.url" "use archive.url" "archive.key_file" "use archive.keySecret" "archive.old_key_files" "use archive.oldKeySecrets" "archive.restore" "use archive.restore" "archive.restore_from" "use archive.restoreFrom" "feed" "use feed" "indexes" "use indexes" }}
 {{- $owned = merge $owned (dict "cluster.id" "use clusterId" "cluster.seeds" "it is the nodes' Service" "cluster.expect" "use cluster.expect" "cluster.shards" "use cluster.shards" "cluster.replicas" "use cluster.replicas" "cluster.replace_after" "use cluster.replaceAfter" "cluster.successor_wait" "use nodes.successorWait" "cluster.leave_on_sigterm" "it follows nodes.persistence.enabled") }}
 {{- include "berth.checkOwned" (dict "where" "nodes.settings" "settings" $settings "owned" $owned) }}
 {{- include "berth.checkMemory" . }}
@@ -126,6 +126,9 @@ spec:
             {{- end }}
             {{- end }}
             {{- include "berth.archiveVariables" . | trim | nindent 12 }}
+            {{- with include "berth.derivedVariables" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- with include "berth.variables" (dict "where" "nodes.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
             {{- . | nindent 12 }}
             {{- end }}

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import tempfile
 import threading
+import tomllib
 import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -326,7 +327,22 @@ def a_late_drain_is_noticed_in_time(helm: str) -> None:
         assert [given["value"] for given in Rendered(helm, values).container("nodes")["env"] if given["name"] == name] == [deadline]
 
 
+def feed_and_indexes_reach_the_nodes(helm: str) -> None:
+    assert not [name for name in Rendered(helm).variables("nodes") if name.startswith(("BERTH_FEED", "BERTH_INDEXES"))]
+    indexes = """[{kind: cart, on: [status, "@updated"], with: [totalCents]}, {kind: document, "on": ['value.a"<b']}]"""
+    variables = Rendered(helm, f"{{feed: {{kinds: ['*']}}, indexes: {indexes}}}").variables("nodes")
+    assert variables["BERTH_FEED__KINDS"] == "*"
+    assert tomllib.loads("indexes = " + variables["BERTH_INDEXES"])["indexes"] == [
+        {"kind": "cart", "on": ["status", "@updated"], "with": ["totalCents"]},
+        {"kind": "document", "on": ['value.a"<b'], "with": []},
+    ]
+    refused(helm, "indexes: [{kind: cart}]", "needs `on`")
+    refused(helm, "indexes: [{kind: cart, fields: [status]}]", "fields")
+    refused(helm, "nodes: {settings: {feed: {kinds: [cart]}}}", "use feed")
+
+
 CHECKS = [
+    feed_and_indexes_reach_the_nodes,
     the_archive_gets_its_authority_and_old_keys,
     grpc_has_routes_of_its_own,
     a_late_drain_is_noticed_in_time,

@@ -599,6 +599,12 @@ spec:
               value: "[\"/etc/berth/archive-old-keys/berth-archive-2025\",\"/etc/berth/archive-old-keys/berth-archive-2024\"]"
             - name: SSL_CERT_FILE
               value: /etc/berth/archive-ca/ca.crt
+            - name: BERTH_FEED__KINDS
+              value: "cart,account"
+            - name: BERTH_FEED__KEEP
+              value: "2h"
+            - name: BERTH_INDEXES
+              value: "[{kind = \"cart\", on = [\"status\",\"@updated\"], with = [\"totalCents\"]}]"
             - name: BERTH_SHARD__RESIDENT_BYTES_MAX
               value: "512MiB"
             - name: BERTH_SHARD__WINDOW_KEYS_MAX
@@ -770,6 +776,18 @@ spec:
             pathType: ImplementationSpecific
             backend:
               service: {name: berth-grpc, port: {number: 443}}
+          - path: /berth.v1.Histories/
+            pathType: ImplementationSpecific
+            backend:
+              service: {name: berth-grpc, port: {number: 443}}
+          - path: /berth.v1.Feed/
+            pathType: ImplementationSpecific
+            backend:
+              service: {name: berth-grpc, port: {number: 443}}
+          - path: /berth.v1.Queries/
+            pathType: ImplementationSpecific
+            backend:
+              service: {name: berth-grpc, port: {number: 443}}
           - path: /grpc.health.v1.Health/
             pathType: ImplementationSpecific
             backend:
@@ -805,6 +823,9 @@ spec:
   rules:
     - matches:
         - method: {service: berth.v1.Entities}
+        - method: {service: berth.v1.Histories}
+        - method: {service: berth.v1.Feed}
+        - method: {service: berth.v1.Queries}
         - method: {service: grpc.health.v1.Health}
         - method: {service: grpc.reflection.v1.ServerReflection}
         - method: {service: grpc.reflection.v1alpha.ServerReflection}
@@ -839,6 +860,9 @@ spec:
         request: 0s
     - matches:
         - path: {type: PathPrefix, value: /berth.v1.Entities}
+        - path: {type: PathPrefix, value: /berth.v1.Histories}
+        - path: {type: PathPrefix, value: /berth.v1.Feed}
+        - path: {type: PathPrefix, value: /berth.v1.Queries}
         - path: {type: PathPrefix, value: /grpc.health.v1.Health}
         - path: {type: PathPrefix, value: /grpc.reflection.v1.ServerReflection}
         - path: {type: PathPrefix, value: /grpc.reflection.v1alpha.ServerReflection}

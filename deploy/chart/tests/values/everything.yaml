@@ -7,6 +7,9 @@ auth:
   keys:
     - {name: shop, hash: "sha256:4567456745674567456745674567456745674567456745674567456745674567", roles: [read, "write:cart"]}
 adminAuth: {key: example-of-an-admin-key}
+feed: {kinds: [cart, account], keep: 2h}
+indexes:
+  - {kind: cart, on: [status, "@updated"], with: [totalCents]}
 archive:
   url: s3://backups/berth
   credentialsSecret: berth-s3
