@@ -317,6 +317,7 @@ class Segment:
         found, tally = await asyncio.to_thread(histories.check, load.operations, logs, load.retries)
         second, result.ordered = await asyncio.to_thread(linear.check, load.operations, logs)
         trial.violations += found + second + histories.check_clusters(load.operations)
+        await trial.compare_feed(load, logs)
         await trial.until_hashes_agree()
         trial.check_disks()
         trial.cluster.check_alive()

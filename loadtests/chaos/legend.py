@@ -45,6 +45,10 @@ columns of live:
   silent s                the longest time in which a stream sent nothing
   p50 ms, p99 ms, max ms  time from an event to its arrival, while nothing fails
 
+columns of feed:
+  events                  events in all histories, each of which both the whole and the partitioned feed must deliver
+  reader kills, queries   readers that were killed and restarted; queries that were answered and checked during the faults
+
 columns of catalogue:
   fault s                 duration of the fault
   taken s, again s        time until every shard accepted a write: from the start of the fault; from its end
@@ -68,6 +72,9 @@ violations:
   clusters, shards        responses came from two clusters; an entity changed its shard
   hashes                  replicas have different content at the same index
   money, pending          the transfers do not explain a balance; a transfer did not finish
+  feed-missing, feed-twice, feed-order, feed-altered, feed-foreign
+                          the change feed lacks, repeats, reorders or changes an event of a log, or has one that no log has
+  totals, index           totals differ from the logs; a query has an entity twice, not at all, out of order, or outdated
   early, silent           a timer fired early; a timer did not fire after a clock step
   memory                  a node exceeded its memory limit
   answer                  a response is not in the API contract, such as 500, or 504 for a read

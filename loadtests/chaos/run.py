@@ -24,7 +24,7 @@ import sys
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, elastic, failover, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, restarts, returning, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, restarts, returning, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import ROOT, START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
@@ -53,6 +53,7 @@ SCENARIOS = {
     "messages": (messages.messages, 20, True),
     "message-rate": (message_rate.message_rate, 3, False),
     "message-failover": (message_failover.message_failover, 50, False),
+    "feed": (feed.feed, 5, False),
     "timers": (timers.timers, 1, False),
     "timers-outage": (timers.timers, 1, False),
     "large": (large.large, 1, False),
@@ -62,7 +63,7 @@ SCENARIOS = {
 }
 # Defaults, and the scenarios with other ones.
 RATE, RATE_OF = 300, dict.fromkeys(("scale", "rolling", "wipe", "hand-offs", "steps", "flap"), 550)
-RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000)
+RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000) | {"feed": 100}
 NODES, NODES_OF = 3, {"flap": 4}
 GATEWAYS, GATEWAYS_OF = 2, {"catalogue": 3}
 SHARDS, SHARDS_OF = 64, {"catalogue": 16}
@@ -77,7 +78,7 @@ def arguments():
     parser.add_argument("--gateways", type=int, help=f"{GATEWAYS}, and 3 in catalogue")
     parser.add_argument("--shards", type=int, help=f"{SHARDS}, and 16 in catalogue")
     parser.add_argument("--replicas", type=int, default=3)
-    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change, 1000 in timers")
+    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change, 1000 in timers, 100 transfers in feed")
     parser.add_argument("--strict", type=float, default=0.3, help="the share of reads that are strict")
     parser.add_argument("--seconds", type=float, default=4, help="of load before the failure, at most")
     parser.add_argument("--away", type=float, default=10, help="seconds that a node misses in catch-up, and the storage in archive")
@@ -109,6 +110,7 @@ def arguments():
     parser.add_argument("--row", action="append", default=[], help="catalogue: only this one; may be given again")
     parser.add_argument("--results", help="catalogue: the file that gets a line for each fault; catalogue-SEED.jsonl when not given")
     parser.add_argument("--table", action="store_true", help="catalogue: write FAULTS.md, and nothing else")
+    parser.add_argument("--feed", action="store_true", help="switch the change feed on, and compare it with the event logs after each load")
     parser.add_argument("--node-env", action="append", default=[], metavar="NAME=VALUE", help="set for every node")
     parser.add_argument("--gateway-env", action="append", default=[], metavar="NAME=VALUE", help="set for every gateway")
     parser.add_argument("--env", action="append", default=[], metavar="NAME=VALUE", help="set for every process")
@@ -152,6 +154,8 @@ def main():
     made = options.place is None
     options.place = empty_folder(options.place, f"berth-{options.scenario}-")
     settings = {"node": pairs(options.env + options.node_env), "gateway": pairs(options.env + options.gateway_env)}
+    if options.feed:
+        settings["node"] |= feed_checks.FEED_ON
 
     def shape(nodes=None, gateways=None, shards=None, replicas=None, node_settings=None, gateway_settings=None, **more):
         return Shape(

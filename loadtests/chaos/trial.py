@@ -9,7 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncIterator
 
-from chaos import clients, histories
+from chaos import clients, feed_checks, histories
 from chaos.cluster import Cluster, Gateway, Stuck
 from chaos.histories import OK, REFUSED, REJECTED, MISMATCH, UNKNOWN, UNSENT, Violation
 
@@ -182,6 +182,7 @@ class Trial:
         self.violations += found + histories.check_clusters(load.operations)
         self.violations += histories.check_growth(self.earlier, logs)
         self.earlier.update(logs)
+        await self.compare_feed(load, logs)
         await self.until_hashes_agree(replicas, seconds)
         self.check_disks()
         self.cluster.check_alive()
@@ -193,6 +194,11 @@ class Trial:
         if not tally.by_outcome[OK]:
             self.add("harness", "nothing was acknowledged, so nothing was tested")
         return tally
+
+    async def compare_feed(self, load: clients.Load, logs: feed_checks.Histories) -> None:
+        """With `--feed`, checks that the change feed has exactly the events of the load's `logs`."""
+        if self.options.feed:
+            self.violations += await feed_checks.compare_feed(load, logs)
 
     async def verify_again(self):
         """Checks the logs of all loads once more after all later events. Events may not have changed, and all responses must
