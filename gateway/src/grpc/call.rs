@@ -25,8 +25,8 @@ pub(super) struct Call {
     /// The authenticated caller.
     pub(super) principal: Principal,
     /// Details for the log of refusals: the method's path, and the client's address.
-    pub(super) path: Arc<str>,
-    pub(super) from: Arc<str>,
+    path: Arc<str>,
+    from: Arc<str>,
     began: BootInstant,
     /// The client's time-out, counted from `began`.
     timeout: Option<Duration>,
@@ -55,6 +55,11 @@ impl Call {
         Self { path: about.path.into(), from: about.from.into(), ..self }
     }
 
+    /// The details for the log of refusals.
+    pub(super) fn details(&self) -> About<'_> {
+        About { method: "POST", path: &self.path, from: &self.from }
+    }
+
     pub(super) fn of<T>(request: &tonic::Request<T>) -> Result<Self, Status> {
         let call = request.extensions().get::<Self>().cloned();
         call.ok_or_else(|| Status::internal("internal error: the call has no request context"))
@@ -64,6 +69,12 @@ impl Call {
     pub(super) fn time_left(&self, now: BootInstant) -> Duration {
         let time = self.timeout.unwrap_or(DEADLINE_DEFAULT).min(Duration::from_secs(DEADLINE_SECONDS_MAX));
         time.saturating_sub(now.since(self.began))
+    }
+
+    /// The wait and the total time of a long poll that asks for `wait`. The wait ends early enough for the client's time-out.
+    pub(super) fn with_wait(&self, wait: Duration, now: BootInstant) -> (Duration, Duration) {
+        let time = wait + self.time_left(now);
+        self.lifetime_left(now).map_or((wait, time), |left| (wait.min(left * 3 / 4), time.min(left)))
     }
 
     /// Time left for a whole stream, if the client limits it.
@@ -144,5 +155,15 @@ mod tests {
         assert_eq!(call(&[], began).unwrap().lifetime_left(began), None);
         let hour = call(&["1H"], began).unwrap().lifetime_left(began + Duration::from_secs(600));
         assert_eq!(hour, Some(Duration::from_secs(3000)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_poll_ends_before_the_time_out() {
+        let began = Seams::simulated(1).clock.now();
+        for (timeouts, expected) in [(&[][..], (20, 25)), (&["8S"], (6, 8)), (&["40S"], (20, 40)), (&["1H"], (20, 50))]
+        {
+            let (wait, time) = call(timeouts, began).unwrap().with_wait(Duration::from_secs(20), began);
+            assert_eq!((wait.as_secs(), time.as_secs()), expected, "{timeouts:?}");
+        }
     }
 }

@@ -17,9 +17,12 @@ use tonic_types::StatusExt;
 use super::call::Call;
 use super::method::Method;
 use super::protobuf::precondition::Condition;
-use super::protobuf::{DeleteRequest, ExecuteRequest, GetRequest, Precondition, WatchRequest};
-use super::service;
+use super::protobuf::{
+    DeleteRequest, ExecuteRequest, FeedRequest, GetRequest, ListRequest, Precondition, QueryRequest, TotalsRequest,
+    WatchRequest,
+};
 use super::status::Refusal;
+use super::{feed, queries, service};
 use crate::forward::Action;
 use crate::operations::header;
 
@@ -30,13 +33,17 @@ const BEGAN: BootInstant = BootInstant(1_000_000_000_000);
 /// Parses a call. The first byte selects one of the messages, or the metadata.
 pub fn message(data: &[u8]) {
     let Some((part, rest)) = data.split_first() else { return };
-    match part % 6 {
+    match part % 10 {
         0 => execute(rest),
         1 => delete(rest),
         2 => get(rest),
         3 => watch(rest),
         4 => metadata(rest),
-        _ => beside(rest),
+        5 => beside(rest),
+        6 => read_feed(rest),
+        7 => list(rest),
+        8 => query(rest),
+        _ => totals(rest),
     }
 }
 
@@ -75,6 +82,34 @@ fn watch(data: &[u8]) {
     check_entity(&asked.kind, &asked.id);
     accepted(service::consistency(asked.consistency));
     accepted(service::session(&asked.session));
+}
+
+fn read_feed(data: &[u8]) {
+    let Some(asked) = read::<FeedRequest>(data) else { return };
+    let Some((parameters, extent)) = accepted(feed::parse(asked.clone())) else { return };
+    assert_eq!((parameters.kinds, parameters.cursor), (asked.kinds, asked.cursor));
+    assert!(!matches!(extent, feed::Extent::Page(wait) if wait > Duration::from_secs(30)));
+}
+
+fn list(data: &[u8]) {
+    let Some(asked) = read::<ListRequest>(data) else { return };
+    let paging = queries::list_request(asked.clone()).paging;
+    assert_eq!(paging.checked_limit().is_ok(), asked.limit <= 1000);
+    assert_eq!(paging.cursor.unwrap_or_default(), asked.cursor);
+}
+
+fn query(data: &[u8]) {
+    let Some(asked) = read::<QueryRequest>(data) else { return };
+    if let Some(request) = accepted(queries::query_request(asked.clone())) {
+        assert_eq!(request.conditions.len(), asked.conditions.len(), "no condition is dropped");
+    }
+}
+
+fn totals(data: &[u8]) {
+    let Some(asked) = read::<TotalsRequest>(data) else { return };
+    if let Some(request) = accepted(queries::totals_request(asked.clone())) {
+        assert_eq!(request.conditions.len(), asked.conditions.len(), "no condition is dropped");
+    }
 }
 
 /// Parses metadata. The first byte of each line selects the name.

@@ -16,7 +16,7 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 
 use super::call::Call;
-use super::protobuf::entities_server;
+use super::method::SERVICES;
 use super::status::Refusal;
 use crate::operations::live::LIFE_MAX;
 use crate::operations::problem::Problem;
@@ -55,7 +55,7 @@ impl Health {
 
 /// Returns whether `service` is served here. The empty name stands for the whole gateway.
 fn is_known(service: &str) -> bool {
-    service.is_empty() || service == entities_server::SERVICE_NAME || service == health_server::SERVICE_NAME
+    service.is_empty() || SERVICES.contains(&service) || service == health_server::SERVICE_NAME
 }
 
 fn answer(readiness: &Readiness) -> HealthCheckResponse {

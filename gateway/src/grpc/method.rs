@@ -2,7 +2,7 @@
 
 use tonic_health::pb::health_server;
 
-use super::protobuf::entities_server;
+use super::protobuf::{entities_server, feed_server, histories_server, queries_server};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
@@ -10,21 +10,45 @@ pub(super) enum Method {
     Delete,
     Get,
     Watch,
+    Erase,
+    WatchHistory,
+    ReadFeed,
+    List,
+    Query,
+    Totals,
+    WatchQuery,
+    WatchTotals,
     HealthCheck,
     HealthWatch,
     Reflect,
     Other,
 }
 
-pub(super) const METHODS: [Method; 8] = [
+pub(super) const METHODS: [Method; 16] = [
     Method::Execute,
     Method::Delete,
     Method::Get,
     Method::Watch,
+    Method::Erase,
+    Method::WatchHistory,
+    Method::ReadFeed,
+    Method::List,
+    Method::Query,
+    Method::Totals,
+    Method::WatchQuery,
+    Method::WatchTotals,
     Method::HealthCheck,
     Method::HealthWatch,
     Method::Reflect,
     Method::Other,
+];
+
+/// Names of the services in `gateway/proto`.
+pub(super) const SERVICES: [&str; 4] = [
+    entities_server::SERVICE_NAME,
+    histories_server::SERVICE_NAME,
+    feed_server::SERVICE_NAME,
+    queries_server::SERVICE_NAME,
 ];
 
 const REFLECTIONS: [&str; 2] = ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
@@ -39,6 +63,14 @@ impl Method {
             (entities_server::SERVICE_NAME, "Delete") => Self::Delete,
             (entities_server::SERVICE_NAME, "Get") => Self::Get,
             (entities_server::SERVICE_NAME, "Watch") => Self::Watch,
+            (histories_server::SERVICE_NAME, "Erase") => Self::Erase,
+            (histories_server::SERVICE_NAME, "Watch") => Self::WatchHistory,
+            (feed_server::SERVICE_NAME, "Read") => Self::ReadFeed,
+            (queries_server::SERVICE_NAME, "List") => Self::List,
+            (queries_server::SERVICE_NAME, "Query") => Self::Query,
+            (queries_server::SERVICE_NAME, "Totals") => Self::Totals,
+            (queries_server::SERVICE_NAME, "WatchQuery") => Self::WatchQuery,
+            (queries_server::SERVICE_NAME, "WatchTotals") => Self::WatchTotals,
             (health_server::SERVICE_NAME, "Check") => Self::HealthCheck,
             (health_server::SERVICE_NAME, "Watch") => Self::HealthWatch,
             (service, "ServerReflectionInfo") if REFLECTIONS.contains(&service) => Self::Reflect,
@@ -46,9 +78,9 @@ impl Method {
         }
     }
 
-    /// Returns whether this is a method of the service for entities.
+    /// Returns whether this is a method of a service in `gateway/proto`.
     pub(super) fn is_ours(self) -> bool {
-        matches!(self, Self::Execute | Self::Delete | Self::Get | Self::Watch)
+        !self.is_health() && !matches!(self, Self::Reflect | Self::Other)
     }
 
     /// Returns whether this is a method of the health service.
@@ -63,6 +95,14 @@ impl Method {
             Self::Delete => "berth.v1.Entities/Delete",
             Self::Get => "berth.v1.Entities/Get",
             Self::Watch => "berth.v1.Entities/Watch",
+            Self::Erase => "berth.v1.Histories/Erase",
+            Self::WatchHistory => "berth.v1.Histories/Watch",
+            Self::ReadFeed => "berth.v1.Feed/Read",
+            Self::List => "berth.v1.Queries/List",
+            Self::Query => "berth.v1.Queries/Query",
+            Self::Totals => "berth.v1.Queries/Totals",
+            Self::WatchQuery => "berth.v1.Queries/WatchQuery",
+            Self::WatchTotals => "berth.v1.Queries/WatchTotals",
             Self::HealthCheck => "grpc.health.v1.Health/Check",
             Self::HealthWatch => "grpc.health.v1.Health/Watch",
             Self::Reflect => "grpc.reflection.ServerReflection/ServerReflectionInfo",
@@ -73,7 +113,22 @@ impl Method {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
+    use crate::grpc::protobuf;
+
+    #[test]
+    fn every_method_of_the_protobuf_is_served() {
+        let files = prost_types::FileDescriptorSet::decode(protobuf::FILE_DESCRIPTOR_SET).unwrap().file;
+        for service in files.iter().flat_map(|file| &file.service) {
+            let name = format!("berth.v1.{}", service.name());
+            assert!(SERVICES.contains(&&*name), "{name}");
+            for method in &service.method {
+                assert!(Method::of(&format!("/{name}/{}", method.name())).is_ours(), "{name}/{}", method.name());
+            }
+        }
+    }
 
     #[test]
     fn paths_name_methods() {

@@ -4,14 +4,17 @@
 mod arriving;
 mod call;
 mod counts;
+mod feed;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
+mod histories;
 mod method;
 pub mod protobuf;
+mod queries;
 mod service;
 mod status;
-mod watch;
+mod stream;
 
 use std::sync::Arc;
 
@@ -33,6 +36,9 @@ use self::counts::Counts;
 use self::health::Health;
 use self::method::Method;
 use self::protobuf::entities_server::EntitiesServer;
+use self::protobuf::feed_server::FeedServer;
+use self::protobuf::histories_server::HistoriesServer;
+use self::protobuf::queries_server::QueriesServer;
 use self::service::Service;
 use crate::admission::rate::Quota;
 use crate::nodes::Nodes;
@@ -46,7 +52,7 @@ pub use tonic_reflection::server::Error;
 
 /// Maximum size of a message besides the arguments of a command: names, keys and tokens.
 const ENVELOPE_BYTES_MAX: usize = 16 * 1024;
-/// Maximum size of a message to the service for entities.
+/// Maximum size of a message that may have a command's arguments, or a cursor of the feed, which grows with the shards.
 const MESSAGE_BYTES_MAX: usize = BODY_BYTES_MAX + ENVELOPE_BYTES_MAX;
 /// Maximum size of a message to the health and reflection services, and of one to `Watch`.
 const SMALL_MESSAGE_BYTES_MAX: usize = 4 * 1024;
@@ -81,12 +87,17 @@ impl<N: Nodes> Grpc<N> {
         };
         let health =
             tonic_health::pb::health_server::HealthServer::new(Health::new(readiness, operations.seams.spawner));
-        let entities = EntitiesServer::new(Service::new(operations.clone()));
-        let routes = Routes::new(entities.max_decoding_message_size(MESSAGE_BYTES_MAX))
-            .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
-            .add_service(reflection().build_v1()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
-            // For older tools.
-            .add_service(reflection().build_v1alpha()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX));
+        // `serve` limits the size of messages to these services, by method.
+        let service = Arc::new(Service::new(operations.clone()));
+        let routes =
+            Routes::new(EntitiesServer::from_arc(service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+                .add_service(HistoriesServer::from_arc(service.clone()))
+                .add_service(FeedServer::from_arc(service.clone()))
+                .add_service(QueriesServer::from_arc(service))
+                .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
+                .add_service(reflection().build_v1()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
+                // For older tools.
+                .add_service(reflection().build_v1alpha()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX));
         let counts = Counts::new(operations.metrics.registry().clone());
         Ok(Self { operations, routes: routes.prepare(), counts })
     }
@@ -158,12 +169,15 @@ impl<N: Nodes> Grpc<N> {
         if !method.is_ours() {
             return self.ask_beside(method, Request::from_parts(parts, body)).await;
         }
-        // Held until there is a response, and taken before the message is read. Live histories need none, as in REST.
-        let _permit = (method != Method::Watch).then(|| self.operations.admit()).transpose()?;
-        let most = if method == Method::Watch { SMALL_MESSAGE_BYTES_MAX } else { MESSAGE_BYTES_MAX };
-        let arriving = body::collect(&mut body, PREFIX_BYTES + most);
+        // Taken before the message is read, so that messages in memory are bounded. Live histories need none, as in REST.
+        let is_history = matches!(method, Method::Watch | Method::WatchHistory);
+        let permit = (!is_history).then(|| self.operations.admit()).transpose()?;
+        let arriving = body::collect(&mut body, PREFIX_BYTES + message_bytes_max(method));
         let arrived = self.operations.seams.spawner.timeout(time, arriving).await;
         let arrived = arrived.ok_or_else(Problem::request_timeout)??;
+        // Calls on one entity keep it until there is a response. The operations of the feed and of queries take their own.
+        let _permit =
+            permit.filter(|_| matches!(method, Method::Execute | Method::Delete | Method::Get | Method::Erase));
         status::check_read(self.ask(Request::from_parts(parts, Body::new(Full::new(arrived)))).await)
     }
 
@@ -195,6 +209,15 @@ impl<N: Nodes> Grpc<N> {
 
     async fn ask(&self, request: Request<Body>) -> Response<Body> {
         self.routes.clone().oneshot(request).await.unwrap_or_else(|never| match never {})
+    }
+}
+
+/// Maximum size of a request to a method of `gateway/proto`.
+fn message_bytes_max(method: Method) -> usize {
+    match method {
+        Method::Execute | Method::Delete | Method::Get | Method::ReadFeed => MESSAGE_BYTES_MAX,
+        Method::Watch | Method::WatchHistory => SMALL_MESSAGE_BYTES_MAX,
+        _ => ENVELOPE_BYTES_MAX,
     }
 }
 

@@ -3,23 +3,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::auth::{About, Role, Target};
+use berth_shared::auth::{Role, Target};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Moment, Precondition};
 use berth_shared::problem::Code;
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use http::HeaderValue;
 use tonic::{Request, Response, Status};
 
 use super::call::Call;
+use super::histories;
 use super::protobuf::entities_server::Entities;
 use super::protobuf::get_request;
 use super::protobuf::precondition::Condition;
 use super::protobuf::{
     self, DeleteRequest, DeleteResponse, ExecuteRequest, ExecuteResponse, GetRequest, GetResponse, WatchRequest,
+    WatchResponse,
 };
 use super::status::Refusal;
-use super::watch::Live;
 use crate::admission::Access;
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
@@ -33,6 +36,7 @@ const COMMAND_BYTES_MAX: usize = 1024;
 /// Maximum number of versions in a list: as many as fit into the header of REST.
 const VERSIONS_MAX: usize = 1024;
 
+/// Implements all services of `gateway/proto`. The others are in files of their own.
 #[derive(Debug)]
 pub(super) struct Service<N> {
     pub(super) operations: Arc<Operations<N>>,
@@ -48,7 +52,7 @@ impl<N: Nodes> Entities for Service<N> {
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         let call = Call::of(&request)?;
-        let deleted = self.remove(request.into_inner(), &call).await;
+        let deleted = self.remove(request.into_inner(), Action::Delete, Role::Write, &call).await;
         self.finish(deleted.map(Response::new), &call).await
     }
 
@@ -58,12 +62,12 @@ impl<N: Nodes> Entities for Service<N> {
         self.finish(read.map(Response::new), &call).await
     }
 
-    type WatchStream = Live;
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Live>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let call = Call::of(&request)?;
-        let begun = self.begin(request.into_inner(), &call).await;
-        self.finish(begun, &call).await
+        let begun = self.begin_history(request.into_inner(), &call).await;
+        Ok(self.finish(begun, &call).await?.map(|events| events.map_ok(histories::without_trace).boxed()))
     }
 }
 
@@ -73,7 +77,7 @@ impl<N: Nodes> Service<N> {
     }
 
     /// Converts a refusal to the status of the call.
-    async fn finish<T>(&self, result: Result<T, Refusal>, call: &Call) -> Result<T, Status> {
+    pub(super) async fn finish<T>(&self, result: Result<T, Refusal>, call: &Call) -> Result<T, Status> {
         let mut refusal = match result {
             Ok(response) => return Ok(response),
             Err(refusal) => refusal,
@@ -93,8 +97,7 @@ impl<N: Nodes> Service<N> {
     /// The key of the requested entity, if the caller has `role` on it.
     pub(super) fn entity(&self, kind: &str, id: &str, call: &Call, role: Role) -> Result<EntityKey, Refusal> {
         let key = entity_key(kind, id)?;
-        let about = About { method: "POST", path: &call.path, from: &call.from };
-        guard::authorize(&self.operations.guard, &call.principal, role, Target::Entity(&key), &about)?;
+        guard::authorize(&self.operations.guard, &call.principal, role, Target::Entity(&key), &call.details())?;
         Ok(key)
     }
 
@@ -110,6 +113,7 @@ impl<N: Nodes> Service<N> {
         let action = Action::Run(&asked.command);
         let _permit = self.operations.admit_entity(&key, Access::Command)?;
         let body = arguments(action, asked.arguments)?;
+        operations::groups::authorize(&key, action, &body, &call.principal.grants)?;
         let command = Command {
             key: &key,
             action,
@@ -135,10 +139,16 @@ impl<N: Nodes> Service<N> {
         })
     }
 
-    async fn remove(&self, asked: DeleteRequest, call: &Call) -> Result<DeleteResponse, Refusal> {
-        let key = self.entity(&asked.kind, &asked.id, call, Role::Write)?;
+    /// Deletes or erases an entity, if the caller has `role` on it.
+    pub(super) async fn remove(
+        &self,
+        asked: DeleteRequest,
+        action: Action<'_>,
+        role: Role,
+        call: &Call,
+    ) -> Result<DeleteResponse, Refusal> {
+        let key = self.entity(&asked.kind, &asked.id, call, role)?;
         let _permit = self.operations.admit_entity(&key, Access::Command)?;
-        let action = Action::Delete;
         let command = Command {
             key: &key,
             action,
@@ -254,7 +264,7 @@ pub(super) fn arguments(action: Action<'_>, text: String) -> Result<Bytes, Refus
     operations::arguments(action, Bytes::from(text)).map_err(Refusal::at("arguments"))
 }
 
-fn lag(lag: Lag) -> protobuf::Lag {
+pub(super) fn lag(lag: Lag) -> protobuf::Lag {
     let milliseconds = match lag {
         Lag::Milliseconds(milliseconds) => Some(milliseconds),
         Lag::Unknown => None,
@@ -268,6 +278,6 @@ pub(super) fn json(json: &[u8]) -> String {
 }
 
 /// Converts a header value that was made or checked here, and so is visible ASCII.
-fn text(value: Option<&HeaderValue>) -> String {
+pub(super) fn text(value: Option<&HeaderValue>) -> String {
     value.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
 }

@@ -19,6 +19,8 @@ use crate::operations::replica::Lag;
 const DOMAIN: &str = "berth";
 /// Maximum length of a text in a refusal. Clients accept a few KiB of trailers, and a text may appear there three times.
 const TEXT_BYTES_MAX: usize = 512;
+/// Maximum length of the detail of `no-index`, whose declaration is useless if it is cut. It appears twice.
+const DECLARATION_BYTES_MAX: usize = 1536;
 /// Maximum total size of the reported schema violations, unless the first one alone is larger.
 const VIOLATIONS_BYTES_MAX: usize = 1024;
 /// Field of the message that has a command's body.
@@ -77,7 +79,8 @@ pub(super) fn fault(headers: &HeaderMap) -> Option<&'static str> {
 pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Traceparent) -> Status {
     let content = problem.into_content();
     let code = code_of(content.code);
-    let message = bounded(&content.detail);
+    let is_declaration = content.code == ProblemCode::Shared(Shared::NoIndex);
+    let message = cut(&content.detail, if is_declaration { DECLARATION_BYTES_MAX } else { TEXT_BYTES_MAX });
     let mut metadata = HashMap::from([("traceId".to_owned(), traceparent.trace_id_text())]);
     if let Some(version) = content.current_version {
         metadata.insert("currentVersion".to_owned(), version.to_string());
@@ -125,13 +128,14 @@ pub(super) fn check_read<B>(response: Response<B>) -> Result<Response<B>, Proble
 fn code_of(code: ProblemCode) -> Code {
     match code {
         ProblemCode::Shared(code) => match code {
-            Shared::InvalidRequest | Shared::KeyExpired => Code::InvalidArgument,
+            Shared::InvalidRequest | Shared::KeyExpired | Shared::TooBroad => Code::InvalidArgument,
+            Shared::HistoryChanged => Code::OutOfRange,
             Shared::UnknownKind | Shared::UnknownCommand | Shared::NotFound | Shared::Deleted => Code::NotFound,
             // The client should look at the current state before it tries again.
             Shared::VersionMismatch | Shared::InProgress => Code::Aborted,
-            Shared::Rejected | Shared::KeyReused => Code::FailedPrecondition,
+            Shared::Rejected | Shared::KeyReused | Shared::NoIndex | Shared::NoFeed => Code::FailedPrecondition,
             Shared::TooLarge | Shared::Overloaded => Code::ResourceExhausted,
-            Shared::Unavailable => Code::Unavailable,
+            Shared::Unavailable | Shared::Building => Code::Unavailable,
             // May be returned even if the operation has completed.
             Shared::UnknownOutcome => Code::DeadlineExceeded,
             Shared::Internal => Code::Internal,
@@ -164,10 +168,14 @@ fn violations(errors: &[Violation]) -> impl Iterator<Item = (String, String)> {
 
 /// Cuts a text to its maximum length.
 fn bounded(text: &str) -> Cow<'_, str> {
-    if text.len() <= TEXT_BYTES_MAX {
+    cut(text, TEXT_BYTES_MAX)
+}
+
+fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
         return Cow::Borrowed(text);
     }
-    Cow::Owned(format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]))
+    Cow::Owned(format!("{}…", &text[..text.floor_char_boundary(bytes_max)]))
 }
 
 #[cfg(test)]
@@ -315,5 +323,7 @@ mod tests {
         assert!(status.message().len() < TEXT_BYTES_MAX + 4 && status.message().ends_with("ü…"));
         let not_found = Refusal::at("kind")(Problem::new(Shared::UnknownKind, "no such kind")).into_status(trace());
         assert!(not_found.get_error_details().bad_request().is_none());
+        let declaration = "x".repeat(1000);
+        assert_eq!(of(Problem::new(Shared::NoIndex, declaration.clone()), None, trace()).message(), declaration);
     }
 }

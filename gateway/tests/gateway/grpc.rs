@@ -3,7 +3,10 @@
 mod beside;
 mod bounds;
 mod encrypted;
+mod feed;
 mod guarded;
+mod histories;
+mod queries;
 mod reading;
 mod watch;
 

@@ -401,6 +401,7 @@ fn answer(incoming: Incoming) {
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
         Request::Report | Request::Owners => panic!("these are answered before"),
+        Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
     };
     let response = peer::encode(&response).unwrap();
     incoming.reply.send(response);

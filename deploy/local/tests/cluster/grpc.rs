@@ -1,5 +1,7 @@
 //! gRPC and REST on one port of a real cluster: each sees what the other has done.
 
+mod feed_and_queries;
+
 use berth_gateway::grpc::protobuf::entities_client::EntitiesClient;
 use berth_gateway::grpc::protobuf::get_request::Moment;
 use berth_gateway::grpc::protobuf::precondition::Condition;
@@ -24,7 +26,8 @@ use super::JSON;
 use super::client::TIMEOUT;
 use super::program::Local;
 
-type Channel = BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
+pub(crate) type Channel =
+    BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
 
 async fn channel(local: &Local) -> Channel {
     let (seams, url) = (&local.process.seams, &local.greeting.url);
@@ -34,7 +37,7 @@ async fn channel(local: &Local) -> Channel {
     tower::service_fn(move |request| sender.clone().send_request(request)).boxed_clone()
 }
 
-async fn connect(local: &Local) -> EntitiesClient<Channel> {
+pub(crate) async fn connect(local: &Local) -> EntitiesClient<Channel> {
     EntitiesClient::with_origin(channel(local).await, local.greeting.url.parse().unwrap())
 }
 

@@ -19,7 +19,7 @@ async fn health_says_whether_requests_can_be_routed() {
     let (_node, gateway) = node_and_gateway(&seams, Config::default()).await;
     let mut client = HealthClient::with_origin(channel(&seams).await, ORIGIN.parse().unwrap());
     let of = |service: &str| HealthCheckRequest { service: service.to_owned() };
-    for service in ["", "berth.v1.Entities"] {
+    for service in ["", "berth.v1.Entities", "berth.v1.Histories", "berth.v1.Feed", "berth.v1.Queries"] {
         assert_eq!(client.check(of(service)).await.unwrap().into_inner().status, 1);
     }
     assert_eq!(client.check(of("berth.v2.Entities")).await.unwrap_err().code(), GrpcCode::NotFound);
@@ -69,6 +69,9 @@ async fn reflection_tells_of_the_services_and_is_not_kept_open_for_long() {
     };
     let names: Vec<&str> = services.service.iter().map(|service| service.name.as_str()).collect();
     for name in ["berth.v1.Entities", "grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection"] {
+        assert!(names.contains(&name), "{names:?}");
+    }
+    for name in ["berth.v1.Histories", "berth.v1.Feed", "berth.v1.Queries"] {
         assert!(names.contains(&name), "{names:?}");
     }
     let Some(MessageResponse::FileDescriptorResponse(file)) =

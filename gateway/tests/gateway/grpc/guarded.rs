@@ -11,7 +11,7 @@ use super::*;
 use crate::auth;
 
 /// `message` with the credentials `keys`.
-fn with<T>(message: T, keys: &[&str]) -> tonic::Request<T> {
+pub(super) fn with<T>(message: T, keys: &[&str]) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     for key in keys {
         let value: MetadataValue<_> = format!("Bearer {key}").parse().unwrap();
@@ -20,7 +20,13 @@ fn with<T>(message: T, keys: &[&str]) -> tonic::Request<T> {
     request
 }
 
-fn code_of<T>(result: Result<T, Status>) -> (GrpcCode, String) {
+/// A gateway whose only credential, `reader-key`, has this role.
+pub(super) fn with_role(role: &str) -> Config {
+    let keys = vec![auth::key("caller", auth::READER, role)];
+    Config { auth: berth_shared::auth::Config { keys, ..Default::default() }, ..Config::default() }
+}
+
+pub(super) fn code_of<T>(result: Result<T, Status>) -> (GrpcCode, String) {
     result.map_or_else(|status| (status.code(), reason(&status)), |_| (GrpcCode::Ok, String::new()))
 }
 

@@ -1,0 +1,112 @@
+//! The service `Histories`: erasure, and live histories. These are built on the same long polls as REST's (`operations::live`),
+//! so they survive failovers and hand-offs without gaps or duplicates.
+
+use std::time::Duration;
+
+use berth_shared::auth::{Role, Target};
+use berth_shared::ids::Version;
+use berth_shared::message::Event;
+use futures_util::{StreamExt, stream};
+use http::HeaderMap;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use super::call::Call;
+use super::protobuf::histories_server::Histories;
+use super::protobuf::{DeleteRequest, DeleteResponse, HistoryEvent, WatchRequest, WatchResponse};
+use super::service::{self, Service};
+use super::status::Refusal;
+use super::stream::{Live, Source};
+use crate::forward::{Action, Page};
+use crate::nodes::Nodes;
+use crate::operations::HistoryRequest;
+use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
+use crate::operations::live::{PIECE_BYTES_MAX, following};
+use crate::operations::replica::Lag;
+
+/// Maximum number of events per page. Large events end a page sooner.
+const PAGE_EVENTS: u32 = 100;
+
+#[tonic::async_trait]
+impl<N: Nodes> Histories for Service<N> {
+    async fn erase(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
+        let call = Call::of(&request)?;
+        let erased = self.remove(request.into_inner(), Action::Erase, Role::Erase, &call).await;
+        self.finish(erased.map(Response::new), &call).await
+    }
+
+    type WatchStream = Live<HistoryEvent>;
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let call = Call::of(&request)?;
+        let begun = self.begin_history(request.into_inner(), &call).await;
+        self.finish(begun, &call).await
+    }
+}
+
+impl<N: Nodes> Service<N> {
+    /// Responds once the first page is read, so that the request can still be refused. Later events are streamed.
+    pub(super) async fn begin_history(
+        &self,
+        asked: WatchRequest,
+        call: &Call,
+    ) -> Result<Response<Live<HistoryEvent>>, Refusal> {
+        let key = self.entity(&asked.kind, &asked.id, call, Role::Read)?;
+        let session = service::session(&asked.session)?;
+        let consistency = service::consistency(asked.consistency)?;
+        let permit = self.operations.enter_stream()?;
+        let page = Page {
+            after: asked.after,
+            limit: PAGE_EVENTS,
+            bytes_max: PIECE_BYTES_MAX,
+            consistency,
+            wait: Duration::ZERO,
+            is_live: true,
+        };
+        let (time, traceparent) = (self.left(call), &call.passed_on);
+        let shows_principals = call.principal.grants.allow(Role::Audit, Target::Entity(&key));
+        let request = HistoryRequest { key: &key, page, shows_principals, session: &session, time, traceparent };
+        let begun = self.operations.begin_live(request, messages).await?;
+        let rest = stream::try_unfold(begun.polls, async |mut polls| {
+            let (last, events) = polls.next(messages).await?;
+            polls.page.after = last;
+            Ok(Some((events, polls)))
+        });
+        let remedy = "continue after the last version received";
+        let source = Source { first: begun.events.unwrap_or_default(), rest: rest.boxed(), remedy };
+        let live = self.stream(source, permit, call);
+        let mut headers = HeaderMap::new();
+        for (name, value) in [(BERTH_SESSION, begun.session), (BERTH_LAG, begun.lag.map(Lag::header_value))] {
+            if let Some(value) = value {
+                headers.insert(name, value);
+            }
+        }
+        Ok(Response::from_parts(MetadataMap::from_headers(headers), live, http::Extensions::default()))
+    }
+}
+
+/// The messages for those of `events` that follow `after`, and the version of the last one. `None` if there are none.
+fn messages(after: Version, events: &[Event<'_>]) -> Option<(Version, Vec<HistoryEvent>)> {
+    let message = |event: &Event<'_>| HistoryEvent {
+        version: event.version,
+        r#type: event.event_type.to_owned(),
+        time: Some(timestamp(event.time_micros)),
+        data: service::json(event.data),
+        principal: event.principal.to_owned(),
+        causation: event.causation.to_owned(),
+        traceparent: event.traceparent.to_owned(),
+    };
+    let messages: Vec<HistoryEvent> = following(after, events).map(message).collect();
+    Some((messages.last()?.version, messages))
+}
+
+/// Converts an event for `Entities.Watch`, whose message has no field for the trace.
+pub(super) fn without_trace(event: HistoryEvent) -> WatchResponse {
+    let HistoryEvent { version, r#type, time, data, principal, causation, traceparent: _ } = event;
+    WatchResponse { version, r#type, time, data, principal, causation }
+}
+
+pub(super) fn timestamp(micros: u64) -> prost_types::Timestamp {
+    let seconds = i64::try_from(micros / 1_000_000).unwrap_or(i64::MAX);
+    prost_types::Timestamp { seconds, nanos: (micros % 1_000_000 * 1000) as i32 }
+}
