@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Updates a cluster from an earlier release to this one, a node at a time, while transfers run through two gateways.
 
-    loadtests/two_releases.py FOLDER_OF_EARLIER_PROGRAMS [FOLDER_OF_PROGRAMS]
+    loadtests/two_releases.py FOLDER_OF_EARLIER_PROGRAMS [FOLDER_OF_PROGRAMS] [--only RUN]
 
 The first run reverses the update: halfway, and again after all nodes were updated while a gateway was not. The second run
 replaces the gateways too, waits for the cluster version to rise, and tries the earlier programs once more. After each
@@ -9,10 +9,15 @@ run all disks are lost, and this release restores the archive that both releases
 and the cluster must keep the one that it was founded with. The third run proves that for a cluster whose founders were all
 replaced: by earlier nodes, and then by nodes of this release.
 
+The fourth run switches on the change feed and an index with the update, which is reversed halfway and done again. It then adds
+indexes in another rolling update, during which no command or query may fail. Feed and indexes must equal the histories, also
+after the restore.
+
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
 once and every answer was right. Needs only Python's standard library.
 """
 
+import argparse
 import hashlib
 import http.client
 import json
@@ -26,9 +31,12 @@ import tempfile
 import threading
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
 from collections.abc import Callable
 from typing import Any
+
+from chaos import feed_checks
 
 KEY = "a-key-for-this-test-only"
 NODES = (1, 2, 3)
@@ -40,6 +48,12 @@ ACCOUNTS = [f"a{number}" for number in range(8)]
 OPENING_CENTS = 10**9
 # Idle nodes of release 0.1.0 say every 15 s how far they are archived, in rounds of 5 s.
 ARCHIVED_SECONDS = 22
+FIRST_INDEX = '{kind = "account", on = ["balanceCents"], with = ["open"]}'
+# The first of these fits OPEN_ACCOUNTS better than FIRST_INDEX does, so the gateways switch to it.
+LATER_INDEXES = '{kind = "account", on = ["open", "balanceCents"]}, {kind = "counter", on = ["value"]}'
+OPEN_ACCOUNTS = "/v1/entities/account?where=open:eq:true&order=balanceCents"
+BALANCE_TOTALS = "/v1/totals/account?sum=balanceCents&min=balanceCents&max=balanceCents"
+COUNTER_TOTALS = "/v1/totals/counter?sum=value"
 
 
 class Cluster:
@@ -48,6 +62,11 @@ class Cluster:
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.counts = dict.fromkeys(ENTITIES, 0)
         self.shards: int | None = None
+        # Further settings for the nodes that start from now on.
+        self.node_settings: dict[str, str] = {}
+        self.reader = FeedReader()
+        # Counters that were deleted or erased.
+        self.removed: list[str] = []
 
     def start(self, number: int, program: str, settings: dict[str, str]) -> None:
         environment = dict(os.environ, BERTH_TELEMETRY__FILTER="warn,openraft=error", **settings)
@@ -62,6 +81,7 @@ class Cluster:
             "BERTH_CLUSTER__SEEDS": SEEDS,
             "BERTH_ARCHIVE__URL": f"{self.folder}/archive",
             "BERTH_ARCHIVE__RESTORE": "latest",
+            **self.node_settings,
         }
         self.start(node, f"{programs}/berth-node", settings)
 
@@ -179,6 +199,80 @@ class Transfers:
         print(f"{self.started} transfers completed, and every balance is right", flush=True)
 
 
+class FeedReader:
+    """Reads the feed through the gateway that always runs this release, and keeps its cursor and all events."""
+
+    def __init__(self) -> None:
+        self.cursor = ""
+        self.events: list[feed_checks.Event] = []
+
+    def catch_up(self) -> bool:
+        """Reads all events that are available. Returns whether it has caught up."""
+        while page := ask_unless((503,), f"/v1/feed?limit=1000&{urllib.parse.urlencode({'cursor': self.cursor})}"):
+            self.cursor = page["cursor"]
+            self.events += page["events"]
+            if page["caughtUp"] or not page["events"]:
+                return page["caughtUp"]
+        return False
+
+
+class Probes:
+    """Sends commands and a query in the background, without retries. None may fail."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.rounds = cluster, 0
+        self.failure: str | None = None
+        self.stopping = threading.Event()
+        self.thread = threading.Thread(target=self.run, daemon=True)
+        self.thread.start()
+
+    def run(self) -> None:
+        while not self.stopping.wait(0.02) and self.failure is None:
+            port, entity = random.choice(GATEWAYS), random.choice(ENTITIES)
+            try:
+                ask(port, "POST", f"/v1/entities/counter/{entity}/add", {"by": 1})
+                self.cluster.counts[entity] += 1
+                if violations := feed_checks.check_ranking(ask(port, "GET", OPEN_ACCOUNTS)["entities"], ACCOUNTS):
+                    self.failure = violations[0].text
+            except urllib.error.HTTPError as error:
+                self.failure = f"{error.url}: {error.code} {error.read()!r}"
+            except (OSError, http.client.HTTPException) as error:
+                self.failure = repr(error)
+            self.rounds += 1
+
+    def finish(self) -> None:
+        check("the probes ran until the end, and failed with", (self.thread.is_alive(), self.failure), (True, None))
+        self.stopping.set()
+        self.thread.join()
+        check("the last probe", self.failure, None)
+        print(f"{self.rounds} commands and queries succeeded at the first attempt", flush=True)
+
+
+def history_of(kind: str, name: str) -> list[feed_checks.Event]:
+    events: list[feed_checks.Event] = []
+    after = 0
+    while after is not None:
+        page = ask(GATEWAYS[1], "GET", f"/v1/entities/{kind}/{name}/events?after={after}&limit=1000")
+        events, after = events + page["events"], page["next"]
+    return events
+
+
+def compare_with_histories(cluster: Cluster, transfers: Transfers, moment: str) -> None:
+    """Checks the feed and the indexes of a cluster at rest, for a new reader and for the one that has kept its cursor."""
+    names = {"counter": ENTITIES + cluster.removed, "account": ACCOUNTS, "transfer": [f"t{n}" for n in range(transfers.started)]}
+    histories = {(kind, name): history_of(kind, name) for kind in names for name in names[kind]}
+    for who, reader in (("a new reader", FeedReader()), ("the first reader", cluster.reader)):
+        until(f"{who} has caught up", reader.catch_up)
+        check(f"{moment}, {who}", feed_checks.check_feed(reader.events, histories)[:3], [])
+    for path in (BALANCE_TOTALS, COUNTER_TOTALS):
+        until(f"{path} is answered", lambda: ask_unless((503,), path) is not None)
+    check(moment, feed_checks.check_totals(ask(GATEWAYS[1], "GET", BALANCE_TOTALS), histories), [])
+    check(moment, feed_checks.check_rows(ask(GATEWAYS[1], "GET", OPEN_ACCOUNTS)["entities"], histories), [])
+    counters = [{"key": {}, "count": len(ENTITIES), "sum": {"value": sum(cluster.counts.values())}}]
+    check(moment, ask(GATEWAYS[1], "GET", COUNTER_TOTALS)["groups"], counters)
+    print(f"{moment}: feed and indexes equal {sum(map(len, histories.values()))} events of the histories", flush=True)
+
+
 def state_of(entity: str) -> Any:
     return ask(GATEWAYS[1], "GET", f"/v1/entities/{entity}")["state"]
 
@@ -203,7 +297,17 @@ def ask(port: int, method: str, path: str, body: object = None, key: str | None 
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers, method=method)
     with urllib.request.urlopen(request, timeout=20) as answer:
-        return json.load(answer)
+        return json.loads(answer.read() or "null")
+
+
+def ask_unless(statuses: tuple[int, ...], path: str) -> Any:
+    """A GET at the second gateway. Returns None for these statuses."""
+    try:
+        return ask(GATEWAYS[1], "GET", path)
+    except urllib.error.HTTPError as error:
+        if error.code not in statuses:
+            sys.exit(f"GET {path}: {error.code} {error.read()!r}")
+        return None
 
 
 def check(moment: str, found: object, expected: object) -> None:
@@ -264,6 +368,44 @@ def outlive_founders(cluster: Cluster, earlier: str, now: str) -> None:
     cluster.work("new nodes have replaced them")
 
 
+def add_feed_and_indexes(cluster: Cluster, earlier: str, now: str) -> None:
+    first = {**feed_checks.FEED_ON, "BERTH_INDEXES": f"[{FIRST_INDEX}]"}
+    remove_counters(cluster, "before")
+    cluster.node_settings = first
+    roll(cluster, NODES[:2], now, "this release, with the feed")
+    # The reader gets what the updated nodes have, and must later get exactly the rest.
+    until("the updated nodes have a feed", lambda: cluster.reader.catch_up() or bool(cluster.reader.events))
+    if partial := ask_unless((503,), OPEN_ACCOUNTS):
+        check("a query halfway", feed_checks.check_ranking(partial["entities"], ACCOUNTS), [])
+    # The earlier program refuses unknown settings. It also leaves the derived rows in its store behind the histories.
+    cluster.node_settings = {}
+    roll(cluster, NODES[:2], earlier, "the earlier one again")
+    remove_counters(cluster, "between")
+    cluster.node_settings = first
+    for node in NODES:
+        roll(cluster, (node,), now, "this release, with the feed")
+        cluster.reader.catch_up()
+    cluster.restart(GATEWAYS[0], now)
+    until("the feed is complete", cluster.reader.catch_up)
+    until("the index is complete", lambda: ask_unless((503,), OPEN_ACCOUNTS) is not None)
+    check("totals without an index", ask_unless((400,), COUNTER_TOTALS), None)
+    cluster.node_settings = {**first, "BERTH_INDEXES": f"[{FIRST_INDEX}, {LATER_INDEXES}]"}
+    probes = Probes(cluster)
+    for node in NODES:
+        cluster.restart(node, now)
+    until("the new indexes are complete", lambda: ask_unless((400, 503), COUNTER_TOTALS) is not None)
+    probes.finish()
+    cluster.work("indexes were added")
+
+
+def remove_counters(cluster: Cluster, name: str) -> None:
+    """Creates two counters, and deletes one and erases the other. The feed must have their tombstones, and no index their rows."""
+    for counter, query in ((f"deleted-{name}", ""), (f"erased-{name}", "?erase=true")):
+        ask(GATEWAYS[0], "POST", f"/v1/entities/counter/{counter}/add", {"by": 1})
+        ask(GATEWAYS[0], "DELETE", f"/v1/entities/counter/{counter}{query}")
+        cluster.removed.append(counter)
+
+
 def restore(cluster: Cluster, now: str) -> None:
     time.sleep(ARCHIVED_SECONDS)
     for process in cluster.processes.values():
@@ -294,8 +436,12 @@ def run(scenario: Callable[[Cluster, str, str], None], earlier: str, now: str) -
             transfers = Transfers()
             scenario(cluster, earlier, now)
             transfers.finish()
+            if cluster.node_settings:
+                compare_with_histories(cluster, transfers, "after the update")
             restore(cluster, now)
             transfers.finish()
+            if cluster.node_settings:
+                compare_with_histories(cluster, transfers, "after the restore")
         finally:
             for process in cluster.processes.values():
                 process.kill()
@@ -303,10 +449,14 @@ def run(scenario: Callable[[Cluster, str, str], None], earlier: str, now: str) -
 
 
 def main() -> None:
-    if len(sys.argv) not in (2, 3):
-        sys.exit(__doc__)
-    for scenario in (reverse, complete, outlive_founders):
-        run(scenario, sys.argv[1], sys.argv[2] if len(sys.argv) > 2 else "target/release")
+    scenarios = {scenario.__name__: scenario for scenario in (reverse, complete, outlive_founders, add_feed_and_indexes)}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("earlier", help="the folder of the earlier programs")
+    parser.add_argument("now", nargs="?", default="target/release", help="the folder of this release's programs")
+    parser.add_argument("--only", choices=scenarios, help="makes only this run")
+    options = parser.parse_args()
+    for name in [options.only] if options.only else scenarios:
+        run(scenarios[name], options.earlier, options.now)
 
 
 if __name__ == "__main__":
