@@ -90,6 +90,10 @@ pub enum Error {
     ShardsUnknown,
     #[error("the kinds of the system shard: {0}")]
     Kinds(#[from] registry::Error),
+    #[error("indexes: {0}")]
+    Index(#[from] crate::entity::indexes::Error),
+    #[error(transparent)]
+    Feed(#[from] crate::shard::derived::Error),
     #[error("the task that runs the node panicked")]
     Panicked,
 }

@@ -152,6 +152,7 @@ mod tests {
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
+                is_building: false,
                 led: vec![],
                 system: None,
             }),

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 
 use berth_node_shard::Shard;
 use berth_node_storage::store::{ShardHead, Staging};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::peer::{Class, Reply};
 use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
@@ -75,7 +76,10 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
         return Err(Unreachable::from_string("there is no connection to the node").into());
     }
     let _turn = route.network.snapshot_turns.acquire().await.map_err(failed)?;
-    let mut reader = shard.snapshot().await.map_err(failed)?;
+    // An earlier release would refuse the unknown table. A later one rebuilds whatever it does not get.
+    let knows_derived = peers.version(route.to).is_some_and(|version| version >= ClusterVersion::FEED_AND_QUERIES);
+    let reader = if knows_derived { shard.snapshot_with_derived().await } else { shard.snapshot().await };
+    let mut reader = reader.map_err(failed)?;
     let (clock, stream) = (&route.network.seams.clock, route.network.seams.random.next_u64());
     let mut pace = Pace::new(clock.now());
     let applied = reader.head().applied;

@@ -1,6 +1,7 @@
 //! One shard on one node: its state machine, its entities in memory, and its reads of the store. The executor decides on it,
 //! the consensus group applies to it, readers read it. It knows neither sockets nor the consensus library.
 
+pub mod derived;
 pub mod executor;
 pub mod group;
 pub mod maintenance;
@@ -9,6 +10,10 @@ pub mod metrics;
 pub mod reads;
 pub mod state;
 pub mod table;
+
+#[cfg(test)]
+#[path = "../../../loadtests/fuzz/replay.rs"]
+mod replay;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,12 +29,12 @@ use tokio::sync::Notify;
 use berth_node_entity::Registry;
 use berth_node_storage::record::{AgendaChange, Batch, MEMORY_LANE_MAX, Scope};
 use berth_node_storage::store::keys::{self, KeyRow};
-use berth_node_storage::store::{self, Changes, OutcomeRow, SnapshotReader, Staging, Store};
+use berth_node_storage::store::{self, Changes, OutcomeRow, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::message::ReadPosition;
-use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
+use derived::{Definitions, Maintained};
 use messaging::agenda;
 use reads::waiting::Waiting;
 use state::entities::{LoadTicket, Resident};
@@ -45,11 +50,12 @@ pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
 /// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
 const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;
 
-/// A shard, shared by all its users on this node. None of its locks is held across an await.
+/// A shard, shared by all its users on this node. Only its asynchronous locks are held across an await.
 #[derive(Debug)]
 pub struct Shard {
     id: ShardId,
     registry: Arc<Registry>,
+    definitions: Arc<Definitions>,
     store: Store,
     seams: Seams,
     machine: Mutex<Machine>,
@@ -67,15 +73,30 @@ pub struct Shard {
     /// See [`refold`].
     outdated_kinds: Mutex<BTreeSet<String>>,
     refolding: tokio::sync::Mutex<()>,
+    /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
+    /// that were read for the batch thus stay current. Not used without definitions.
+    deriving: tokio::sync::Mutex<()>,
     /// Notified when something is sent, or due.
     agenda_changed: Notify,
 }
 
 impl Shard {
-    /// Opens the shard as the store has it. Blocks while it reads the index and the filters of the idempotency window.
+    /// Like [`Self::open_with`], for a shard without a feed or indexes.
     pub fn open(
         id: ShardId,
         registry: Arc<Registry>,
+        store: Store,
+        residency: Arc<Residency>,
+        seams: Seams,
+    ) -> Result<Arc<Self>, store::Error> {
+        Self::open_with(id, registry, Arc::default(), store, residency, seams)
+    }
+
+    /// Opens the shard as the store has it. Blocks while it reads the index and the filters of the idempotency window.
+    pub fn open_with(
+        id: ShardId,
+        registry: Arc<Registry>,
+        definitions: Arc<Definitions>,
         store: Store,
         residency: Arc<Residency>,
         seams: Seams,
@@ -98,10 +119,12 @@ impl Shard {
         let mut window: Window = rows.into_iter().collect();
         let loading = residency.loading_filters.lock();
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
-        let machine = Machine::new(id, registry.clone(), head, window, agenda);
+        let mut machine = Machine::new(id, registry.clone(), head, window, agenda);
+        machine.derived = Maintained::load(definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
         let shard = Arc::new(Self {
             id,
             registry,
+            definitions,
             store,
             seams,
             machine: Mutex::new(machine),
@@ -113,6 +136,7 @@ impl Shard {
             lacks_room: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
             refolding: tokio::sync::Mutex::default(),
+            deriving: tokio::sync::Mutex::default(),
             agenda_changed: Notify::new(),
         });
         residency.register(&shard);
@@ -128,6 +152,11 @@ impl Shard {
 
     pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
+    }
+
+    /// The feeds and indexes that this node declares.
+    pub fn definitions(&self) -> &Arc<Definitions> {
+        &self.definitions
     }
 
     /// Locks the machine. Hold the lock only briefly, and never across an await.
@@ -198,7 +227,9 @@ impl Shard {
             let announced = Announced::new(self, missing);
             let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
             let (store, registry, id) = (self.store.clone(), self.registry.clone(), self.id);
-            let read = self.read_all(&keys, move |keys| refold::read(&store, &registry, id, keys)).await?;
+            let definitions = self.definitions.clone();
+            let read =
+                self.read_all(&keys, move |keys| refold::read(&store, &registry, &definitions, id, keys)).await?;
             if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
                 drop(announced);
                 refolding = Some(self.refolding.lock().await);
@@ -210,9 +241,9 @@ impl Shard {
             for (key, read) in keys.iter().zip(read) {
                 residents.push(match read {
                     Read::Current(resident) => resident,
-                    Read::Outdated { version, deleted } => {
+                    Read::Outdated { version, deleted, index_keys } => {
                         renewed.push(key.clone());
-                        self.refold(key, version, deleted).await?
+                        Resident { index_keys, ..self.refold(key, version, deleted).await? }
                     }
                 });
             }
@@ -272,6 +303,7 @@ impl Shard {
     /// Applies a batch. Afterwards its changes are readable, and queued in the store.
     pub async fn apply(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
         self.store.room().await.map_err(io::Error::other)?;
+        let _turn = self.prepare_derived(batch).await.map_err(io::Error::other)?;
         // Only this task applies, so a loaded entity stays current even if it is passivated again meanwhile. A resident entity
         // may be passivated during a load, and is then loaded in the next turn. There are few turns, because loaded entities
         // are kept here.
@@ -336,45 +368,6 @@ impl Shard {
             self.hand_over(changes)?;
         }
         self.waiting.applied(log_id.index, std::iter::empty());
-        Ok(())
-    }
-
-    /// Reads a snapshot of the shard from the store, to be sent to another replica.
-    pub async fn snapshot(&self) -> Result<SnapshotReader, store::Error> {
-        self.store.snapshot(self.id).await
-    }
-
-    /// Starts receiving a snapshot from another replica; see [`Self::install`].
-    pub async fn stage(&self) -> Result<Staging, store::Error> {
-        self.store.stage(self.id).await
-    }
-
-    /// Replaces all data of the shard by a snapshot that was received completely. Nothing changes until the store has it on
-    /// disk. Then store, head, window and residents change at one moment, and running loads are repeated, so that nobody sees a
-    /// mixture. Nothing may be applied until this has returned.
-    pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
-        let states = staging.states().clone();
-        let (installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
-        let load = move || Segments::load(|scan| installed.rows(scan), bytes_max).map(|segments| (installed, segments));
-        let (mut installed, segments) = self.blocking(load).await?;
-        let mut window: Window = installed.take_outcomes().into_iter().collect();
-        window.segments = segments;
-        if planted::is(Bug::ForgetKeysInSnapshots) {
-            window = Window::default();
-        }
-        {
-            let mut machine = self.machine();
-            let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
-            if planted::is(Bug::ForgetAgendaInSnapshots) {
-                agenda = agenda::Agenda::default();
-            }
-            machine.reset(installed.publish(), window, agenda);
-            self.agenda_changed.notify_waiters();
-            self.report(&machine);
-        }
-        self.residency.fit_filters();
-        self.note_installed(&states);
-        self.waiting.wake_all();
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use crate::cluster::membership::{GossipState, Members};
 use crate::cluster::plan::Plan;
 use crate::config::{Config, SOFTWARE};
 use crate::health::messages;
+use crate::maintenance::backfill;
 use crate::metrics::Metrics;
 use crate::shard::group::Status;
 
@@ -63,7 +64,7 @@ impl Announcer {
                     biased;
                     changed = self.stage.changed() => changed,
                     changed = plan.changed() => changed,
-                    () = self.context.stop_begun.notified() => Ok(()),
+                    () = self.context.facts_changed.notified() => Ok(()),
                 }
             };
             if matches!(self.seams.spawner.timeout(INTERVAL, changed).await, Some(Err(_))) {
@@ -86,6 +87,7 @@ pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         disk_is_low: context.disk_is_low.load(Ordering::Relaxed),
         agenda_is_full: messages::is_full(&context.shard_table, &config.shard),
         is_stopping: context.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
+        is_building: backfill::building(&context.shard_table) > 0,
         led: context.owners.led(),
         system: context.shard_table.system().and_then(|system| system.group.term()),
         archive: context.archive_facts.lock().clone(),

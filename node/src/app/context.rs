@@ -76,8 +76,8 @@ pub(crate) struct NodeContext {
     pub(crate) leaves: AtomicBool,
     /// Set once the node hands over its shards before a stop, and never reset.
     pub(crate) stops: AtomicBool,
-    /// Wakes the announcer when `stops` is set.
-    pub(crate) stop_begun: Notify,
+    /// Wakes the announcer when `stops` is set, and when a backfill begins or ends.
+    pub(crate) facts_changed: Notify,
     /// What this node gossips about the archive.
     pub(crate) archive_facts: Mutex<membership::ArchiveGossip>,
     pub(crate) store: Store,
@@ -125,6 +125,7 @@ impl NodeContext {
 
     pub(crate) fn recovery(&self) -> recover::Context {
         recover::Context {
+            cluster: self.cluster,
             links: self.links(),
             address: self.identity.address.clone(),
             journal: self.journal.clone(),
@@ -167,6 +168,7 @@ impl Node {
         observe::agendas(&self.metrics, &shard_table, seams);
         notices.of_messages(&shard_table, &config.shard, seams);
         let residency = Residency::with_keys(config.shard.resident_bytes_max.as_usize(), config.shard.keys_bytes());
+        observe::derived(&self.metrics, &self.definitions, &shard_table);
         observe::residency(&self.metrics, &residency);
         let (plans, moves) = (Plans::default(), Arc::new(Moves::default()));
         let conflicts = Arc::new(Conflicts::default());
@@ -199,6 +201,7 @@ impl Node {
             node: identity.node,
             executor: executor_config(config, shards, &versions, &clock),
             registry: self.registry.clone(),
+            definitions: self.definitions.clone(),
             system_registry: Arc::new(system::registry()?),
             journal: journal.clone(),
             store: store.clone(),
@@ -225,7 +228,7 @@ impl Node {
             incarnations,
             leaves: AtomicBool::new(false),
             stops: AtomicBool::new(false),
-            stop_begun: Notify::new(),
+            facts_changed: Notify::new(),
             archive_facts: Mutex::new(self.archive_facts(&identity)),
             identity,
             cluster,
@@ -332,6 +335,8 @@ impl Node {
             disk_is_low: self.disk_is_low(),
             agenda_is_full: false,
             is_stopping: false,
+            // Until the replicas are open and tell otherwise.
+            is_building: !self.definitions.is_empty(),
             led: Vec::new(),
             system: None,
             archive: self.archive_facts(identity),

@@ -56,7 +56,7 @@ pub(crate) async fn run(context: &NodeContext, seams: &Seams) -> Then {
 async fn give_up_ownership(context: &NodeContext, seams: &Seams) {
     let node = context.identity.node;
     context.stops.store(true, Ordering::Relaxed);
-    context.stop_begun.notify_one();
+    context.facts_changed.notify_one();
     context.notices.of_stop();
     tracing::info!(%node, shards = context.owners.owned().len(), "handing over the node's shards before it stops");
     let began = seams.clock.now();

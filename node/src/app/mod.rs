@@ -7,6 +7,7 @@ mod archive;
 mod archiving;
 mod beginning;
 mod context;
+mod definitions;
 mod drain;
 mod foreign_files;
 mod hand_over;
@@ -90,6 +91,7 @@ async fn begin(
     seams: Seams,
     tracing: Tracing,
 ) -> Result<Handle, Error> {
+    let (registry, definitions) = definitions::declare(&config, registry)?;
     // These seams secure connections between pods. The admin port uses the plain ones and TLS of its own.
     let (peer, peer_seams) = std::mem::take(&mut config.peer).start(&seams).await?;
     config.peer = peer;
@@ -113,6 +115,7 @@ async fn begin(
     let running = Node {
         config,
         registry: Arc::new(registry),
+        definitions,
         disk: disk.clone(),
         membership,
         seams: peer_seams,

@@ -1,5 +1,6 @@
 //! Readiness of a node, which paces rollouts: the next node stops only when this one is ready. A node that was ready before is
 //! ready again once it votes in all its planned groups and has caught up. A new one also waits until the whole cluster is settled.
+//! Both wait until their feed and indexes are complete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use super::context::NodeContext;
 use super::stages::Stage;
 use crate::cluster::membership::{Member, Members};
 use crate::cluster::plan::Plan;
+use crate::maintenance::backfill;
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::table::Replica;
 
@@ -108,6 +110,12 @@ fn obstacle(context: &NodeContext, plan: &Plan, is_new: bool) -> Option<String> 
     if !serves(context) {
         return Some("a replica does not serve yet".to_owned());
     }
+    let building = backfill::building(&context.shard_table);
+    if building > 0 {
+        let is_paused = context.disk_is_low.load(Ordering::Relaxed);
+        let pause = if is_paused { ", which is paused until the disk has more room" } else { "" };
+        return Some(format!("{building} replicas are building the feed or an index{pause}"));
+    }
     if is_new { unsettled(node, plan, &members) } else { outdated(node, plan, &members) }
 }
 
@@ -197,6 +205,7 @@ mod tests {
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
+                is_building: false,
                 led: led.collect(),
                 system: None,
             };

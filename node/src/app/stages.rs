@@ -41,6 +41,7 @@ use crate::replica_files;
 use crate::service::Service;
 use crate::service::backlog::Backlog;
 use crate::shard::SYSTEM_SHARD;
+use crate::shard::derived::Definitions;
 use crate::shard::group::Group;
 use crate::shard::table::Replica;
 
@@ -95,6 +96,7 @@ impl Stage {
 pub(crate) struct Node {
     pub(crate) config: Config,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) definitions: Arc<Definitions>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) membership: Arc<dyn membership::Engine>,
     pub(crate) seams: Seams,
@@ -201,7 +203,9 @@ impl Node {
         self.compact(&context);
         self.renew_states(&context);
         let (shard_table, trust) = (context.shard_table.clone(), context.clock.trust.clone());
-        self.while_running(retention::run(self.registry.clone(), shard_table, trust, self.seams.clone()));
+        let interval = self.config.store.forced_trim_interval;
+        self.while_running(retention::run(self.registry.clone(), shard_table, trust, interval, self.seams.clone()));
+        self.maintain_derived(&context);
         running.archiving = self.archive(&context, &archives);
         self.watch_health(&context);
         self.reconcile(&context);

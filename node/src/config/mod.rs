@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod derived;
 mod shard;
 mod storage;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::bootstrap::{self, Settings};
 pub use archive::{ArchiveConfig, Restore};
 pub use cluster::ClusterConfig;
+pub use derived::{FeedConfig, IndexConfig, QueryConfig};
 pub use shard::ShardConfig;
 pub use storage::{JournalConfig, StoreConfig};
 
@@ -60,6 +62,10 @@ pub struct Config {
     pub peer: security::Config,
     pub cluster: ClusterConfig,
     pub shard: ShardConfig,
+    pub feed: FeedConfig,
+    /// Indexes in addition to those that the kinds declare.
+    pub indexes: Vec<IndexConfig>,
+    pub query: QueryConfig,
     pub journal: JournalConfig,
     pub store: StoreConfig,
     pub archive: ArchiveConfig,
@@ -83,6 +89,9 @@ impl Default for Config {
             peer: security::Config::default(),
             cluster: ClusterConfig::default(),
             shard: ShardConfig::default(),
+            feed: FeedConfig::default(),
+            indexes: Vec::new(),
+            query: QueryConfig::default(),
             journal: JournalConfig::default(),
             store: StoreConfig::default(),
             archive: ArchiveConfig::default(),
@@ -179,6 +188,8 @@ impl Validate for Config {
             nested("cluster", &self.cluster),
         ])?;
         nested("shard", &self.shard)?;
+        nested("feed", &self.feed)?;
+        nested("query", &self.query)?;
         nested("journal", &self.journal)?;
         nested("store", &self.store)?;
         nested("archive", &self.archive)?;

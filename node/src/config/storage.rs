@@ -56,6 +56,15 @@ pub struct StoreConfig {
     /// Vacuums the file at this interval, however small or full it is. Set by the simulation only.
     #[serde(skip)]
     pub forced_vacuum_interval: Option<Duration>,
+    /// Trims histories at this interval. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_trim_interval: Option<Duration>,
+    /// Entities per step of a backfill. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_backfill_entities: Option<usize>,
+    /// Pause after each step of a backfill. Set by the simulation only.
+    #[serde(skip)]
+    pub forced_backfill_pause: Option<Duration>,
 }
 
 impl Default for StoreConfig {
@@ -68,6 +77,9 @@ impl Default for StoreConfig {
             checkpoint_interval: HumanDuration(Duration::from_secs(5)),
             accept_loss: false,
             forced_vacuum_interval: None,
+            forced_trim_interval: None,
+            forced_backfill_entities: None,
+            forced_backfill_pause: None,
         }
     }
 }

@@ -47,6 +47,8 @@ fn the_file_documents_every_key_and_no_other() {
     let mut known = BTreeSet::new();
     keys("", &serde_json::to_value(Config::default()).unwrap(), &mut known);
     let mut documented = BTreeSet::from(UNDOCUMENTED.map(str::to_owned));
+    // An array of tables, whose example is indented.
+    documented.extend(FILE.contains("[[indexes]]").then(|| "indexes".to_owned()));
     let mut table = String::new();
     let file = with_examples();
     for line in file.lines() {

@@ -1,6 +1,7 @@
 //! Gauges of a node's parts, read on scrape.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
@@ -11,9 +12,11 @@ use crate::archive::{Lag, Requests};
 use crate::cluster::clock::NodeClock;
 use crate::cluster::reconcile::Moves;
 use crate::journal::Journal;
+use crate::maintenance::backfill;
 use crate::metrics::Metrics;
 use crate::service::backlog::Backlog;
 use crate::service::owners::Owners;
+use crate::shard::derived::{Activity, Definitions};
 use crate::shard::state::residency::Residency;
 use crate::shard::table::ShardTable;
 use crate::store::Store;
@@ -48,6 +51,22 @@ pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<
     let of = shard_table.clone();
     let help = "Shards of which this node hosts a replica.";
     page.observed_gauge("berth_node_hosted_shards", help, &[], move || of.all().len() as f64);
+}
+
+pub(crate) fn derived(metrics: &Metrics, definitions: &Arc<Definitions>, shard_table: &Arc<ShardTable>) {
+    let of = shard_table.clone();
+    let help = "Replicas on this node whose feed or indexes are still being built.";
+    metrics.page.observed_gauge("berth_node_building_replicas", help, &[], move || backfill::building(&of) as f64);
+    let count = |name, help, counter: fn(&Activity) -> &AtomicU64| {
+        let of = definitions.clone();
+        metrics.page.observed_gauge(name, help, &[], move || counter(&of.activity).load(Ordering::Relaxed) as f64);
+    };
+    let help = "Entities visited to build the feed or indexes, since the node started.";
+    count("berth_node_backfilled_entities", help, |activity| &activity.entities_backfilled);
+    let help = "Rows of the feed and the indexes written since the node started.";
+    count("berth_node_derived_rows_written", help, |activity| &activity.rows_written);
+    let help = "Rows of the feed and the indexes removed since the node started.";
+    count("berth_node_derived_rows_removed", help, |activity| &activity.rows_removed);
 }
 
 pub(crate) fn agendas(metrics: &Metrics, shard_table: &Arc<ShardTable>, seams: &Seams) {

@@ -1,6 +1,8 @@
 //! Background tasks that keep a node's data and its knowledge of the cluster up to date.
 
+pub(crate) mod backfill;
 pub(crate) mod compaction;
+pub(crate) mod consumers;
 pub(crate) mod incarnations;
 pub(crate) mod renewal;
 pub(crate) mod retention;

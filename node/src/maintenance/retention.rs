@@ -14,14 +14,20 @@ const INTERVAL: Duration = Duration::from_secs(900);
 /// Pause after each step, which leaves most of the disk and the processor to requests.
 const PAUSE: Duration = Duration::from_millis(10);
 
-pub(crate) async fn run(registry: Arc<Registry>, shard_table: Arc<ShardTable>, trust: Arc<SharedTrust>, seams: Seams) {
+pub(crate) async fn run(
+    registry: Arc<Registry>,
+    shard_table: Arc<ShardTable>,
+    trust: Arc<SharedTrust>,
+    forced_interval: Option<Duration>,
+    seams: Seams,
+) {
     let kinds = registry.iter().map(|kind| (kind.name(), kind.retention()));
     let kinds: Vec<_> = kinds.filter(|(_, retention)| *retention != Retention::Forever).collect();
     if kinds.is_empty() {
         return;
     }
     loop {
-        seams.spawner.sleep(INTERVAL).await;
+        seams.spawner.sleep(forced_interval.unwrap_or(INTERVAL)).await;
         // By a clock that is far ahead, events would be removed early.
         if trust.get() != Trust::Checked {
             continue;

@@ -29,6 +29,7 @@ use crate::recovery::survey::Holding;
 use crate::recovery::{self, Recovered};
 use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
+use crate::shard::derived::Definitions;
 use crate::shard::executor::{self, Executor};
 use crate::shard::messaging::mailbox::InternalMailbox;
 use crate::shard::messaging::relay::{MessageTransport, OutboxRelay};
@@ -46,6 +47,7 @@ pub(crate) struct Parts {
     pub(crate) executor: executor::Config,
     /// Kinds of the user's entities.
     pub(crate) registry: Arc<Registry>,
+    pub(crate) definitions: Arc<Definitions>,
     pub(crate) system_registry: Arc<Registry>,
     pub(crate) journal: Journal,
     pub(crate) store: Store,
@@ -116,12 +118,13 @@ impl Replicas {
             // An earlier deletion of this replica has failed halfway.
             crate::replica_files::delete_replica(journal, store, id).await?;
         }
-        let registry = match id {
-            SYSTEM_SHARD => self.parts.system_registry.clone(),
-            _ => self.parts.registry.clone(),
+        let (registry, definitions) = match id {
+            SYSTEM_SHARD => (self.parts.system_registry.clone(), Arc::default()),
+            _ => (self.parts.registry.clone(), self.parts.definitions.clone()),
         };
         let (of, store, residency, kinds) = (registry.clone(), store.clone(), residency.clone(), seams.clone());
-        let shard = seams.spawner.blocking(move || Shard::open(id, of, store, residency, kinds)).await?;
+        let shard =
+            seams.spawner.blocking(move || Shard::open_with(id, of, definitions, store, residency, kinds)).await?;
         let voters: Vec<(NodeId, String)> = voters.iter().map(|m| (m.node, m.address.clone())).collect();
         let group = groups.start(shard.clone(), journal.clone(), &voters, is_first).await?;
         let batches = self.parts.batches.clone();
@@ -141,6 +144,7 @@ impl Replicas {
         }
         self.opened.lock().insert(id, seams.clock.now());
         self.parts.shard_table.add(Replica { shard, group, reader, mailbox, internal, pause });
+        self.parts.definitions.activity.work.notify_one();
         Ok(())
     }
 
@@ -198,6 +202,7 @@ impl Replicas {
         self.parts.owners.forget(shard);
         self.parts.shard_table.remove(shard);
         hosted.shard.waiting().close();
+        hosted.shard.close_derived();
         self.parts.groups.stop(shard, &*hosted.group).await;
         // A snapshot is in the store before the log knows of it.
         let applied = hosted.shard.machine().head().applied;
@@ -219,12 +224,13 @@ impl Replicas {
         shard: ShardId,
         address: &str,
         confirmed: LogId,
-        known: Term,
+        known: recovery::Known,
     ) -> Result<Option<Recovered>, Error> {
         let (Some(_claim), Some(hosted)) = (self.claim(shard), self.hosted(shard)) else { return Ok(None) };
         self.parts.owners.forget(shard);
         self.parts.shard_table.remove(shard);
         hosted.shard.waiting().close();
+        hosted.shard.close_derived();
         self.parts.groups.stop(shard, &*hosted.group).await;
         drop(hosted);
         let Parts { node, journal, store, seams, .. } = &self.parts;

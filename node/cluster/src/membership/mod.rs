@@ -68,6 +68,8 @@ pub struct GossipState {
     pub agenda_is_full: bool,
     /// True if the process is about to end. Unless its state is `Leaving`, the node keeps its place in the plan.
     pub is_stopping: bool,
+    /// True while a replica on the node lacks rows of a feed or an index.
+    pub is_building: bool,
     /// The shards that the node owns, each with its term; ascending.
     pub led: Vec<(ShardId, Term)>,
     /// The term in which the node leads the system shard, if it does.

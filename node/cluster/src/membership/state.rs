@@ -14,6 +14,7 @@
 //! | `disk` | `low` if it is nearly full, else empty; missing in facts of earlier releases |
 //! | `agenda` | `full` if too many messages wait there, else empty; missing in facts of earlier releases |
 //! | `stopping` | `yes` if the process is about to end, else empty; missing in facts of earlier releases |
+//! | `building` | `yes` while a feed or an index is being built there, else empty; missing in facts of earlier releases |
 //! | `system` | the term in which the node leads the system shard, or empty |
 //! | `archive.writes`, `archive.whole`, `archive.beginning` | `yes`, a time and a text, or empty: see [`ArchiveGossip`]; missing in release 0.1.0 |
 //! | `led.N` | the shards from 1024 × N to 1024 × N + 1023 that the node owns, with their terms |
@@ -58,6 +59,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("disk".to_owned(), if facts.disk_is_low { "low" } else { "" }.to_owned()),
         ("agenda".to_owned(), if facts.agenda_is_full { "full" } else { "" }.to_owned()),
         ("stopping".to_owned(), if facts.is_stopping { "yes" } else { "" }.to_owned()),
+        ("building".to_owned(), if facts.is_building { "yes" } else { "" }.to_owned()),
         ("system".to_owned(), facts.system.map(|term| term.to_string()).unwrap_or_default()),
         ("archive.writes".to_owned(), if *writes { "yes" } else { "" }.to_owned()),
         ("archive.whole".to_owned(), if *whole_micros > 0 { whole_micros.to_string() } else { String::new() }),
@@ -96,6 +98,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         disk_is_low: word("disk") == Some("low"),
         agenda_is_full: word("agenda") == Some("full"),
         is_stopping: word("stopping") == Some("yes"),
+        is_building: word("building") == Some("yes"),
         led,
         system: Some(word("system")?).filter(|term| !term.is_empty()).map(str::parse).transpose().ok()?,
         archive: ArchiveGossip {
@@ -195,6 +198,7 @@ mod tests {
             disk_is_low: true,
             agenda_is_full: true,
             is_stopping: true,
+            is_building: true,
             led,
             system: None,
             archive: ArchiveGossip { writes: true, whole_micros: 15, beginning: "b".to_owned() },

@@ -85,13 +85,20 @@ struct Track {
 struct Memory {
     tracks: BTreeMap<ShardId, Track>,
     connected: BTreeMap<NodeId, BootInstant>,
-    available: BTreeSet<NodeId>,
-    /// True if this node has announced that it is about to stop.
-    is_stopping: bool,
+    nodes: Nodes,
     since: Since,
-    turns: Turns,
     /// True if any shard has waited for a learner at the last inspection of all, or since.
     catching_up: bool,
+}
+
+/// What the last inspection found out about the nodes; see [`View`].
+#[derive(Debug, Default)]
+struct Nodes {
+    available: BTreeSet<NodeId>,
+    building: BTreeSet<NodeId>,
+    plan_age: Duration,
+    is_stopping: bool,
+    turns: Turns,
 }
 
 /// Result of a step.
@@ -151,13 +158,17 @@ impl Reconciler {
         }
         let members = self.members.borrow_and_update().clone();
         let stops = |member: &membership::Member| member.facts.is_stopping && member.suspected.is_none();
-        memory.is_stopping = members.get(self.node).is_some_and(stops);
+        memory.nodes.is_stopping = members.get(self.node).is_some_and(stops);
         let leaving = members.iter().filter(|member| member.facts.state == NodeState::Leaving || stops(member));
         let leaving: BTreeSet<NodeId> = leaving.map(|member| member.node).collect();
         let epoch = self.plan.borrow().as_ref().map_or(0, |plan| plan.epoch);
-        memory.turns = memory.since.turns(epoch, &members, now);
+        memory.nodes.turns = memory.since.turns(epoch, &members, now);
+        memory.nodes.plan_age = memory.since.plan_age(now);
+        let building = members.iter().filter(|member| member.facts.is_building);
+        memory.nodes.building = building.map(|member| member.node).collect();
         let stands = |(node, since): (&NodeId, &BootInstant)| (now.since(*since) >= CONNECTED_MIN).then_some(*node);
-        memory.available = memory.connected.iter().filter_map(stands).filter(|node| !leaving.contains(node)).collect();
+        memory.nodes.available =
+            memory.connected.iter().filter_map(stands).filter(|node| !leaving.contains(node)).collect();
         memory.catching_up = false;
         let hosted = self.shard_table.all();
         for hosted in hosted.iter().chain(&self.shard_table.system()) {
@@ -186,8 +197,7 @@ impl Reconciler {
             *track = Track { running, ..fresh(observed.term) };
         }
         let planned: Vec<NodeId> = plan.replicas_of(shard).map(|member| member.node).collect();
-        let next =
-            track.next(self.node, &observed, &planned, (&memory.available, memory.turns, memory.is_stopping), now);
+        let next = track.next(self.node, &observed, &planned, &memory.nodes, now);
         let Next::Do(step) = next else {
             if track.running.is_none() {
                 self.moves.end(shard);
@@ -293,10 +303,8 @@ impl Memory {
         Self {
             tracks: BTreeMap::new(),
             connected: BTreeMap::new(),
-            available: BTreeSet::new(),
-            is_stopping: false,
+            nodes: Nodes::default(),
             since: Since::new(now),
-            turns: Turns { copies_wait: false, owners_wait: false },
             catching_up: false,
         }
     }
@@ -328,14 +336,7 @@ fn jitter(seams: &Seams) -> Duration {
 }
 
 impl Track {
-    fn next(
-        &mut self,
-        node: NodeId,
-        observed: &Observed,
-        planned: &[NodeId],
-        (available, turns, is_stopping): (&BTreeSet<NodeId>, Turns, bool),
-        now: BootInstant,
-    ) -> Next {
+    fn next(&mut self, node: NodeId, observed: &Observed, planned: &[NodeId], nodes: &Nodes, now: BootInstant) -> Next {
         self.members.retain(|node, _| observed.followers.contains_key(node));
         let members = observed.followers.iter().map(|(node, follower)| {
             let since = *self.members.entry(*node).or_insert(now);
@@ -361,9 +362,11 @@ impl Track {
             is_committed: observed.is_committed,
             members: &members,
             planned,
-            available,
-            is_stopping,
-            turns,
+            available: &nodes.available,
+            building: &nodes.building,
+            plan_age: nodes.plan_age,
+            is_stopping: nodes.is_stopping,
+            turns: nodes.turns,
         })
     }
 }
@@ -475,7 +478,7 @@ mod tests {
                 followers: [(voter, follower(95)), (learner, follower(matched))].into(),
             };
             let mut track = Track { term: 2, members: BTreeMap::new(), running: None, not_before: now, failures: 0 };
-            track.next(owner, &observed, &planned, (&planned.into(), Memory::new(now).turns, false), now)
+            track.next(owner, &observed, &planned, &Nodes { available: planned.into(), ..Nodes::default() }, now)
         };
         assert_eq!(next_at(89), Next::Do(Step::CatchUp(learner)));
         assert_eq!(next_at(90), Next::Do(Step::Promote { node: learner, voters: planned.into() }));

@@ -13,6 +13,9 @@
 //! 7. Hand the shard to its planned owner.
 //!
 //! No live voter is removed while another one is silent: the silent one is replaced first.
+//!
+//! A node that is building a feed or an index cannot answer for it, so hand-offs prefer other nodes. Step 7 waits for the build.
+//! Step 3 waits at most [`BUILDING_MAX`], and not at all before a stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,6 +34,8 @@ pub(super) const SILENT_AFTER: Duration = Duration::from_millis(1500);
 pub(super) const NEW_FOR: Duration = Duration::from_millis(700);
 /// Time without an answer after which a learner is removed.
 pub(super) const GIVEN_UP_AFTER: Duration = Duration::from_secs(5);
+/// Time for which a node that must give up a shard waits for the build on the only nodes that can take it.
+pub(super) const BUILDING_MAX: Duration = Duration::from_secs(30);
 
 /// A shard as its owner sees it.
 #[derive(Clone, Debug)]
@@ -47,6 +52,10 @@ pub(super) struct View<'a> {
     pub(super) planned: &'a [NodeId],
     /// Nodes that may be given replicas or shards: they are connected, and neither leaving nor stopping.
     pub(super) available: &'a BTreeSet<NodeId>,
+    /// Nodes that are building a feed or an index.
+    pub(super) building: &'a BTreeSet<NodeId>,
+    /// Time since this node has learned the plan.
+    pub(super) plan_age: Duration,
     /// True if this node is about to stop.
     pub(super) is_stopping: bool,
     pub(super) turns: Turns,
@@ -113,6 +122,8 @@ pub(super) enum Obstacle {
     Behind(NodeId),
     /// The voter has only just started.
     New(NodeId),
+    /// The voter is building a feed or an index.
+    Building(NodeId),
     /// Other moves come first; see [`Turns`].
     NotItsTurn,
     /// This node is about to stop, and no voter can take the shard.
@@ -168,13 +179,14 @@ pub(super) fn next(view: &View<'_>) -> Next {
         return Next::Do(Step::RemoveLearner(*learner));
     }
     let surplus: BTreeSet<NodeId> = voters.difference(&planned).copied().collect();
-    let handed_to = view.planned.iter().find(|node| voters.contains(node) && view.may_take(**node));
-    if let (true, Some(node)) = (surplus.contains(&view.this), handed_to) {
-        return Next::Do(Step::HandOff(*node));
-    }
+    let planned_voters = view.planned.iter().filter(|node| voters.contains(node));
     if view.is_stopping {
-        let taker = handed_to.or_else(|| voters.iter().find(|node| view.may_take(**node)));
-        return taker.map_or(Next::Wait(Obstacle::Stopping), |node| Next::Do(Step::HandOff(*node)));
+        let taker = view.taker(planned_voters.chain(voters));
+        return taker.map_or(Next::Wait(Obstacle::Stopping), |node| Next::Do(Step::HandOff(node)));
+    }
+    let is_due = |node: &NodeId| !view.building.contains(node) || view.plan_age >= BUILDING_MAX;
+    if let (true, Some(node)) = (surplus.contains(&view.this), view.taker(planned_voters).filter(is_due)) {
+        return Next::Do(Step::HandOff(node));
     }
     if let Some(step) = view.remove_lost(voters) {
         return Next::Do(step);
@@ -217,6 +229,11 @@ impl View<'_> {
             && self.available.contains(&node)
     }
 
+    /// The first of these voters that may take the shard. One that is building comes last.
+    fn taker<'n>(&self, voters: impl Iterator<Item = &'n NodeId>) -> Option<NodeId> {
+        voters.copied().filter(|node| self.may_take(*node)).min_by_key(|node| self.building.contains(node))
+    }
+
     /// Finds a silent one among these voters.
     fn silent_one(&self, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
         voters.iter().copied().find(|node| !self.is_live(*node))
@@ -236,8 +253,8 @@ impl View<'_> {
             return Next::Wait(Obstacle::Committing);
         }
         let planned = self.planned.iter().filter(|node| newest.contains(node));
-        match planned.chain(newest).find(|node| self.may_take(**node)) {
-            Some(node) => Next::Do(Step::HandOff(*node)),
+        match self.taker(planned.chain(newest)) {
+            Some(node) => Next::Do(Step::HandOff(node)),
             None if self.has_quorum(before) => Next::Do(Step::FinishChange(before.clone())),
             None => Next::Wait(self.silent_one(before).map_or(Obstacle::Committing, Obstacle::Silent)),
         }
@@ -312,6 +329,7 @@ impl View<'_> {
         if owner != self.this {
             return match self.may_take(owner) {
                 true if self.turns.owners_wait => Next::Wait(Obstacle::NotItsTurn),
+                true if self.building.contains(&owner) => Next::Wait(Obstacle::Building(owner)),
                 true => Next::Do(Step::HandOff(owner)),
                 false => Next::Wait(self.cannot_take(owner)),
             };
@@ -327,6 +345,8 @@ impl View<'_> {
             Obstacle::Behind(node)
         } else if self.is_new(node) {
             Obstacle::New(node)
+        } else if self.building.contains(&node) {
+            Obstacle::Building(node)
         } else {
             Obstacle::Absent(node)
         }

@@ -21,7 +21,7 @@ const COPYING_MAX: Duration = Duration::from_secs(60);
 const DELETING_MAX: Duration = Duration::from_secs(10);
 
 /// Kinds of moves that wait at the moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Turns {
     /// New replicas wait until leaving nodes have handed over their shards.
     pub(super) copies_wait: bool,
@@ -40,6 +40,11 @@ pub(super) struct Since {
 impl Since {
     pub(super) fn new(now: BootInstant) -> Self {
         Self { epoch: 0, known: now, leaving: BTreeMap::new() }
+    }
+
+    /// Time since the plan of the last call to [`Self::turns`] became known.
+    pub(super) fn plan_age(&self, now: BootInstant) -> Duration {
+        now.since(self.known)
     }
 
     pub(super) fn turns(&mut self, epoch: u64, members: &Members, now: BootInstant) -> Turns {
@@ -126,6 +131,7 @@ mod tests {
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
+                is_building: false,
                 led: vec![(ShardId(number as u16), 1)],
                 system: None,
             };

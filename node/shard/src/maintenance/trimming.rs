@@ -1,5 +1,8 @@
 //! Removes old events of kinds that do not keep them for ever ([`Retention`]). Each replica does that by itself: it changes what
 //! can be read of the past, and no state.
+//!
+//! For a kind in the feed, it also removes the events' feed rows and raises the kind's horizon, and it spares events that are younger
+//! than `feed.keep`. It waits until the kind's feed is complete, because the backfill reads histories without a lock.
 
 use std::time::Duration;
 
@@ -9,6 +12,8 @@ use berth_node_storage::store::{self, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
+use crate::derived::history::Commands;
+use crate::state::machine::Machine;
 use crate::{Shard, state::summary};
 
 /// Entities looked at per step.
@@ -25,6 +30,9 @@ impl Shard {
         retention: Retention,
         after: String,
     ) -> Result<Option<String>, store::Error> {
+        if self.definitions.is_in_feed(kind) && self.machine().derived.horizon_micros(kind).is_none() {
+            return Ok(None);
+        }
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
         let listed = self.blocking(move || store.list_all(&span, &[(id, after)], AT_ONCE)).await?;
@@ -32,7 +40,7 @@ impl Shard {
         for (entity, version) in page.entities {
             let Ok(key) = EntityKey::new(kind, &entity) else { continue };
             if let Some(last) = self.last_removed(&key, version, retention).await? {
-                self.summarize(&key, last).await?;
+                while self.summarize(&key, last).await?.is_some_and(|reached| reached < last) {}
             }
         }
         Ok(page.more_after)
@@ -46,29 +54,37 @@ impl Shard {
         retention: Retention,
     ) -> Result<Option<Version>, store::Error> {
         let Some(first) = self.event(key, 1).await? else { return Ok(None) };
-        let last = match retention {
-            Retention::Forever => return Ok(None),
-            Retention::Last(count) => {
-                let last = version.saturating_sub(count);
-                Some(last).filter(|last| last.saturating_sub(first.version) >= (count / 4).max(EVENTS_MIN))
+        let before = |time: Duration| self.seams.clock.wall_micros().saturating_sub(time.as_micros() as u64);
+        let (last, events_min) = match retention {
+            Retention::Last(count) => (Some(version.saturating_sub(count)), (count / 4).max(EVENTS_MIN)),
+            Retention::For(time) if first.time_micros < before(time + time / 4) => {
+                (self.version_at(key, before(time)).await?, 1)
             }
-            Retention::For(time) => {
-                let before = |time: Duration| self.seams.clock.wall_micros().saturating_sub(time.as_micros() as u64);
-                match first.time_micros < before(time + time / 4) {
-                    true => self.version_at(key, before(time)).await?,
-                    false => None,
-                }
-            }
+            Retention::Forever | Retention::For(_) => return Ok(None),
         };
-        Ok(last.filter(|last| *last > first.version))
+        let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
+        let mut last = last.filter(is_worthwhile);
+        if last.is_some() && self.definitions.is_in_feed(key.kind()) {
+            last = last.min(self.version_at(key, before(self.definitions.feed_keep())).await?);
+        }
+        Ok(last.filter(is_worthwhile))
     }
 
-    /// Replaces the events up to `last` by their state.
-    async fn summarize(&self, key: &EntityKey, last: Version) -> Result<(), store::Error> {
+    /// Replaces the events up to `last` by their state, or only the first of them if they have many feed rows. Returns the version
+    /// with which the history begins now; `None` if nothing was removed.
+    async fn summarize(&self, key: &EntityKey, mut last: Version) -> Result<Option<Version>, store::Error> {
+        // The feed rows are right only if the history was neither replaced nor erased after it was read.
+        let moment = |machine: &Machine| (machine.head().generation, machine.derived.erasures);
+        let (began, mut commands) = (moment(&self.machine()), None);
+        if self.definitions.is_in_feed(key.kind()) {
+            let (store, id, key) = (self.store.clone(), self.id, key.clone());
+            last = last.min(commands.insert(self.blocking(move || Commands::read(&store, id, &key, 0)).await?).last());
+        }
         let (Some(event), Some(state)) = (self.event(key, last).await?, self.state_at(key, last).await?) else {
-            return Ok(());
+            return Ok(None);
         };
-        let Some(kind) = self.registry.get(key.kind()) else { return Ok(()) };
+        // After an erasure, the history begins later.
+        let Some(kind) = self.registry.get(key.kind()).filter(|_| event.version == last) else { return Ok(None) };
         let beginning = if is_tombstone(&event.event_type) {
             let EventBody { event_type, data } = EventBody::trimmed_tombstone();
             StoredEvent { event_type, data, metadata: bytes::Bytes::new(), ..event }
@@ -77,11 +93,19 @@ impl Shard {
         };
         self.load(vec![key.clone()]).await?;
         self.store.room().await?;
-        let machine = self.machine();
-        match machine.begin_history(key, beginning) {
-            Some(changes) => self.store.write_now(changes),
-            None => Ok(()),
+        let _turn = self.deriving.lock().await;
+        let mut machine = self.machine();
+        if machine.entities.peek(key).is_none() || machine.derived.is_closed {
+            return Ok(None);
         }
+        if let Some(commands) = &commands {
+            if moment(&machine) != began || machine.derived.horizon_micros(key.kind()).is_none() {
+                return Ok(None);
+            }
+            machine.derived.trim(key, commands, &beginning);
+        }
+        let changes = machine.begin_history(key, beginning);
+        changes.map(|changes| self.store.write_now(changes).map(|()| last)).transpose()
     }
 
     /// The first event from this version on.

@@ -9,6 +9,8 @@ use berth_node_entity::erased::State;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
+use crate::derived::IndexKeys;
+
 /// An entity in memory, as of the last applied record. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Resident {
@@ -22,6 +24,8 @@ pub struct Resident {
     pub folded_bytes: usize,
     /// Events since the last stored snapshot.
     pub unsnapshotted: Unsnapshotted,
+    /// The keys of its index rows, by which the next change removes them.
+    pub index_keys: Option<IndexKeys>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,14 +42,14 @@ pub(crate) const JSON_BYTES_MIN: usize = 256;
 impl Resident {
     pub fn absent(state: Option<State>) -> Self {
         let unsnapshotted = Unsnapshotted::default();
-        Self { version: 0, deleted: false, state, json: None, folded_bytes: 0, unsnapshotted }
+        Self { version: 0, deleted: false, state, json: None, folded_bytes: 0, unsnapshotted, index_keys: None }
     }
 
     /// Estimates the resident's memory. Typed state and cached JSON each count as much as the JSON. Without JSON, the size of
     /// what the state was folded from is used.
     fn weight(&self, key: &EntityKey) -> usize {
         let json = self.json.as_ref().map_or(self.folded_bytes, Bytes::len);
-        OVERHEAD_BYTES + key.as_str().len() + 2 * json
+        OVERHEAD_BYTES + key.as_str().len() + 2 * json + self.index_keys.as_ref().map_or(0, IndexKeys::bytes)
     }
 
     fn without_short_json(mut self) -> Self {
@@ -123,6 +127,18 @@ impl Entities {
             return;
         }
         slot.resident.json = Some(json.clone());
+        let weight = slot.resident.weight(key);
+        self.bytes = self.bytes - slot.weight + weight;
+        slot.weight = weight;
+    }
+
+    /// Notes that the entity has other index rows now. Loads of it in progress become outdated.
+    pub(crate) fn set_index_keys(&mut self, key: &EntityKey, index_keys: Option<IndexKeys>) {
+        if let Some(loads) = self.loads.get_mut(key) {
+            loads.changes += 1;
+        }
+        let Some(slot) = self.residents.peek_mut(key) else { return };
+        slot.resident.index_keys = index_keys;
         let weight = slot.resident.weight(key);
         self.bytes = self.bytes - slot.weight + weight;
         slot.weight = weight;

@@ -23,6 +23,7 @@ use berth_shared::ids::{LogId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 
+use crate::derived::Maintained;
 use crate::messaging::agenda::Agenda;
 use crate::state::entities::{Entities, Resident, Unsnapshotted};
 use crate::state::segments::Lookup;
@@ -70,6 +71,8 @@ pub struct Machine {
     pub window: Window,
     pub entities: Entities,
     pub agenda: Agenda,
+    /// Not replicated: each node has its own definitions.
+    pub(crate) derived: Maintained,
     /// States that the owner computed while deciding the batches in flight, in order, which saves folding their events again.
     /// Bounded by the executor's batches in flight.
     ///
@@ -90,7 +93,7 @@ impl Machine {
     pub fn new(shard: ShardId, registry: Arc<Registry>, head: ShardHead, mut window: Window, agenda: Agenda) -> Self {
         window.extensions.clone_from(&agenda.extensions);
         let (recent, entities, expected) = (VecDeque::new(), Entities::default(), VecDeque::new());
-        Self { shard, registry, head, recent, window, entities, agenda, expected }
+        Self { shard, registry, head, recent, window, entities, agenda, derived: Maintained::default(), expected }
     }
 
     pub fn recent_hashes(&self) -> impl Iterator<Item = HashMark> {
@@ -212,7 +215,10 @@ impl Machine {
         self.window.segments.finish(time, &mut key_rows);
         self.advance(log_id);
         let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
-        (applied, Changes { agenda: rows, rows: key_rows, ..self.changes(entities, outcomes, expired) })
+        self.derived.derive(&entities, &mut self.entities);
+        let mut changes = self.changes(entities, outcomes, expired);
+        key_rows.append(&mut changes.rows);
+        (applied, Changes { agenda: rows, rows: key_rows, ..changes })
     }
 
     /// Moves the shard's time over the batch's gap without ageing any key, and returns the row of the agenda that stores
@@ -274,6 +280,7 @@ impl Machine {
             json: None,
             folded_bytes: resident.json.as_ref().map_or(resident.folded_bytes, Bytes::len),
             unsnapshotted: resident.unsnapshotted,
+            index_keys: resident.index_keys.take(),
         };
         let event_bytes = record.events.iter().map(|event| event.data.len()).sum::<usize>();
         match known {
@@ -333,11 +340,16 @@ impl Machine {
     }
 
     /// Lets the history of a resident begin with this event.
-    pub fn begin_history(&self, key: &EntityKey, beginning: StoredEvent) -> Option<Changes> {
+    pub fn begin_history(&mut self, key: &EntityKey, beginning: StoredEvent) -> Option<Changes> {
         let Resident { version, deleted, .. } = *self.entities.peek(key)?;
         let (events, snapshot, beginning) = (Vec::new(), None, Some(beginning));
         let change = EntityChange { key: key.clone(), version, deleted, events, snapshot, beginning };
         Some(self.changes(vec![change], Vec::new(), RowBounds::default()))
+    }
+
+    /// Returns the derived rows that the background work has added.
+    pub(crate) fn derived_changes(&mut self) -> Changes {
+        self.changes(Vec::new(), Vec::new(), RowBounds::default())
     }
 
     fn remember(&mut self, log_id: LogId, position: usize, record: &Record) -> OutcomeRow {
@@ -379,7 +391,7 @@ impl Machine {
         }
     }
 
-    fn changes(&self, entities: Vec<EntityChange>, outcomes: Vec<OutcomeRow>, expired: RowBounds) -> Changes {
+    fn changes(&mut self, entities: Vec<EntityChange>, outcomes: Vec<OutcomeRow>, expired: RowBounds) -> Changes {
         Changes {
             shard: self.shard,
             head: self.head.clone(),
@@ -387,7 +399,7 @@ impl Machine {
             outcomes,
             expired,
             agenda: Vec::new(),
-            rows: Vec::new(),
+            rows: self.derived.take_rows(self.head.applied),
         }
     }
 }
@@ -412,7 +424,7 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<StoredEnti
     let state = start.and_then(|start| fold_stored(registry, key, start, &stored.events));
     let folded_bytes = stored.snapshot.map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
     let (version, deleted) = (stored.version, stored.deleted);
-    Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted }
+    Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted, index_keys: None }
 }
 
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.

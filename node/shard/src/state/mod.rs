@@ -10,4 +10,5 @@ pub mod residency;
 pub mod segments;
 pub(crate) mod summary;
 pub mod time;
+mod transfer;
 pub mod window;

@@ -10,6 +10,7 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use crate::Shard;
+use crate::derived::{Definitions, IndexKeys};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::machine::{SNAPSHOT_EVENTS, rehydrate};
 
@@ -24,6 +25,7 @@ pub(crate) enum Read {
     Outdated {
         version: Version,
         deleted: bool,
+        index_keys: Option<IndexKeys>,
     },
 }
 
@@ -36,14 +38,23 @@ pub(crate) fn is_current(registry: &Registry, key: &EntityKey, snapshot: &Snapsh
 pub(crate) fn read(
     store: &Store,
     registry: &Registry,
+    definitions: &Definitions,
     shard: ShardId,
     keys: &[EntityKey],
 ) -> Result<Vec<Read>, store::Error> {
-    let read = keys.iter().zip(store.entities(shard, keys)?).map(|(key, stored)| match stored {
-        Some(stored) if stored.snapshot.as_ref().is_some_and(|snapshot| !is_current(registry, key, snapshot)) => {
-            Read::Outdated { version: stored.version, deleted: stored.deleted }
+    let stored = store.entities(shard, keys)?;
+    let has_rows = |key: &EntityKey, stored: &Option<_>| stored.is_some() && definitions.has_indexes(key.kind());
+    let indexed: Vec<_> =
+        keys.iter().zip(&stored).filter(|(key, stored)| has_rows(key, stored)).map(|(key, _)| key.clone()).collect();
+    let mut index_keys = IndexKeys::read(store, shard, &indexed)?.into_iter();
+    let read = keys.iter().zip(stored).map(|(key, stored)| {
+        let index_keys = if has_rows(key, &stored) { index_keys.next().flatten() } else { None };
+        match stored {
+            Some(stored) if stored.snapshot.as_ref().is_some_and(|snapshot| !is_current(registry, key, snapshot)) => {
+                Read::Outdated { version: stored.version, deleted: stored.deleted, index_keys }
+            }
+            stored => Read::Current(Resident { index_keys, ..rehydrate(registry, key, stored) }),
         }
-        stored => Read::Current(rehydrate(registry, key, stored)),
     });
     Ok(read.collect())
 }
@@ -62,7 +73,8 @@ impl Shard {
         let folded_bytes = json.as_ref().map_or(0, bytes::Bytes::len);
         // A snapshot is due, whatever the number of events.
         let events = u32::try_from(version).unwrap_or(u32::MAX).max(SNAPSHOT_EVENTS);
-        Ok(Resident { version, deleted, state, json, folded_bytes, unsnapshotted: Unsnapshotted { events, bytes: 0 } })
+        let unsnapshotted = Unsnapshotted { events, bytes: 0 };
+        Ok(Resident { version, deleted, state, json, folded_bytes, unsnapshotted, index_keys: None })
     }
 
     /// Renews the stored states of some entities of `kind`, those after the id `after`, if they are of another version than the

@@ -28,6 +28,8 @@ pub struct Residency {
     pub(crate) folds: Semaphore,
     /// Permits for concurrent listings.
     pub(crate) listings: Semaphore,
+    /// Permits for concurrent totals, each of which may scan for seconds.
+    pub(crate) totals: Semaphore,
     /// Held by the one task that passivates.
     making_room: Mutex<()>,
     /// Held by the one task that halves filters.
@@ -55,6 +57,8 @@ pub(crate) const READS_MAX: usize = 16;
 const FOLDS_MAX: usize = 4;
 /// Limit on concurrent listings, which read likewise; more wait.
 const LISTINGS_MAX: usize = 4;
+/// Limit on concurrent totals; more wait.
+const TOTALS_MAX: usize = 2;
 /// Residents passivated from a shard before the one with the oldest is determined again.
 const PASSIVATED_AT_ONCE: usize = 16;
 
@@ -77,6 +81,7 @@ impl Residency {
             reads: Arc::new(Semaphore::new(READS_MAX)),
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
+            totals: Semaphore::new(TOTALS_MAX),
             making_room: Mutex::default(),
             fitting_filters: Mutex::default(),
             loading_filters: Mutex::default(),

@@ -12,6 +12,7 @@ mod after;
 mod before;
 mod crash;
 mod deletion;
+mod derived;
 mod install;
 mod keys;
 mod machine;

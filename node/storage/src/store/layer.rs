@@ -4,6 +4,7 @@
 //! file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 
@@ -42,12 +43,13 @@ pub enum SequenceError {
 
 #[derive(Debug, Default)]
 pub(super) struct Layer {
-    pub(super) shards: HashMap<ShardId, ShardLayer>,
+    /// Shared with [views](super::ShardView), and copied if one is alive when the shard changes.
+    pub(super) shards: HashMap<ShardId, Arc<ShardLayer>>,
     /// An upper estimate of the memory held.
     pub(super) bytes: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ShardLayer {
     pub(super) head: ShardHead,
     /// Ordered, so that a prefix of one kind's ids is found without a scan.
@@ -76,7 +78,7 @@ impl Layer {
     }
 
     pub(super) fn shard(&self, shard: ShardId) -> Option<&ShardLayer> {
-        self.shards.get(&shard)
+        self.shards.get(&shard).map(Arc::as_ref)
     }
 
     pub(super) fn entity(&self, shard: ShardId, key: &EntityKey) -> Option<&PendingEntity> {
@@ -86,7 +88,7 @@ impl Layer {
     /// Merges `changes`, which have passed [`check`].
     pub(super) fn add(&mut self, changes: Changes) {
         self.bytes += bytes_of(&changes);
-        let shard = self.shards.entry(changes.shard).or_default();
+        let shard = Arc::make_mut(self.shards.entry(changes.shard).or_default());
         shard.head = changes.head;
         for change in changes.entities {
             shard.add_entity(change);

@@ -27,11 +27,11 @@
 //! | `snapshots` | like `entities` |
 //! | `events` | like `entities`, a zero byte, version of the row's first event (8) |
 //! | `outcomes` | shard (2), generation (4), lane (1): 0 gateway keys, 1 client keys; row (8) |
-//! | `agenda`, `segments`, `keys` | shard (2), generation (4), own key |
+//! | `agenda`, `segments`, `keys`, `derived` | shard (2), generation (4), own key |
 //!
 //! Every row starts with a layout version (1 byte: 2 in `shards`, in `events` with metadata, and in
 //! `snapshots` with a state version, else 1) and a CRC32C (4 bytes)
-//! of the table's number (1 byte: 1 to 8 in the order above), the key and everything after the checksum. The fields follow,
+//! of the table's number (1 byte: 1 to 9 in the order above), the key and everything after the checksum. The fields follow,
 //! where `n` stands for a length in the bytes before:
 //!
 //! | row | bytes | field |
@@ -66,6 +66,7 @@
 //! | | 1 + n | reason |
 //! | `agenda` | … | all of it, see [`berth_node_shard::messaging::agenda`] |
 //! | `segments`, `keys` | … | see [`keys`]; from cluster version 9 on, they take the place of `outcomes` |
+//! | `derived` | … | rows of the feed and the indexes, see [`berth_node_shard::derived`] |
 //!
 //! Events of one entity that are written in the same batch share rows of up to 64 KiB, so that a hot entity costs few rows.
 //! Event rows are immutable. The snapshot is not part of its entity's row, so that a head that changes with every batch does
@@ -84,13 +85,13 @@
 //! | 4 | number of the chunk in the snapshot, from 0 |
 //! | 1 | 1 in the last chunk, else 0 |
 //! | … | rows; each: |
-//! | 1 | table, 1 to 8 as above |
+//! | 1 | table, 1 to 9 as above |
 //! | 1 | layout version of the row |
 //! | 2 + n | key: the shard in the first row; in the others, the key without shard and generation |
 //! | 4 + n | fields |
 //!
 //! The first row is the shard's head. Then come the entities in key order, each with its head, its snapshot if it has one,
-//! and all its events; then the outcomes, by lane and row, and the plain tables. Sender and receiver both check that no row is missing, so that a
+//! and all its events; then the outcomes, by lane and row, and the plain tables, of which `derived` is optional. Sender and receiver both check that no row is missing, so that a
 //! damaged copy does not spread. Everything is read in one transaction. Changes are in the file together with the head that
 //! counts them (3), and with the deletion of the outcomes that they expire. So the head describes the snapshot exactly, and
 //! outcomes that only a layer above expires are still in that head's window.
@@ -159,6 +160,7 @@ mod sums;
 mod tables;
 mod usage;
 mod vacuum;
+mod view;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -196,6 +198,7 @@ pub use staging::{Installed, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
 pub use tables::Table;
+pub use view::{Direction, ShardView, Visit};
 
 /// Handle to the store; clones share it. If the last one is dropped without [`Store::close`], the file stays at the last
 /// checkpoint, as after a crash.

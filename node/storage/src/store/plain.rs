@@ -77,6 +77,33 @@ impl Store {
         self.rows(shard, Scan { table: Table::Agenda, prefix, after, limit, bytes_max })
     }
 
+    /// Reads the derived rows with these keys. Use a [`ShardView`](super::ShardView) if they must agree with each other.
+    pub fn derived_rows(&self, shard: ShardId, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+        let look_up = |queue: &Queue, key: &Bytes| {
+            let layers = [Some(queue.filling()), queue.writing().map(Arc::as_ref)].into_iter().flatten();
+            layers
+                .filter_map(|layer| layer.shard(shard)?.plain.get(&Table::Derived))
+                .find_map(|rows| rows.get(key).cloned())
+        };
+        let look = |queue: &Queue| keys.iter().map(|key| look_up(queue, key)).collect::<Vec<_>>();
+        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else {
+            return Ok(vec![None; keys.len()]);
+        };
+        let table = transaction.open_table(Table::Derived.definition()).map_err(redb::Error::from)?;
+        let read = |(key, pending): (&Bytes, Option<Option<Bytes>>)| {
+            if let Some(row) = pending {
+                return Ok(row);
+            }
+            let key = layout::plain_key(shard, generation, key);
+            let Some(row) = table.get(key.as_slice())? else { return Ok(None) };
+            let fields = layout::decode_plain(Table::Derived, &key, row.value());
+            Ok(Some(Bytes::copy_from_slice(
+                fields.map_err(|error| Error::damaged(Table::Derived.name(), &key, error))?,
+            )))
+        };
+        keys.iter().zip(pending).map(read).collect()
+    }
+
     /// Reads the rows with these names from the table `keys`, whether they have expired or not.
     pub fn keys(&self, shard: ShardId, names: &[Bytes]) -> Result<Vec<Option<KeyRow>>, Error> {
         // Returns the newest row in the layers, and whether an erasure follows that row, or else the one in the file.

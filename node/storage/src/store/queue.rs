@@ -263,8 +263,12 @@ impl Queue {
     }
 
     pub(super) fn is_in_file(&self, number: u64) -> bool {
-        let not_yet = if self.writing.is_some() { self.filling_number - 1 } else { self.filling_number };
-        number < not_yet
+        number < self.first_queued_layer()
+    }
+
+    /// Number of the oldest layer that has not left the queue. All earlier ones are in the file, and no later one is.
+    pub(super) fn first_queued_layer(&self) -> u64 {
+        if self.writing.is_some() { self.filling_number - 1 } else { self.filling_number }
     }
 
     /// `None` while rows of the shard are still to be cleared.

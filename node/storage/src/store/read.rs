@@ -14,13 +14,13 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use super::file::{self, EntityTables, Reading};
-use super::layer::{Layer, PendingEntity, newer};
+use super::layer::{Layer, PendingEntity, ShardLayer, newer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{EventsPage, Lane, OutcomeIndexRow, OutcomeRow, RowBounds, StoredEntity, StoredEvent};
 use super::queue::Queue;
 use super::{Error, Store};
 
-type Tables = EntityTables<ReadOnlyTable<file::Bytes, file::Bytes>>;
+pub(super) type Tables = EntityTables<ReadOnlyTable<file::Bytes, file::Bytes>>;
 
 impl Store {
     /// Reads an entity; `None` if it never had an event. Blocks.
@@ -55,43 +55,13 @@ impl Store {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Option<EventsPage>, Error> {
-        let limit = limit.max(1);
-        let last = after.saturating_add(limit as Version);
+        let limits = PageLimits { after, limit: limit.max(1), bytes_max };
         let look = |queue: &Queue| {
             let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
-            pending_of(&layers, shard, key, |event| event.version > after && event.version <= last)
+            pending_of(&layers, shard, key, |event| limits.includes(event))
         };
         let Some(View { generation, pending, transaction }) = self.view(shard, look)? else { return Ok(None) };
-        let tables = EntityTables::open(&transaction)?;
-        let entity_key = layout::entity_key(shard, generation, key);
-        let head = tables.head(&entity_key)?;
-        let newest = pending.iter().map(|pending| pending.version).chain(head.map(|head| head.version)).max();
-        let Some(newest) = newest else { return Ok(None) };
-
-        let mut page = Page { events: Vec::new(), next: after.saturating_add(1), limit, bytes_left: bytes_max };
-        let beginning =
-            pending.iter().filter_map(|pending| pending.beginning.as_ref()).max_by_key(|event| event.version);
-        let beginning = beginning.filter(|beginning| beginning.version > after);
-        let mut is_full = beginning.is_some_and(|beginning| page.add(beginning.clone()).is_break());
-        if let Some(head) = head.filter(|_| !is_full) {
-            tables.visit_events(&entity_key, &head, page.next - 1, &mut |event| {
-                let added = page.add(event);
-                is_full = added.is_break();
-                added
-            })?;
-        }
-        for event in pending.into_iter().flat_map(|pending| pending.events) {
-            // Events that the file has too are in the page already.
-            let follows = event.version == page.next || (page.events.is_empty() && event.is_beginning());
-            if !is_full && follows && page.add(event).is_break() {
-                break;
-            }
-        }
-        if page.events.is_empty() && after < newest {
-            return Err(Error::damaged("events", &entity_key, RowError::Field("an event")));
-        }
-        let last = page.events.last().map_or(after, |event| event.version);
-        Ok(Some(EventsPage { events: page.events, next: (last < newest).then_some(last) }))
+        read_events(&EntityTables::open(&transaction)?, &layout::entity_key(shard, generation, key), pending, limits)
     }
 
     /// Returns the page of [`Self::events`] if it has events and the layers hold them all. Does not block.
@@ -207,16 +177,64 @@ fn pending_of(
     key: &EntityKey,
     wanted: impl Fn(&StoredEvent) -> bool,
 ) -> Vec<PendingEntity> {
-    let of_layer = |layer: &&Layer| {
-        let PendingEntity { version, deleted, events, snapshot, beginning } = layer.entity(shard, key)?;
+    pending_in(layers.iter().flatten().filter_map(|layer| layer.shard(shard)), key, wanted)
+}
+
+/// The same for the layers of one shard.
+pub(super) fn pending_in<'a>(
+    layers: impl Iterator<Item = &'a ShardLayer>,
+    key: &EntityKey,
+    wanted: impl Fn(&StoredEvent) -> bool,
+) -> Vec<PendingEntity> {
+    let of_layer = |layer: &ShardLayer| {
+        let PendingEntity { version, deleted, events, snapshot, beginning } = layer.entities.get(key)?;
         let events = events.iter().filter(|event| wanted(event)).cloned().collect();
         let (snapshot, beginning) = (snapshot.clone(), beginning.clone());
         Some(PendingEntity { version: *version, deleted: *deleted, events, snapshot, beginning })
     };
-    layers.iter().flatten().filter_map(of_layer).collect()
+    layers.filter_map(of_layer).collect()
 }
 
-fn read_entity(tables: &Tables, entity_key: &[u8], pending: Vec<PendingEntity>) -> Result<Option<StoredEntity>, Error> {
+pub(super) fn read_events(
+    tables: &Tables,
+    entity_key: &[u8],
+    pending: Vec<PendingEntity>,
+    PageLimits { after, limit, bytes_max }: PageLimits,
+) -> Result<Option<EventsPage>, Error> {
+    let head = tables.head(entity_key)?;
+    let newest = pending.iter().map(|pending| pending.version).chain(head.map(|head| head.version)).max();
+    let Some(newest) = newest else { return Ok(None) };
+
+    let mut page = Page { events: Vec::new(), next: after.saturating_add(1), limit, bytes_left: bytes_max };
+    let beginning = pending.iter().filter_map(|pending| pending.beginning.as_ref()).max_by_key(|event| event.version);
+    let beginning = beginning.filter(|beginning| beginning.version > after);
+    let mut is_full = beginning.is_some_and(|beginning| page.add(beginning.clone()).is_break());
+    if let Some(head) = head.filter(|_| !is_full) {
+        tables.visit_events(entity_key, &head, page.next - 1, &mut |event| {
+            let added = page.add(event);
+            is_full = added.is_break();
+            added
+        })?;
+    }
+    for event in pending.into_iter().flat_map(|pending| pending.events) {
+        // Events that the file has too are in the page already.
+        let follows = event.version == page.next || (page.events.is_empty() && event.is_beginning());
+        if !is_full && follows && page.add(event).is_break() {
+            break;
+        }
+    }
+    if page.events.is_empty() && after < newest {
+        return Err(Error::damaged("events", entity_key, RowError::Field("an event")));
+    }
+    let last = page.events.last().map_or(after, |event| event.version);
+    Ok(Some(EventsPage { events: page.events, next: (last < newest).then_some(last) }))
+}
+
+pub(super) fn read_entity(
+    tables: &Tables,
+    entity_key: &[u8],
+    pending: Vec<PendingEntity>,
+) -> Result<Option<StoredEntity>, Error> {
     let head = tables.head(entity_key)?;
     if head.is_none() && pending.is_empty() {
         return Ok(None);
@@ -258,6 +276,21 @@ fn read_entity(tables: &Tables, entity_key: &[u8], pending: Vec<PendingEntity>) 
     }
     let event_bytes = events.iter().map(StoredEvent::stored_bytes).sum();
     Ok(Some(StoredEntity { version, deleted, last_event_time_micros, snapshot, events, event_bytes }))
+}
+
+/// Selects a page of an entity's events.
+#[derive(Clone, Copy)]
+pub(super) struct PageLimits {
+    pub(super) after: Version,
+    pub(super) limit: usize,
+    pub(super) bytes_max: usize,
+}
+
+impl PageLimits {
+    /// True if the page may need this pending event.
+    pub(super) fn includes(self, event: &StoredEvent) -> bool {
+        event.version > self.after && event.version <= self.after.saturating_add(self.limit as Version)
+    }
 }
 
 /// A page being filled.

@@ -27,12 +27,21 @@ pub struct SnapshotReader {
 
 impl Store {
     /// Takes a snapshot of the shard. It has everything written until now, and maybe more; its head says exactly what. This
-    /// does not make it durable.
+    /// does not make it durable. It has no derived rows, so every release can read it.
     pub async fn snapshot(&self, shard: ShardId) -> Result<SnapshotReader, Error> {
+        self.snapshot_of(shard, false).await
+    }
+
+    /// Like [`Self::snapshot`], with the derived rows. Only for receivers that know their table.
+    pub async fn snapshot_with_derived(&self, shard: ShardId) -> Result<SnapshotReader, Error> {
+        self.snapshot_of(shard, true).await
+    }
+
+    async fn snapshot_of(&self, shard: ShardId, has_derived: bool) -> Result<SnapshotReader, Error> {
         self.bring_to_file(shard).await?;
         let Self { shared, .. } = self.clone();
         let (spawner, number) = (shared.seams.spawner, shared.seams.random.next_u64());
-        let source = spawner.blocking(move || Source::open(shared.begin_read()?, shard, number)).await?;
+        let source = spawner.blocking(move || Source::open(shared.begin_read()?, shard, number, has_derived)).await?;
         let cursor = Cursor { number: 0, last: None, content: Content::new(shard), is_ended: false };
         Ok(SnapshotReader { source: Arc::new(source), cursor, spawner })
     }
@@ -101,19 +110,20 @@ struct Source {
     chunk_bytes_max: usize,
     head: ShardHead,
     head_row: Vec<u8>,
-    /// The tables of [`Table::of_generations`].
+    /// The tables that are sent.
     tables: Vec<(Table, Opened)>,
     _transaction: Reading,
 }
 
 impl Source {
-    fn open(transaction: Reading, shard: ShardId, number: u64) -> Result<Self, Error> {
+    fn open(transaction: Reading, shard: ShardId, number: u64, has_derived: bool) -> Result<Self, Error> {
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
         let key = layout::shard_key(shard);
         let head_row =
             open(Table::Shard)?.get(key.as_slice())?.map(|row| row.value().to_vec()).ok_or(Error::Absent(shard))?;
         let head = layout::decode_shard(&key, &head_row).map_err(|error| Error::damaged("shards", &key, error))?;
-        let tables = Table::of_generations().map(|table| open(table).map(|opened| (table, opened)));
+        let tables = Table::of_generations().filter(|table| has_derived || *table != Table::Derived);
+        let tables = tables.map(|table| open(table).map(|opened| (table, opened)));
         let (tables, chunk_bytes_max) = (tables.collect::<Result<_, _>>()?, CHUNK_BYTES_MAX);
         Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, _transaction: transaction })
     }

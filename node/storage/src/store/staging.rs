@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{LogId, ShardId};
 
 use super::chunk::{Received, SnapshotError, Taken};
 use super::model::{OutcomeIndexRow, ShardHead};
 use super::plain::{Rows, Scan};
+use super::tables::Table;
 use super::vacuum::Change;
 use super::{Error, Shared, Store, generation};
 use crate::record::{AgendaChange, MEMORY_LANE_MAX};
@@ -26,12 +27,14 @@ pub struct Staging {
     /// Rows of the agenda that replicas keep in memory.
     agenda: Vec<AgendaChange>,
     states: BTreeSet<(String, u32)>,
+    keeps_derived: bool,
 }
 
 /// A snapshot that is on disk as the content of its shard, but not yet visible to readers. See [`Self::publish`].
 pub struct Installed {
     shared: Arc<Shared>,
     reservation: Arc<Reservation>,
+    applied: Option<LogId>,
     outcomes: Vec<OutcomeIndexRow>,
     agenda: Vec<AgendaChange>,
 }
@@ -62,6 +65,7 @@ impl Store {
                         outcomes: Vec::new(),
                         agenda: Vec::new(),
                         states: BTreeSet::new(),
+                        keeps_derived: true,
                     });
                 }
             }
@@ -73,6 +77,12 @@ impl Store {
 impl Staging {
     pub fn shard(&self) -> ShardId {
         self.reservation.shard
+    }
+
+    /// Discards the snapshot's derived rows as they arrive, for a receiver that has no use for them.
+    pub fn without_derived(mut self) -> Self {
+        self.keeps_derived = false;
+        self
     }
 
     /// Head of the snapshot's shard, once the first chunk has arrived. The generation is the sender's.
@@ -94,9 +104,11 @@ impl Staging {
     /// repeated.
     pub async fn add(&mut self, chunk: Bytes) -> Result<(), Error> {
         let (received, reservation) = (self.received.clone(), self.reservation.clone());
+        let keeps_derived = self.keeps_derived;
         // The closure holds the reservation: if this future is dropped, no rows may be written after they were cleared.
         let work = move || {
             let (mut taken, shared) = (received.take(&chunk)?, &reservation.shared);
+            taken.rows.retain(|row| keeps_derived || row.kind != Table::Derived);
             let rows = Arc::new(std::mem::take(&mut taken.rows));
             let change = Change::Stage(reservation.shard, rows.clone());
             let stage = || shared.change(change, |database| generation::stage(database, &rows));
@@ -126,15 +138,20 @@ impl Staging {
         let Self { store, reservation, received, outcomes, agenda, .. } = self;
         let head = received.head().filter(|_| received.is_whole()).ok_or(SnapshotError::Unfinished)?;
         let head = ShardHead { generation: reservation.generation, installed: head.applied, ..head.clone() };
-        let shared = store.shared.clone();
+        let (shared, applied) = (store.shared.clone(), head.applied);
         let answer = shared.queue.lock().install(reservation.shard, head)?;
         shared.work.notify_one();
         answer.await.unwrap_or_else(|_| Err(shared.stopped()))?;
-        Ok(Installed { shared, reservation, outcomes, agenda })
+        Ok(Installed { shared, reservation, applied, outcomes, agenda })
     }
 }
 
 impl Installed {
+    /// The last entry that the new content includes.
+    pub fn applied(&self) -> Option<LogId> {
+        self.applied
+    }
+
     /// Reads rows of a plain table in the new content. Blocks.
     pub fn rows(&self, scan: Scan<'_>) -> Result<Rows, Error> {
         let Reservation { shard, generation, .. } = *self.reservation;

@@ -42,6 +42,7 @@ impl Seen {
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
+                is_building: false,
                 led: vec![],
                 system: None,
             }),

@@ -135,6 +135,7 @@ impl World {
                 disk_is_low: false,
                 agenda_is_full: false,
                 is_stopping: false,
+                is_building: false,
                 led: vec![],
                 system: None,
             }),

@@ -17,6 +17,9 @@ struct World {
     behind: BTreeMap<NodeId, LogIndex>,
     /// Nodes that have only just become members.
     new: BTreeSet<NodeId>,
+    building: BTreeSet<NodeId>,
+    plan_age: Duration,
+    is_stopping: bool,
     turns: Turns,
 }
 
@@ -34,6 +37,9 @@ fn world<const N: usize, const M: usize>(owner: u64, voters: [u64; N], planned: 
         alive: ids([1, 2, 3, 4, 5, 6]),
         behind: BTreeMap::new(),
         new: BTreeSet::new(),
+        building: BTreeSet::new(),
+        plan_age: Duration::ZERO,
+        is_stopping: false,
         turns: Turns { copies_wait: false, owners_wait: false },
     }
 }
@@ -56,7 +62,9 @@ impl World {
         let configurations: Vec<_> = std::iter::once(self.voters.clone()).chain(self.joint.clone()).collect();
         next(&View {
             this,
-            is_stopping: false,
+            building: &self.building,
+            plan_age: self.plan_age,
+            is_stopping: self.is_stopping,
             configurations: &configurations,
             learners: &self.learners,
             is_committed: true,
@@ -276,4 +284,23 @@ proptest! {
             prop_assert!(world.learners.is_empty());
         }
     }
+}
+
+#[test]
+fn a_planned_owner_gets_its_shard_after_its_build() {
+    let mut world = World { building: ids([2]), plan_age: BUILDING_MAX, ..world(1, [1, 2, 3], [2, 1, 3]) };
+    assert_eq!(world.next(), Next::Wait(Obstacle::Building(NodeId(2))));
+    world.building.clear();
+    assert_eq!(world.next(), Next::Do(Step::HandOff(NodeId(2))));
+}
+
+#[test]
+fn a_leaving_node_avoids_building_nodes_but_does_not_wait_for_good() {
+    let mut world = World { building: ids([2]), ..world(1, [1, 2, 3], [2, 3]) };
+    assert_eq!(world.next(), Next::Do(Step::HandOff(NodeId(3))));
+    world.building = ids([2, 3]);
+    assert_eq!(world.next(), Next::Wait(Obstacle::Building(NodeId(2))));
+    let at_once = Next::Do(Step::HandOff(NodeId(2)));
+    assert_eq!(World { is_stopping: true, ..world.clone() }.next(), at_once);
+    assert_eq!(World { plan_age: BUILDING_MAX, ..world }.next(), at_once);
 }

@@ -10,6 +10,7 @@ mod model;
 mod reading;
 mod snapshots;
 mod vacuum;
+mod views;
 
 use std::sync::Arc;
 use std::time::Duration;

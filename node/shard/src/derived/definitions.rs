@@ -1,0 +1,128 @@
+//! The definitions that a node declares, and the activity around them, shared by all its replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use berth_node_entity::Registry;
+use berth_node_entity::indexes::Indexes;
+
+/// The kind of consumer groups. It is never in the feed, where its commits would wake its own readers.
+const CONSUMER_KIND: &str = "berth-consumer";
+/// Stands for every kind in [`Settings::feed_kinds`].
+const ALL_KINDS: &str = "*";
+
+/// The node's settings for the feed and for queries. Indexes come from the registry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// The kinds in the feed, or `*` for all.
+    pub feed_kinds: Vec<String>,
+    /// Trimming spares younger events of these kinds.
+    pub feed_keep: Duration,
+    /// Limit on the rows that one request for totals reads on this node.
+    pub query_rows_max: u64,
+}
+
+/// Reason why the settings do not fit the program's kinds.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "feed.kinds names the kind {kind:?}, which this program does not have; use \"*\" or some of these: {known}"
+    )]
+    UnknownKind { kind: String, known: String },
+    #[error("feed.kinds names {CONSUMER_KIND}, but consumer groups are never in the feed; remove it")]
+    Consumers,
+}
+
+/// The feeds and indexes that a node declares. The default has none.
+#[derive(Debug, Default)]
+pub struct Definitions {
+    settings: Settings,
+    has_whole_feed: bool,
+    feed_kinds: BTreeSet<String>,
+    /// Only kinds with at least one index.
+    indexes: BTreeMap<String, Arc<Indexes>>,
+    pub activity: Activity,
+}
+
+/// The work on derived rows on one node, since its start.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// Notified when a replica has new work for [`Shard::backfill`](crate::Shard::backfill).
+    pub work: Notify,
+    pub rows_written: AtomicU64,
+    pub rows_removed: AtomicU64,
+    pub entities_backfilled: AtomicU64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { feed_kinds: Vec::new(), feed_keep: Duration::from_secs(3600), query_rows_max: 5_000_000 }
+    }
+}
+
+impl Definitions {
+    pub fn new(registry: &Registry, settings: &Settings) -> Result<Arc<Self>, Error> {
+        let kinds = || registry.iter().map(|kind| kind.name()).filter(|kind| *kind != CONSUMER_KIND);
+        for kind in settings.feed_kinds.iter().filter(|kind| *kind != ALL_KINDS) {
+            if kind == CONSUMER_KIND {
+                return Err(Error::Consumers);
+            }
+            if registry.get(kind).is_none() {
+                return Err(Error::UnknownKind { kind: kind.clone(), known: kinds().collect::<Vec<_>>().join(", ") });
+            }
+        }
+        let is_named = |kind: &str| settings.feed_kinds.iter().any(|named| named == kind);
+        let has_whole_feed = is_named(ALL_KINDS);
+        let indexes = registry.iter().filter_map(|kind| {
+            let indexes = registry.indexes(kind.name()).filter(|indexes| indexes.iter().next().is_some())?;
+            Some((kind.name().to_owned(), indexes.clone()))
+        });
+        Ok(Arc::new(Self {
+            settings: settings.clone(),
+            has_whole_feed,
+            feed_kinds: kinds().filter(|kind| has_whole_feed || is_named(kind)).map(str::to_owned).collect(),
+            indexes: indexes.collect(),
+            activity: Activity::default(),
+        }))
+    }
+
+    /// True if the node declares neither a feed nor an index.
+    pub fn is_empty(&self) -> bool {
+        !self.has_whole_feed && self.feed_kinds.is_empty() && self.indexes.is_empty()
+    }
+
+    /// The program's kinds in the feed, ascending. A whole feed may have more; see [`View::feed_kinds`](super::View::feed_kinds).
+    pub fn feed_kinds(&self) -> impl Iterator<Item = &str> {
+        self.feed_kinds.iter().map(String::as_str)
+    }
+
+    /// True if all kinds are in the feed. That includes kinds which only a later program knows, or readers would pass their
+    /// events whenever this node owns a shard during a rolling update.
+    pub fn has_whole_feed(&self) -> bool {
+        self.has_whole_feed
+    }
+
+    pub fn is_in_feed(&self, kind: &str) -> bool {
+        if self.has_whole_feed { kind != CONSUMER_KIND } else { self.feed_kinds.contains(kind) }
+    }
+
+    pub fn feed_keep(&self) -> Duration {
+        self.settings.feed_keep
+    }
+
+    pub fn query_rows_max(&self) -> u64 {
+        self.settings.query_rows_max
+    }
+
+    pub(crate) fn has_indexes(&self, kind: &str) -> bool {
+        self.indexes.contains_key(kind)
+    }
+
+    pub(super) fn indexes(&self) -> impl Iterator<Item = (&str, &Arc<Indexes>)> {
+        self.indexes.iter().map(|(kind, indexes)| (kind.as_str(), indexes))
+    }
+}

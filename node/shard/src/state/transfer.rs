@@ -1,0 +1,63 @@
+//! Snapshots of a whole shard: reads one for another replica or the archive, and installs one that was received.
+
+use berth_node_storage::store::{self, SnapshotReader, Staging};
+use berth_shared::planted::{self, Bug};
+
+use crate::Shard;
+use crate::derived::Maintained;
+use crate::messaging::agenda;
+use crate::state::segments::Segments;
+use crate::state::window::Window;
+
+impl Shard {
+    /// Reads a snapshot of the shard from the store, without its derived rows.
+    pub async fn snapshot(&self) -> Result<SnapshotReader, store::Error> {
+        self.store.snapshot(self.id).await
+    }
+
+    /// The same with derived rows, for a replica whose node knows them.
+    pub async fn snapshot_with_derived(&self) -> Result<SnapshotReader, store::Error> {
+        self.store.snapshot_with_derived(self.id).await
+    }
+
+    /// Starts receiving a snapshot from another replica; see [`Self::install`].
+    pub async fn stage(&self) -> Result<Staging, store::Error> {
+        let staging = self.store.stage(self.id).await?;
+        Ok(if self.definitions.is_empty() { staging.without_derived() } else { staging })
+    }
+
+    /// Replaces all data of the shard by a snapshot that was received completely. Nothing changes until the store has it on
+    /// disk. Then store, head, window and residents change at one moment, and running loads are repeated, so that nobody sees a
+    /// mixture. Nothing may be applied until this has returned.
+    pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
+        let states = staging.states().clone();
+        let (installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
+        let definitions = self.definitions.clone();
+        let load = move || {
+            let segments = Segments::load(|scan| installed.rows(scan), bytes_max)?;
+            let derived = Maintained::load(definitions, installed.applied(), |scan| installed.rows(scan))?;
+            Ok::<_, store::Error>((installed, segments, derived))
+        };
+        let (mut installed, segments, derived) = self.blocking(load).await?;
+        let mut window: Window = installed.take_outcomes().into_iter().collect();
+        window.segments = segments;
+        if planted::is(Bug::ForgetKeysInSnapshots) {
+            window = Window::default();
+        }
+        {
+            let mut machine = self.machine();
+            let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
+            if planted::is(Bug::ForgetAgendaInSnapshots) {
+                agenda = agenda::Agenda::default();
+            }
+            machine.reset(installed.publish(), window, agenda);
+            machine.derived.replace_by(derived);
+            self.agenda_changed.notify_waiters();
+            self.report(&machine);
+        }
+        self.residency.fit_filters();
+        self.note_installed(&states);
+        self.waiting.wake_all();
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! One shard at one moment: layers and file together, for readers that make many reads which must agree. Reads block.
+//!
+//! The other reads of the store may combine their layers with a newer file, because versions only grow. That is not enough for
+//! derived rows: an entity that has moved within an index would appear twice. So a view begins its transaction first, and takes
+//! the layers only if none has left the queue meanwhile. The file then has nothing that the layers do not have or replace.
+//!
+//! A view shares the layers with the queue. If the shard changes while a view is alive, the writer copies its layer once.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeSet, btree_map};
+use std::fmt;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use redb::ReadOnlyTable;
+
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::EntityKey;
+
+use super::file::{self, EntityTables, Reading};
+use super::layer::ShardLayer;
+use super::layout::{self, GENERATION_BYTES};
+use super::model::{EventsPage, ShardHead, StoredEntity};
+use super::queue::Queue;
+use super::read::{self, PageLimits, Tables};
+use super::tables::Table;
+use super::{Error, Store};
+
+/// A consistent view of a shard. It keeps pages of the file and up to two layers alive, so drop it soon.
+pub struct ShardView {
+    shard: ShardId,
+    head: ShardHead,
+    /// The layer that is being written, and then the one that fills.
+    layers: [Option<Arc<ShardLayer>>; 2],
+    derived: OnceCell<ReadOnlyTable<file::Bytes, file::Bytes>>,
+    entities: OnceCell<Tables>,
+    transaction: Reading,
+}
+
+/// The order in which a scan visits keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// Receives the key and the fields of each row. Both are borrowed from the store.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
+impl Store {
+    /// Takes a view with everything written until now. A shard that was never written to has an empty one. Blocks.
+    pub fn shard_view(&self, shard: ShardId) -> Result<ShardView, Error> {
+        let moment = |queue: &Queue| (queue.first_queued_layer(), queue.head(shard).map(|head| head.generation));
+        loop {
+            let before = moment(&self.shared.queue.lock());
+            let transaction = self.shared.begin_read()?;
+            let queue = self.shared.queue.lock();
+            if moment(&queue) != before {
+                continue;
+            }
+            let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
+            let layers = layers.map(|layer| layer?.shards.get(&shard).cloned());
+            let head = queue.head(shard).cloned().unwrap_or_default();
+            let (derived, entities) = (OnceCell::new(), OnceCell::new());
+            return Ok(ShardView { shard, head, layers, derived, entities, transaction });
+        }
+    }
+}
+
+impl ShardView {
+    /// The head that describes this view exactly: its applied entry, time and incarnation.
+    pub fn head(&self) -> &ShardHead {
+        &self.head
+    }
+
+    /// Reads an entity with its snapshot and the events after it; `None` if it never had an event.
+    pub fn entity(&self, key: &EntityKey) -> Result<Option<StoredEntity>, Error> {
+        let pending = read::pending_in(self.layers(), key, |_| true);
+        read::read_entity(self.entity_tables()?, &self.entity_key(key), pending)
+    }
+
+    /// Reads an entity's version and whether it is deleted, without its state; `None` if it never had an event.
+    pub fn version(&self, key: &EntityKey) -> Result<Option<(Version, bool)>, Error> {
+        if let Some(pending) = self.layers().rev().find_map(|layer| layer.entities.get(key)) {
+            return Ok(Some((pending.version, pending.deleted)));
+        }
+        Ok(self.entity_tables()?.head(&self.entity_key(key))?.map(|head| (head.version, head.deleted)))
+    }
+
+    /// Reads events like [`Store::events`].
+    pub fn events(
+        &self,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Option<EventsPage>, Error> {
+        let limits = PageLimits { after, limit: limit.max(1), bytes_max };
+        let pending = read::pending_in(self.layers(), key, |event| limits.includes(event));
+        read::read_events(self.entity_tables()?, &self.entity_key(key), pending, limits)
+    }
+
+    /// The kinds that have entities here, deleted ones included. Costs one lookup per kind.
+    pub fn kinds(&self) -> Result<BTreeSet<String>, Error> {
+        let mut kinds = BTreeSet::new();
+        for layer in self.layers() {
+            let mut from = String::new();
+            while let Some((key, _)) =
+                layer.entities.range::<str, _>((Bound::Included(&*from), Bound::Unbounded)).next()
+            {
+                kinds.insert(key.kind().to_owned());
+                // This character follows the slash that ends a kind.
+                from = format!("{}0", key.kind());
+            }
+        }
+        let table = self.transaction.open_table(Table::Entity.definition()).map_err(redb::Error::from)?;
+        let first = layout::generation_key(self.shard, self.head.generation);
+        let (mut from, end) = (first.to_vec(), layout::end_of_generation(first));
+        while let Some((key, _)) = table.range::<&[u8]>(from.as_slice()..end.as_slice())?.next().transpose()? {
+            let entity = layout::decode_name(&key.value()[GENERATION_BYTES..]);
+            let entity = entity.map_err(|error| Error::damaged(Table::Entity.name(), key.value(), error))?;
+            from = [&first[..], entity.kind().as_bytes(), &[1]].concat();
+            kinds.insert(entity.kind().to_owned());
+        }
+        Ok(kinds)
+    }
+
+    /// Reads one derived row. `key` is without shard and generation.
+    pub fn derived_row(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        if let Some(row) = self.layers().rev().find_map(|layer| layer.plain.get(&Table::Derived)?.get(key)) {
+            return Ok(row.clone());
+        }
+        let key = layout::plain_key(self.shard, self.head.generation, key);
+        let Some(row) = self.derived_table()?.get(key.as_slice())? else { return Ok(None) };
+        Ok(Some(Bytes::copy_from_slice(fields(&key, row.value())?)))
+    }
+
+    /// Visits the derived rows from the key `from` up to, but not including, the key `to`, until `visit` breaks. Keys are
+    /// without shard and generation. No row is copied.
+    pub fn scan_derived(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> Result<(), Error> {
+        if from >= to {
+            return Ok(());
+        }
+        let mut pending = PendingRows::new(&self.layers, from, to, direction);
+        let [first, end] = [from, to].map(|key| layout::plain_key(self.shard, self.head.generation, key));
+        let mut stored = self.derived_table()?.range::<&[u8]>(first.as_slice()..end.as_slice())?;
+        let mut next_pending = pending.next();
+        loop {
+            let row = direction.step(&mut stored).transpose()?;
+            let row = row.as_ref().map(|(key, row)| (key.value(), row.value()));
+            let own = row.map(|(key, _)| &key[GENERATION_BYTES..]);
+            let mut is_replaced = false;
+            while let Some((key, row)) =
+                next_pending.filter(|(key, _)| own.is_none_or(|own| !direction.is_before(own, key)))
+            {
+                is_replaced = own == Some(&key[..]);
+                if row.as_ref().is_some_and(|row| visit(key, row).is_break()) {
+                    return Ok(());
+                }
+                next_pending = pending.next();
+            }
+            let Some((key, row)) = row else { return Ok(()) };
+            if !is_replaced && visit(&key[GENERATION_BYTES..], fields(key, row)?).is_break() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Puts the layers of an earlier view on this one's file, which is not consistent. Only a planted bug calls this.
+    #[doc(hidden)]
+    pub fn with_layers_of(self, earlier: Self) -> Self {
+        let is_same_content = earlier.head.generation == self.head.generation;
+        if is_same_content { Self { head: earlier.head, layers: earlier.layers, ..self } } else { self }
+    }
+
+    fn layers(&self) -> impl DoubleEndedIterator<Item = &ShardLayer> {
+        self.layers.iter().flatten().map(Arc::as_ref)
+    }
+
+    fn entity_key(&self, key: &EntityKey) -> Vec<u8> {
+        layout::entity_key(self.shard, self.head.generation, key)
+    }
+
+    fn entity_tables(&self) -> Result<&Tables, Error> {
+        match self.entities.get() {
+            Some(tables) => Ok(tables),
+            None => EntityTables::open(&self.transaction).map(|tables| self.entities.get_or_init(|| tables)),
+        }
+    }
+
+    fn derived_table(&self) -> Result<&ReadOnlyTable<file::Bytes, file::Bytes>, Error> {
+        if let Some(table) = self.derived.get() {
+            return Ok(table);
+        }
+        let table = self.transaction.open_table(Table::Derived.definition()).map_err(redb::Error::from)?;
+        Ok(self.derived.get_or_init(|| table))
+    }
+}
+
+impl Direction {
+    fn step<I: DoubleEndedIterator>(self, rows: &mut I) -> Option<I::Item> {
+        match self {
+            Self::Ascending => rows.next(),
+            Self::Descending => rows.next_back(),
+        }
+    }
+
+    fn is_before(self, one: &[u8], other: &[u8]) -> bool {
+        match self {
+            Self::Ascending => one < other,
+            Self::Descending => one > other,
+        }
+    }
+}
+
+/// A row in a layer; `None` if it is removed.
+type PendingRow<'a> = (&'a Bytes, &'a Option<Bytes>);
+
+/// Merges the derived rows of both layers. The newer layer wins.
+struct PendingRows<'a> {
+    direction: Direction,
+    /// The older layer first.
+    rest: [btree_map::Range<'a, Bytes, Option<Bytes>>; 2],
+    next: [Option<PendingRow<'a>>; 2],
+}
+
+impl<'a> PendingRows<'a> {
+    fn new(layers: &'a [Option<Arc<ShardLayer>>; 2], from: &[u8], to: &[u8], direction: Direction) -> Self {
+        let mut rest = layers.each_ref().map(|layer| {
+            let rows = layer.as_ref().and_then(|layer| layer.plain.get(&Table::Derived));
+            rows.map(|rows| rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))).unwrap_or_default()
+        });
+        let next = rest.each_mut().map(|rows| direction.step(rows));
+        Self { direction, rest, next }
+    }
+
+    fn next(&mut self) -> Option<PendingRow<'a>> {
+        let first = match self.next {
+            [Some(older), Some(newer)] if self.direction.is_before(older.0, newer.0) => older,
+            [older, newer] => newer.or(older)?,
+        };
+        for (next, rest) in self.next.iter_mut().zip(&mut self.rest) {
+            if next.is_some_and(|(key, _)| key == first.0) {
+                *next = self.direction.step(rest);
+            }
+        }
+        Some(first)
+    }
+}
+
+fn fields<'r>(key: &[u8], row: &'r [u8]) -> Result<&'r [u8], Error> {
+    layout::decode_plain(Table::Derived, key, row).map_err(|error| Error::damaged(Table::Derived.name(), key, error))
+}
+
+impl fmt::Debug for ShardView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardView").field("shard", &self.shard).field("head", &self.head).finish_non_exhaustive()
+    }
+}
