@@ -91,6 +91,8 @@ pub struct Listing {
 pub struct Listed {
     pub id: String,
     pub version: u64,
+    /// The state at `version`, if [`with_states`](crate::List::with_states) was called.
+    pub state: Option<Value>,
 }
 
 impl Outcome {

@@ -7,6 +7,7 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -44,6 +45,8 @@ pub(crate) struct Call {
     pub(crate) consistency: Consistency,
     /// Shorter or longer than the client's usual one.
     pub(crate) deadline: Option<Duration>,
+    /// Time limit of one attempt, instead of the client's usual one.
+    pub(crate) attempt: Option<Duration>,
     /// How long the gateway waits for something to happen, on top of all deadlines.
     pub(crate) wait: Duration,
     pub(crate) wants_state: bool,
@@ -72,6 +75,7 @@ impl Call {
             idempotency_key: None,
             consistency: Consistency::default(),
             deadline: None,
+            attempt: None,
             wait: Duration::ZERO,
             wants_state: true,
         }
@@ -84,6 +88,20 @@ impl Call {
         self.query.push_str(name);
         self.query.push('=');
         self.query.extend(utf8_percent_encode(value, RESERVED));
+    }
+
+    /// Sets a parameter that may occur only once.
+    pub(crate) fn replace_parameter(&mut self, name: &str, value: &str) {
+        let others = self.query.split('&').filter(|pair| pair.split('=').next() != Some(name));
+        self.query = others.collect::<Vec<_>>().join("&");
+        self.parameter(name, value);
+    }
+
+    pub(crate) fn set_body(&mut self, body: &impl Serialize) -> Result<(), Error> {
+        let json = serde_json::to_vec(body);
+        self.body =
+            json.map_err(|error| Error::Invalid(format!("the request cannot be written as JSON: {error}")))?.into();
+        Ok(())
     }
 
     /// The request as it goes to `address`; `attempt` is how long its gateway has.
@@ -166,7 +184,7 @@ impl Client {
 
     /// One attempt at `address`. The outer error is one of the caller's, for which nothing is sent.
     async fn attempt(&self, call: &Call, address: &str, remaining: Duration) -> Result<Result<Answer, Failure>, Error> {
-        let attempt = self.shared.attempt.min(remaining);
+        let attempt = call.attempt.unwrap_or(self.shared.attempt).min(remaining);
         // A gateway that is told to wait for an event gives itself the usual time for the rest.
         let told = call.wait.is_zero().then_some(attempt);
         let patience = (attempt + GRACE + call.wait).min(remaining);

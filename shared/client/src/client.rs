@@ -13,6 +13,8 @@ use crate::builder::Builder;
 use crate::call::Call;
 use crate::command::{Delete, Execute};
 use crate::error::Error;
+use crate::feed::Feed;
+use crate::query::{Query, ReadTotals};
 use crate::read::{Get, List, ReadHistory};
 use crate::session::Session;
 use crate::transport::Transport;
@@ -55,6 +57,21 @@ impl Client {
     /// The entities of a kind that exist now, page by page.
     pub fn list(&self, kind: impl Into<String>) -> List {
         List::new(self.clone(), &kind.into())
+    }
+
+    /// Finds the entities of a kind by the fields of their states.
+    pub fn query(&self, kind: impl Into<String>) -> Query {
+        Query::new(self.clone(), &kind.into())
+    }
+
+    /// Counts the entities of a kind, and adds up their fields.
+    pub fn totals(&self, kind: impl Into<String>) -> ReadTotals {
+        ReadTotals::new(self.clone(), &kind.into())
+    }
+
+    /// Reads the events of all entities, alone or in a [consumer group](Feed::group).
+    pub fn feed(&self) -> Feed {
+        Feed::new(self.clone())
     }
 
     /// The kinds that are served, with the JSON Schemas of their commands and events.

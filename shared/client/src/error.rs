@@ -1,6 +1,6 @@
 //! Errors of calls.
 
-use crate::problem::{Code, Problem};
+use crate::problem::{Code, HistoryChanged, Problem};
 
 /// Why there is no result. After each of them but [`Error::UnknownOutcome`], the call has written nothing.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -49,6 +49,11 @@ impl Error {
     /// The kind's own code where the entity said no.
     pub fn reason(&self) -> Option<&str> {
         self.problem()?.reason.as_deref()
+    }
+
+    /// Set if a recovery or a restore has lost events that the feed's cursor has passed.
+    pub fn history_changed(&self) -> Option<&HistoryChanged> {
+        self.problem()?.history_changed.as_ref()
     }
 
     /// True if the same call may well succeed later. The client has tried until its deadline.

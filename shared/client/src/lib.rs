@@ -30,6 +30,8 @@
 //!   session passes that on: a read at any replica ([`Consistency::Session`]) includes what the session has written and read.
 //!   See [`Client::session`].
 //! - **Live histories.** [`Entity::watch`] goes on after whatever ended the stream, without a gap and without doubles.
+//! - **The feed.** [`Client::feed`] reads the events of all entities, and [`Feed::group`] shares that work among processes.
+//! - **Queries.** [`Client::query`] and [`Client::totals`] read a kind's indexes, once or [live](Live).
 //!
 //! It needs a tokio runtime with I/O and time. It logs nothing.
 
@@ -40,11 +42,16 @@ mod call;
 mod client;
 mod command;
 mod error;
+mod feed;
+mod group;
+mod live;
 mod problem;
+mod query;
 mod read;
 mod retry;
 mod session;
 mod sse;
+mod subscription;
 mod time;
 mod transport;
 mod watch;
@@ -57,6 +64,10 @@ pub use builder::Builder;
 pub use client::{Client, Entity};
 pub use command::{Delete, Execute};
 pub use error::Error;
-pub use problem::{Code, Problem, Violation};
+pub use feed::{Feed, FeedEvent, FeedPage};
+pub use group::{Group, GroupStatus, Member, Page};
+pub use live::Live;
+pub use problem::{Code, HistoryChanged, Problem, Violation};
+pub use query::{Match, Matches, Operator, Query, ReadTotals, Total, Totals};
 pub use read::{Consistency, Get, List, ReadHistory};
 pub use watch::Watch;

@@ -32,6 +32,19 @@ pub struct Problem {
     pub retry_after: Option<Duration>,
     /// The stored outcome of an earlier request with the same idempotency key.
     pub replayed: bool,
+    /// With [`Code::HistoryChanged`]: what has survived, and how to continue.
+    pub history_changed: Option<HistoryChanged>,
+}
+
+/// A recovery or a restore has lost events that a reader of the feed may have received. New events may reuse their versions. If
+/// both fields are `None`, the cursor comes from an unrelated cluster, and the reader must begin again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryChanged {
+    /// Events up to this time (RFC 3339) have survived. Check what you have derived from later ones.
+    pub time: Option<String>,
+    /// The cursor to continue with.
+    pub resume: Option<String>,
 }
 
 /// A place in a command's body, and what is wrong there.
@@ -72,6 +85,16 @@ pub enum Code {
     /// The entity's own code failed.
     Internal,
     RequestTimeout,
+    /// The feed or the index is still being built.
+    Building,
+    /// See [`Problem::history_changed`].
+    HistoryChanged,
+    /// No index fits the query. [`Problem::detail`] has the declaration to add.
+    NoIndex,
+    /// The totals have too many groups or rows.
+    TooBroad,
+    /// The feed is not switched on for the kind.
+    NoFeed,
     /// One that this client does not know, or none: then it was no gateway that answered, but something on the way.
     Other(String),
 }
@@ -80,6 +103,7 @@ pub enum Code {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Document {
+    status: u16,
     title: String,
     detail: String,
     instance: String,
@@ -88,6 +112,8 @@ struct Document {
     reason: Option<String>,
     current_version: Option<u64>,
     errors: Vec<Violation>,
+    time: Option<String>,
+    resume: Option<String>,
 }
 
 impl Problem {
@@ -100,7 +126,24 @@ impl Problem {
         let seconds = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
         Self {
             status: status.as_u16(),
-            code: Code::of(&document.code),
+            retry_after: seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX)),
+            replayed: headers.get("idempotency-replayed").is_some_and(|value| value == "true"),
+            ..Self::of(document)
+        }
+    }
+
+    /// Parses the problem document that ends an event stream.
+    pub(crate) fn of_message(data: &str) -> Self {
+        Self::of(serde_json::from_str(data).unwrap_or_default())
+    }
+
+    fn of(document: Document) -> Self {
+        let code = Code::of(&document.code);
+        let changed = HistoryChanged { time: document.time, resume: document.resume };
+        Self {
+            status: document.status,
+            history_changed: (code == Code::HistoryChanged).then_some(changed),
+            code,
             title: document.title,
             detail: document.detail,
             instance: document.instance,
@@ -108,17 +151,20 @@ impl Problem {
             reason: document.reason,
             current_version: document.current_version,
             errors: document.errors,
-            retry_after: seconds.map(|seconds| Duration::from_secs(seconds).min(RETRY_AFTER_MAX)),
-            replayed: headers.get("idempotency-replayed").is_some_and(|value| value == "true"),
+            retry_after: None,
+            replayed: false,
         }
     }
 
     /// True if the same request may well succeed later. The client has done so already until its deadline.
     pub fn is_retryable(&self) -> bool {
         match &self.code {
-            Code::Overloaded | Code::Unavailable | Code::UnknownOutcome | Code::InProgress | Code::RequestTimeout => {
-                true
-            }
+            Code::Overloaded
+            | Code::Unavailable
+            | Code::UnknownOutcome
+            | Code::InProgress
+            | Code::RequestTimeout
+            | Code::Building => true,
             Code::Other(code) => code.is_empty() && matches!(self.status, 408 | 425 | 429 | 500 | 502..=504),
             _ => false,
         }
@@ -159,7 +205,7 @@ impl fmt::Display for Problem {
 }
 
 impl Code {
-    const KNOWN: [Self; 17] = [
+    const KNOWN: [Self; 22] = [
         Self::InvalidRequest,
         Self::Unauthenticated,
         Self::Forbidden,
@@ -177,6 +223,11 @@ impl Code {
         Self::UnknownOutcome,
         Self::Internal,
         Self::RequestTimeout,
+        Self::Building,
+        Self::HistoryChanged,
+        Self::NoIndex,
+        Self::TooBroad,
+        Self::NoFeed,
     ];
 
     fn of(text: &str) -> Self {
@@ -203,6 +254,11 @@ impl Code {
             Self::UnknownOutcome => "unknown-outcome",
             Self::Internal => "internal",
             Self::RequestTimeout => "request-timeout",
+            Self::Building => "building",
+            Self::HistoryChanged => "history-changed",
+            Self::NoIndex => "no-index",
+            Self::TooBroad => "too-broad",
+            Self::NoFeed => "no-feed",
             Self::Other(code) => code,
         }
     }

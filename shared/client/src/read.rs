@@ -146,6 +146,12 @@ impl List {
         self
     }
 
+    /// Includes each entity's state. A page then ends after about 1 MiB.
+    pub fn with_states(mut self) -> Self {
+        self.call.replace_parameter("include", "state");
+        self
+    }
+
     /// From where an earlier page with the same prefix ended: its `next`.
     pub fn cursor(mut self, cursor: impl AsRef<str>) -> Self {
         self.call.parameter("cursor", cursor.as_ref());

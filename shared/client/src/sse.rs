@@ -7,6 +7,7 @@ const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(crate) id: String,
+    pub(crate) event: String,
     pub(crate) data: String,
 }
 
@@ -79,6 +80,7 @@ impl Parser {
                 self.message.data.push_str(value);
                 self.message.data.push('\n');
             }
+            "event" => value.clone_into(&mut self.message.event),
             "id" if !value.contains('\0') => value.clone_into(&mut self.message.id),
             "retry" if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_digit()) => {
                 self.retry_millis = value.parse().ok();

@@ -1,6 +1,9 @@
 //! The client against a script in the place of gateways, in paused time.
 
 mod commands;
+mod feed;
+mod groups;
+mod queries;
 mod reads;
 mod watching;
 
@@ -118,6 +121,11 @@ impl Scripted {
     fn target(&self, n: usize) -> String {
         let request = self.request(n);
         format!("{} {}", request.method(), request.uri())
+    }
+
+    /// The JSON body of the n-th request.
+    fn body(&self, n: usize) -> serde_json::Value {
+        serde_json::from_slice(self.request(n).body()).unwrap()
     }
 
     /// A header of the n-th request, empty when there is none.

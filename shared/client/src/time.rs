@@ -1,12 +1,28 @@
-//! Time and randomness of the client. It does not use the seams of the servers, to keep their dependencies out of programs that
+//! Time, randomness and tasks of the client. It does not use the seams of the servers, to keep their dependencies out of programs that
 //! use the client; tests pause tokio's time.
 #![expect(clippy::disallowed_methods, reason = "this is the seam")]
 
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
 use rand::Rng;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
+
+/// A background task, which is cancelled when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Task(AbortHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(crate) fn spawn(work: Pin<Box<dyn Future<Output = ()> + Send>>) -> Task {
+    Task(tokio::spawn(work).abort_handle())
+}
 
 pub(crate) fn now() -> Instant {
     Instant::now()

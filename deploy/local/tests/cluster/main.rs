@@ -4,6 +4,9 @@
 mod archives;
 mod client;
 mod contract;
+mod feed;
+mod feed_client;
+mod groups;
 mod grpc;
 mod guide;
 mod library;
@@ -11,7 +14,9 @@ mod messages;
 mod openapi;
 mod options;
 mod program;
+mod queries;
 mod released;
+mod restored_feed;
 mod secure;
 mod telemetry;
 mod writers;
@@ -163,7 +168,7 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
 
     let kinds = gateway.get("/v1/kinds").await.json();
     let names: Vec<&Value> = kinds["kinds"].as_array().unwrap().iter().map(|kind| &kind["kind"]).collect();
-    assert_eq!(names, ["account", "cart", "counter", "document", "reminder", "topic", "transfer"]);
+    assert_eq!(names, ["account", "berth-consumer", "cart", "counter", "document", "reminder", "topic", "transfer"]);
     assert!(gateway.get("/v1/kinds/cart").await.json()["commands"]["add-item"].is_object());
 }
 

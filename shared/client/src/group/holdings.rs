@@ -1,0 +1,179 @@
+//! A member's partitions, and the progress in each. Pure: the time is passed in, and the tasks do the requests.
+//!
+//! 1. A partition has one page at a time, and its cursor moves only when that page is committed or empty.
+//! 2. Pages are delivered only under a lease, and never from a partition that is lost or being released.
+//! 3. A partition is released only while the user has no page of it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tokio::time::Instant;
+
+use super::protocol::{Report, Synced};
+use crate::error::Error;
+use crate::feed::FeedPage;
+
+/// One period in which the member holds a partition. Results of an earlier period find no slot, and are ignored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Grant {
+    pub(super) partition: u16,
+    pub(super) epoch: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    slots: BTreeMap<Grant, Slot>,
+    lease_end: Option<Instant>,
+    /// The partition of the last delivery. Partitions take turns, so that a busy one cannot starve the others.
+    last: Option<Grant>,
+    pub(super) is_leaving: bool,
+    /// Set once the membership is over: `Ok` after leaving, and otherwise the reason.
+    pub(super) end: Option<Result<(), Error>>,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    /// The position after the last committed page.
+    cursor: Option<String>,
+    /// The time of the newest committed event.
+    up_to: Option<String>,
+    /// While a long poll has found nothing to read.
+    idle: Option<Range<Instant>>,
+    stage: Stage,
+    /// Never withdrawn, because a `sync` that seemed to fail may have released the partition.
+    is_surplus: bool,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Reading,
+    Ready(Result<FeedPage, Error>),
+    /// The user has the page.
+    Delivered,
+    /// The user was told that the history changed, and has not resumed yet.
+    Stopped {
+        resume: Option<String>,
+    },
+}
+
+impl Holdings {
+    /// Applies the response to a `sync`, and returns the partitions that are new.
+    pub(super) fn assign(&mut self, synced: &Synced, lease_end: Instant) -> Vec<Grant> {
+        self.lease_end = Some(lease_end);
+        let mut before = std::mem::take(&mut self.slots);
+        let mut new = Vec::new();
+        for held in &synced.reply.held {
+            let grant = Grant { partition: held.partition, epoch: held.epoch };
+            let known = before.remove(&grant).or_else(|| {
+                // Without its stored cursor, a new partition has to wait for the next sync.
+                let stored = synced.state.as_ref()?.partitions.get(usize::from(held.partition))?;
+                let stored = Some(stored).filter(|stored| stored.epoch == held.epoch)?;
+                new.push(grant);
+                Some(Slot { cursor: stored.cursor.clone(), ..Slot::default() })
+            });
+            if let Some(mut slot) = known {
+                slot.is_surplus |= held.surplus;
+                self.slots.insert(grant, slot);
+            }
+        }
+        new
+    }
+
+    pub(super) fn reports(&self, now: Instant) -> Vec<Report> {
+        let report = |(grant, slot): (&Grant, &Slot)| Report {
+            partition: grant.partition,
+            epoch: grant.epoch,
+            cursor: slot.cursor.clone(),
+            up_to: slot.up_to.clone(),
+            caught_up: slot.idle.as_ref().is_some_and(|idle| idle.contains(&now)),
+            release: slot.can_release(),
+        };
+        self.slots.iter().map(report).collect()
+    }
+
+    /// True if the next `sync` should not wait for its usual time.
+    pub(super) fn is_sync_urgent(&self) -> bool {
+        self.is_leaving || self.slots.values().any(Slot::can_release)
+    }
+
+    /// Ends the membership, and drops the progress that was not reported.
+    pub(super) fn finish(&mut self, result: Result<(), Error>) {
+        self.slots.clear();
+        self.end.get_or_insert(result);
+    }
+
+    pub(super) fn grants(&self) -> impl Iterator<Item = Grant> {
+        self.slots.keys().copied()
+    }
+
+    pub(super) fn has_lease(&self, now: Instant) -> bool {
+        !self.is_leaving && self.lease_end.is_some_and(|end| now < end)
+    }
+
+    /// True if the partition needs its next page.
+    pub(super) fn wants_page(&self, grant: Grant) -> bool {
+        self.slots.get(&grant).is_some_and(|slot| matches!(slot.stage, Stage::Reading) && !slot.is_surplus)
+    }
+
+    /// Returns the cursor to read from, and notes when the request will count as idle.
+    pub(super) fn begin_read(&mut self, grant: Grant, idle: Option<Range<Instant>>) -> Option<String> {
+        let slot = self.slots.get_mut(&grant)?;
+        slot.idle = idle;
+        slot.cursor.clone()
+    }
+
+    /// Takes the result of a read. Outages are not passed on to the user, because the read is repeated anyway.
+    pub(super) fn end_read(&mut self, grant: Grant, result: Result<FeedPage, Error>) {
+        let Some(slot) = self.slots.get_mut(&grant) else { return };
+        slot.idle = None;
+        match result {
+            Ok(page) if page.events.is_empty() => slot.cursor = Some(page.cursor),
+            Err(error) if error.is_retryable() => {}
+            result => slot.stage = Stage::Ready(result),
+        }
+    }
+
+    /// Takes the next page or error for the user, if there is one.
+    pub(super) fn deliver(&mut self, now: Instant) -> Option<Result<(Grant, FeedPage), Error>> {
+        if !self.has_lease(now) {
+            return None;
+        }
+        let ready = self.slots.iter_mut().filter(|(_, slot)| matches!(slot.stage, Stage::Ready(_)) && !slot.is_surplus);
+        let (grant, slot) = ready.min_by_key(|(grant, _)| Some(**grant) <= self.last)?;
+        self.last = Some(*grant);
+        let Stage::Ready(result) = std::mem::take(&mut slot.stage) else { return None };
+        slot.stage = match result.as_ref().map_err(Error::history_changed) {
+            Ok(_) => Stage::Delivered,
+            Err(Some(changed)) => Stage::Stopped { resume: changed.resume.clone() },
+            Err(None) => Stage::Reading,
+        };
+        Some(result.map(|page| (*grant, page)))
+    }
+
+    /// Takes back a delivered page. One that is not committed is delivered again.
+    pub(super) fn give_back(&mut self, grant: Grant, page: FeedPage, is_committed: bool) {
+        let Some(slot) = self.slots.get_mut(&grant) else { return };
+        if is_committed {
+            slot.up_to = page.events.into_iter().map(|event| event.time).max();
+            (slot.cursor, slot.stage) = (Some(page.cursor), Stage::Reading);
+        } else {
+            slot.stage = Stage::Ready(Ok(page));
+        }
+    }
+
+    /// Continues the stopped partitions that have a cursor to resume from.
+    pub(super) fn resume(&mut self) {
+        for slot in self.slots.values_mut() {
+            if let Stage::Stopped { resume: Some(resume) } = &slot.stage {
+                (slot.cursor, slot.stage) = (Some(resume.clone()), Stage::Reading);
+            }
+        }
+    }
+}
+
+impl Slot {
+    fn can_release(&self) -> bool {
+        self.is_surplus && !matches!(self.stage, Stage::Delivered)
+    }
+}

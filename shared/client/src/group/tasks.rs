@@ -1,0 +1,160 @@
+//! The background tasks of a member: one that syncs with the group, and one that reads each partition. They keep no progress of
+//! their own, which is all in [`Holdings`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::header::IF_MATCH;
+use http::{HeaderValue, Method};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Group;
+use super::holdings::{Grant, Holdings};
+use super::protocol::{KIND, Request, State, Synced};
+use crate::answer;
+use crate::call::Call;
+use crate::error::Error;
+use crate::feed::{Feed, Pace};
+use crate::problem::Code;
+use crate::time::{self, Task};
+
+/// The group's lease of 10 s, less a margin for clocks that run at different rates. It counts from the sending of a `sync`.
+const LEASE: Duration = Duration::from_secs(9);
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// Least time between two syncs, even urgent ones.
+const SYNC_PAUSE: Duration = Duration::from_millis(100);
+/// Attempts are short, so that a member leaves a silent gateway for another before its lease ends.
+const SYNC_ATTEMPT: Duration = Duration::from_secs(2);
+const SYNC_DEADLINE: Duration = Duration::from_secs(7);
+/// Pause after a request that failed in all its attempts.
+const ERROR_PAUSE: Duration = Duration::from_secs(1);
+/// A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
+const IDLE_AFTER: Duration = Duration::from_millis(500);
+
+/// Keeps a membership alive.
+#[derive(Debug)]
+pub(super) struct Syncer {
+    group: Group,
+    member: String,
+    holdings: watch::Sender<Holdings>,
+    readers: BTreeMap<Grant, Task>,
+    has_joined: bool,
+    /// When the last `sync` was sent.
+    sent: Instant,
+}
+
+impl Syncer {
+    pub(super) fn new(mut group: Group, holdings: watch::Sender<Holdings>) -> Self {
+        // Requests in the background would overlap with those of the user's session, and send its reads to owners.
+        group.feed.client = group.feed.client.session();
+        let member = format!("{:016x}", time::random());
+        Self { group, member, holdings, readers: BTreeMap::new(), has_joined: false, sent: time::now() }
+    }
+
+    /// Syncs until that succeeds, or the client's deadline has passed.
+    pub(super) async fn sync_patiently(&mut self) -> Result<(), Error> {
+        let deadline = time::now() + self.group.feed.client.shared.deadline;
+        loop {
+            match self.sync().await {
+                Err(error) if is_temporary(&error) && time::now() + ERROR_PAUSE < deadline => {
+                    time::sleep(ERROR_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Syncs until the member has left, or the group refuses it.
+    pub(super) async fn run(mut self) {
+        let mut changes = self.holdings.subscribe();
+        let result = loop {
+            time::sleep(SYNC_PAUSE).await;
+            let remaining = (self.sent + SYNC_INTERVAL).saturating_duration_since(time::now());
+            time::timeout(remaining, async { drop(changes.wait_for(Holdings::is_sync_urgent).await) }).await;
+            if self.holdings.borrow().is_leaving {
+                self.readers.clear();
+                break self.sync_patiently().await;
+            }
+            match self.sync().await {
+                Ok(()) => {}
+                Err(error) if is_temporary(&error) => time::sleep(ERROR_PAUSE).await,
+                // This is final, because cursors that were read with too few permissions must never be reported.
+                Err(error) => break Err(error),
+            }
+        };
+        self.holdings.send_modify(|holdings| holdings.finish(result));
+    }
+
+    async fn sync(&mut self) -> Result<(), Error> {
+        self.sent = time::now();
+        let call = self.call()?;
+        let synced: Synced = answer::json(&self.group.feed.client.call(&call).await?)?;
+        self.has_joined = true;
+        let mut new = Vec::new();
+        self.holdings.send_modify(|holdings| {
+            new = holdings.assign(&synced, self.sent + LEASE);
+        });
+        let held: Vec<Grant> = self.holdings.borrow().grants().collect();
+        self.readers.retain(|grant, _| held.contains(grant));
+        if let Some(state) = &synced.state {
+            for grant in new {
+                let reader = read(self.feed_of(grant, state), grant, self.holdings.clone());
+                self.readers.insert(grant, time::spawn(Box::pin(reader)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The call has no idempotency key, because a repeated `sync` is harmless, and a client's keys are stored for a day.
+    fn call(&self) -> Result<Call, Error> {
+        let mut call = Call::new(Method::POST, &["entities", KIND, &self.group.name, "sync"]);
+        let holdings = self.holdings.borrow();
+        call.set_body(&Request {
+            member: &self.member,
+            filter: self.group.filter(),
+            from: self.group.start(),
+            reports: holdings.reports(self.sent),
+            leave: holdings.is_leaving,
+        })?;
+        if self.has_joined {
+            // Otherwise a member would create a deleted group again, and read everything once more.
+            call.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
+        }
+        let shared = &self.group.feed.client.shared;
+        call.attempt = Some(SYNC_ATTEMPT);
+        call.deadline = Some(if self.has_joined { SYNC_DEADLINE } else { shared.deadline.min(SYNC_DEADLINE) });
+        Ok(call)
+    }
+
+    fn feed_of(&self, grant: Grant, state: &State) -> Feed {
+        let mut feed = self.group.feed.clone().partition(grant.partition, state.partitions.len() as u16);
+        feed.parameters.from.clone_from(&state.from);
+        // Gateways allow few requests without a wait at once, and the partitions of a few members would exceed that.
+        feed.wait_behind = Duration::from_secs(1);
+        feed.wait = feed.wait.max(feed.wait_behind);
+        feed
+    }
+}
+
+/// During a rolling update, the group's owner may not have the kind yet.
+fn is_temporary(error: &Error) -> bool {
+    error.is_retryable() || error.code() == Some(&Code::UnknownKind)
+}
+
+/// Reads a partition's next page whenever the previous one is done.
+async fn read(mut feed: Feed, grant: Grant, holdings: watch::Sender<Holdings>) {
+    let mut changes = holdings.subscribe();
+    while changes.wait_for(|holdings| holdings.wants_page(grant)).await.is_ok() {
+        let now = time::now();
+        // A long poll that takes longer than its wait is being retried, and says nothing about the lag.
+        let idle = (feed.pace == Pace::LongPoll).then(|| now + IDLE_AFTER..now + feed.wait + IDLE_AFTER);
+        holdings.send_modify(|holdings| feed.parameters.cursor = holdings.begin_read(grant, idle));
+        let result = feed.next().await;
+        let has_failed = result.is_err();
+        holdings.send_modify(|holdings| holdings.end_read(grant, result));
+        if has_failed {
+            time::sleep(ERROR_PAUSE).await;
+        }
+    }
+}

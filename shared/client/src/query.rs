@@ -1,0 +1,246 @@
+//! Queries and totals over a kind's indexes: their requests and their results.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::time::Duration;
+
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::answer;
+use crate::call::Call;
+use crate::client::Client;
+use crate::error::Error;
+use crate::live::Live;
+use crate::read::Consistency;
+
+/// A query for a page of entities, which runs when it is awaited. Without a fitting index it fails with
+/// [`Code::NoIndex`](crate::Code), and the problem's detail has the declaration to add.
+///
+/// ```no_run
+/// # async fn run(client: berth_client::Client) -> Result<(), berth_client::Error> {
+/// use berth_client::Operator::{Eq, Gt};
+///
+/// let query = client.query("cart").filter("status", Eq, "open").filter("totalCents", Gt, 10_000);
+/// for cart in query.descending("@updated").limit(20).await?.entities {
+///     println!("{} has {}", cart.id, cart.fields["totalCents"]);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "a query runs when it is awaited"]
+pub struct Query {
+    client: Client,
+    call: Call,
+}
+
+/// A request for counts, sums, minimums and maximums by group, which runs when it is awaited.
+///
+/// ```no_run
+/// # async fn run(client: berth_client::Client) -> Result<(), berth_client::Error> {
+/// for total in client.totals("cart").group("status").sum("totalCents").await?.groups {
+///     println!("{} carts are {}, worth {}", total.count, total.key["status"], total.sum["totalCents"]);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "totals are read when they are awaited"]
+pub struct ReadTotals {
+    client: Client,
+    call: Call,
+}
+
+/// Compares a field with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Operator {
+    Eq,
+    Ne,
+    Lt,
+    Le,
+    Gt,
+    Ge,
+    /// The field is text that begins with the value.
+    Prefix,
+}
+
+/// A page of a query. It may be short or empty although more follows, so read until `next` is `None`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Matches {
+    pub entities: Vec<Match>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+    /// Number of entities that are left out because their kind cannot read their states.
+    #[serde(default)]
+    pub unreadable: u64,
+}
+
+/// An entity that a query found.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Match {
+    pub id: String,
+    pub version: u64,
+    /// The fields of the index that was used.
+    #[serde(default)]
+    pub fields: Map<String, Value>,
+    /// The state at `version`, if [`with_states`](Query::with_states) was called.
+    pub state: Option<Value>,
+}
+
+/// The result of [`ReadTotals`].
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Totals {
+    /// Sorted by key. Without [`group`](ReadTotals::group) there is exactly one.
+    pub groups: Vec<Total>,
+    /// Number of entities that are left out because their kind cannot read their states.
+    #[serde(default)]
+    pub unreadable: u64,
+}
+
+/// The totals of one group. The maps are by field, and have the fields that were asked for.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Total {
+    pub key: Map<String, Value>,
+    pub count: u64,
+    #[serde(default)]
+    pub sum: Map<String, Value>,
+    #[serde(default)]
+    pub min: Map<String, Value>,
+    #[serde(default)]
+    pub max: Map<String, Value>,
+}
+
+impl Query {
+    pub(crate) fn new(client: Client, kind: &str) -> Self {
+        Self { client, call: Call::new(Method::GET, &["entities", kind]) }
+    }
+
+    /// Sorts by a field, lowest values first.
+    pub fn ascending(mut self, field: &str) -> Self {
+        self.call.replace_parameter("order", field);
+        self
+    }
+
+    /// Sorts by a field, highest values first.
+    pub fn descending(self, field: &str) -> Self {
+        self.ascending(&format!("-{field}"))
+    }
+
+    /// Sets the number of entities per page, from 1 to 1000.
+    pub fn limit(mut self, limit: u32) -> Self {
+        self.call.replace_parameter("limit", &limit.to_string());
+        self
+    }
+
+    /// Continues at the `next` of an earlier page with the same conditions and order.
+    pub fn cursor(mut self, cursor: impl AsRef<str>) -> Self {
+        self.call.replace_parameter("cursor", cursor.as_ref());
+        self
+    }
+
+    /// Includes each entity's state.
+    pub fn with_states(mut self) -> Self {
+        self.call.replace_parameter("include", "state");
+        self
+    }
+}
+
+impl ReadTotals {
+    pub(crate) fn new(client: Client, kind: &str) -> Self {
+        Self { client, call: Call::new(Method::GET, &["totals", kind]) }
+    }
+
+    /// Makes a group for each value of a field. With several fields, there is one for each combination.
+    pub fn group(self, field: &str) -> Self {
+        self.with("group", field)
+    }
+
+    /// Adds up the numbers in a field.
+    pub fn sum(self, field: &str) -> Self {
+        self.with("sum", field)
+    }
+
+    /// Finds the least value of a field that is not null.
+    pub fn min(self, field: &str) -> Self {
+        self.with("min", field)
+    }
+
+    /// Finds the greatest value of a field that is not null.
+    pub fn max(self, field: &str) -> Self {
+        self.with("max", field)
+    }
+
+    fn with(mut self, parameter: &str, field: &str) -> Self {
+        self.call.parameter(parameter, field);
+        self
+    }
+}
+
+/// The methods that queries and totals share.
+macro_rules! requests {
+    ($($request:ident -> $output:ident),*) => { $(
+        impl $request {
+            /// Adds a condition; all must hold. A field is a dotted path in the state, `@updated` or `@tenant`.
+            pub fn filter(mut self, field: &str, operator: Operator, value: impl Into<Value>) -> Self {
+                // The value is sent as JSON, so that the text "123" is never taken for a number.
+                self.call.parameter("where", &format!("{field}:{}:{}", operator.as_str(), value.into()));
+                self
+            }
+
+            pub fn consistency(mut self, consistency: Consistency) -> Self {
+                self.call.consistency = consistency;
+                self
+            }
+
+            /// Sets how long this may take with all its attempts, instead of the client's usual deadline.
+            pub fn deadline(mut self, deadline: Duration) -> Self {
+                self.call.deadline = Some(deadline);
+                self
+            }
+
+            /// Follows the result as it changes. A live query shows the first page only.
+            pub fn live(self) -> Live<$output> {
+                Live::new(self.client, self.call)
+            }
+        }
+
+        impl IntoFuture for $request {
+            type Output = Result<$output, Error>;
+            type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+            fn into_future(self) -> Self::IntoFuture {
+                Box::pin(async move { answer::json(&self.client.call(&self.call).await?) })
+            }
+        }
+    )* };
+}
+requests!(Query -> Matches, ReadTotals -> Totals);
+
+impl Operator {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Eq => "eq",
+            Self::Ne => "ne",
+            Self::Lt => "lt",
+            Self::Le => "le",
+            Self::Gt => "gt",
+            Self::Ge => "ge",
+            Self::Prefix => "prefix",
+        }
+    }
+}
+
+impl Match {
+    /// The state as a type of your own. A missing state is read as `null`.
+    pub fn state_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        T::deserialize(self.state.as_ref().unwrap_or(&Value::Null))
+    }
+}
