@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use berth_node::app;
 use berth_node::cluster::membership::Simulated;
+use berth_node::config::{FeedConfig, IndexConfig};
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::Registry;
 use berth_shared::config::{ByteSize, HumanDuration};
@@ -13,6 +14,7 @@ use berth_shared::telemetry::{Metrics, Tracing};
 
 use crate::network::{ADMIN_PORT, HTTP_PORT};
 use crate::relay::Relay;
+use crate::ticket;
 
 /// Number of seed nodes. Further nodes are numbered after them.
 pub const NODES: usize = 3;
@@ -57,6 +59,18 @@ pub struct Settings {
     pub checkpoint_interval: Duration,
     pub vacuum_interval: Option<Duration>,
     pub reserve_bytes: u64,
+    /// Set if the node has the kinds of [`ticket`].
+    pub pace: Option<Pace>,
+    /// True if it keeps the feed of all kinds, and the indexes of those two.
+    pub declares: bool,
+}
+
+/// The pace of background work, which must fit into the seconds of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    pub backfill_entities: usize,
+    pub backfill_pause: Duration,
+    pub trim_interval: Duration,
 }
 
 fn node_config(number: usize, settings: Settings) -> berth_node::config::Config {
@@ -75,6 +89,19 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
     config.store.checkpoint_interval = HumanDuration(settings.checkpoint_interval);
     config.store.forced_vacuum_interval = settings.vacuum_interval;
     config.store.reserve = ByteSize(settings.reserve_bytes);
+    if let Some(pace) = settings.pace {
+        config.store.forced_backfill_entities = Some(pace.backfill_entities);
+        config.store.forced_backfill_pause = Some(pace.backfill_pause);
+        config.store.forced_trim_interval = Some(pace.trim_interval);
+    }
+    if settings.declares {
+        config.feed = FeedConfig { kinds: vec!["*".to_owned()], keep: HumanDuration(Duration::ZERO) };
+        let fields = |fields: &[&str]| fields.iter().map(|field| (*field).to_owned()).collect();
+        for kind in [ticket::TICKET, ticket::GAUGE] {
+            let index = |(on, with)| IndexConfig { kind: kind.to_owned(), on: fields(on), with: fields(with) };
+            config.indexes.extend(ticket::INDEXES.map(index));
+        }
+    }
     config
 }
 
@@ -86,7 +113,10 @@ pub async fn start_node(
     gossip: Simulated,
     seams: Seams,
 ) -> Result<app::Handle, app::Error> {
-    let (config, kinds) = (node_config(number, settings), Registry::all_examples().add(Relay)?);
+    let (config, mut kinds) = (node_config(number, settings), Registry::all_examples().add(Relay)?);
+    if settings.pace.is_some() {
+        kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;
+    }
     app::start(config, kinds, Arc::new(disk), Arc::new(gossip), seams, Tracing::OFF).await
 }
 

@@ -1,6 +1,8 @@
 //! Recorded history of a run, the input of the checks: requests with their times and outcomes, observations of the nodes, and the
 //! final event logs. Plain values, so that tests can make bad histories.
 
+pub mod derived;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -162,6 +164,7 @@ pub struct History {
     pub resumed: Vec<Resumed>,
     /// Timers that were set one after the other, in runs with such spans.
     pub probes: Vec<Probe>,
+    pub derived: derived::Derived,
 }
 
 /// A span in which the cluster must work again after a step of wall clocks.
@@ -384,6 +387,18 @@ impl Write {
 /// Value of a document, with a text of up to 16 KiB.
 pub fn document(number: u64) -> Value {
     json!({ "number": number, "text": "abcdefgh".repeat((number % 2048) as usize) })
+}
+
+impl Consistency {
+    /// The query parameter that asks for it, unless it is the default.
+    pub fn parameter(self) -> Option<&'static str> {
+        match self {
+            Self::Linearizable => None,
+            Self::Strict => Some("consistency=strict"),
+            Self::Session => Some("consistency=session"),
+            Self::Stale => Some("consistency=stale"),
+        }
+    }
 }
 
 impl Kind {

@@ -33,6 +33,10 @@
 //! **Messages and timers.** Clients also start transfers, set reminders, and have a [`relay`] send notes. Money is conserved, each
 //! message has one effect, in order between two entities, nothing is early, and nothing is lost or pending at the end.
 //!
+//! **Feeds and indexes.** Most plans switch them on, from the start or by restarts ([`plan::derived`]). Users write and query
+//! [`ticket`]s, readers follow the feed with stored cursors, and members share it in a consumer group. All of them must see
+//! exactly what was written, and at the end every replica's indexes equal the states.
+//!
 //! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
 //! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
 //!
@@ -53,6 +57,7 @@ pub mod relay;
 pub mod run;
 pub mod situation;
 pub mod summary;
+pub mod ticket;
 pub mod trace;
 pub mod watch;
 pub mod world;

@@ -1,5 +1,6 @@
 //! `berth-simulate` runs seeds and prints the result of each. Fails if a promise is broken, or if two runs of a seed differ.
 
+use std::fmt::Write as _;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -210,6 +211,13 @@ fn described(seed: u64, report: &Result<Report, String>) -> Vec<String> {
         report.history.observed.plan_epoch,
         report.violations.len()
     )];
+    let derived = &report.history.derived;
+    if !derived.readings.is_empty() {
+        let pages = derived.readings.iter().flat_map(|reading| &reading.pages);
+        let (events, answers) =
+            (pages.map(|page| page.items.len()).sum::<usize>(), derived.queries.len() + derived.totals.len());
+        let _ = write!(lines[0], "; checked {events} feed events, {answers} queries, {} syncs", derived.syncs.len());
+    }
     lines.extend(report.violations.iter().take(10).map(|violation| format!("  {violation}")));
     lines
 }

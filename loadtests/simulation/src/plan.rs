@@ -3,6 +3,7 @@
 
 mod action;
 mod clocks;
+pub mod derived;
 pub mod directed;
 mod elastic;
 mod links;
@@ -54,6 +55,8 @@ pub struct Plan {
     pub transfer_pause: Option<Duration>,
     /// Mean pause between two commands that send notes or set reminders; `None` for no such commands.
     pub agenda_pause: Option<Duration>,
+    /// The feed, the indexes and their users; `None` for a cluster without them.
+    pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
     pub latency_max: Duration,
     /// By node, of the first nodes and then of those that come later.
@@ -133,11 +136,14 @@ impl Plan {
             9 => small_disks::draw(&mut draw, &mut plan),
             _ => {}
         }
+        // Restarts would disturb plans in which nothing else may break, or that lead up to one situation.
+        let may_restart = !matches!(seed % 10, 4 | 8 | 9) && plan.founders == NODES;
+        derived::draw(&mut draw, &mut plan, may_restart);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
         plan
     }
 
-    /// The plan of a seed without overlapping faults.
+    /// The plan of a seed without overlapping faults, feed and indexes.
     pub fn basic(seed: u64) -> Self {
         let mut draw = Draw(SeededRandom::new(seed));
         let gateways = 1 + draw.below(2) as usize;
@@ -180,6 +186,7 @@ impl Plan {
             style,
             transfer_pause: Some(Duration::from_millis(500)),
             agenda_pause: Some(Duration::from_millis(350)),
+            derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,
             replace_after: REPLACE_AFTER,

@@ -11,6 +11,7 @@ use berth_shared::planted::Bug;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 
+use crate::check::{consumed, feed, queried};
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan};
 use crate::simulate_plan;
@@ -94,6 +95,14 @@ fn of_bug(bug: Bug) -> Case {
         Bug::LoseMovedTimer => (plan!(duplicated_deliveries), "nothing is lost or pending"),
         Bug::ForgetSentMessages | Bug::GiveUpDelivery => (plan!(lost_deliveries), "nothing is lost or pending"),
         Bug::DeliverFromOutlivedIncarnation => (plan!(outlived_members), "every message has one effect"),
+        Bug::CursorPassesCutEvents => (plan!(small_pages), feed::IN_ORDER),
+        Bug::CursorForgetsHorizon => (plan!(failover_after_trimming), feed::IN_ORDER),
+        Bug::CursorBeyondBreakAccepted => (plan!(lost_events), feed::LOSS_IS_TOLD),
+        Bug::BackfillOverwritesNewerRow => (plan!(writes_during_backfills), queried::REPLICAS),
+        Bug::DeletedEntityKeepsIndexRow => (plan!(small_pages), queried::CURRENT),
+        Bug::IncompleteIndexAnswers => (plan!(queries_during_backfills), queried::CURRENT),
+        Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
+        Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
     };
     Case { defect: Defect::Bug(bug), plan, promise }
 }

@@ -1,7 +1,8 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
 //! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
-//! `recovery` plays a lost quorum, and `directing` has what only directed plans use.
+//! `recovery` plays a lost quorum, `derived` switches feeds and indexes, and `directing` has what only directed plans use.
 
+mod derived;
 mod directing;
 mod disks;
 mod elastic;
@@ -159,6 +160,8 @@ struct Run<'a> {
     failing: Rc<RefCell<BTreeSet<usize>>>,
     /// Nodes whose disks have flipped bits.
     rotten: Rc<RefCell<BTreeSet<usize>>>,
+    /// Whether each node's next process declares the feed and the indexes.
+    declares: Slots<bool>,
     /// Hosts by the roles that stand for them in actions.
     roles: BTreeMap<&'static str, String>,
     /// Actions that wait for a situation.
@@ -179,6 +182,7 @@ impl<'a> Run<'a> {
         let mut names: Vec<String> = (0..nodes).map(cluster::node_name).chain(gateways).collect();
         names.push(CLIENTS.to_owned());
         names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
+        names.extend(plan.derived.iter().map(|_| derived::INSPECTOR.to_owned()));
         let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug));
         let entered = simulation::enter(Rc::new(crate::world::Entrance(world.clone())));
         let sim = turmoil::Builder::new()
@@ -191,6 +195,7 @@ impl<'a> Run<'a> {
             .enable_random_order()
             .build();
         let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan.reserve_bytes)).collect();
+        let is_on = plan.derived.as_ref().is_some_and(|derived| derived.is_on_at_first);
         let mut run = Self {
             plan,
             sim,
@@ -221,6 +226,7 @@ impl<'a> Run<'a> {
             power_cuts: 0,
             failing: Rc::default(),
             rotten: Rc::default(),
+            declares: Rc::new(RefCell::new(vec![is_on; nodes])),
             roles: directing::roles((0..cluster::NODES).map(cluster::node_name)),
             awaited: Vec::new(),
             situations: Rc::default(),
@@ -252,6 +258,7 @@ impl<'a> Run<'a> {
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
         let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
+        let derived = self.plan.derived.clone();
         self.sim.client(CLIENTS, async move {
             world.run_here(CLIENTS);
             let seams = host.seams();
@@ -275,11 +282,15 @@ impl<'a> Run<'a> {
                 seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
             });
             let working: Vec<_> = working.collect();
+            let using = derived.clone().map(|derived| {
+                let client = client(count + 5);
+                seams.spawner.spawn(async move { client.use_derived_until(&derived, end).await })
+            });
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working {
+            for worker in working.into_iter().chain(using) {
                 worker.await?;
             }
             if let Some(transfers) = transfers {
@@ -289,6 +300,9 @@ impl<'a> Run<'a> {
                 history.lock().agenda = agenda.await??;
             }
             client(count + 1).read_logs().await?;
+            if let Some(derived) = &derived {
+                client(count + 5).finish_derived(derived, timeout / 2).await;
+            }
             Ok(())
         });
     }
@@ -326,7 +340,8 @@ impl<'a> Run<'a> {
             }
             if self.step()? {
                 self.has_event_logs = true;
-                return self.come_to_rest(2 * timeout);
+                self.come_to_rest(2 * timeout)?;
+                return self.inspect_replicas(timeout);
             }
             self.take_ends(is_healed)?;
             if self.may_stop_early() {

@@ -2,10 +2,13 @@
 
 mod agenda;
 mod agreement;
+mod answered;
 mod complete;
+pub(crate) mod consumed;
 mod departed;
 mod durable;
 mod exactly_once;
+pub(crate) mod feed;
 mod linearizable;
 mod listed;
 mod money;
@@ -14,6 +17,7 @@ mod placed;
 mod planned;
 mod prepared;
 mod progress;
+pub(crate) mod queried;
 mod removed;
 mod resumed;
 #[cfg(test)]
@@ -48,6 +52,10 @@ pub fn all(history: &History) -> Vec<Violation> {
         planned::check,
         agenda::check,
         money::check,
+        answered::check,
+        feed::check,
+        queried::check,
+        consumed::check,
     ];
     let violations: Vec<Violation> = checks.iter().flat_map(|check| check(history)).collect();
     // The search can take forever if there is no valid order, and adds nothing to a history that is already known to be wrong.

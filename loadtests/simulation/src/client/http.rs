@@ -1,5 +1,6 @@
 //! HTTP/1.1 client over the network seam: one connection, one request at a time. Reconnects after a failure.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use berth_shared::seam::Seams;
@@ -34,11 +35,19 @@ impl Answer {
     pub(super) fn json(&self) -> Option<Value> {
         serde_json::from_slice(&self.body).ok()
     }
+
+    pub(super) fn text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.body)
+    }
 }
 
 impl Connection {
     pub(super) fn new(seams: Seams, address: String) -> Self {
         Self { seams, address, sender: None }
+    }
+
+    pub(super) fn address(&self) -> &str {
+        &self.address
     }
 
     /// Returns the response, or why there is none. Then the connection is dropped: a late response must not answer another

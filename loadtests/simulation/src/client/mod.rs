@@ -3,6 +3,7 @@
 
 mod agenda;
 mod answer;
+mod derived;
 mod http;
 mod probe;
 mod recovery;
@@ -252,12 +253,7 @@ impl Client {
         let answer = match &call {
             Call::Write(write) => self.send_write(entity, *write, condition, key.as_deref()).await,
             Call::Read(consistency) => {
-                let query = match consistency {
-                    Consistency::Linearizable => "",
-                    Consistency::Strict => "?consistency=strict",
-                    Consistency::Session => "?consistency=session",
-                    Consistency::Stale => "?consistency=stale",
-                };
+                let query = consistency.parameter().map(|parameter| format!("?{parameter}")).unwrap_or_default();
                 self.send("GET", &format!("{}{query}", path(entity)), &[], "").await
             }
         };

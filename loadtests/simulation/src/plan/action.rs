@@ -95,6 +95,11 @@ pub enum Action {
         host: String,
         room_bytes: u64,
     },
+    /// Switches the feed and the indexes of a node on or off, with a restart if it runs. The healing switches them on everywhere.
+    Declare {
+        host: String,
+        is_on: bool,
+    },
     /// Determines the nodes that [`OWNER`] and [`FOLLOWERS`] stand for. They stay the same if the shard has no owner.
     AssignRoles,
     /// The clients of the shared entities begin no request for this long.
@@ -192,6 +197,7 @@ impl Action {
             | Self::Repeat { host, .. }
             | Self::SetWallClock { host, .. }
             | Self::Strike { host, .. }
+            | Self::Declare { host, .. }
             | Self::LimitDisk { host, .. } => vec![host],
             Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) => vec![from, to],
             Self::Lose { .. } | Self::Ambush(_) | Self::AssignRoles | Self::PauseClients { .. } | Self::When { .. } => {
@@ -224,6 +230,7 @@ impl Action {
             Self::LimitDisk { .. } => "small disks",
             Self::Start { .. }
             | Self::Strike { .. }
+            | Self::Declare { .. }
             | Self::Mend(_)
             | Self::MendGossip { .. }
             | Self::Lose { .. }

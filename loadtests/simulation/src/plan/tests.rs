@@ -65,6 +65,8 @@ fn every_kind_of_fault_is_drawn() {
         "phase: Vacuum",
         "phase: Installation",
         "LimitDisk",
+        "is_on: true",
+        "is_on: false",
     ] {
         assert!(actions.iter().any(|action| action.contains(part)), "{part}");
     }

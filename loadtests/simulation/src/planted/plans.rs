@@ -4,8 +4,10 @@
 use berth_shared::seam::simulation::Phase;
 
 use crate::client::Style;
+use crate::plan::derived::{Derived, Member, Reader};
 use crate::plan::directed::{MACHINE, cuts, millis};
 use crate::plan::{Action, Ambush, FOLLOWERS, How, Loss, OWNER, Part, Plan, Scheduled, Stop, Strike};
+use crate::ticket::GAUGE;
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const GATEWAY: &str = "gateway-1";
@@ -199,6 +201,105 @@ pub(super) fn followers_leave(seed: u64) -> Plan {
     FOLLOWERS.iter().for_each(|node| plan.at(2000, Action::Leave { host: (*node).to_owned() }));
     // This client repeats its command until it is answered.
     plan.transfer_pause = Some(millis(300));
+    plan
+}
+
+/// Tickets are written, deleted and queried. A reader's pages are smaller than what the nodes together have for it.
+pub(super) fn small_pages(seed: u64) -> Plan {
+    let readers = vec![Reader { limit_max: 3, pause: millis(20), ..Reader::TICKETS }];
+    Plan { shards: 3, ..with_feed(seed, 700, Derived { readers, deletions_percent: 20, ..Derived::default() }) }
+}
+
+/// Only one node trims the gauges. It is killed while slow readers have some of its summaries, and the next owner still has all
+/// events of the other gauges.
+pub(super) fn failover_after_trimming(seed: u64) -> Plan {
+    let slow = |begins_at| Reader {
+        kinds: &[GAUGE],
+        limit_max: 1,
+        pause: millis(150),
+        begins_at: millis(begins_at),
+        ..Reader::TICKETS
+    };
+    let derived = Derived {
+        trim_intervals: [millis(300), millis(60_000), millis(60_000)],
+        gauges_percent: 100,
+        queries_percent: 0,
+        deletions_percent: 0,
+        readers: [600, 900, 1200].map(slow).into(),
+        ..Derived::default()
+    };
+    let mut plan = Plan { shards: 3, ..with_feed(seed, 3000, derived) };
+    plan.ending.settling = millis(1500);
+    plan.stop(1500..3000, NODES[0], Stop::Kill);
+    plan
+}
+
+/// A reader has events that a recovery loses, and continues with its cursor.
+pub(super) fn lost_events(seed: u64) -> Plan {
+    let mut plan = with_feed(seed, 500, Derived::default());
+    plan.ending.settling = millis(1500);
+    plan.loss = Some(Loss { survivor: 0, how: Stop::Kill, transfers: 0, strikes: Vec::new() });
+    NODES[1..].iter().for_each(|node| plan.at(0, Action::Start { host: (*node).to_owned() }));
+    plan
+}
+
+/// The followers get the indexes while tickets are written. Their slow disks leave time between a backfill's read and its write.
+pub(super) fn writes_during_backfills(seed: u64) -> Plan {
+    let derived = Derived {
+        is_on_at_first: false,
+        backfill_entities: 8,
+        backfill_pause: millis(100),
+        users: 6,
+        pause: millis(5),
+        queries_percent: 0,
+        ..Derived::default()
+    };
+    let mut plan = with_feed(seed, 1500, derived);
+    plan.ending.settling = millis(2500);
+    plan.at(300, Action::AssignRoles);
+    plan.at(300, Action::SlowDisk { host: FOLLOWERS[0].to_owned(), pause_max: millis(40) });
+    plan.at(300, Action::Declare { host: FOLLOWERS[0].to_owned(), is_on: true });
+    plan
+}
+
+/// All nodes restart with the indexes, and elect an owner long before they have built them.
+pub(super) fn queries_during_backfills(seed: u64) -> Plan {
+    let derived = Derived {
+        is_on_at_first: false,
+        backfill_entities: 1,
+        backfill_pause: millis(100),
+        queries_percent: 30,
+        ..Derived::default()
+    };
+    let mut plan = with_feed(seed, 3000, derived);
+    plan.ending.settling = millis(1500);
+    NODES.iter().for_each(|node| plan.at(1000, Action::Declare { host: (*node).to_owned(), is_on: true }));
+    plan
+}
+
+/// Tickets move within the indexes and are queried, while the owner's store writes its layers to the file all the time.
+pub(super) fn queries_during_flushes(seed: u64) -> Plan {
+    let derived = Derived { users: 8, pause: millis(2), queries_percent: 50, ..Derived::default() };
+    let mut plan = with_feed(seed, 1000, derived);
+    plan.checkpoint_interval = millis(20);
+    plan.at(0, Action::AssignRoles);
+    plan.at(0, Action::SlowDisk { host: OWNER.to_owned(), pause_max: millis(30) });
+    plan
+}
+
+/// A member of a group is silent until another one has taken its partitions, and then reports its cursors.
+pub(super) fn frozen_member(seed: u64) -> Plan {
+    let frozen = Member { freeze: Some((millis(0), millis(11_500))), ..Member::default() };
+    let members = vec![frozen, Member { joins_at: millis(10_500), freeze: None }];
+    let mut plan = with_feed(seed, 11_500, Derived { members, users: 1, pause: millis(200), ..Derived::default() });
+    plan.pause_clients(1200..11_500);
+    plan
+}
+
+/// A calm plan with the feed and the indexes, which ends soon after its faults.
+fn with_feed(seed: u64, heal_at: u64, derived: Derived) -> Plan {
+    let mut plan = Plan { derived: Some(derived), ..Plan::calm(seed, heal_at) };
+    plan.ending.settling = millis(300);
     plan
 }
 

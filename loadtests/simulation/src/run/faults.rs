@@ -52,6 +52,7 @@ impl Run<'_> {
                 }
             }
             Action::LimitDisk { host, room_bytes } => self.limit_disk(host, *room_bytes),
+            Action::Declare { host, is_on } => self.declare(host, *is_on)?,
             Action::AssignRoles => self.assign_roles(),
             Action::PauseClients { lasts } => {
                 self.world.host(cluster::CLIENTS).pause_until(self.sim.elapsed() + *lasts);
@@ -78,6 +79,7 @@ impl Run<'_> {
             if !self.is_there(&name) {
                 continue;
             }
+            self.declare(&name, self.plan.derived.is_some())?;
             self.cut_gossip(&name, false);
             self.world.host(&name).set_disk_pause_max(self.plan.machines[number].disk_pause_max);
             if self.failing.borrow().contains(&number) || self.disks.borrow()[number].power_is_off() {

@@ -7,7 +7,7 @@ use berth_node::disk::SimulatedDisk;
 use berth_shared::report::NodeReport;
 
 use super::Run;
-use crate::cluster::{self, CLIENTS, Settings};
+use crate::cluster::{self, CLIENTS, Pace, Settings};
 use crate::history::{Departure, Violation};
 use crate::plan::{Cut, Flaw, OWNER, Plan, Stop};
 use crate::situation::Situation;
@@ -27,18 +27,21 @@ impl Run<'_> {
         let (world, disks, nodes) = (self.world.clone(), self.disks.clone(), self.nodes.clone());
         let (failing, rotten) = (self.failing.clone(), self.rotten.clone());
         let (leaving, departures) = (self.leaving.clone(), self.departures.clone());
-        let (gossip, settings, situations) = (self.gossip.clone(), self.settings(), self.situations.clone());
+        let (gossip, settings, situations) = (self.gossip.clone(), self.settings(number), self.situations.clone());
+        let declares = self.declares.clone();
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
             let (world, name, host, gossip) = (world.clone(), name.clone(), host.clone(), gossip.clone());
             let (disk, nodes) = (disks.borrow()[number].clone(), nodes.clone());
             let (failing, rotten) = (failing.clone(), rotten.clone());
             let (leaving, departures, situations) = (leaving.clone(), departures.clone(), situations.clone());
+            let declares = declares.clone();
             async move {
                 world.run_here(&name);
                 let process = async {
                     host.seams().spawner.sleep(machine.starts_at.saturating_sub(host.elapsed())).await;
                     let (seams, has_data) = (host.seams(), disk.used_bytes() > 0);
+                    let settings = Settings { declares: declares.borrow()[number], ..settings };
                     let started = cluster::start_node(number, settings, disk.clone(), gossip.clone(), seams).await;
                     let error = match started {
                         Ok(node) => {
@@ -87,10 +90,25 @@ impl Run<'_> {
         self.world.host(&name).set_clock_rate(self.now(), per_million);
     }
 
-    fn settings(&self) -> Settings {
+    fn settings(&self, number: usize) -> Settings {
         let Plan { founders, replace_after, shards, journal_bytes, .. } = *self.plan;
         let Plan { checkpoint_interval, vacuum_interval, reserve_bytes, .. } = *self.plan;
-        Settings { founders, replace_after, shards, journal_bytes, checkpoint_interval, vacuum_interval, reserve_bytes }
+        let pace = self.plan.derived.as_ref().map(|derived| Pace {
+            backfill_entities: derived.backfill_entities,
+            backfill_pause: derived.backfill_pause,
+            trim_interval: derived.trim_intervals[number % derived.trim_intervals.len()],
+        });
+        Settings {
+            founders,
+            replace_after,
+            shards,
+            journal_bytes,
+            checkpoint_interval,
+            vacuum_interval,
+            reserve_bytes,
+            pace,
+            declares: false,
+        }
     }
 
     pub(super) fn add_gateway(&mut self, number: usize) {

@@ -26,7 +26,14 @@ impl Run<'_> {
     pub(super) fn lose_and_recover(&mut self, loss: &Loss) -> Result<(), Violation> {
         let ([opener, sender, operator], gateway) = (HOSTS, cluster::gateway_address(0));
         let (survivor, how, transfers) = (node_name(loss.survivor), loss.how, loss.transfers);
-        self.run_client(opener, gateway.clone(), async |mut client| client.open_transfer_accounts().await)?;
+        let derived = self.plan.derived.clone();
+        let has_feed = derived.is_some();
+        self.run_client(opener, gateway.clone(), async move |mut client| {
+            client.open_transfer_accounts().await;
+            if let Some(derived) = &derived {
+                client.write_what_survives(derived).await;
+            }
+        })?;
         self.come_to_rest(RESTING_MAX)?;
         // A node that has never been ready would wait for the lost ones after the recovery.
         let (begun, is_ready) = (self.sim.elapsed(), |report: &NodeReport| report.state == NodeState::Ready);
@@ -37,7 +44,12 @@ impl Run<'_> {
             self.step()?;
         }
         self.act(&Action::Stop { host: survivor.clone(), how })?;
-        self.run_client(sender, gateway, async move |mut client| client.send_what_is_lost(transfers).await)?;
+        self.run_client(sender, gateway, async move |mut client| {
+            if has_feed {
+                client.read_what_is_lost().await;
+            }
+            client.send_what_is_lost(transfers).await;
+        })?;
         for host in (0..NODES).map(node_name).filter(|host| *host != survivor) {
             self.act(&Action::Stop { host, how })?;
         }
@@ -73,7 +85,7 @@ impl Run<'_> {
     }
 
     /// Runs a client of `address` on the host `name` until it has finished.
-    fn run_client(
+    pub(super) fn run_client(
         &mut self,
         name: &'static str,
         address: String,
