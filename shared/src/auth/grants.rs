@@ -137,6 +137,14 @@ impl Grants {
         readable
     }
 
+    /// Prefixes of the readable ids within `prefix`, as by [`Self::readable`]: for each kind that a role names, and for all others.
+    pub fn readable_by_kind(&self, prefix: &str) -> (BTreeMap<String, Vec<String>>, Vec<String>) {
+        let named = [&self.read, &self.write, &self.audit].into_iter().flat_map(|scope| scope.kinds.keys());
+        let named =
+            named.filter(|kind| &***kind != ANY_KIND).map(|kind| (kind.to_string(), self.readable(kind, prefix)));
+        (named.collect(), self.readable(ANY_KIND, prefix))
+    }
+
     fn add(&mut self, entry: &str, name: &str) -> bool {
         let mut parts = entry.splitn(3, ':');
         let (role, kind, prefix) = (parts.next().unwrap_or_default(), parts.next(), parts.next());

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use berth_node_entity::erased::State;
 use berth_node_entity::{Registry, Timestamp};
 use berth_node_storage::record::is_tombstone;
-use berth_node_storage::store::{self, EventsPage, Store, StoredEntity, StoredEvent};
+use berth_node_storage::store::{self, EventsPage, ShardView, Store, StoredEntity, StoredEvent};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::message::Moment;
@@ -144,17 +144,75 @@ impl Shard {
         self.blocking(move || history.fold_some(folding)).await
     }
 
-    fn history(&self, key: &EntityKey) -> History {
-        History { store: self.store.clone(), registry: self.registry.clone(), shard: self.id, key: key.clone() }
+    fn history(&self, key: &EntityKey) -> History<(Store, ShardId)> {
+        History { source: (self.store.clone(), self.id), registry: self.registry.clone(), key: key.clone() }
     }
 }
 
+/// Returns the state at `version` in `view` as JSON; `None` if it cannot be read. Blocks.
+pub(crate) fn state_in(
+    view: &ShardView,
+    registry: &Arc<Registry>,
+    key: &EntityKey,
+    version: Version,
+) -> Result<Option<Bytes>, store::Error> {
+    let history = History { source: view, registry: registry.clone(), key: key.clone() };
+    let mut folding = history.begin(history.stored()?, version);
+    while let Some(unfinished) = folding.take_if(|folding| folding.folded < folding.until) {
+        folding = history.fold_some(unfinished)?;
+    }
+    Ok(folding.and_then(|folding| registry.get(key.kind())?.state_json(&folding.state).ok()))
+}
+
 /// Blocking reads of one entity's history.
-struct History {
-    store: Store,
+struct History<S> {
+    source: S,
     registry: Arc<Registry>,
-    shard: ShardId,
     key: EntityKey,
+}
+
+/// The entities of one shard: in the store as it changes, or in one view of it.
+trait Source {
+    fn stored(&self, key: &EntityKey) -> Result<Option<StoredEntity>, store::Error>;
+    fn page(
+        &self,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Option<EventsPage>, store::Error>;
+}
+
+impl Source for (Store, ShardId) {
+    fn stored(&self, key: &EntityKey) -> Result<Option<StoredEntity>, store::Error> {
+        self.0.entity(self.1, key)
+    }
+
+    fn page(
+        &self,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Option<EventsPage>, store::Error> {
+        self.0.events(self.1, key, after, limit, bytes_max)
+    }
+}
+
+impl Source for &ShardView {
+    fn stored(&self, key: &EntityKey) -> Result<Option<StoredEntity>, store::Error> {
+        self.entity(key)
+    }
+
+    fn page(
+        &self,
+        key: &EntityKey,
+        after: Version,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<Option<EventsPage>, store::Error> {
+        self.events(key, after, limit, bytes_max)
+    }
 }
 
 /// A fold in progress.
@@ -175,7 +233,7 @@ enum Found {
     At(Option<Folding>),
 }
 
-impl History {
+impl<S: Source> History<S> {
     /// Determines the version at `moment`, and folds as much as one read returns.
     fn find(&self, moment: Moment) -> Result<Found, store::Error> {
         let Some(stored) = self.stored()? else { return Ok(Found::NotYet) };
@@ -215,12 +273,12 @@ impl History {
     /// Returns the event that led to `version`, or the first one after it if that was removed.
     fn event(&self, version: Version) -> Result<Option<StoredEvent>, store::Error> {
         let Some(before) = version.checked_sub(1) else { return Ok(None) };
-        let page = self.store.events(self.shard, &self.key, before, 1, 0)?;
+        let page = self.source.page(&self.key, before, 1, 0)?;
         Ok(page.and_then(|page| page.events.into_iter().next()))
     }
 
     fn stored(&self) -> Result<Option<StoredEntity>, store::Error> {
-        self.store.entity(self.shard, &self.key)
+        self.source.stored(&self.key)
     }
 
     /// Starts at the stored snapshot and the events read with it if that is early enough, otherwise before the first event.
@@ -243,7 +301,7 @@ impl History {
 
     fn fold_some(&self, folding: Folding) -> Result<Option<Folding>, store::Error> {
         let wanted = usize::try_from(folding.until - folding.folded).unwrap_or(usize::MAX).min(FOLDED_AT_ONCE);
-        let page = self.store.events(self.shard, &self.key, folding.folded, wanted, PAGE_BYTES_MAX)?;
+        let page = self.source.page(&self.key, folding.folded, wanted, PAGE_BYTES_MAX)?;
         // A history may begin after the wanted version.
         let is_wanted = |events: &Vec<StoredEvent>| events.first().is_some_and(|first| first.version <= folding.until);
         let events = page.map(|page| page.events).filter(is_wanted);

@@ -1,12 +1,13 @@
-//! Requests that wait until a shard has applied more: reads at lagging replicas, and long polls. Applying wakes them, so that
-//! they need not poll.
+//! Requests that wait until a shard has applied more: reads at lagging replicas, long polls and the feed. Applying wakes them,
+//! so that they need not poll.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use berth_shared::ids::LogIndex;
 use berth_shared::key::EntityKey;
@@ -23,7 +24,7 @@ pub enum Awaited {
 /// The waiters of one shard. Callers bound their number.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    /// Invariant: the number of live waiters. If it is 0, applying takes no lock.
+    /// Invariant: the number of live waiters and watchers. If it is 0, applying takes no lock.
     count: AtomicUsize,
     state: Mutex<State>,
 }
@@ -32,6 +33,25 @@ pub struct Waiting {
 struct State {
     is_closed: bool,
     places: BTreeMap<Awaited, Place>,
+    /// By the number of their watcher.
+    interests: BTreeMap<u64, Interest>,
+    watchers_made: u64,
+}
+
+/// Selects entities. It runs while entries are applied, so it must be quick.
+pub type Concerns = Box<dyn Fn(&EntityKey) -> bool + Send>;
+
+/// The entities that a watcher waits for.
+struct Interest {
+    concerns: Concerns,
+    changed: Arc<Notify>,
+}
+
+/// A registered reader of the feed. Dropping it ends the registration.
+#[derive(Debug)]
+pub struct Watcher {
+    waiting: Arc<Waiting>,
+    number: u64,
 }
 
 /// All waiters for the same condition.
@@ -66,6 +86,17 @@ impl Waiting {
         Some(Waiter { waiting: self.clone(), awaited, woken })
     }
 
+    /// Notifies `changed` of events of the entities that `concerns` selects. Many shards may share one `changed`. As with
+    /// [`Self::begin`], a caller that reads the shard afterwards misses nothing.
+    pub fn watch(self: &Arc<Self>, concerns: Concerns, changed: Arc<Notify>) -> Watcher {
+        let mut state = self.state.lock();
+        self.count.fetch_add(1, Ordering::SeqCst);
+        state.watchers_made += 1;
+        let number = state.watchers_made;
+        state.interests.insert(number, Interest { concerns, changed });
+        Watcher { waiting: self.clone(), number }
+    }
+
     /// Wakes those who wait for `index` or an earlier one, or for an event of one of `entities`. To be called once readers can
     /// see them.
     pub fn applied<'a>(&self, index: LogIndex, entities: impl Iterator<Item = &'a EntityKey>) {
@@ -75,7 +106,11 @@ impl Waiting {
         let state = self.state.lock();
         let reached = state.places.range(..=Awaited::Index(index)).map(|(_, place)| place);
         reached.for_each(|place| place.wake.send_modify(|()| {}));
+        let mut unwoken: Vec<&Interest> = state.interests.values().collect();
         for entity in entities {
+            unwoken
+                .extract_if(.., |interest| (interest.concerns)(entity))
+                .for_each(|interest| interest.changed.notify_one());
             if let Some(place) = state.places.get(&Awaited::Entity(entity.clone())) {
                 place.wake.send_modify(|()| {});
             }
@@ -84,7 +119,9 @@ impl Waiting {
 
     /// Wakes all waiters, because any condition may have changed.
     pub fn wake_all(&self) {
-        self.state.lock().places.values().for_each(|place| place.wake.send_modify(|()| {}));
+        let state = self.state.lock();
+        state.places.values().for_each(|place| place.wake.send_modify(|()| {}));
+        state.interests.values().for_each(|interest| interest.changed.notify_one());
     }
 
     /// Closes a replica that is about to go: wakes all waiters and refuses new ones. Reads after this may miss data that was
@@ -98,7 +135,7 @@ impl Waiting {
         self.state.lock().is_closed
     }
 
-    /// Number of waiters.
+    /// Number of waiters and watchers.
     pub fn len(&self) -> usize {
         self.count.load(Ordering::SeqCst)
     }
@@ -126,6 +163,20 @@ impl Drop for Waiter {
                 state.places.remove(&self.awaited);
             }
         }
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let mut state = self.waiting.state.lock();
+        self.waiting.count.fetch_sub(1, Ordering::SeqCst);
+        state.interests.remove(&self.number);
+    }
+}
+
+impl fmt::Debug for Interest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Interest").finish_non_exhaustive()
     }
 }
 
@@ -165,6 +216,22 @@ mod tests {
         let mut waiter = waiting.begin(Awaited::Index(3)).unwrap();
         waiting.applied(3, std::iter::empty());
         assert!(is_woken(&mut waiter));
+    }
+
+    #[test]
+    fn a_watcher_hears_only_of_its_entities_until_it_is_dropped() {
+        let (waiting, changed) = (Arc::new(Waiting::default()), Arc::new(Notify::new()));
+        let is_notified = || changed.notified().now_or_never().is_some();
+        let watcher = waiting.watch(Box::new(|key| key.id() == "b"), changed.clone());
+        waiting.applied(1, [entity("a")].iter());
+        assert!(!is_notified());
+        waiting.applied(2, [entity("a"), entity("b")].iter());
+        assert!(is_notified());
+        waiting.wake_all();
+        assert!(is_notified());
+        drop(watcher);
+        waiting.wake_all();
+        assert!(!is_notified() && waiting.is_empty());
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod scripted;
 
 mod deleting;
 mod deliveries;
+mod feed;
 mod limits;
 mod listing;
 mod messages;

@@ -8,7 +8,9 @@
 mod calls;
 mod conditions;
 mod deletions;
+mod feed;
 mod past;
+mod queries;
 mod reading;
 mod refusals;
 
@@ -76,6 +78,8 @@ async fn every_line_of_the_contract_holds() {
         deletions::listings(),
         past::states(),
         reading::reads(),
+        feed::pages(),
+        queries::queries(),
         conditions::headers(),
         refusals::errors(),
     ];

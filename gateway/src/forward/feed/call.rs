@@ -1,0 +1,132 @@
+//! One request of a feed's reader to one node, and the checks of its answer. Decides nothing about retries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::feed::{self, Entry, Horizons, Part, Range, Read};
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+use berth_shared::message::{Request, Response};
+use berth_shared::peer;
+use berth_shared::problem::Code;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::progress::{Delay, FeedEvent, Offer, Outcome};
+use crate::forward::Forward;
+use crate::metrics::CallResult;
+use crate::nodes::{CallError, Nodes};
+
+/// Interval at which a request checks that its node still owns the shards.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The result of a request.
+#[derive(Debug)]
+pub(super) enum Called {
+    /// One outcome for each range of the request.
+    Answered {
+        outcomes: Vec<Outcome>,
+        horizons: Horizons,
+    },
+    /// The node has refused, and would do so again.
+    Refused(Code, String),
+    Failed(Delay),
+}
+
+impl<N: Nodes> Forward<N> {
+    /// Sends `read` to the node at `address`. Dropping the future cancels the request.
+    pub(super) fn call_feed(self: Arc<Self>, address: String, read: Read<'_>) -> BoxFuture<'static, Called> {
+        let (ranges, wait) = (read.ranges.clone(), Duration::from_millis(read.wait_millis.into()));
+        let payload = peer::encode(&Request::Feed(read));
+        let call = async move {
+            let Ok(payload) = payload else { return Called::Failed(Delay::NoOwner) };
+            let shards: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
+            let deadline = self.seams.clock.now() + wait + self.attempt_timeout;
+            let given_up = self.loses_any(&address, &shards);
+            let answer = match wait.is_zero() {
+                true => self.nodes.call(&address, payload, deadline, given_up).await,
+                false => self.nodes.poll(&address, payload, deadline, given_up).await,
+            };
+            let (called, result) = match answer {
+                Ok(frame) => self.interpret_feed(&frame, &ranges),
+                Err(CallError::Busy) => (Called::Failed(Delay::Overloaded), CallResult::NodeBusy),
+                Err(CallError::NotExecuted) => (Called::Failed(Delay::NoOwner), CallResult::NotExecuted),
+                Err(CallError::MaybeExecuted) => (Called::Failed(Delay::NoOwner), CallResult::Unknown),
+            };
+            self.metrics.count_call(result);
+            called
+        };
+        call.boxed()
+    }
+
+    /// Completes when the node at `address` has been silent for a while, and one of `shards` has another owner.
+    async fn loses_any(&self, address: &str, shards: &[ShardId]) {
+        loop {
+            self.seams.spawner.sleep(LOOK_INTERVAL).await;
+            let table = self.nodes.table();
+            if shards.iter().any(|shard| table.owner(*shard).is_none_or(|owner| owner.address != address)) {
+                return;
+            }
+        }
+    }
+
+    /// Interprets a response, and learns the owners that it names.
+    fn interpret_feed(&self, frame: &Bytes, ranges: &[Range]) -> (Called, CallResult) {
+        match peer::decode(frame) {
+            Ok(Response::Feed(feed::Answer { parts, horizons, owners })) if parts.len() == ranges.len() => {
+                owners.into_iter().for_each(|owner| self.nodes.learn(owner));
+                let outcomes = parts.into_iter().zip(ranges).map(|(part, range)| {
+                    outcome(frame, part, range).unwrap_or_else(|| {
+                        tracing::warn!(shard = %range.shard, "a node sent events that do not continue the feed");
+                        Outcome::Delayed(Delay::NoOwner)
+                    })
+                });
+                (Called::Answered { outcomes: outcomes.collect(), horizons }, CallResult::Answered)
+            }
+            Ok(Response::Refused(refusal)) => {
+                let called = match refusal.code {
+                    Code::Overloaded => Called::Failed(Delay::Overloaded),
+                    Code::Unavailable => Called::Failed(Delay::NoOwner),
+                    code => Called::Refused(code, refusal.detail.to_owned()),
+                };
+                (called, CallResult::Refused)
+            }
+            _ => (Called::Failed(Delay::NoOwner), CallResult::Unknown),
+        }
+    }
+}
+
+/// Converts the answer for `range`; `None` if it cannot be right.
+fn outcome(frame: &Bytes, part: Part<'_>, range: &Range) -> Option<Outcome> {
+    Some(match part {
+        Part::Read { entries, position, is_caught_up } => {
+            let follows = |first: &Entry<'_>| range.after.is_some_and(|after| after.time_micros < first.time_micros);
+            let times = entries.iter().map(|entry| entry.time_micros).chain([position.time_micros]);
+            if !entries.first().is_none_or(follows) || !times.is_sorted() {
+                return None;
+            }
+            let mut events = Vec::with_capacity(entries.len());
+            for entry in entries {
+                let key = EntityKey::new(entry.kind, entry.id).ok()?;
+                events.extend(entry.events.iter().map(|body| FeedEvent {
+                    key: key.clone(),
+                    version: body.version,
+                    time_micros: entry.time_micros,
+                    event_type: body.event_type.to_owned(),
+                    data: frame.slice_ref(body.data),
+                    principal: entry.principal.to_owned(),
+                    causation: entry.causation.to_owned(),
+                    traceparent: entry.traceparent.to_owned(),
+                }));
+            }
+            Outcome::Read(Offer { events, position, is_caught_up })
+        }
+        Part::Unread => Outcome::Unread,
+        Part::NotOwner => Outcome::Delayed(Delay::NoOwner),
+        Part::Building(progress) => Outcome::Delayed(Delay::Building(progress.to_owned())),
+        Part::Unreadable { kind, id } => Outcome::Delayed(Delay::Unreadable(EntityKey::new(kind, id).ok()?)),
+        Part::ChangedAfter(time_micros) => Outcome::ChangedAfter(time_micros),
+        Part::UnknownOrigin => Outcome::UnknownOrigin,
+    })
+}

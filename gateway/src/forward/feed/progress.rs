@@ -1,0 +1,407 @@
+//! A reader's progress in each range of hashes, and the merge of the nodes' answers into a page. Pure.
+//!
+//! The rule that makes the feed complete is here: a range advances only past events that are on the page.
+
+use berth_shared::feed::{self, Hashes, Horizons, Position, Range, View};
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::{EntityKey, shard_of_hash};
+use berth_shared::message::Event;
+use berth_shared::planted::{self, Bug};
+use bytes::Bytes;
+
+use super::cursor::Cursor;
+
+/// Where a reader begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    At(Cursor),
+    /// At the present position of each shard, which only its owner knows.
+    Now(Hashes),
+}
+
+/// The ranges of one reader.
+#[derive(Clone, Debug)]
+pub(super) struct Progress {
+    /// Invariant: ascending and without gaps, and each lies within one of `shards` shards.
+    pub(super) tracks: Vec<Track>,
+    pub(super) horizons: Horizons,
+    pub(super) shards: u16,
+}
+
+/// One range, and what its owner last said about it.
+#[derive(Clone, Debug)]
+pub(super) struct Track {
+    pub(super) range: Range,
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// No owner has answered yet.
+    Unknown,
+    Behind,
+    CaughtUp,
+    Delayed(Delay),
+}
+
+/// Reason why a range cannot be read at the moment. Later variants tell a client more.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Delay {
+    NoOwner,
+    Overloaded,
+    /// With the owner's description of its progress.
+    Building(String),
+    /// The owner's release has no feed.
+    OldNode,
+    Unreadable(EntityKey),
+}
+
+/// An owner's answer for one range.
+#[derive(Clone, Debug)]
+pub(super) enum Outcome {
+    Read(Offer),
+    Unread,
+    Delayed(Delay),
+    ChangedAfter(u64),
+    UnknownOrigin,
+}
+
+/// The next events of a range, ascending by time, and the position after all of them.
+#[derive(Clone, Debug)]
+pub(super) struct Offer {
+    pub(super) events: Vec<FeedEvent>,
+    pub(super) position: Position,
+    pub(super) is_caught_up: bool,
+}
+
+/// An event with its entity. The other fields are as in [`Event`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct FeedEvent {
+    pub(crate) key: EntityKey,
+    pub(crate) version: Version,
+    pub(crate) time_micros: u64,
+    pub(crate) event_type: String,
+    pub(crate) data: Bytes,
+    pub(crate) principal: String,
+    pub(crate) causation: String,
+    pub(crate) traceparent: String,
+}
+
+/// A page that is being filled.
+#[derive(Debug)]
+pub(super) struct Draft {
+    pub(super) events: Vec<FeedEvent>,
+    pub(super) events_left: usize,
+    pub(super) bytes_left: usize,
+}
+
+/// A recovery or restore has lost events that the reader has passed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Break {
+    /// Events up to this time have survived in all ranges.
+    After {
+        time_micros: u64,
+        resume: Option<Cursor>,
+    },
+    UnknownOrigin,
+}
+
+impl Progress {
+    /// Begins as if the cluster had one shard; see [`Self::lay_out`].
+    pub(super) fn new(start: Start) -> Self {
+        let track =
+            |hashes, after| Track { range: Range { shard: ShardId(0), hashes, after }, status: Status::Unknown };
+        let (tracks, horizons) = match start {
+            Start::Now(hashes) => (vec![track(hashes, None)], Horizons::new()),
+            Start::At(Cursor { ranges, horizons }) => {
+                (ranges.into_iter().map(|(hashes, position)| track(hashes, Some(position))).collect(), horizons)
+            }
+        };
+        Self { tracks, horizons, shards: 1 }
+    }
+
+    /// Cuts the ranges at the borders of `shards` shards, and forgets what owners have said.
+    pub(super) fn lay_out(&mut self, shards: u16) {
+        let parts = |Track { range, .. }: Track| {
+            let [first, last] = [range.hashes.first, range.hashes.last].map(|hash| shard_of_hash(hash, shards).0);
+            (first..=last).filter_map(move |shard| {
+                let hashes = range.hashes.intersection(Hashes::part(shard, shards))?;
+                Some(Track { range: Range { shard: ShardId(shard), hashes, ..range }, status: Status::Unknown })
+            })
+        };
+        self.tracks = std::mem::take(&mut self.tracks).into_iter().flat_map(parts).collect();
+        self.shards = shards;
+    }
+
+    /// True if every range has a position. A reader that begins at the present has no cursor until then.
+    pub(super) fn is_placed(&self) -> bool {
+        self.tracks.iter().all(|track| track.range.after.is_some())
+    }
+
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.tracks.iter().all(|track| track.status == Status::CaughtUp)
+    }
+
+    /// The most telling reason why some range cannot be read.
+    pub(super) fn delay(&self) -> Option<&Delay> {
+        self.tracks.iter().filter_map(|track| track.status.delay()).max()
+    }
+
+    /// The cursor, once every range has a position. Neighbours with the same position become one range.
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        let mut ranges: Vec<(Hashes, Position)> = Vec::with_capacity(self.tracks.len());
+        for Track { range, .. } in &self.tracks {
+            match (ranges.last_mut(), range.after?) {
+                (Some((hashes, before)), position) if *before == position => hashes.last = range.hashes.last,
+                (_, position) => ranges.push((range.hashes, position)),
+            }
+        }
+        let horizons = if planted::is(Bug::CursorForgetsHorizon) { Horizons::new() } else { self.horizons.clone() };
+        Some(Cursor { ranges, horizons })
+    }
+
+    /// Takes in answers, given by the numbers of their tracks, and moves the oldest of their events to `draft` while it has room.
+    /// If one of them reports a break, none is taken in: the reader must hear of it first, however busy other ranges are.
+    pub(super) fn merge(
+        &mut self,
+        outcomes: Vec<(usize, Outcome)>,
+        view: View,
+        draft: &mut Draft,
+    ) -> Result<(), Break> {
+        if let Some(found) = self.find_break(&outcomes, view) {
+            outcomes.iter().for_each(|(track, _)| self.tracks[*track].status = Status::Unknown);
+            return Err(found);
+        }
+        let mut offers = Vec::with_capacity(outcomes.len());
+        for (track, outcome) in outcomes {
+            match outcome {
+                Outcome::Read(offer) => offers.push((track, offer)),
+                Outcome::Delayed(delay) => self.tracks[track].status = Status::Delayed(delay),
+                _ => self.tracks[track].status = Status::Behind,
+            }
+        }
+        let counts = draft.make_room(&offers);
+        for ((track, mut offer), count) in offers.into_iter().zip(counts) {
+            let first_cut = offer.events.get(count).filter(|_| !planted::is(Bug::CursorPassesCutEvents));
+            let time_micros = first_cut.map_or(offer.position.time_micros, |event| event.time_micros.saturating_sub(1));
+            let track = &mut self.tracks[track];
+            track.range.after = Some(offer.position.at(time_micros));
+            track.status = if offer.is_caught_up && first_cut.is_none() { Status::CaughtUp } else { Status::Behind };
+            offer.events.truncate(count);
+            draft.events.append(&mut offer.events);
+        }
+        Ok(())
+    }
+
+    fn find_break(&self, outcomes: &[(usize, Outcome)], view: View) -> Option<Break> {
+        let mut changed = Vec::new();
+        for (track, outcome) in outcomes {
+            match outcome {
+                Outcome::UnknownOrigin => return Some(Break::UnknownOrigin),
+                Outcome::ChangedAfter(time_micros) => changed.push((*track, *time_micros)),
+                _ => {}
+            }
+        }
+        let time_micros = changed.iter().map(|(_, time_micros)| *time_micros).min()?;
+        let mut resumed = self.clone();
+        for (track, survived_micros) in changed {
+            let after = &mut resumed.tracks[track].range.after;
+            *after = after.map(|position| match view {
+                // The old origin stays, so that the position is checked against later breaks too.
+                View::Events if position.promised_micros <= survived_micros => {
+                    position.at(position.time_micros.min(survived_micros))
+                }
+                // An entity that has lost its last events has an older state again, and its summary lies at a time that the
+                // reader has passed.
+                View::Events | View::States => Position::default(),
+            });
+        }
+        Some(Break::After { time_micros, resume: resumed.cursor() })
+    }
+}
+
+impl Status {
+    pub(super) fn delay(&self) -> Option<&Delay> {
+        match self {
+            Self::Delayed(delay) => Some(delay),
+            _ => None,
+        }
+    }
+}
+
+impl Delay {
+    /// True if the delay usually ends within a request's deadline, as in a failover.
+    pub(super) fn is_brief(&self) -> bool {
+        matches!(self, Self::NoOwner | Self::Overloaded)
+    }
+}
+
+impl FeedEvent {
+    pub(crate) fn event(&self) -> Event<'_> {
+        Event {
+            version: self.version,
+            event_type: &self.event_type,
+            time_micros: self.time_micros,
+            data: &self.data,
+            principal: &self.principal,
+            causation: &self.causation,
+            traceparent: &self.traceparent,
+        }
+    }
+
+    /// Approximate size in a page.
+    pub(crate) fn bytes(&self) -> usize {
+        let texts = [self.key.as_str(), &self.event_type, &self.principal, &self.causation, &self.traceparent];
+        feed::event_bytes(texts.iter().map(|text| text.len()).sum::<usize>() + self.data.len())
+    }
+}
+
+impl Draft {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { events: Vec::new(), events_left: limit, bytes_left: feed::PAGE_BYTES_MAX as usize }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.events_left == 0 || self.bytes_left == 0
+    }
+
+    /// The events in the order of their times. An entity's events keep their order, because the sort is stable.
+    pub(super) fn into_events(mut self) -> Vec<FeedEvent> {
+        self.events.sort_by_key(|event| event.time_micros);
+        self.events
+    }
+
+    /// Reserves room for the oldest events, and returns their number for each offer. A position cannot lie between events of equal
+    /// time, so an offer is never cut there.
+    fn make_room(&mut self, offers: &[(usize, Offer)]) -> Vec<usize> {
+        let mut order = Vec::new();
+        for (number, (_, offer)) in offers.iter().enumerate() {
+            order.extend(offer.events.iter().map(|event| ((event.time_micros, number), event.bytes())));
+        }
+        order.sort_by_key(|(place, _)| *place);
+        let (mut counts, mut previous) = (vec![0; offers.len()], None);
+        for (place @ (_, number), bytes) in order {
+            if self.is_full() && previous != Some(place) {
+                break;
+            }
+            (self.events_left, self.bytes_left) =
+                (self.events_left.saturating_sub(1), self.bytes_left.saturating_sub(bytes));
+            counts[number] += 1;
+            previous = Some(place);
+        }
+        counts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use berth_shared::feed::Origin;
+    use berth_shared::ids::ClusterId;
+    use proptest::prelude::*;
+
+    use super::super::cursor::Filter;
+    use super::*;
+
+    /// The commands of a cluster: an entity, the time since the previous command, and a number of events.
+    fn history(commands: &[(u8, u64, u64)]) -> Vec<FeedEvent> {
+        let (mut events, mut versions, mut time_micros) = (Vec::new(), BTreeMap::new(), 1);
+        for (id, step, count) in commands {
+            time_micros += step;
+            for _ in 0..*count {
+                events.push(FeedEvent {
+                    key: EntityKey::new("counter", &id.to_string()).unwrap(),
+                    version: *versions.entry(id).and_modify(|version| *version += 1).or_insert(1),
+                    time_micros,
+                    event_type: String::new(),
+                    data: Bytes::new(),
+                    principal: String::new(),
+                    causation: String::new(),
+                    traceparent: String::new(),
+                });
+            }
+        }
+        events
+    }
+
+    /// Answers like an owner that offers events of `times` different times; with 0 it is unavailable.
+    fn owner(history: &[FeedEvent], range: Range, times: usize) -> Outcome {
+        let after_micros = range.after.unwrap().time_micros;
+        let is_next =
+            |event: &&FeedEvent| event.time_micros > after_micros && range.hashes.contains(event.key.hash64());
+        let next: Vec<FeedEvent> = history.iter().filter(is_next).cloned().collect();
+        let events =
+            next.chunk_by(|one, other| one.time_micros == other.time_micros).take(times).collect::<Vec<_>>().concat();
+        let is_caught_up = events.len() == next.len();
+        let last = if is_caught_up { history.last() } else { events.last() };
+        let origin = Some(Origin { cluster: ClusterId(1), incarnation: 0 });
+        let position = Position { origin, ..Position::default() }.at(last.map_or(0, |event| event.time_micros));
+        if times == 0 {
+            Outcome::Delayed(Delay::NoOwner)
+        } else {
+            Outcome::Read(Offer { events, position, is_caught_up })
+        }
+    }
+
+    proptest! {
+        /// Between pages only the cursor's text is kept, the number of shards changes, and the reader may double its partitions.
+        #[test]
+        fn pages_have_every_event_once_and_in_the_order_of_its_entity(
+            commands in prop::collection::vec((0..12_u8, 0..3_u64, 1..4_u64), 0..40),
+            pages in prop::collection::vec((1..9_u16, 1..8_usize, prop::bool::weighted(0.1)), 1..20),
+            offered in prop::collection::vec(0..4_usize, 30),
+        ) {
+            let (history, filter) = (history(&commands), Filter::new(&BTreeSet::new(), "", View::Events));
+            let (mut pages, mut offered) = (pages.iter().cycle(), offered.into_iter().chain([1, 3].into_iter().cycle()));
+            let mut readers = vec![(0, 1, Cursor::after(Hashes::ALL, 0).encode(filter))];
+            let mut received = Vec::new();
+            for _ in 0..2000 {
+                let Some((index, count, text)) = readers.pop() else { break };
+                let (shards, limit, doubles) = *pages.next().unwrap();
+                let cursor = Cursor::decode(&text, filter).unwrap().narrowed(Hashes::part(index, count)).unwrap();
+                let (mut progress, mut draft) = (Progress::new(Start::At(cursor)), Draft::new(limit));
+                progress.lay_out(shards);
+                let outcomes = progress.tracks.iter().map(|track| owner(&history, track.range, offered.next().unwrap()));
+                progress.merge(outcomes.enumerate().collect(), View::Events, &mut draft).unwrap();
+                let events = draft.into_events();
+                prop_assert!(events.iter().skip(limit).all(|event| event.time_micros == events[limit - 1].time_micros));
+                received.extend(events);
+                let text = progress.cursor().unwrap().encode(filter);
+                match (progress.is_caught_up(), doubles && count < 8) {
+                    (true, _) => {}
+                    (false, true) => readers.extend([0, 1].map(|half| (2 * index + half, 2 * count, text.clone()))),
+                    (false, false) => readers.push((index, count, text)),
+                }
+            }
+            prop_assert!(readers.is_empty(), "they do not catch up");
+            let by_entity = |mut events: Vec<FeedEvent>| {
+                events.sort_by(|one, other| one.key.cmp(&other.key));
+                events
+            };
+            prop_assert_eq!(by_entity(received), by_entity(history));
+        }
+    }
+
+    #[test]
+    fn a_reader_resumes_from_the_start_only_if_it_waits_for_lost_summaries() {
+        let resumed = |view, time_micros, promised_micros| {
+            let ranges = vec![(Hashes::ALL, Position { origin: None, time_micros, promised_micros })];
+            let progress = Progress::new(Start::At(Cursor { ranges, horizons: Horizons::new() }));
+            match progress.find_break(&[(0, Outcome::ChangedAfter(5))], view) {
+                Some(Break::After { time_micros: 5, resume: Some(cursor) }) => cursor.ranges[0].1.time_micros,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!([resumed(View::Events, 7, 0), resumed(View::Events, 3, 7), resumed(View::States, 7, 0)], [5, 0, 0]);
+    }
+
+    #[test]
+    fn a_page_ends_at_its_size_but_never_before_its_first_event() {
+        let mut history = history(&[(0, 1, 1); 3]);
+        history.iter_mut().for_each(|event| event.data = vec![b'1'; feed::PAGE_BYTES_MAX as usize].into());
+        let (mut progress, mut draft) = (Progress::new(Start::At(Cursor::after(Hashes::ALL, 0))), Draft::new(100));
+        progress.merge(vec![(0, owner(&history, progress.tracks[0].range, 3))], View::Events, &mut draft).unwrap();
+        assert_eq!((draft.events.len(), progress.is_caught_up()), (1, false));
+    }
+}

@@ -1,0 +1,181 @@
+//! The change feed: authorizes and admits a reader, and turns what the forwarder reads into pages and problems.
+
+pub(crate) mod parameters;
+
+use std::time::Duration;
+
+use berth_shared::auth::{About, Principal, Role, Target};
+use berth_shared::feed::Selection;
+use berth_shared::problem::Code;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::parameters::Parameters;
+pub(crate) use crate::forward::feed::FeedEvent;
+
+use self::parameters::Checked;
+use super::Operations;
+use super::guard::authorize;
+use super::parse::format_time;
+use super::problem::Problem;
+use super::streams::StreamPermit;
+use crate::forward::feed::cursor::Filter;
+use crate::forward::feed::{Break, Delay, Failure, Patience, Reading, Wanted};
+use crate::nodes::Nodes;
+
+/// Interval at which a stream without events sends its cursor, if that has moved.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+
+/// One page of the feed.
+#[derive(Debug)]
+pub(crate) struct Page {
+    /// Without the causes that the caller may not see.
+    pub(crate) events: Vec<FeedEvent>,
+    pub(crate) cursor: String,
+    pub(crate) is_caught_up: bool,
+}
+
+/// Reads the pages of one reader.
+#[derive(Debug)]
+pub(crate) struct Follower<N> {
+    reading: Reading<N>,
+    filter: Filter,
+    principal: Principal,
+    /// What the previous page has told the reader.
+    cursor: String,
+    is_caught_up: bool,
+}
+
+impl<N: Nodes> Operations<N> {
+    /// Reads one page within `time`, which includes the `wait` for its first event.
+    pub(crate) async fn feed_page(
+        &self,
+        parameters: Parameters,
+        principal: &Principal,
+        about: &About<'_>,
+        wait: Duration,
+        time: Duration,
+        traceparent: &str,
+    ) -> Result<Page, Problem> {
+        let mut follower = self.follower(parameters, principal, about, traceparent)?;
+        let patience = Patience { wait, time, ends_caught_up: false };
+        let page = if wait.is_zero() {
+            let busy = || Problem::new(Code::Overloaded, "too many pages of the feed are in flight; try again later");
+            let _permits = (self.admit()?, self.forward.enter_feed_page().ok_or_else(busy)?);
+            follower.page(patience, &CancellationToken::new()).await
+        } else {
+            follower.page(patience, self.enter_watch()?.ending()).await
+        };
+        page.map_err(|failure| follower.problem(failure))
+    }
+
+    /// Begins a stream. Reads its first page within `time` and without a wait, so that the request can still be refused.
+    pub(crate) async fn follow_feed(
+        &self,
+        parameters: Parameters,
+        principal: &Principal,
+        about: &About<'_>,
+        time: Duration,
+        traceparent: &str,
+    ) -> Result<(Page, Follower<N>, StreamPermit), Problem> {
+        let mut follower = self.follower(parameters, principal, about, traceparent)?;
+        let permit = self.enter_watch()?;
+        let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
+        let first = follower.page(patience, permit.ending()).await.map_err(|failure| follower.problem(failure))?;
+        (follower.cursor, follower.is_caught_up) = (first.cursor.clone(), first.is_caught_up);
+        Ok((first, follower, permit))
+    }
+
+    /// Checks the parameters, and narrows the feed to what the caller may read.
+    fn follower(
+        &self,
+        parameters: Parameters,
+        principal: &Principal,
+        about: &About<'_>,
+        traceparent: &str,
+    ) -> Result<Follower<N>, Problem> {
+        authorize(&self.guard, principal, Role::Read, Target::Anything, about)?;
+        let Checked { kinds, prefix, view, limit, filter, start } = parameters.check(self.seams.clock.wall_micros())?;
+        let mut selection = Selection::default();
+        if kinds.is_empty() {
+            let (kinds, other_kinds) = principal.grants.readable_by_kind(&prefix);
+            selection = Selection { kinds, other_kinds: Some(other_kinds) };
+        }
+        for kind in kinds {
+            authorize(&self.guard, principal, Role::Read, Target::Kind(&kind), about)?;
+            let readable = principal.grants.readable(&kind, &prefix);
+            selection.kinds.insert(kind, readable);
+        }
+        let wanted = Wanted { selection, view, limit, traceparent: traceparent.to_owned() };
+        let reading = Reading::new(self.forward.clone(), wanted, start);
+        Ok(Follower { reading, filter, principal: principal.clone(), cursor: String::new(), is_caught_up: false })
+    }
+}
+
+impl<N: Nodes> Follower<N> {
+    /// Waits for the next page that tells the reader something, even while shards have no owner. Fails if a retry makes no sense.
+    /// If the future is dropped, the follower must be dropped too.
+    pub(crate) async fn next(&mut self) -> Result<Page, Problem> {
+        let never = CancellationToken::new();
+        loop {
+            let patience =
+                Patience { wait: CURSOR_INTERVAL, time: CURSOR_INTERVAL, ends_caught_up: !self.is_caught_up };
+            match self.page(patience, &never).await {
+                Ok(page) if page.cursor == self.cursor && page.is_caught_up == self.is_caught_up => {}
+                Ok(page) => {
+                    (self.cursor, self.is_caught_up) = (page.cursor.clone(), page.is_caught_up);
+                    return Ok(page);
+                }
+                Err(Failure::Delayed(delay)) if !matches!(delay, Delay::Unreadable(_)) => {}
+                Err(failure) => return Err(self.problem(failure)),
+            }
+        }
+    }
+
+    async fn page(&mut self, patience: Patience, ending: &CancellationToken) -> Result<Page, Failure> {
+        let mut page = Box::pin(self.reading.page(patience, ending)).await?;
+        for event in &mut page.events {
+            if !self.principal.grants.allow(Role::Audit, Target::Entity(&event.key)) {
+                (event.principal, event.causation, event.traceparent) = Default::default();
+            }
+        }
+        Ok(Page { events: page.events, cursor: page.cursor.encode(self.filter), is_caught_up: page.is_caught_up })
+    }
+
+    fn problem(&self, failure: Failure) -> Problem {
+        match failure {
+            Failure::Refused(code, detail) => Problem::new(code, detail),
+            Failure::Delayed(delay) => delayed(delay),
+            Failure::Broken(Break::UnknownOrigin) => Problem::new(
+                Code::HistoryChanged,
+                "the cursor comes from another cluster, whose history this one does not continue; begin again without a cursor",
+            ),
+            Failure::Broken(Break::After { time_micros, resume }) => {
+                let detail = format!(
+                    "a recovery or restore has lost events after {}, and the cursor has passed some of them; check what you \
+                     derived from later events, then continue with the cursor in resume",
+                    format_time(time_micros)
+                );
+                let resume = resume.map(|cursor| cursor.encode(self.filter));
+                Problem::new(Code::HistoryChanged, detail).with_resume(time_micros, resume)
+            }
+        }
+    }
+}
+
+fn delayed(delay: Delay) -> Problem {
+    match delay {
+        Delay::NoOwner => Problem::new(Code::Unavailable, "the owner of some shard did not answer in time"),
+        Delay::Overloaded => Problem::new(Code::Overloaded, "the owner of some shard has too many requests in flight"),
+        Delay::Building(progress) => Problem::new(Code::Building, progress),
+        Delay::OldNode => Problem::new(
+            Code::Unavailable,
+            "the owner of some shard runs a release without the feed; finish the update of all nodes",
+        ),
+        Delay::Unreadable(key) => Problem::new(
+            Code::Internal,
+            format!(
+                "the feed needs the state of {key}, but its owner cannot read its events; repair the kind, erase the entity, or read only other kinds"
+            ),
+        ),
+    }
+}

@@ -1,0 +1,197 @@
+//! Reads the change feed in the shards that this node owns, and waits for new events. This module shares a request's limits among
+//! its ranges and checks the leases; `scan` reads one range.
+
+mod scan;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_node_storage::store::{self, StoredEvent};
+use berth_shared::feed::{self, Hashes, Horizons, Origin, Position, Selection, View};
+use berth_shared::ids::ClusterId;
+use berth_shared::key::EntityKey;
+use berth_shared::seam::{BootInstant, Seams};
+use tokio::sync::Notify;
+
+use crate::reads::reader::Reader;
+use scan::{Budget, Scan};
+
+/// Time after which a request begins no further read of the store. Gateways stop waiting for a slow node when others have events.
+const READ_TIME: Duration = Duration::from_millis(100);
+/// Limits on the work of a request and of each of its reads, in rows; see [`Budget::rows`].
+const REQUEST_ROWS_MAX: usize = 64 * 1024;
+const READ_ROWS_MAX: usize = 8 * 1024;
+/// A read of the store is not worth starting for fewer events, if the request has room for them.
+const READ_EVENTS_MIN: usize = 16;
+
+/// What a reader asks for in all its ranges.
+#[derive(Clone, Debug)]
+pub struct Wanted {
+    pub cluster: ClusterId,
+    pub selection: Selection,
+    pub view: View,
+    pub limit: usize,
+    pub bytes_max: usize,
+}
+
+/// A range of hashes within one shard, and what was read in it.
+#[derive(Debug)]
+pub struct Part {
+    /// `None` if this node has no replica of the shard.
+    reader: Option<Reader>,
+    hashes: Hashes,
+    /// The position after `entries`. A request without one asks for the shard's present position.
+    pub position: Option<Position>,
+    /// Ascending by time.
+    pub entries: Vec<Entry>,
+    pub status: Status,
+}
+
+/// The events of one command, or one summary or tombstone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub key: EntityKey,
+    /// Not empty. All have the same time and metadata.
+    pub events: Vec<StoredEvent>,
+}
+
+/// How far a range was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Status {
+    Unread,
+    /// There may be more events.
+    Behind,
+    CaughtUp,
+    NotOwner,
+    /// The feed of a kind is not complete yet.
+    Building {
+        kind: String,
+        entities_done: u64,
+    },
+    /// The state of this entity comes next, and cannot be computed.
+    Unreadable(EntityKey),
+    /// The position rests on events after this time, which were lost.
+    ChangedAfter(u64),
+    UnknownOrigin,
+}
+
+/// A request in progress.
+#[derive(Debug)]
+pub struct Request {
+    wanted: Arc<Wanted>,
+    seams: Seams,
+    pub parts: Vec<Part>,
+    /// Those of the reader, raised to those that were applied here.
+    pub horizons: Horizons,
+}
+
+impl Part {
+    pub fn new(reader: Option<Reader>, hashes: Hashes, position: Option<Position>) -> Self {
+        Self { reader, hashes, position, entries: Vec::new(), status: Status::Unread }
+    }
+
+    /// Completes the part from memory if the shard has nothing after its position.
+    fn settle(&mut self, reader: &Reader, cluster: ClusterId) {
+        let machine = reader.shard.machine();
+        let origin = Some(Origin { cluster, incarnation: machine.head().incarnation });
+        let present = Position { origin, ..Position::default() }.at(machine.head().shard_time_micros);
+        if *self.position.get_or_insert(present) == present {
+            self.status = Status::CaughtUp;
+        }
+    }
+}
+
+impl Request {
+    pub fn new(wanted: Wanted, parts: Vec<Part>, horizons: Horizons, seams: Seams) -> Self {
+        Self { wanted: Arc::new(wanted), seams, parts, horizons }
+    }
+
+    /// Reads the parts. While all are caught up without an event, waits for one, but no longer than `wait`.
+    pub async fn read(&mut self, wait: Duration) -> Result<(), store::Error> {
+        if wait.is_zero() {
+            return self.pass().await;
+        }
+        let (until, changed) = (self.seams.clock.now() + wait, Arc::new(Notify::new()));
+        // From here on no event is missed.
+        let watch = |part: &Part| {
+            let (wanted, hashes) = (self.wanted.clone(), part.hashes);
+            let concerns =
+                move |key: &EntityKey| wanted.selection.contains(key.kind(), key.id()) && hashes.contains(key.hash64());
+            Some(part.reader.as_ref()?.shard.waiting().watch(Box::new(concerns), changed.clone()))
+        };
+        let _watchers: Vec<_> = self.parts.iter().map(watch).collect();
+        loop {
+            self.pass().await?;
+            let left = until.since(self.seams.clock.now());
+            if left.is_zero()
+                || self.parts.iter().any(|part| part.status != Status::CaughtUp || !part.entries.is_empty())
+            {
+                return Ok(());
+            }
+            self.seams.spawner.timeout(left, changed.notified()).await;
+        }
+    }
+
+    /// Reads every part once, as far as the limits allow.
+    async fn pass(&mut self) -> Result<(), store::Error> {
+        let until = self.seams.clock.now() + READ_TIME;
+        let owned_in = |part: &Part| part.reader.as_ref().and_then(Reader::owned_in);
+        let terms: Vec<_> = self.parts.iter().map(owned_in).collect();
+        for (part, term) in self.parts.iter_mut().zip(&terms) {
+            part.status = Status::Unread;
+            match part.reader.clone().filter(|_| term.is_some()) {
+                Some(reader) => part.settle(&reader, self.wanted.cluster),
+                None => part.status = Status::NotOwner,
+            }
+        }
+        self.scan_parts(until).await?;
+        // As with a read of one entity, the result counts only if no other node can have led meanwhile (rule R1).
+        for (part, term) in self.parts.iter_mut().zip(terms) {
+            if owned_in(part) != term {
+                part.status = Status::NotOwner;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the unread parts take turns, the oldest position first, so that none starves when the limits are small.
+    async fn scan_parts(&mut self, until: BootInstant) -> Result<(), store::Error> {
+        let mut open: Vec<&mut Part> = self.parts.iter_mut().filter(|part| part.status == Status::Unread).collect();
+        open.sort_by_key(|part| part.position.map(|position| position.time_micros));
+        let mut open = VecDeque::from(open);
+        let mut left = Budget { events: self.wanted.limit, bytes: self.wanted.bytes_max, rows: REQUEST_ROWS_MAX };
+        while let Some(part) = open.pop_front() {
+            let (Some(reader), Some(position)) = (&part.reader, part.position) else { continue };
+            let events = left.events.div_ceil(open.len() + 1).max(READ_EVENTS_MIN).min(left.events);
+            let budget = Budget { events, bytes: left.bytes, rows: left.rows.min(READ_ROWS_MAX) };
+            let horizons = std::mem::take(&mut self.horizons);
+            let scan = Scan::new(reader.shard.clone(), self.wanted.clone(), part.hashes, position, horizons, budget);
+            let viewer = reader.shard.viewer();
+            let mut scanned = reader.shard.blocking(move || scan.run(&viewer.view()?)).await?;
+            self.horizons = scanned.horizons;
+            left.spend(scanned.spent);
+            // Events that were read before an obstacle are delivered. The next request meets it again.
+            let is_read = matches!(scanned.status, Status::Behind | Status::CaughtUp);
+            if is_read || part.status == Status::Unread {
+                (part.position, part.status) = (Some(scanned.position), scanned.status);
+                part.entries.append(&mut scanned.entries);
+            }
+            if left.is_spent() || self.seams.clock.now() >= until {
+                break;
+            }
+            if is_read && part.status == Status::Behind {
+                open.push_back(part);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Entry {
+    /// Approximate size in a page.
+    fn bytes(&self) -> usize {
+        let content = |event: &StoredEvent| event.event_type.len() + event.data.len() + event.metadata.len();
+        self.events.iter().map(|event| feed::event_bytes(self.key.as_str().len() + content(event))).sum()
+    }
+}

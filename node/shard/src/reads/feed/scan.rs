@@ -1,0 +1,297 @@
+//! One bounded read of the feed in one range of hashes, from a consistent view of its shard. Blocks, and knows nothing of leases.
+//!
+//! After its kind's horizon, a feed row yields its events. Up to the horizon, a row yields nothing unless it is its entity's last
+//! one there, and then it yields a summary or the tombstone. The view of states is the same with the horizon at the present.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use berth_node_storage::record::{EventBody, SUMMARY, is_tombstone};
+use berth_node_storage::store::{self, StoredEvent};
+use berth_shared::feed::{self, Hashes, Horizons, Origin, Position};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use bytes::Bytes;
+
+use super::{Entry, Status, Wanted};
+use crate::Shard;
+use crate::derived::{Progress, View};
+use crate::reads::breaks::{self, Continuity};
+use crate::reads::history::state_in;
+
+/// Rows of one kind that are collected at once, at least. Most may yield nothing.
+const BATCH_ROWS_MIN: usize = 32;
+/// The work of reading an entity's events and of computing its state, in rows.
+const EVENTS_COST: usize = 4;
+const STATE_COST: usize = 16;
+
+/// Limits on a read, or what it has used of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Budget {
+    pub(super) events: usize,
+    pub(super) bytes: usize,
+    /// Work, in feed rows. Rows that are not selected count too.
+    pub(super) rows: usize,
+}
+
+/// A read, and afterwards its result.
+#[derive(Debug)]
+pub(super) struct Scan {
+    shard: Arc<Shard>,
+    wanted: Arc<Wanted>,
+    hashes: Hashes,
+    budget: Budget,
+    pub(super) spent: Budget,
+    pub(super) position: Position,
+    pub(super) horizons: Horizons,
+    pub(super) entries: Vec<Entry>,
+    pub(super) status: Status,
+}
+
+/// A selected feed row.
+#[derive(Debug)]
+struct Row {
+    key: EntityKey,
+    time_micros: u64,
+    first: Version,
+    last: Version,
+    is_erasure: bool,
+}
+
+/// What a row yields.
+enum Yield {
+    Events(Vec<StoredEvent>),
+    /// Nothing, because the entity has another event up to the horizon, at this time.
+    Superseded(u64),
+    Unreadable,
+}
+
+impl Budget {
+    pub(super) fn spend(&mut self, spent: Self) {
+        self.events = self.events.saturating_sub(spent.events);
+        self.bytes = self.bytes.saturating_sub(spent.bytes);
+        self.rows = self.rows.saturating_sub(spent.rows);
+    }
+
+    pub(super) fn is_spent(self) -> bool {
+        self.events == 0 || self.bytes == 0 || self.rows == 0
+    }
+}
+
+impl Scan {
+    pub(super) fn new(
+        shard: Arc<Shard>,
+        wanted: Arc<Wanted>,
+        hashes: Hashes,
+        position: Position,
+        horizons: Horizons,
+        budget: Budget,
+    ) -> Self {
+        let (spent, entries, status) = (Budget::default(), Vec::new(), Status::Behind);
+        Self { shard, wanted, hashes, budget, spent, position, horizons, entries, status }
+    }
+
+    pub(super) fn run(mut self, view: &View) -> Result<Self, store::Error> {
+        let mut kinds = Vec::from_iter(view.feed_kinds(self.shard.definitions())?);
+        kinds.retain(|kind| !self.wanted.selection.prefixes(kind).is_empty());
+        self.spent.rows = kinds.len() + 1;
+        self.status = match self.check_position(view)? {
+            Some(obstacle) => obstacle,
+            None => match self.apply_horizons(view, &kinds)? {
+                Some(obstacle) => obstacle,
+                None => self.read(view, &kinds)?,
+            },
+        };
+        Ok(self)
+    }
+
+    /// Checks that everything on which the position rests is a part of this history, and makes it a position of this history.
+    fn check_position(&mut self, view: &View) -> Result<Option<Status>, store::Error> {
+        let current = Origin { cluster: self.wanted.cluster, incarnation: view.head().incarnation };
+        let (present_micros, needed_micros) = (view.head().shard_time_micros, self.position.rests_on_micros());
+        let continuity = match self.position.origin {
+            Some(origin) if origin != current => {
+                let hashes = self.hashes.first..=self.hashes.last;
+                breaks::check(&self.shard.store, self.shard.id, origin, hashes, needed_micros)?
+            }
+            // Only if all replicas were started from older copies of their disks, which leaves no break.
+            Some(_) if needed_micros > present_micros => Continuity::ChangedAfter(present_micros),
+            _ => Continuity::Unbroken,
+        };
+        match continuity {
+            Continuity::Unknown => return Ok(Some(Status::UnknownOrigin)),
+            Continuity::ChangedAfter(time_micros) if !planted::is(Bug::CursorBeyondBreakAccepted) => {
+                return Ok(Some(Status::ChangedAfter(time_micros)));
+            }
+            _ => {}
+        }
+        // A reader may begin at a time that an idle shard has not reached. No event lies in between.
+        self.position.time_micros = self.position.time_micros.min(present_micros);
+        self.position.origin = Some(current);
+        Ok(None)
+    }
+
+    /// Checks that the rows of `kinds` are complete, and raises the reader's horizons to those of this replica that lie ahead.
+    fn apply_horizons(&mut self, view: &View, kinds: &[String]) -> Result<Option<Status>, store::Error> {
+        for kind in kinds {
+            match view.feed_progress(kind)? {
+                Progress::Building { entities_done } => {
+                    return Ok(Some(Status::Building { kind: kind.clone(), entities_done }));
+                }
+                Progress::Complete { horizon_micros } => {
+                    if self.wanted.view == feed::View::Events && horizon_micros > self.position.time_micros {
+                        feed::raise_horizon(&mut self.horizons, kind, horizon_micros);
+                        // The rows that trimming has removed are skipped too.
+                        self.position.promised_micros = self.position.promised_micros.max(horizon_micros);
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Advances until the view's time or the end of the budget. It stops only between rows of different times.
+    fn read(&mut self, view: &View, kinds: &[String]) -> Result<Status, store::Error> {
+        let (began_micros, present_micros) = (self.position.time_micros, view.head().shard_time_micros);
+        while self.position.time_micros < present_micros {
+            // Every read advances, however small its budget is.
+            let is_over = |scan: &Self| scan.position.time_micros > began_micros && scan.left().is_spent();
+            if is_over(self) {
+                return Ok(Status::Behind);
+            }
+            let (rows, end_micros) = self.collect(view, kinds, present_micros)?;
+            for rows in rows.chunk_by(|one, other| one.time_micros == other.time_micros) {
+                if is_over(self) {
+                    return Ok(Status::Behind);
+                }
+                if let Some(key) = self.take(view, rows)? {
+                    let has_advanced = self.position.time_micros > began_micros;
+                    return Ok(if has_advanced { Status::Behind } else { Status::Unreadable(key) });
+                }
+                self.position.time_micros = rows[0].time_micros;
+            }
+            self.position.time_micros = end_micros;
+        }
+        Ok(Status::CaughtUp)
+    }
+
+    /// Returns the next selected rows of all kinds, ascending by time, and the time up to which none is missing. That time is
+    /// later than the position.
+    fn collect(&mut self, view: &View, kinds: &[String], mut end_micros: u64) -> Result<(Vec<Row>, u64), store::Error> {
+        let left = self.left();
+        // One more row than there is room for shows whether the reader has caught up.
+        let wanted_max = (left.events + 1).max(BATCH_ROWS_MIN);
+        let scanned_max = (left.rows / kinds.len().max(1)).max(BATCH_ROWS_MIN);
+        let mut rows = Vec::new();
+        for kind in kinds {
+            let prefixes = self.wanted.selection.prefixes(kind);
+            let (before, mut scanned, mut previous_micros) = (rows.len(), 0, 0);
+            view.scan_feed(kind, self.position.time_micros, end_micros, &mut |row| {
+                if (rows.len() - before >= wanted_max || scanned >= scanned_max) && row.time_micros > previous_micros {
+                    end_micros = row.time_micros - 1;
+                    return ControlFlow::Break(());
+                }
+                (scanned, previous_micros) = (scanned + 1, row.time_micros);
+                if prefixes.iter().any(|prefix| row.id.starts_with(prefix))
+                    && let Ok(key) = EntityKey::new(kind, row.id)
+                    && self.hashes.contains(key.hash64())
+                {
+                    let last = (row.first + Version::from(row.count)).saturating_sub(1);
+                    rows.push(Row {
+                        key,
+                        time_micros: row.time_micros,
+                        first: row.first,
+                        last,
+                        is_erasure: row.is_erasure,
+                    });
+                }
+                ControlFlow::Continue(())
+            })?;
+            self.spent.rows += scanned;
+        }
+        rows.retain(|row| row.time_micros <= end_micros);
+        rows.sort_by_key(|row| row.time_micros);
+        Ok((rows, end_micros))
+    }
+
+    /// Adds what rows of one time yield. If an entity is unreadable, adds nothing and returns its key.
+    fn take(&mut self, view: &View, rows: &[Row]) -> Result<Option<EntityKey>, store::Error> {
+        let before = self.entries.len();
+        for row in rows {
+            match self.yield_of(view, row)? {
+                Yield::Events(events) if events.is_empty() => {}
+                Yield::Events(events) => {
+                    let entry = Entry { key: row.key.clone(), events };
+                    self.spent.events += entry.events.len();
+                    self.spent.bytes += entry.bytes();
+                    self.entries.push(entry);
+                }
+                Yield::Superseded(time_micros) => {
+                    self.position.promised_micros = self.position.promised_micros.max(time_micros);
+                }
+                Yield::Unreadable => {
+                    self.entries.truncate(before);
+                    return Ok(Some(row.key.clone()));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn yield_of(&mut self, view: &View, row: &Row) -> Result<Yield, store::Error> {
+        self.spent.rows += EVENTS_COST;
+        let horizon_micros = match self.wanted.view {
+            feed::View::Events => self.horizons.get(row.key.kind()).copied().unwrap_or(0),
+            feed::View::States => u64::MAX,
+        };
+        if row.is_erasure {
+            return erasure(view, row).map(|tombstone| Yield::Events(vec![tombstone]));
+        }
+        if row.time_micros > horizon_micros {
+            return events(view, &row.key, row.first, row.last).map(Yield::Events);
+        }
+        let mut found = events(view, &row.key, row.last, row.last + 1)?.into_iter().peekable();
+        let last = found.next_if(|event| event.version == row.last);
+        if let Some(next) = found.next().filter(|next| next.time_micros <= horizon_micros) {
+            return Ok(Yield::Superseded(next.time_micros));
+        }
+        let Some(last) = last else { return Ok(Yield::Events(Vec::new())) };
+        if is_tombstone(&last.event_type) {
+            // Readers of events are told that versions may be missing.
+            let is_as_stored = self.wanted.view == feed::View::States || last.is_beginning();
+            let data = if is_as_stored { last.data.clone() } else { EventBody::trimmed_tombstone().data };
+            return Ok(Yield::Events(vec![StoredEvent { data, ..last }]));
+        }
+        self.spent.rows += STATE_COST;
+        Ok(match state_in(view.store(), self.shard.registry(), &row.key, row.last)? {
+            Some(data) => {
+                Yield::Events(vec![StoredEvent { event_type: SUMMARY.into(), data, metadata: Bytes::new(), ..last }])
+            }
+            None => Yield::Unreadable,
+        })
+    }
+
+    fn left(&self) -> Budget {
+        let mut left = self.budget;
+        left.spend(self.spent);
+        left
+    }
+}
+
+/// The stored events from version `first` to `last`.
+fn events(view: &View, key: &EntityKey, first: Version, last: Version) -> Result<Vec<StoredEvent>, store::Error> {
+    let count = (last + 1).saturating_sub(first) as usize;
+    let page = view.store().events(key, first.saturating_sub(1), count, usize::MAX)?;
+    let mut events = page.map(|page| page.events).unwrap_or_default();
+    events.retain(|event| event.version <= last);
+    Ok(events)
+}
+
+/// The tombstone of an erasure. Its row remains after retention has removed the event, because readers must erase their copies.
+fn erasure(view: &View, row: &Row) -> Result<StoredEvent, store::Error> {
+    let stored = events(view, &row.key, row.last, row.last)?.pop().filter(StoredEvent::is_erasure);
+    let EventBody { event_type, data } = EventBody::erasure();
+    let (version, time_micros) = (row.last, row.time_micros);
+    Ok(stored.unwrap_or(StoredEvent { version, time_micros, event_type, data, metadata: Bytes::new() }))
+}

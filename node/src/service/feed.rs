@@ -1,0 +1,169 @@
+//! Answers gateways that read the change feed in many shards, and names the owners of the shards that this node does not own.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_shared::feed::{self, Answer, Body, Hashes, Range, Read, Selection};
+use berth_shared::message::Response;
+use berth_shared::peer::Reply;
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+
+use super::owners::Owners;
+use super::{Service, elsewhere, refuse, send};
+use crate::record::metadata::{self, Fields};
+use crate::shard::derived::Definitions;
+use crate::shard::reads::feed::{Entry, Part, Request, Status, Wanted};
+
+impl Service {
+    pub(super) fn feed(&self, read: Read<'_>, deadline: BootInstant, reply: Reply) {
+        let Read { cluster, selection, view, horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
+        let shards = self.shard_table.shards();
+        let fits = |Range { shard, hashes, .. }: &Range| {
+            shard.0 < shards && Hashes::part(shard.0, shards).intersection(*hashes) == Some(*hashes)
+        };
+        if !ranges.iter().all(fits) {
+            return refuse(
+                reply,
+                Code::InvalidRequest,
+                "the gateway and this node disagree about the number of shards",
+            );
+        }
+        let readers: Vec<_> =
+            ranges.iter().map(|range| self.shard_table.get(range.shard).map(|hosted| hosted.reader.clone())).collect();
+        // All replicas of a node have the same definitions. Without any, the gateway is sent to the owners.
+        if let Some(reader) = readers.iter().flatten().next()
+            && let Err((code, detail)) = self.check_selection(&selection, reader.shard.definitions())
+        {
+            return refuse(reply, code, &detail);
+        }
+        let wait = Duration::from_millis(wait_millis.min(feed::WAIT_MILLIS_MAX).into());
+        let Ok(place) = (!wait.is_zero()).then(|| self.polls.clone().try_acquire_owned()).transpose() else {
+            return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls");
+        };
+        self.metrics.reads.increment();
+        let limit = limit.clamp(1, feed::LIMIT_MAX) as usize;
+        let bytes_max = bytes_max.clamp(1, feed::PAGE_BYTES_MAX) as usize;
+        let parts =
+            readers.into_iter().zip(&ranges).map(|(reader, range)| Part::new(reader, range.hashes, range.after));
+        let wanted = Wanted { cluster, selection, view, limit, bytes_max };
+        let mut request = Request::new(wanted, parts.collect(), horizons, self.seams.clone());
+        let (owners, given_up) = (self.owners.clone(), reply.given_up());
+        self.spawn_until(deadline, async move {
+            let _place = place;
+            match given_up.run_until_cancelled(Box::pin(request.read(wait))).await {
+                Some(Ok(())) => answer(&owners, &ranges, request, reply),
+                Some(Err(error)) => {
+                    tracing::error!(%error, "cannot read the store");
+                    refuse(reply, Code::Unavailable, "the node cannot read its store");
+                }
+                None => {}
+            }
+        });
+    }
+
+    /// Checks that this node has a feed for everything that the reader has asked for.
+    fn check_selection(&self, selection: &Selection, definitions: &Definitions) -> Result<(), (Code, String)> {
+        if selection.other_kinds.is_some() {
+            // The kinds of such a selection come from the caller's roles, and need not exist.
+            let detail = match definitions.feed_kinds().next() {
+                _ if definitions.has_whole_feed() => return Ok(()),
+                None => "the feed is not switched on; set feed.kinds = [\"*\"] in the configuration of all nodes",
+                Some(_) => {
+                    "the feed is switched on only for some kinds; name them with kind, or set feed.kinds = [\"*\"] in the \
+                     configuration of all nodes"
+                }
+            };
+            return Err((Code::NoFeed, detail.to_owned()));
+        }
+        for kind in selection.kinds.keys() {
+            if self.registry.get(kind).is_none() {
+                return Err((Code::UnknownKind, format!("there is no kind {kind}")));
+            }
+            if !definitions.is_in_feed(kind) {
+                let detail = match definitions.has_whole_feed() {
+                    true => format!("the kind {kind} is never in the feed; read its entities instead"),
+                    false => format!(
+                        "the feed is not switched on for the kind {kind}; add it to feed.kinds in the configuration of all nodes"
+                    ),
+                };
+                return Err((Code::NoFeed, detail));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The texts that the answer for one part borrows.
+struct Texts<'a> {
+    /// By entry.
+    causes: Vec<Fields<'a>>,
+    progress: String,
+}
+
+fn answer(owners: &Owners, ranges: &[Range], request: Request, reply: Reply) {
+    let Request { parts, horizons, .. } = request;
+    let texts: Vec<_> = parts.iter().map(Texts::of).collect();
+    let lost = parts.iter().zip(ranges).filter(|(part, _)| part.status == Status::NotOwner);
+    let lost: BTreeSet<_> = lost.map(|(_, range)| range.shard).collect();
+    let answer = Answer {
+        parts: parts.iter().zip(&texts).map(|(part, texts)| convert(part, texts)).collect(),
+        horizons,
+        owners: lost.into_iter().filter_map(|shard| elsewhere(owners, shard)).collect(),
+    };
+    send(reply, &Response::Feed(answer));
+}
+
+fn convert<'a>(part: &'a Part, texts: &'a Texts<'_>) -> feed::Part<'a> {
+    match (&part.status, part.position) {
+        (Status::Behind | Status::CaughtUp, Some(position)) => feed::Part::Read {
+            entries: part
+                .entries
+                .iter()
+                .zip(&texts.causes)
+                .map(|(entry, causes)| convert_entry(entry, causes))
+                .collect(),
+            position,
+            is_caught_up: part.status == Status::CaughtUp,
+        },
+        (Status::Unread | Status::Behind | Status::CaughtUp, _) => feed::Part::Unread,
+        (Status::NotOwner, _) => feed::Part::NotOwner,
+        (Status::Building { .. }, _) => feed::Part::Building(&texts.progress),
+        (Status::Unreadable(key), _) => feed::Part::Unreadable { kind: key.kind(), id: key.id() },
+        (Status::ChangedAfter(time_micros), _) => feed::Part::ChangedAfter(*time_micros),
+        (Status::UnknownOrigin, _) => feed::Part::UnknownOrigin,
+    }
+}
+
+fn convert_entry<'a>(entry: &'a Entry, causes: &'a Fields<'_>) -> feed::Entry<'a> {
+    let events = entry.events.iter().map(|event| Body {
+        version: event.version,
+        event_type: std::str::from_utf8(&event.event_type).unwrap_or_default(),
+        data: &event.data,
+    });
+    feed::Entry {
+        kind: entry.key.kind(),
+        id: entry.key.id(),
+        time_micros: entry.events[0].time_micros,
+        principal: &causes.principal,
+        causation: &causes.cause,
+        traceparent: &causes.traceparent,
+        events: events.collect(),
+    }
+}
+
+impl<'a> Texts<'a> {
+    fn of(part: &'a Part) -> Self {
+        let progress = match &part.status {
+            Status::Building { kind, entities_done } => format!(
+                "the owner of some shard is still adding earlier events to its feed, and has done {entities_done} entities of the \
+                 kind {kind}; try again later"
+            ),
+            _ => String::new(),
+        };
+        Self {
+            causes: part.entries.iter().map(|entry| metadata::decode(&entry.events[0].metadata)).collect(),
+            progress,
+        }
+    }
+}
