@@ -100,7 +100,7 @@ async fn begin(
     let admin = listen(&config.admin_listen, &seams).await?;
 
     let admission = Admission::new(admission_config(&config));
-    let streams = Streams::new(config.streams_max);
+    let streams = Streams::new(config.streams_max).with_watches_max(config.watches_max);
     let metrics = Arc::new(Metrics::new(metrics, &admission, &streams));
     let connections = Connections::start(nodes_config(&config), peer_seams, metrics.clone());
     let readiness = Readiness::new(guards.public.clone(), connections.routable());

@@ -43,6 +43,8 @@ pub struct Config {
     pub entity_share: usize,
     /// Maximum number of live histories and long polls; excess requests get 429.
     pub streams_max: usize,
+    /// Maximum number of waiting feeds and live queries, which also count towards `streams_max`; excess requests get 429.
+    pub watches_max: usize,
     /// Maximum number of client connections; further ones wait to be accepted.
     pub connections_max: usize,
     /// Time limit for receiving a request's headers, and for a connection that is idle between requests.
@@ -132,6 +134,7 @@ impl Default for Config {
             in_flight_per_entity_max: 256,
             entity_share: 4,
             streams_max: 4096,
+            watches_max: 256,
             connections_max: 16_384,
             header_timeout: HumanDuration::from_secs(30),
             body_timeout: HumanDuration::from_secs(10),
@@ -204,6 +207,7 @@ impl Validate for Config {
         config::within("in_flight_max", self.in_flight_max, 1..=1_000_000)?;
         config::within("in_flight_per_node_max", self.in_flight_per_node_max, 1..=1_000_000)?;
         config::within("streams_max", self.streams_max, 1..=1_000_000)?;
+        config::within("watches_max", self.watches_max, 1..=1_000_000)?;
         config::within("connections_max", self.connections_max, 1..=1_000_000)?;
         let (shortest, longest) = (HumanDuration::from_millis(100), HumanDuration::from_secs(600));
         for (key, duration) in [

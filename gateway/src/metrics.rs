@@ -20,6 +20,10 @@ pub(crate) enum Route {
     State,
     Events,
     Listing,
+    /// A listing with conditions or an order.
+    Query,
+    Totals,
+    Feed,
     Kinds,
     /// The OpenAPI document, and the page that shows it.
     Description,
@@ -38,12 +42,15 @@ pub(crate) enum CallResult {
     Unknown,
 }
 
-const ROUTES: [Route; 8] = [
+const ROUTES: [Route; 11] = [
     Route::Command,
     Route::Delete,
     Route::State,
     Route::Events,
     Route::Listing,
+    Route::Query,
+    Route::Totals,
+    Route::Feed,
     Route::Kinds,
     Route::Description,
     Route::Other,
@@ -74,8 +81,10 @@ pub(crate) struct Metrics {
     pub(crate) map_changes: Counter,
     pub(crate) map_refusals: Counter,
     pub(crate) connections: Gauge,
-    /// Live histories that were cut off because the client stopped reading.
+    /// Event streams that were cut off because the client stopped reading.
     pub(crate) streams_cut: Counter,
+    /// Refusals of an index that was chosen for a query.
+    pub(crate) index_misses: Counter,
 }
 
 impl Route {
@@ -86,7 +95,9 @@ impl Route {
             Self::Delete => "DELETE /v1/entities/{kind}/{id}",
             Self::State => "GET /v1/entities/{kind}/{id}",
             Self::Events => "GET /v1/entities/{kind}/{id}/events",
-            Self::Listing => "GET /v1/entities/{kind}",
+            Self::Listing | Self::Query => "GET /v1/entities/{kind}",
+            Self::Totals => "GET /v1/totals/{kind}",
+            Self::Feed => "GET /v1/feed",
             Self::Kinds => "GET /v1/kinds",
             Self::Description => "GET /openapi.json",
             Self::Other => "other",
@@ -105,6 +116,9 @@ impl Route {
             Self::State => "state",
             Self::Events => "events",
             Self::Listing => "listing",
+            Self::Query => "query",
+            Self::Totals => "totals",
+            Self::Feed => "feed",
             Self::Kinds => "kinds",
             Self::Description => "description",
             Self::Other => "other",
@@ -133,8 +147,10 @@ impl Metrics {
         let help = "Requests that may be served at once just now by the node with the lowest limit.";
         let least = move || least.least_node_limit() as f64;
         registry.observed_gauge("berth_gateway_node_in_flight_limit_least", help, &[], least);
-        let streams = streams.clone();
-        let help = "Live histories and long polls.";
+        let (streams, watches) = (streams.clone(), streams.clone());
+        let help = "Waiting feeds and live queries.";
+        registry.observed_gauge("berth_gateway_watches", help, &[], move || watches.watches() as f64);
+        let help = "Event streams and long polls.";
         registry.observed_gauge("berth_gateway_streams", help, &[], move || streams.taken() as f64);
         Self {
             requests: [const { [const { OnceLock::new() }; STATUSES.len()] }; ROUTES.len()],
@@ -150,7 +166,12 @@ impl Metrics {
             connections: registry.gauge("berth_gateway_http_connections", "Connections of clients.", &[]),
             streams_cut: registry.counter(
                 "berth_gateway_streams_cut_total",
-                "Live histories that were cut off because nothing was read for too long.",
+                "Event streams that were cut off because nothing was read for too long.",
+                &[],
+            ),
+            index_misses: registry.counter(
+                "berth_gateway_index_misses_total",
+                "Attempts at queries and totals whose index some owner lacked or was still building.",
                 &[],
             ),
             registry,

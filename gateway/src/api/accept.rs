@@ -34,7 +34,8 @@ pub(crate) fn check_json(headers: &HeaderMap) -> Result<(), Problem> {
     match best {
         Some((_, true)) => Ok(()),
         _ if wants_events => Err(Problem::not_acceptable(
-            "this resource is served only as application/json; text/event-stream is for histories (…/events)",
+            "this resource is served only as application/json; text/event-stream is for histories (…/events), the feed, \
+            totals, and queries with where or order",
         )),
         _ => Err(Problem::not_acceptable("answers are application/json")),
     }

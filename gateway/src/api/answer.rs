@@ -12,6 +12,7 @@ use http::{Response, StatusCode};
 use super::Body;
 use crate::operations::State;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
+use crate::operations::query::{Answer, Found, Totals};
 use crate::operations::replica::Lag;
 
 /// Typical number of headers: those set here, and as many from later stages.
@@ -20,8 +21,8 @@ const HEADERS_TYPICAL: usize = 8;
 const OVERHEAD_BYTES: usize = 160;
 /// Buffer capacity for an event of a history page, besides its type and data.
 const EVENT_OVERHEAD_BYTES: usize = 100;
-/// Buffer capacity for an entity of a listing, besides its id.
-const ENTITY_OVERHEAD_BYTES: usize = 32;
+/// Buffer capacity for an entity of a listing, besides its id and JSON.
+const ENTITY_OVERHEAD_BYTES: usize = 48;
 
 /// `{"kind","id","version","reply"?,"state"?}` with the version as entity tag.
 pub(crate) fn entity(
@@ -36,12 +37,8 @@ pub(crate) fn entity(
     let tag = put_entity_tag(&mut out, version);
     put_name(&mut out, key);
     put_number(&mut out, ",\"version\":", version);
-    for (name, json) in [(",\"reply\":", reply), (",\"state\":", state)] {
-        if let Some(json) = json {
-            out.put_slice(name.as_bytes());
-            put_json(&mut out, json);
-        }
-    }
+    put_member(&mut out, ",\"reply\":", reply);
+    put_member(&mut out, ",\"state\":", state);
     out.put_u8(b'}');
     let mut response = json_response(out.freeze());
     response.headers_mut().insert(header::ETAG, tag);
@@ -103,17 +100,23 @@ pub(crate) fn events(
     response
 }
 
-/// `{"kind","entities":[{"id","version"}],"next"}`
-pub(crate) fn listing(kind: &str, entities: &[(String, Version)], next: Option<&str>) -> Response<Body> {
-    let json = entities.iter().map(|(id, _)| id.len() + ENTITY_OVERHEAD_BYTES);
+/// `{"kind","entities":[{"id","version","fields"?,"state"?}],"next","unreadable"?}`
+pub(crate) fn found(kind: &str, found: &Found) -> Bytes {
+    let json = found.entities.iter().map(|entity| {
+        let (fields, state) = (entity.fields.as_ref().map(String::len), entity.state.as_ref().map(Bytes::len));
+        entity.id.len() + fields.unwrap_or(0) + state.unwrap_or(0) + ENTITY_OVERHEAD_BYTES
+    });
+    let next = found.next.as_deref();
     let mut out = BytesMut::with_capacity(OVERHEAD_BYTES + next.map_or(0, str::len) + json.sum::<usize>());
     out.put_slice(b"{\"kind\":\"");
     out.put_slice(kind.as_bytes());
     out.put_slice(b"\",\"entities\":[");
-    for (position, (id, version)) in entities.iter().enumerate() {
+    for (position, entity) in found.entities.iter().enumerate() {
         out.put_slice(if position == 0 { b"{\"id\":\"" } else { b",{\"id\":\"" });
-        put_text(&mut out, id);
-        put_number(&mut out, "\",\"version\":", *version);
+        put_text(&mut out, &entity.id);
+        put_number(&mut out, "\",\"version\":", entity.version);
+        put_member(&mut out, ",\"fields\":", entity.fields.as_ref().map(String::as_bytes));
+        put_member(&mut out, ",\"state\":", entity.state.as_deref());
         out.put_u8(b'}');
     }
     out.put_slice(b"],\"next\":");
@@ -121,11 +124,52 @@ pub(crate) fn listing(kind: &str, entities: &[(String, Version)], next: Option<&
         Some(cursor) => {
             out.put_u8(b'"');
             put_text(&mut out, cursor);
-            out.put_slice(b"\"}");
+            out.put_u8(b'"');
         }
-        None => out.put_slice(b"null}"),
+        None => out.put_slice(b"null"),
     }
-    json_response(out.freeze())
+    finish(out, found.unreadable)
+}
+
+/// `{"groups":[{"key","count","sum"?,"min"?,"max"?}],"unreadable"?}`
+pub(crate) fn totals(totals: &Totals) -> Bytes {
+    let mut out = BytesMut::with_capacity(OVERHEAD_BYTES);
+    out.put_slice(b"{\"groups\":[");
+    for (position, group) in totals.groups.iter().enumerate() {
+        out.put_slice(if position == 0 { b"{\"key\":" } else { b",{\"key\":" });
+        out.put_slice(group.key.as_bytes());
+        put_number(&mut out, ",\"count\":", group.count);
+        for (name, json) in [(",\"sum\":", &group.sum), (",\"min\":", &group.min), (",\"max\":", &group.max)] {
+            put_member(&mut out, name, json.as_ref().map(String::as_bytes));
+        }
+        out.put_u8(b'}');
+    }
+    out.put_u8(b']');
+    finish(out, totals.unreadable)
+}
+
+/// The response with a page or totals, whose JSON is `json`.
+pub(crate) fn with_headers<T>(json: Bytes, answer: Answer<T>) -> Response<Body> {
+    let mut response = json_response(json);
+    put_session(response.headers_mut(), answer.session);
+    with_lag(response, answer.lag)
+}
+
+/// Ends the object of a page or of totals.
+fn finish(mut out: BytesMut, unreadable: u64) -> Bytes {
+    if unreadable > 0 {
+        put_number(&mut out, ",\"unreadable\":", unreadable);
+    }
+    out.put_u8(b'}');
+    out.freeze()
+}
+
+/// Writes `before` and the JSON, if there is any.
+fn put_member(out: &mut BytesMut, before: &str, json: Option<&[u8]>) {
+    if let Some(json) = json {
+        out.put_slice(before.as_bytes());
+        put_json(out, json);
+    }
 }
 
 /// A response with a JSON body.

@@ -8,10 +8,12 @@ use http::header::{self as standard, HeaderMap, HeaderName, HeaderValue};
 
 use super::path::Resource;
 use super::prefer::Preferences;
-use super::{accept, condition, cursor, header, listing, past, query};
+use super::{accept, condition, header, listing, past, queries, query};
 use crate::edge;
 use crate::operations::body;
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, is_idempotency_key, trace_context, tracestate};
+use crate::operations::listing::cursor;
+use crate::operations::query::fuzz as planning;
 
 /// Parses a request path. The resource has one fully encoded path, which must parse to the same resource.
 pub fn path(data: &[u8]) {
@@ -23,6 +25,7 @@ pub fn path(data: &[u8]) {
         Resource::Command(key, command) => {
             format!("/v1/entities/{}/{}/{}", key.kind(), encoded(key.id()), encoded(command))
         }
+        Resource::Totals(kind) => format!("/v1/totals/{kind}"),
         Resource::Kind(kind) => format!("/v1/kinds/{kind}"),
         // These paths contain no name.
         _ => return,
@@ -35,15 +38,27 @@ pub fn query(data: &[u8]) {
     const NOW_MICROS: u64 = 1_767_225_600_000_000;
     let Ok(text) = std::str::from_utf8(data) else { return };
     let text = Some(text);
+    for request in [super::feed::Request::of_query(text), super::feed::Request::of_body(data)] {
+        let _ = request.and_then(super::feed::Request::into_parameters).and_then(|(given, _)| given.check(NOW_MICROS));
+    }
     let _ = (query::none(text), query::state(text), past::is_asked_for(text), past::parse(text, NOW_MICROS));
     if let Ok((page, _)) = query::history(text) {
         assert!((1..=1000).contains(&page.limit), "{text:?}");
     }
     let _ = listing::parse("cart", text);
+    if let Ok(request) = queries::parse_query("cart", text) {
+        planning::query(&request);
+    }
+    if let Ok(request) = queries::parse_totals("cart", text) {
+        planning::totals(&request);
+    }
 }
 
-/// Decodes a listing's cursor, as it is and with a valid checksum. The length of a prefix and the prefix precede it.
+/// Decodes a cursor of a query, of the feed and of a listing, as it is and with a valid checksum. The length of a prefix and the
+/// prefix precede a listing's cursor.
 pub fn cursor(data: &[u8]) {
+    planning::cursor(data);
+    crate::forward::feed::cursor::fuzz(data);
     let Some((len, rest)) = data.split_first() else { return };
     let Some((prefix, rest)) = rest.split_at_checked(usize::from(*len)) else { return };
     let (Ok(prefix), Ok(text)) = (std::str::from_utf8(prefix), std::str::from_utf8(rest)) else { return };

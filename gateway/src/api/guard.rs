@@ -44,7 +44,7 @@ pub(super) fn authorize_request(
     }
     let is_history = matches!(resource, Resource::Command(_, command) if command == EVENTS);
     let role = match &parts.method {
-        _ if reads(parts) || is_history => Role::Read,
+        _ if reads(parts) || is_history || *resource == Resource::Feed => Role::Read,
         // A parameter that is not understood is refused later.
         &Method::DELETE if query::deletion(parts.uri.query()).unwrap_or(false) => Role::Erase,
         _ => Role::Write,
@@ -65,8 +65,8 @@ fn is_for_everybody(parts: &Parts, resource: Option<&Resource<'_>>) -> bool {
 /// The target on which a role is needed. Collections need a role on anything, and omit what the caller may not see.
 fn target<'a>(resource: &'a Resource<'_>) -> Target<'a> {
     match resource {
-        Resource::Kinds | Resource::OpenApi | Resource::Docs(_) => Target::Anything,
+        Resource::Feed | Resource::Kinds | Resource::OpenApi | Resource::Docs(_) => Target::Anything,
         Resource::Entity(key) | Resource::Command(key, _) => Target::Entity(key),
-        Resource::Listing(kind) | Resource::Kind(kind) => Target::Kind(kind),
+        Resource::Listing(kind) | Resource::Totals(kind) | Resource::Kind(kind) => Target::Kind(kind),
     }
 }

@@ -4,8 +4,8 @@
 mod accept;
 mod answer;
 mod condition;
-mod cursor;
 mod docs;
+mod feed;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod guard;
@@ -18,6 +18,7 @@ mod past;
 mod path;
 pub(crate) mod prefer;
 mod problem;
+mod queries;
 mod query;
 
 use std::borrow::Cow;
@@ -78,15 +79,15 @@ impl<N: Nodes> Api<N> {
         let started = seams.clock.now();
         let (parts, mut body) = request.into_parts();
         let resource = Resource::parse(parts.uri.path());
-        let route = resource.as_ref().map_or(Route::Other, |resource| route(&parts.method, resource));
+        let route = resource.as_ref().map_or(Route::Other, |resource| route(&parts, resource));
         let state = tracestate(&parts.headers);
         let received = trace_context(&parts.headers, &state);
         let trace = tracing.request(route.span(), Role::Server, received, &*seams.random);
         trace.asked(&parts, route.template());
         let traceparent = trace.traceparent.text();
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
-        // Clients that follow a history get a refusal as a stream.
-        let follows = matches!(&resource, Ok(Resource::Command(_, command)) if command == EVENTS)
+        // Clients that ask for an event stream get a temporary refusal as a stream.
+        let follows = matches!(route, Route::Events | Route::Query | Route::Totals | Route::Feed)
             && reads(&parts.method)
             && accept::prefers_stream(&parts.headers).unwrap_or(false);
         let mut quota = None;
@@ -189,6 +190,10 @@ impl<N: Nodes> Api<N> {
                 query::none(parts.uri.query())?;
                 Ok(uncached(file.answer()))
             }
+            Resource::Feed if reads(method) || method == Method::POST => {
+                let conditions = Untagged::parse(&parts.headers)?;
+                conditions.judge(Box::pin(self.feed(parts, body, principal, traceparent)).await?)
+            }
             resource if reads(method) && !resource.has_version() => {
                 let conditions = Untagged::parse(&parts.headers)?;
                 // Boxed, or the future of every request would be as large as that of the rarest.
@@ -224,7 +229,11 @@ impl<N: Nodes> Api<N> {
             Resource::Command(key, command) if command == EVENTS => {
                 self.events(&key, parts, principal, traceparent).await
             }
+            Resource::Listing(kind) if queries::is_asked_for(parts.uri.query()) => {
+                self.query(&kind, parts, principal, traceparent).await
+            }
             Resource::Listing(kind) => self.listing(&kind, parts, principal, traceparent).await,
+            Resource::Totals(kind) => self.totals(&kind, parts, principal, traceparent).await,
             Resource::Kinds => self.kinds(None, parts, principal).await,
             Resource::Kind(kind) => self.kinds(Some(&kind), parts, principal).await,
             Resource::OpenApi => self.openapi(parts, principal).await,
@@ -262,6 +271,7 @@ impl<N: Nodes> Api<N> {
         let time = self.operations.body_timeout.min(preferences.deadline());
         let body = self.operations.seams.spawner.timeout(time, body::collect(body, BODY_BYTES_MAX)).await;
         let body = operations::arguments(action, body.ok_or_else(Problem::request_timeout)??)?;
+        operations::groups::authorize(key, action, &body, &principal.grants)?;
         let _entity_permit = self.operations.admit_entity(key, Access::Command)?;
         let command = Command {
             key,
@@ -399,11 +409,15 @@ impl<N: Nodes> Api<N> {
     }
 }
 
-fn route(method: &Method, resource: &Resource<'_>) -> Route {
+fn route(parts: &Parts, resource: &Resource<'_>) -> Route {
+    let method = &parts.method;
     match resource {
         Resource::Entity(_) if method == Method::DELETE => Route::Delete,
         Resource::Entity(_) => Route::State,
+        Resource::Listing(_) if queries::is_asked_for(parts.uri.query()) => Route::Query,
         Resource::Listing(_) => Route::Listing,
+        Resource::Totals(_) => Route::Totals,
+        Resource::Feed => Route::Feed,
         Resource::Command(_, command) if command == EVENTS => Route::Events,
         Resource::Command(..) if method == Method::POST => Route::Command,
         Resource::Kinds | Resource::Kind(_) => Route::Kinds,

@@ -7,7 +7,7 @@ use http::header as names;
 use http::request::Parts;
 
 use super::prefer::Preferences;
-use super::{Api, Body, accept, answer, condition, header, path, query, uncached};
+use super::{Api, Body, accept, answer, condition, header, query, uncached};
 use crate::nodes::Nodes;
 use crate::operations::StateRequest;
 use crate::operations::parse::{parse_consistency, parse_time};
@@ -15,9 +15,7 @@ use crate::operations::problem::Problem;
 
 /// Returns whether the query of a read asks for a past state.
 pub(super) fn is_asked_for(query: Option<&str>) -> bool {
-    let names = query.unwrap_or_default().split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
-    // Malformed parameters are refused later, when all of them are parsed.
-    names.filter_map(|name| path::decode(name).ok()).any(|name| matches!(&*name, "version" | "at"))
+    query::has_any(query, &["version", "at"])
 }
 
 impl<N: Nodes> Api<N> {

@@ -18,6 +18,10 @@ pub(crate) enum Resource<'a> {
     Entity(EntityKey),
     /// `/v1/entities/{kind}/{id}/{command}`; `events` is the entity's history when it is read.
     Command(EntityKey, Cow<'a, str>),
+    /// `/v1/totals/{kind}`
+    Totals(Cow<'a, str>),
+    /// `/v1/feed`
+    Feed,
     /// `/v1/kinds`
     Kinds,
     /// `/v1/kinds/{kind}`
@@ -37,6 +41,12 @@ impl<'a> Resource<'a> {
     pub(crate) fn parse(path: &'a str) -> Result<Self, Problem> {
         if let Some(rest) = path.strip_prefix("/v1/entities/") {
             return Self::parse_entity(rest);
+        }
+        if let Some(kind) = path.strip_prefix("/v1/totals/").filter(|kind| !kind.contains('/')) {
+            return Ok(Self::Totals(parse_kind(kind)?));
+        }
+        if path == "/v1/feed" {
+            return Ok(Self::Feed);
         }
         if path == "/openapi.json" {
             return Ok(Self::OpenApi);
@@ -81,9 +91,12 @@ impl<'a> Resource<'a> {
     pub(crate) fn allow(&self) -> &'static str {
         match self {
             Self::Command(_, command) if command == EVENTS => "GET, HEAD, OPTIONS, POST",
+            Self::Feed => "GET, HEAD, OPTIONS, POST",
             Self::Command(..) => "OPTIONS, POST",
             Self::Entity(_) => "DELETE, GET, HEAD, OPTIONS",
-            Self::Listing(_) | Self::Kinds | Self::Kind(_) | Self::OpenApi | Self::Docs(_) => "GET, HEAD, OPTIONS",
+            Self::Listing(_) | Self::Totals(_) | Self::Kinds | Self::Kind(_) | Self::OpenApi | Self::Docs(_) => {
+                "GET, HEAD, OPTIONS"
+            }
         }
     }
 }
@@ -166,6 +179,8 @@ mod tests {
         assert_eq!(parse("/v1/entities/cart"), Ok(Resource::Listing("cart".into())));
         assert_eq!(parse("/v1/entities/cart/a/add-item"), Ok(Resource::Command(key("cart", "a"), "add-item".into())));
         assert_eq!(parse("/v1/entities/c%61rt/a/%61dd"), Ok(Resource::Command(key("cart", "a"), "add".into())));
+        assert_eq!(parse("/v1/totals/cart"), Ok(Resource::Totals("cart".into())));
+        assert_eq!(parse("/v1/feed"), Ok(Resource::Feed));
         assert_eq!(parse("/v1/kinds"), Ok(Resource::Kinds));
         assert_eq!(parse("/v1/kinds/cart"), Ok(Resource::Kind("cart".into())));
         assert_eq!(parse("/openapi.json"), Ok(Resource::OpenApi));
@@ -183,6 +198,9 @@ mod tests {
             "/v1/entities",
             "/v1/kinds/cart/x",
             "/v1/kindsx",
+            "/v1/totals",
+            "/v1/totals/cart/x",
+            "/v1/feed/",
             "/v2/kinds",
         ] {
             assert_eq!(parse(path), Err("not-found"), "{path}");

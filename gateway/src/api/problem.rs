@@ -9,30 +9,16 @@ use serde::Serialize;
 
 use super::Body;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION, IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
-use crate::operations::problem::{Problem, ProblemCode, Violation};
+use crate::operations::parse::format_time;
+use crate::operations::problem::{Content, Problem, ProblemCode, Violation};
 use crate::operations::replica::Lag;
 
 impl Problem {
     /// Builds the problem document for the request to `instance` in the trace `trace_id`.
     pub(crate) fn into_response(self, instance: &str, trace_id: u128) -> Response<Body> {
         let content = self.into_content();
-        let (status, title) = status_and_title(content.code);
-        let document = Document {
-            problem_type: format!("urn:berth:problem:{}", content.code.as_str()),
-            title,
-            status: status.as_u16(),
-            detail: &content.detail,
-            instance,
-            code: content.code.as_str(),
-            trace_id: format!("{trace_id:032x}"),
-            current_version: content.current_version,
-            reason: content.reason.as_deref(),
-            errors: &content.errors,
-        };
-        // A document of text and numbers always serializes; an empty body would still carry the right status.
-        let body = serde_json::to_vec(&document).unwrap_or_default();
-        let mut response = Response::new(Body::new(Bytes::from(body)));
-        *response.status_mut() = status;
+        let mut response = Response::new(Body::new(Bytes::from(document(&content, instance, trace_id))));
+        *response.status_mut() = status_and_title(content.code).0;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         // Caches may store some statuses unless told otherwise (RFC 9110, 15.1), and a missing resource may exist soon.
@@ -65,6 +51,27 @@ impl Problem {
         }
         response
     }
+}
+
+/// The JSON of a problem document.
+pub(super) fn document(content: &Content, instance: &str, trace_id: u128) -> Vec<u8> {
+    let (status, title) = status_and_title(content.code);
+    let document = Document {
+        problem_type: format!("urn:berth:problem:{}", content.code.as_str()),
+        title,
+        status: status.as_u16(),
+        detail: &content.detail,
+        instance,
+        code: content.code.as_str(),
+        trace_id: format!("{trace_id:032x}"),
+        current_version: content.current_version,
+        reason: content.reason.as_deref(),
+        errors: &content.errors,
+        time: content.survived_micros.map(format_time),
+        resume: content.resume.as_deref(),
+    };
+    // A document of text and numbers always serializes; an empty body would still carry the right status.
+    serde_json::to_vec(&document).unwrap_or_default()
 }
 
 fn status_and_title(code: ProblemCode) -> (StatusCode, &'static str) {
@@ -102,6 +109,11 @@ fn shared_status_and_title(code: Code) -> (StatusCode, &'static str) {
         Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
         Code::UnknownOutcome => (StatusCode::GATEWAY_TIMEOUT, "Unknown outcome"),
         Code::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "Internal error"),
+        Code::Building => (StatusCode::SERVICE_UNAVAILABLE, "Building"),
+        Code::HistoryChanged => (StatusCode::GONE, "History changed"),
+        Code::NoIndex => (StatusCode::BAD_REQUEST, "No index"),
+        Code::TooBroad => (StatusCode::UNPROCESSABLE_ENTITY, "Too broad"),
+        Code::NoFeed => (StatusCode::BAD_REQUEST, "No feed"),
     }
 }
 
@@ -135,6 +147,13 @@ pub(crate) struct Document<'a> {
     /// For `invalid-request`: up to 16 violations of the command's schema.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     errors: &'a [Violation],
+    /// With `history-changed`: the time of the last event that survived, if it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    time: Option<String>,
+    /// With `history-changed`: a cursor that continues the feed after the events that survived, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resume: Option<&'a str>,
 }
 
 #[cfg(test)]
@@ -144,6 +163,7 @@ mod tests {
     #[test]
     fn statuses_are_those_of_the_contract() {
         let statuses = Code::ALL.map(|code| shared_status_and_title(code).0.as_u16());
-        assert_eq!(statuses, [400, 404, 404, 404, 410, 409, 412, 413, 422, 422, 429, 503, 504, 500, 400]);
+        assert_eq!(statuses[..15], [400, 404, 404, 404, 410, 409, 412, 413, 422, 422, 429, 503, 504, 500, 400]);
+        assert_eq!(statuses[15..], [503, 410, 400, 422, 400]);
     }
 }

@@ -79,17 +79,31 @@ pub(crate) fn none(query: Option<&str>) -> Result<(), Problem> {
     parameters(query, []).map(|[]| ())
 }
 
-/// Decodes the parameters `names`, each of which may be given once; any other is an error. `+` is a blank, as in forms, except in
-/// `at`: a time has no blanks, and people write the `+` of its offset unencoded.
+/// Decodes the parameters `names`, each of which may be given once; any other is an error.
 pub(super) fn parameters<const N: usize>(
     query: Option<&str>,
     names: [&str; N],
 ) -> Result<[Option<String>; N], Problem> {
-    let mut values = [const { None }; N];
+    with_lists(query, names, []).map(|(values, [])| values)
+}
+
+/// Like [`parameters`], and also decodes the parameters `lists`, which may be repeated. `+` is a blank, as in forms, except in
+/// `at` and `from`: a time has no blanks, and people write the `+` of its offset unencoded.
+pub(super) fn with_lists<const N: usize, const M: usize>(
+    query: Option<&str>,
+    names: [&str; N],
+    lists: [&str; M],
+) -> Result<Decoded<N, M>, Problem> {
+    let (mut values, mut repeated) = ([const { None }; N], [const { Vec::new() }; M]);
     for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let name = path::decode(name)?;
-        let spaced = if name == "at" { Cow::Borrowed(value) } else { Cow::Owned(value.replace('+', " ")) };
+        let is_time = matches!(&*name, "at" | "from");
+        let spaced = if is_time { Cow::Borrowed(value) } else { Cow::Owned(value.replace('+', " ")) };
+        if let Some(position) = lists.iter().position(|known| *known == name) {
+            repeated[position].push(path::decode(&spaced)?.into_owned());
+            continue;
+        }
         let Some(position) = names.iter().position(|known| *known == name) else {
             return Err(unknown(&name));
         };
@@ -97,12 +111,22 @@ pub(super) fn parameters<const N: usize>(
             return Err(Problem::invalid(format!("the parameter {name} is given twice")));
         }
     }
-    Ok(values)
+    Ok((values, repeated))
+}
+
+/// The values of single parameters, and of repeatable ones.
+type Decoded<const N: usize, const M: usize> = ([Option<String>; N], [Vec<String>; M]);
+
+/// Returns whether the query has one of the parameters `names`. Malformed parameters are refused later, when all are parsed.
+pub(super) fn has_any(query: Option<&str>, names: &[&str]) -> bool {
+    let given = query.unwrap_or_default().split('&').map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name));
+    given.filter_map(|name| path::decode(name).ok()).any(|name| names.contains(&&*name))
 }
 
 fn unknown(name: &str) -> Problem {
     match name {
         "consistency" | "after" | "limit" | "wait" | "version" | "at" | "prefix" | "cursor" | "lastEventId"
+        | "where" | "order" | "include" | "group" | "sum" | "min" | "max" | "kind" | "from" | "partition" | "view"
         | ACCESS_TOKEN => Problem::invalid(format!("the parameter {name} does not apply here")),
         _ => Problem::invalid("the query has an unknown parameter; /docs lists the supported ones"),
     }

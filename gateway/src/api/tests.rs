@@ -4,10 +4,12 @@ mod admission;
 mod bodies;
 mod deleting;
 mod description;
+mod feed;
 mod hostile;
 mod listing;
 mod live;
 mod past;
+mod queries;
 mod reading;
 mod refusing;
 mod retrying;
@@ -16,6 +18,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use berth_shared::auth::Guard;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::message::{
     Consistency, Event, Execute, Executed, KeyOrigin, Listed, Precondition, ReadPosition, Refusal, Request as Question,
@@ -42,6 +45,7 @@ use crate::router::Table;
 
 const CLUSTER: ClusterId = ClusterId(7);
 const SEEN: ReadPosition = ReadPosition { incarnation: 1, index: 42 };
+const WATCHES_MAX: usize = 4;
 const ALICE: &str = "/v1/entities/counter/alice";
 const ADD: &str = "/v1/entities/counter/alice/add";
 
@@ -68,6 +72,8 @@ struct Scripted {
     replicas: Vec<String>,
     /// Number of long polls among the calls.
     polled: AtomicUsize,
+    /// Addresses of nodes whose release has neither the feed nor queries.
+    older: Mutex<Vec<&'static str>>,
 }
 
 impl Scripted {
@@ -112,6 +118,11 @@ impl Nodes for Scripted {
 
     fn replacements(&self) -> u64 {
         0
+    }
+
+    fn version(&self, address: &str) -> Option<ClusterVersion> {
+        let is_older = self.older.lock().contains(&address);
+        Some(if is_older { ClusterVersion::KEYS_ON_DISK } else { ClusterVersion::NEWEST })
     }
 
     async fn poll(
@@ -205,9 +216,10 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         seams: seams.clone(),
         replicas,
         polled,
+        older: Mutex::default(),
     };
     let admission = Admission::new(bounds);
-    let streams = Streams::new(bounds.in_flight_max);
+    let streams = Streams::new(bounds.in_flight_max).with_watches_max(WATCHES_MAX);
     let metrics = Arc::new(Metrics::new(telemetry::Metrics::new(&[]).unwrap(), &admission, &streams));
     let guard = Guard::open(metrics.registry(), crate::metrics::REFUSALS, "public", &seams);
     let (nodes, attempt_timeout) = (Arc::new(nodes), Duration::from_secs(2));
@@ -292,9 +304,7 @@ fn content(question: &Question<'_>, _n: usize) -> Result<Bytes, CallError> {
             owners: vec![],
             seen: vec![],
         })),
-        Question::Report | Question::Owners | Question::Notices | Question::Version => {
-            unreachable!("nobody asks for this here")
-        }
+        _ => unreachable!("nobody asks for this here"),
     }
 }
 

@@ -1,9 +1,13 @@
 //! Forwards requests to the owner of their entity, with retries until the deadline. `verdict` decides what may be retried; this
 //! module sends, waits and counts.
 
+pub(crate) mod catalog;
+pub(crate) mod feed;
 pub(crate) mod idempotency_key;
 mod latency;
 pub(crate) mod listing;
+pub(crate) mod query;
+pub(crate) mod scatter;
 mod target;
 mod verdict;
 
@@ -48,8 +52,13 @@ pub(crate) struct Forward<N> {
     seams: Seams,
     /// Time limit of one attempt, besides the wait of a long poll.
     attempt_timeout: Duration,
-    /// Limits concurrent listings.
+    /// Limits concurrent listings, queries and totals.
     listings: Semaphore,
+    /// Limits concurrent repetitions of live queries.
+    repetitions: Semaphore,
+    /// Limits concurrent pages of the feed.
+    feed_pages: Semaphore,
+    catalogs: catalog::Cache,
     metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
     admission: Admission,
@@ -136,8 +145,9 @@ impl<N: Nodes> Forward<N> {
         metrics: Arc<Metrics>,
         admission: Admission,
     ) -> Self {
-        let listings = Semaphore::new(listing::LISTINGS_MAX);
-        Self { nodes, seams, attempt_timeout, listings, metrics, admission }
+        let (listings, repetitions) = (Semaphore::new(scatter::LISTINGS_MAX), Semaphore::new(scatter::REPETITIONS_MAX));
+        let (feed_pages, catalogs) = (Semaphore::new(feed::PAGES_MAX), catalog::Cache::default());
+        Self { nodes, seams, attempt_timeout, listings, repetitions, feed_pages, catalogs, metrics, admission }
     }
 
     pub(crate) fn nodes(&self) -> &N {

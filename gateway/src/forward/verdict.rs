@@ -109,7 +109,7 @@ impl AttemptHistory {
         match code {
             Code::UnknownOutcome => self.unsettle(),
             // This attempt was not applied.
-            Code::Unavailable => Verdict::RetryAfterPause,
+            Code::Unavailable | Code::Building => Verdict::RetryAfterPause,
             Code::Overloaded if self.unsettled || self.waited => Verdict::RetryAfterPause,
             Code::InProgress if self.unsettled => Verdict::RetryAfterPause,
             // The node may refuse this before it looks up the key, under which an earlier attempt may still run.
@@ -120,6 +120,10 @@ impl AttemptHistory {
             | Code::NotFound
             | Code::Deleted
             | Code::TooLarge
+            | Code::HistoryChanged
+            | Code::NoIndex
+            | Code::TooBroad
+            | Code::NoFeed
             | Code::Internal
                 if self.unsettled && !decided =>
             {
@@ -133,6 +137,10 @@ impl AttemptHistory {
             | Code::NotFound
             | Code::Deleted
             | Code::TooLarge
+            | Code::HistoryChanged
+            | Code::NoIndex
+            | Code::TooBroad
+            | Code::NoFeed
             | Code::Internal
             | Code::Overloaded
             | Code::InProgress

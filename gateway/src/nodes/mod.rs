@@ -17,6 +17,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::message::Push;
@@ -67,6 +68,10 @@ pub(crate) trait Nodes: Send + Sync + 'static {
 
     /// Counts how often another cluster has replaced the gateway's. What was sent before a change is unknown after it.
     fn replacements(&self) -> u64;
+
+    /// The newest version that both this gateway and the node at `address` support, if they are connected. A node must not be
+    /// sent requests of a later version.
+    fn version(&self, address: &str) -> Option<ClusterVersion>;
 
     /// Calls the node at `address`, until `deadline` or until `given_up` completes.
     fn call(
@@ -456,6 +461,10 @@ impl Nodes for Connections {
 
     fn replacements(&self) -> u64 {
         self.snapshot.load().succession.count
+    }
+
+    fn version(&self, address: &str) -> Option<ClusterVersion> {
+        Some(self.snapshot.load().clients.get(address)?.peer()?.versions.supported())
     }
 
     async fn call(

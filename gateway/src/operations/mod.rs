@@ -3,12 +3,16 @@
 
 pub(crate) mod body;
 mod execute;
+pub(crate) mod feed;
+pub(crate) mod groups;
 pub(crate) mod guard;
 pub(crate) mod header;
 pub(crate) mod kinds;
+pub(crate) mod listing;
 pub(crate) mod live;
 pub(crate) mod parse;
 pub(crate) mod problem;
+pub(crate) mod query;
 mod read;
 pub(crate) mod replica;
 pub(crate) mod session;
@@ -99,6 +103,13 @@ impl<N: Nodes> Operations<N> {
         let overloaded =
             "this gateway has reached its limit of long polls and live histories (streams_max); try again later";
         self.streams.enter().ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
+    }
+
+    /// A permit for a waiting feed or a live query.
+    pub(crate) fn enter_watch(&self) -> Result<StreamPermit, Problem> {
+        let overloaded =
+            "this gateway has reached its limit of waiting feeds and live queries (watches_max); try again later";
+        self.streams.watch(self.enter_stream()?).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 
     fn refuse(&self, limit: LimitReached) -> Problem {

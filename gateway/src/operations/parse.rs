@@ -34,9 +34,7 @@ pub(crate) fn parse_consistency(consistency: Option<&str>) -> Result<Consistency
 /// Parses a time into microseconds since 1970. An earlier time counts as 1970.
 pub(crate) fn parse_time(text: &str, now_micros: u64) -> Result<u64, Problem> {
     let invalid = || Problem::invalid("at must be a time as in RFC 3339, such as 2026-01-31T12:00:00.5Z");
-    // The parser of timestamps accepts more forms than RFC 3339.
-    let time: jiff::Timestamp =
-        Some(text).filter(|text| is_rfc_3339(text)).ok_or_else(invalid)?.parse().map_err(|_| invalid())?;
+    let time = parse_timestamp(text).ok_or_else(invalid)?;
     let micros = u64::try_from(time.as_microsecond()).unwrap_or(0);
     if micros.saturating_add(AGE_MICROS_MIN) > now_micros {
         return Err(Problem::invalid(
@@ -44,6 +42,18 @@ pub(crate) fn parse_time(text: &str, now_micros: u64) -> Result<u64, Problem> {
         ));
     }
     Ok(micros)
+}
+
+/// Parses a time as in RFC 3339.
+pub(crate) fn parse_timestamp(text: &str) -> Option<jiff::Timestamp> {
+    // The parser of timestamps accepts more forms than RFC 3339.
+    Some(text).filter(|text| is_rfc_3339(text))?.parse().ok()
+}
+
+/// Formats microseconds since 1970 as RFC 3339 in UTC.
+pub(crate) fn format_time(micros: u64) -> String {
+    let micros = i64::try_from(micros).unwrap_or(i64::MAX);
+    jiff::Timestamp::from_microsecond(micros).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
 /// Checks the form of `date-time` in RFC 3339, 5.6, but not whether that day and hour exist.

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::replica::Lag;
 use crate::admission::LimitReached;
+use crate::forward::scatter::Failure;
 
 /// A refusal for the client. Boxed to keep results small, because refusals are rare.
 #[derive(Debug)]
@@ -33,6 +34,10 @@ pub(crate) struct Content {
     pub(crate) session: Option<HeaderValue>,
     pub(crate) lag: Option<Lag>,
     pub(crate) idempotency_key: Option<HeaderValue>,
+    /// With `history-changed`: the time of the last event that survived, in microseconds since 1970.
+    pub(crate) survived_micros: Option<u64>,
+    /// With `history-changed`: a cursor that continues the feed after that event.
+    pub(crate) resume: Option<String>,
     /// Delay before a retry, if it is known more precisely than by `code`.
     retry_in: Option<Duration>,
 }
@@ -125,6 +130,13 @@ impl Problem {
         problem
     }
 
+    /// The problem for a caller whose roles cover only a part of what it asks for.
+    pub(crate) fn out_of_scope(why: String) -> Self {
+        let mut problem = Self::of_guard(auth::Refusal::Forbidden);
+        problem.0.detail = why.into();
+        problem
+    }
+
     pub(crate) fn version_mismatch(current: Version) -> Self {
         let mut problem = Self::new(Code::VersionMismatch, "the entity is at another version");
         problem.0.current_version = Some(current);
@@ -170,6 +182,8 @@ impl Problem {
             session: None,
             lag: None,
             idempotency_key: None,
+            survived_micros: None,
+            resume: None,
             retry_in: None,
         }))
     }
@@ -215,6 +229,12 @@ impl Problem {
         self
     }
 
+    /// Adds to `history-changed` the time of the last event that survived, and the cursor to continue with.
+    pub(crate) fn with_resume(mut self, survived_micros: u64, cursor: Option<String>) -> Self {
+        (self.0.survived_micros, self.0.resume) = (Some(survived_micros), cursor);
+        self
+    }
+
     pub(crate) fn code(&self) -> ProblemCode {
         self.0.code
     }
@@ -238,10 +258,22 @@ impl Problem {
     }
 }
 
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Refused(code, detail) => Self::new(code, detail),
+            Failure::GivenUp(code @ Code::Overloaded) => {
+                Self::new(code, "too many listings or requests are in flight; try again later")
+            }
+            Failure::GivenUp(code) => Self::new(code, "the owner of some shard did not answer in time"),
+        }
+    }
+}
+
 impl ProblemCode {
     /// Default delay before a retry, if a retry makes sense.
     pub(crate) fn retry_after(self) -> Option<Duration> {
-        matches!(self, Self::Shared(Code::Overloaded | Code::Unavailable)).then_some(RETRY_AFTER)
+        matches!(self, Self::Shared(Code::Overloaded | Code::Unavailable | Code::Building)).then_some(RETRY_AFTER)
     }
 
     pub(crate) fn as_str(self) -> &'static str {

@@ -1,5 +1,6 @@
 //! Reads that any replica may answer: requested staleness, and the staleness reported in responses.
 
+use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Response as Reply};
 use berth_shared::peer;
@@ -22,6 +23,11 @@ impl Lag {
     /// The response misses nothing.
     pub(crate) const NONE: Self = Self::Milliseconds(0);
 
+    /// Rounds a node's bound up to milliseconds.
+    pub(crate) fn of(micros: Option<u64>) -> Self {
+        micros.map_or(Self::Unknown, |micros| Self::Milliseconds(micros.div_ceil(1000)))
+    }
+
     /// Value of `Berth-Lag`.
     pub(crate) fn header_value(self) -> HeaderValue {
         match self {
@@ -37,20 +43,27 @@ impl<N: Nodes> Operations<N> {
         if !matches!(wanted, Consistency::Session { .. }) {
             return wanted;
         }
-        let nodes = self.forward.nodes();
-        let shard = nodes.table().place(key).map(|(shard, _)| shard);
-        match shard.map(|shard| session.requirement(nodes.cluster(), shard)) {
-            Some(Requirement::Nothing) => Consistency::Session { at_least: None },
-            Some(Requirement::AtLeast(seen)) => Consistency::Session { at_least: Some(seen) },
-            Some(Requirement::Owner) | None => Consistency::Linearizable,
+        let shard = self.forward.nodes().table().place(key).map(|(shard, _)| shard);
+        shard.map_or(Consistency::Linearizable, |shard| self.consistency_of_shard(shard, wanted, session))
+    }
+
+    /// Likewise, for a read of one shard.
+    pub(super) fn consistency_of_shard(&self, shard: ShardId, wanted: Consistency, session: &Session) -> Consistency {
+        if !matches!(wanted, Consistency::Session { .. }) {
+            return wanted;
+        }
+        match session.requirement(self.forward.nodes().cluster(), shard) {
+            Requirement::Nothing => Consistency::Session { at_least: None },
+            Requirement::AtLeast(seen) => Consistency::Session { at_least: Some(seen) },
+            Requirement::Owner => Consistency::Linearizable,
         }
     }
 }
 
-/// Unwraps the response to a stale read, with its staleness rounded up to milliseconds. Others are returned unchanged.
+/// Unwraps the response to a stale read, with its staleness. Others are returned unchanged.
 pub(super) fn unwrapped(reply: Reply<'_>) -> (Reply<'_>, Option<Lag>) {
     let Reply::Stale { lag_micros, answer } = reply else { return (reply, None) };
-    let lag = lag_micros.map_or(Lag::Unknown, |micros| Lag::Milliseconds(micros.div_ceil(1000)));
+    let lag = Lag::of(lag_micros);
     // The forwarder has already decoded it. This placeholder fits no request.
     let inner = peer::decode(answer).unwrap_or(Reply::WrongOwner { owner: None });
     (inner, Some(lag))

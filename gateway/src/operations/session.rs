@@ -17,6 +17,11 @@ impl Session {
         Self(None)
     }
 
+    /// The session of a client that has got this token in a response.
+    pub(crate) fn of_response(token: Option<&HeaderValue>) -> Self {
+        Self(token.and_then(|token| Token::decode(token.to_str().ok()?).ok()))
+    }
+
     pub(crate) fn decode(text: &str) -> Result<Self, Problem> {
         match Token::decode(text) {
             Ok(token) => Ok(Self(Some(token))),

@@ -1,4 +1,4 @@
-//! Limits on long polls and live histories, separate from those on requests that are answered at once. Ends them on shutdown.
+//! Limits on long polls and event streams, separate from those on requests that are answered at once. Ends them on shutdown.
 
 use std::sync::Arc;
 
@@ -10,25 +10,44 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Streams {
     permits: Arc<Semaphore>,
     most: usize,
+    /// For waiting feeds and live queries, which keep asking every node and so cost far more than a live history.
+    watches: Arc<Semaphore>,
+    watches_max: usize,
     ending: CancellationToken,
 }
 
-/// Permit for one long poll or live history, released on drop.
+/// Permit for one long poll or event stream, released on drop.
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     _permit: OwnedSemaphorePermit,
+    _watch: Option<OwnedSemaphorePermit>,
     ending: CancellationToken,
 }
 
 impl Streams {
     pub(crate) fn new(most: usize) -> Self {
-        Self { permits: Arc::new(Semaphore::new(most)), most, ending: CancellationToken::new() }
+        let permits = || Arc::new(Semaphore::new(most));
+        Self { permits: permits(), most, watches: permits(), watches_max: most, ending: CancellationToken::new() }
+    }
+
+    /// Limits how many of the permits may be for waiting feeds and live queries.
+    pub(crate) fn with_watches_max(self, watches_max: usize) -> Self {
+        Self { watches: Arc::new(Semaphore::new(watches_max)), watches_max, ..self }
     }
 
     /// A permit, unless all are taken.
     pub(crate) fn enter(&self) -> Option<StreamPermit> {
         let permit = self.permits.clone().try_acquire_owned().ok()?;
-        Some(StreamPermit { _permit: permit, ending: self.ending.clone() })
+        Some(StreamPermit { _permit: permit, _watch: None, ending: self.ending.clone() })
+    }
+
+    /// Makes `permit` one for a waiting feed or a live query, unless there are too many of those.
+    pub(crate) fn watch(&self, permit: StreamPermit) -> Option<StreamPermit> {
+        Some(StreamPermit { _watch: Some(self.watches.clone().try_acquire_owned().ok()?), ..permit })
+    }
+
+    pub(crate) fn watches(&self) -> usize {
+        self.watches_max - self.watches.available_permits()
     }
 
     pub(crate) fn taken(&self) -> usize {

@@ -6,11 +6,14 @@ use std::time::Duration;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::message::Event;
+use berth_shared::telemetry::TraceContext;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::api::answer::{put_causes, put_json, put_number, put_text, put_time};
+use crate::api::problem;
 use crate::config::CloudEventsConfig;
 use crate::operations::live::following;
+use crate::operations::problem::Problem;
 
 /// Keepalive comment, which clients ignore.
 pub(super) const PING: &[u8] = b": ping\n\n";
@@ -74,6 +77,28 @@ impl Format {
         out[data..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
         out.put_slice(b"}\n\n");
     }
+}
+
+/// A message of one JSON document, with an id unless `id` is empty.
+pub(in crate::api) fn message(id: &str, json: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(id.len() + json.len() + 16);
+    if !id.is_empty() {
+        out.put_slice(b"id: ");
+        out.put_slice(id.as_bytes());
+        out.put_u8(b'\n');
+    }
+    out.put_slice(b"data: ");
+    // JSON may have line breaks between its tokens, but a message is one line.
+    out.extend(json.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
+    out.put_slice(b"\n\n");
+    out.freeze()
+}
+
+/// The last message of a stream that cannot continue: an event of the type `problem`, with the problem document.
+pub(in crate::api) fn problem_message(problem: Problem, path: &str, traceparent: &str) -> Bytes {
+    let trace_id = TraceContext::parse(traceparent).map_or(0, |context| context.parent.trace_id());
+    let document = problem::document(&problem.into_content(), path, trace_id);
+    [b"event: problem\n", &*message("", &document)].concat().into()
 }
 
 /// The delay after which a client reconnects when its stream has ended.

@@ -1,8 +1,9 @@
 //! Live history: an entity's events as an event stream, starting after the client's version. It is built on long polls, each
-//! routed anew, so it survives failovers and hand-offs, and nodes keep no state between polls.
+//! routed anew, so it survives failovers and hand-offs, and nodes keep no state between polls. Live queries and the
+//! feed send their event streams with the same code.
 
-mod follow;
 mod format;
+mod pump;
 
 use std::time::Duration;
 
@@ -10,12 +11,16 @@ use berth_shared::auth::{Principal, STREAM_TOKEN_LIFE};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use http::header::{self as names, HeaderValue};
 use http::request::Parts;
 use http::{HeaderName, Method, Response};
 
-use self::follow::Follower;
+pub(super) use self::format::{message, problem_message};
+pub(super) use self::pump::Pieces;
+
 use self::format::Format;
+use self::pump::Pump;
 use super::accept;
 use super::answer;
 use super::header;
@@ -28,6 +33,7 @@ use crate::operations::HistoryRequest;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
 use crate::operations::problem::Problem;
 use crate::operations::replica::Lag;
+use crate::operations::streams::StreamPermit;
 use berth_shared::http_port::Connection;
 
 /// Minimum delay before a client reconnects, and the random part on top of it, so that not all of them return at once.
@@ -55,13 +61,23 @@ impl<N: Nodes> Api<N> {
         let time = preferences.deadline();
         let request = HistoryRequest { key, page, shows_principals, session: &session, time, traceparent };
         let begun = self.operations.begin_live(request, |after, events| format.messages(after, events)).await?;
+        let rest = stream::unfold((begun.polls, format), |(mut polls, format)| async move {
+            let (last, messages) = polls.next(|after, events| format.messages(after, events)).await.ok()?;
+            polls.page.after = last;
+            Some((messages, (polls, format)))
+        });
+        let body = self.event_stream(parts, permit, &begun.events.unwrap_or_default(), rest.boxed());
+        Ok(response(body, begun.session, begun.lag))
+    }
+
+    /// Starts the body of an event stream with the messages `first`, and continues it with `rest` in the background.
+    pub(super) fn event_stream(&self, parts: &Parts, permit: StreamPermit, first: &[u8], rest: Pieces) -> Body {
         let retry = format::retry(self.retry_after());
-        let begin = [format::PING, &retry, &begun.events.unwrap_or_default()].concat();
+        let begin = [format::PING, &retry, first].concat();
         let (sender, body) = Body::live();
         if parts.method != Method::HEAD {
-            let follower = Follower {
-                polls: begun.polls,
-                format,
+            let pump = Pump {
+                path: parts.uri.path().to_owned(),
                 farewell: retry,
                 sender,
                 permit,
@@ -74,9 +90,9 @@ impl<N: Nodes> Api<N> {
                 seams: self.operations.seams.clone(),
                 metrics: self.operations.metrics.clone(),
             };
-            self.operations.seams.spawner.spawn(follower.run(Bytes::from(begin)));
+            self.operations.seams.spawner.spawn(pump.run(Bytes::from(begin), rest));
         }
-        Ok(response(body, begun.session, begun.lag))
+        body
     }
 
     /// Makes a short-lived token for this history, for clients that cannot send headers.
@@ -118,7 +134,8 @@ impl<N: Nodes> Api<N> {
     }
 }
 
-fn response(body: Body, session: Option<HeaderValue>, lag: Option<Lag>) -> Response<Body> {
+/// The response that carries an event stream.
+pub(super) fn response(body: Body, session: Option<HeaderValue>, lag: Option<Lag>) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(names::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));

@@ -4,11 +4,12 @@ use berth_shared::key::ID_BYTES_MAX;
 use berth_shared::session;
 use serde_json::{Value, json};
 use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
-use utoipa::openapi::schema::{ObjectBuilder, SchemaFormat, Type};
+use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::{Object, Ref, Required, Schema};
 
 use super::super::query::{LIMIT_DEFAULT, LIMIT_MAX};
 use crate::operations::header::IDEMPOTENCY_KEY_BYTES_MAX;
+use crate::operations::query::CONDITIONS_MAX;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
 
 /// Names of kinds and commands.
@@ -17,6 +18,8 @@ pub(super) const NAME_PATTERN: &str = "^[a-z][a-z0-9-]{0,63}$";
 const ID_PATTERN: &str = r"^(?!\.{1,2}$)[^\u0000-\u001f\u007f-\u009f]+$";
 /// Prefix of an id.
 pub(super) const PREFIX_PATTERN: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
+/// The beginning of a condition.
+const CONDITION_PATTERN: &str = "^[^:]+:(eq|ne|lt|le|gt|ge|prefix):";
 /// `*` or a list of entity tags (RFC 9110, 13.1).
 const TAGS_PATTERN: &str = r#"^(\*|(W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)$"#;
 
@@ -44,6 +47,10 @@ shared! {
         text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(ID_PATTERN)).build(), "alice");
     command => "command", in_path("command", "The command.", name().build(), "add-item");
     consistency => "consistency", in_query("consistency", consistency_description(), consistency_levels());
+    conditions => "where", in_query("where",
+        "Conditions of the form `FIELD:OPERATOR:VALUE`, all of which must hold. A field is a dotted path in the state, `@updated` or \
+        `@tenant`. A value is read as JSON if the field may have that type, and otherwise as text.",
+        ArrayBuilder::new().items(text().pattern(Some(CONDITION_PATTERN))).max_items(Some(CONDITIONS_MAX)).build());
     erase => "erase", in_query("erase",
         "Also removes the history, so that only the deletion event remains. Needs the role `erase`.",
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
@@ -127,8 +134,12 @@ fn entity_tags() -> Object {
 }
 
 fn consistency_levels() -> Schema {
-    let levels = ["linearizable", "strict", "session", "stale"];
-    text().enum_values(Some(levels)).default(Some(json!("linearizable"))).build().into()
+    levels().default(Some(json!("linearizable"))).build().into()
+}
+
+/// The levels of consistency, without a default that generated clients would send.
+pub(super) fn levels() -> ObjectBuilder {
+    text().enum_values(Some(["linearizable", "strict", "session", "stale"]))
 }
 
 fn consistency_description() -> String {

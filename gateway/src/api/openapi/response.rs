@@ -23,8 +23,10 @@ const fn refusal(status: u16, code: &'static str, when: &'static str) -> Refusal
 }
 
 /// All refusals of the API. A status may have several codes.
-pub(super) const REFUSALS: [Refusal; 21] = [
+pub(super) const REFUSALS: [Refusal; 26] = [
     refusal(400, "invalid-request", "a header, parameter, id or body is malformed; `errors` points into the body"),
+    refusal(400, "no-index", "no index fits the query; `detail` has the declaration to add"),
+    refusal(400, "no-feed", "the feed is not switched on for this kind"),
     refusal(401, "unauthenticated", "the credential is missing or unknown"),
     refusal(
         403,
@@ -40,6 +42,11 @@ pub(super) const REFUSALS: [Refusal; 21] = [
     refusal(409, "in-progress", "a request with this idempotency key is still running; this one was not applied"),
     refusal(410, "deleted", "the entity is deleted; its history is kept"),
     refusal(
+        410,
+        "history-changed",
+        "a recovery or restore has removed events that the cursor has passed; see `time` and `resume`",
+    ),
+    refusal(
         412,
         "version-mismatch",
         "the precondition failed, and `currentVersion` has the entity's version; no event was written",
@@ -48,10 +55,12 @@ pub(super) const REFUSALS: [Refusal; 21] = [
     refusal(415, "unsupported-media-type", "the body is compressed, or is not `application/json`"),
     refusal(422, "rejected", "the kind rejected the command, and `reason` has its code; no event was written"),
     refusal(422, "key-reused", "the idempotency key belongs to another request"),
+    refusal(422, "too-broad", "the totals would have too many groups, or read too many rows"),
     refusal(429, "overloaded", "a limit is reached; not applied, retry after `Retry-After`"),
     refusal(431, "too-large", "the request line and headers together exceed 8 KiB"),
     refusal(500, "internal", "the kind's code failed; nothing was written"),
     refusal(503, "unavailable", "the shard has no owner or no quorum; not applied, retry after `Retry-After`"),
+    refusal(503, "building", "the feed or the index is still being built; retry after `Retry-After`"),
     refusal(
         504,
         "unknown-outcome",

@@ -57,7 +57,7 @@ struct StreamToken {
 
 /// An event of an entity.
 #[derive(JsonSchema)]
-struct Event {
+pub(super) struct Event {
     /// The entity's version after the event: 1, 2, 3 … without gaps.
     version: u64,
     /// The event's type, as its kind names it.
@@ -109,13 +109,16 @@ enum JsonSchemaDocument {
     Any(bool),
 }
 
-/// A page of the existing entities of a kind, in byte order of their ids.
+/// A page of the existing entities of a kind, or of those that a query selects.
 #[derive(JsonSchema)]
 struct Listing {
     kind: String,
     entities: Vec<Listed>,
     /// The `cursor` of the next page; null on the last one.
     next: Option<String>,
+    /// The number of entities that a query left out, because their states cannot be read. Absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable: Option<u64>,
 }
 
 /// An entity of a listing.
@@ -123,6 +126,36 @@ struct Listing {
 struct Listed {
     id: String,
     version: u64,
+    /// In a query: the fields of the index that was used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Map<String, Value>>,
+    /// With `include=state`: the state at `version`, unless it cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Value>,
+}
+
+/// Counts and aggregates of entities.
+#[derive(JsonSchema)]
+struct Totals {
+    groups: Vec<Group>,
+    /// The number of entities that were left out, because their states cannot be read. Absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable: Option<u64>,
+}
+
+/// The totals of the entities that have the same values in the fields of `group`. The objects are by field, and absent unless
+/// they were requested.
+#[derive(JsonSchema)]
+struct Group {
+    key: Map<String, Value>,
+    count: u64,
+    /// Exact for integers. Null if the sum is beyond the range of doubles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sum: Option<Map<String, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    min: Option<Map<String, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max: Option<Map<String, Value>>,
 }
 
 /// The schemas that operations refer to, by name.
@@ -137,5 +170,7 @@ pub(super) fn all() -> Map<String, Value> {
     generator.subschema_for::<StreamToken>();
     generator.subschema_for::<Kinds>();
     generator.subschema_for::<Listing>();
+    generator.subschema_for::<Totals>();
+    super::operation::feed::add_schemas(&mut generator);
     generator.take_definitions(false)
 }

@@ -3,12 +3,14 @@
 pub(super) mod command;
 pub(super) mod delete;
 mod description;
+pub(super) mod feed;
 mod history;
 mod kinds;
 mod listing;
 mod live;
 pub(super) mod state;
 mod time_travel;
+mod totals;
 mod wait;
 
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
@@ -22,6 +24,8 @@ pub(super) fn all() -> Paths {
     let paths = delete::add(paths);
     let paths = history::add(paths);
     let paths = listing::add(paths);
+    let paths = totals::add(paths);
+    let paths = feed::add(paths);
     let paths = kinds::add(paths);
     description::add(paths)
 }

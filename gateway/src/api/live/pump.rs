@@ -1,29 +1,32 @@
-//! Streams a live history after its first page: polls for the next events and sends them until the client leaves or stops
-//! reading, or the gateway shuts down.
+//! Sends the messages of an event stream until the client leaves or stops reading, or the gateway shuts down. Live histories,
+//! live queries and the feed share it, so it knows nothing about their messages.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::Version;
+use berth_shared::http_port::Connection;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 
-use super::format::{Format, PING};
+use super::format::PING;
 use crate::api::outgoing::LiveSender;
 use crate::metrics::Metrics;
-use crate::nodes::Nodes;
-use crate::operations::live::{Polls, STALLED_MAX};
+use crate::operations::live::STALLED_MAX;
 use crate::operations::streams::StreamPermit;
-use berth_shared::http_port::Connection;
 
 /// Silence after which the client is sent a comment, because proxies close idle connections.
 const PING_AFTER: Duration = Duration::from_secs(10);
 /// Time limit for the farewell.
 const FAREWELL_MAX: Duration = Duration::from_millis(500);
 
-pub(super) struct Follower<N> {
-    pub(super) polls: Polls<N>,
-    pub(super) format: Format,
+/// Formatted messages, one or more per item. The next item is not requested until the client has taken the one before.
+pub(in crate::api) type Pieces = BoxStream<'static, Bytes>;
+
+pub(super) struct Pump {
+    /// The path of the request, for the log.
+    pub(super) path: String,
     /// Sent when the gateway ends the stream.
     pub(super) farewell: Bytes,
     pub(super) sender: LiveSender,
@@ -36,7 +39,7 @@ pub(super) struct Follower<N> {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// Reason for the end of a live history.
+/// Reason for the end of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ended {
     /// The client left.
@@ -45,17 +48,17 @@ enum Ended {
     Stalled,
     /// The gateway shuts down, or the stream has reached its maximum duration.
     Over,
-    /// The history can no longer be followed.
+    /// There are no more pieces, because the request can no longer be served.
     Refused,
 }
 
-impl<N: Nodes> Follower<N> {
-    /// Sends `begin`, and the events that follow.
-    pub(super) async fn run(mut self, begin: Bytes) {
+impl Pump {
+    /// Sends `begin`, and then the pieces.
+    pub(super) async fn run(self, begin: Bytes, pieces: Pieces) {
         let spawner = self.seams.spawner;
         let ended = match self.life {
-            None => self.follow(begin).await,
-            Some(life) => spawner.timeout(life, self.follow(begin)).await.unwrap_or(Ended::Over),
+            None => self.follow(begin, pieces).await,
+            Some(life) => spawner.timeout(life, self.follow(begin, pieces)).await.unwrap_or(Ended::Over),
         };
         match ended {
             Ended::Left | Ended::Refused => {}
@@ -64,7 +67,7 @@ impl<N: Nodes> Follower<N> {
                 self.seams.spawner.timeout(FAREWELL_MAX, farewell).await;
             }
             Ended::Stalled => {
-                tracing::debug!(entity = %self.polls.key, "a live history was closed: its client stopped reading");
+                tracing::debug!(path = %self.path, "an event stream was closed: its client stopped reading");
                 self.metrics.streams_cut.increment();
                 self.sender.cut();
                 // Otherwise the data in the connection's buffers would wait there for as long as the client likes.
@@ -75,31 +78,27 @@ impl<N: Nodes> Follower<N> {
         }
     }
 
-    async fn follow(&mut self, begin: Bytes) -> Ended {
+    async fn follow(&self, begin: Bytes, mut pieces: Pieces) -> Ended {
         let mut piece = begin;
         loop {
             if let Err(ended) = self.send(piece).await {
                 return ended;
             }
-            match self.next().await {
-                Ok((last, messages)) => {
-                    self.polls.page.after = last;
-                    piece = messages;
-                }
+            match self.next(&mut pieces).await {
+                Ok(next) => piece = next,
                 Err(ended) => return ended,
             }
         }
     }
 
-    /// Waits for the next events, and sends comments while there are none.
-    async fn next(&self) -> Result<(Version, Bytes), Ended> {
-        let mut polling = std::pin::pin!(self.poll());
+    /// Waits for the next piece, and sends comments while there is none.
+    async fn next(&self, pieces: &mut Pieces) -> Result<Bytes, Ended> {
         loop {
             tokio::select! {
                 biased;
                 () = self.permit.ending().cancelled() => return Err(Ended::Over),
                 () = self.sender.closed() => return Err(Ended::Left),
-                polled = &mut polling => return polled,
+                piece = pieces.next() => return piece.ok_or(Ended::Refused),
                 () = self.seams.spawner.sleep(PING_AFTER) => self.send(Bytes::from_static(PING)).await?,
             }
         }
@@ -115,10 +114,5 @@ impl<N: Nodes> Follower<N> {
             }
         };
         self.seams.spawner.timeout(STALLED_MAX, sending).await.unwrap_or(Err(Ended::Stalled))
-    }
-
-    async fn poll(&self) -> Result<(Version, Bytes), Ended> {
-        let polled = self.polls.next(|after, events| self.format.messages(after, events));
-        polled.await.map_err(|_| Ended::Refused)
     }
 }

@@ -17,23 +17,27 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_shared::key;
 
 const LAYOUT_VERSION: u8 = 1;
+/// The layout version of a query's cursor.
+const OF_QUERY: u8 = 2;
 const PREFIX_BYTES: usize = 5;
 /// Maximum length of a cursor; longer ones are not decoded.
 const TEXT_BYTES_MAX: usize = (PREFIX_BYTES + key::ID_BYTES_MAX).div_ceil(3) * 4;
 
 /// Reason to refuse a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("the cursor is invalid; pass the value of next from the previous page, unchanged")]
     Text,
     #[error("this gateway does not know the cursor's format; start the listing again without a cursor")]
     LayoutVersion,
+    #[error("the cursor belongs to a query; send it with the same where and order as for the page before")]
+    OfQuery,
     #[error("the cursor belongs to a listing of another kind or prefix, or was changed")]
     Checksum,
 }
 
 /// Encodes the cursor after the id `after`, which is not empty, for a listing of `kind` and `prefix`.
-pub(super) fn encode(kind: &str, prefix: &str, after: &str) -> String {
+pub(crate) fn encode(kind: &str, prefix: &str, after: &str) -> String {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + after.len());
     bytes.push(LAYOUT_VERSION);
     bytes.extend_from_slice(&checksum(kind, prefix, after.as_bytes()).to_le_bytes());
@@ -42,14 +46,16 @@ pub(super) fn encode(kind: &str, prefix: &str, after: &str) -> String {
 }
 
 /// Decodes the id that [`encode`] was given.
-pub(super) fn decode(kind: &str, prefix: &str, text: &str) -> Result<String, Error> {
+pub(crate) fn decode(kind: &str, prefix: &str, text: &str) -> Result<String, Error> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Error::Text);
     }
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| Error::Text)?;
     let Some(([version, sum @ ..], after)) = bytes.split_first_chunk::<PREFIX_BYTES>() else { return Err(Error::Text) };
-    if *version != LAYOUT_VERSION {
-        return Err(Error::LayoutVersion);
+    match *version {
+        LAYOUT_VERSION => {}
+        OF_QUERY => return Err(Error::OfQuery),
+        _ => return Err(Error::LayoutVersion),
     }
     if checksum(kind, prefix, after).to_le_bytes() != *sum {
         return Err(Error::Checksum);

@@ -1,0 +1,147 @@
+//! Queries and totals: `GET /v1/entities/{kind}` with `where` or `order`, and `GET /v1/totals/{kind}`. Each is answered once, or
+//! as an event stream of its changing answers.
+
+use berth_shared::auth::Principal;
+use berth_shared::message::Consistency;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http::Response;
+use http::request::Parts;
+
+use super::prefer::Preferences;
+use super::{Api, Body, accept, answer, header, listing, live, query, uncached};
+use crate::nodes::Nodes;
+use crate::operations::parse::parse_consistency;
+use crate::operations::problem::Problem;
+use crate::operations::query::{Caller, Condition, Live, Operator, Order, QueryRequest, TotalsRequest};
+
+/// Returns whether the parameters of a listing make it a query.
+pub(super) fn is_asked_for(query: Option<&str>) -> bool {
+    query::has_any(query, &["where", "order"])
+}
+
+impl<N: Nodes> Api<N> {
+    pub(super) async fn query(
+        &self,
+        kind: &str,
+        parts: &Parts,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Result<Response<Body>, Problem> {
+        let request = parse_query(kind, parts.uri.query())?;
+        let session = header::session(&parts.headers)?;
+        let caller =
+            Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
+        if accept::prefers_stream(&parts.headers)? {
+            let (live, kind) = (self.operations.live_query(request, caller).await?, kind.to_owned());
+            return Ok(self.stream_answers(live, parts, traceparent, move |found| answer::found(&kind, found)));
+        }
+        accept::check_json(&parts.headers)?;
+        let found = self.operations.query(&request, caller).await?;
+        Ok(listing::page(kind, found, &parameters(&request), &request.paging))
+    }
+
+    pub(super) async fn totals(
+        &self,
+        kind: &str,
+        parts: &Parts,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Result<Response<Body>, Problem> {
+        let request = parse_totals(kind, parts.uri.query())?;
+        let session = header::session(&parts.headers)?;
+        let caller =
+            Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
+        if accept::prefers_stream(&parts.headers)? {
+            let live = self.operations.live_totals(request, caller).await?;
+            return Ok(self.stream_answers(live, parts, traceparent, answer::totals));
+        }
+        accept::check_json(&parts.headers)?;
+        let totals = self.operations.totals(&request, caller).await?;
+        Ok(uncached(answer::with_headers(answer::totals(&totals.content), totals)))
+    }
+
+    /// Sends each answer of a live query as one message.
+    fn stream_answers<T: 'static>(
+        &self,
+        live: Live<T>,
+        parts: &Parts,
+        traceparent: &str,
+        json: impl Fn(&T) -> Bytes + Send + 'static,
+    ) -> Response<Body> {
+        let Live { first, permit, changes } = live;
+        let begin = live::message("", &json(&first.content));
+        let (path, traceparent) = (parts.uri.path().to_owned(), traceparent.to_owned());
+        let rest = changes.map(move |change| match change {
+            Ok(content) => live::message("", &json(&content)),
+            Err(problem) => live::problem_message(problem, &path, &traceparent),
+        });
+        live::response(self.event_stream(parts, permit, &begin, rest.boxed()), first.session, first.lag)
+    }
+}
+
+pub(super) fn parse_query(kind: &str, query: Option<&str>) -> Result<QueryRequest, Problem> {
+    let names = ["order", "limit", "cursor", "include", "consistency", "prefix"];
+    let ([order, limit, cursor, include, consistency, prefix], [conditions]) =
+        query::with_lists(query, names, ["where"])?;
+    if prefix.is_some() {
+        return Err(Problem::invalid(
+            "prefix cannot be combined with where or order; where=@tenant:eq:NAME selects the ids that begin with NAME/",
+        ));
+    }
+    let order = order.map(|text| match text.strip_prefix('-') {
+        Some(field) => Order { field: field.to_owned(), is_descending: true },
+        None => Order { field: text, is_descending: false },
+    });
+    Ok(QueryRequest {
+        kind: kind.to_owned(),
+        conditions: parse_conditions(&conditions)?,
+        order,
+        paging: listing::paging(limit.as_deref(), cursor, include.as_deref())?,
+        consistency: parse_consistency(consistency.as_deref())?,
+    })
+}
+
+pub(super) fn parse_totals(kind: &str, query: Option<&str>) -> Result<TotalsRequest, Problem> {
+    let ([consistency], [conditions, group, sum, min, max]) =
+        query::with_lists(query, ["consistency"], ["where", "group", "sum", "min", "max"])?;
+    let (conditions, consistency) = (parse_conditions(&conditions)?, parse_consistency(consistency.as_deref())?);
+    Ok(TotalsRequest { kind: kind.to_owned(), conditions, group, sum, min, max, consistency })
+}
+
+/// Parses `FIELD:OPERATOR:VALUE`. Only the value may contain colons.
+fn parse_conditions(texts: &[String]) -> Result<Vec<Condition>, Problem> {
+    let parse = |text: &String| {
+        let Some((field, (name, value))) =
+            text.split_once(':').and_then(|(field, rest)| Some((field, rest.split_once(':')?)))
+        else {
+            return Err(Problem::invalid(format!(
+                "where must be FIELD:OPERATOR:VALUE, such as status:eq:open, but is {text:?}"
+            )));
+        };
+        let operator = Operator::ALL.into_iter().find(|operator| operator.as_str() == name).ok_or_else(|| {
+            Problem::invalid(format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge or prefix"))
+        })?;
+        Ok(Condition { field: field.to_owned(), operator, value: value.to_owned() })
+    };
+    texts.iter().map(parse).collect()
+}
+
+/// The parameters that repeat a query, without those for paging.
+fn parameters(request: &QueryRequest) -> Vec<(&'static str, String)> {
+    let conditions = request
+        .conditions
+        .iter()
+        .map(|Condition { field, operator, value }| ("where", format!("{field}:{}:{value}", operator.as_str())));
+    let order = request
+        .order
+        .iter()
+        .map(|Order { field, is_descending }| ("order", format!("{}{field}", if *is_descending { "-" } else { "" })));
+    let consistency = match request.consistency {
+        Consistency::Linearizable => None,
+        Consistency::Strict => Some("strict"),
+        Consistency::Session { .. } => Some("session"),
+        Consistency::Stale => Some("stale"),
+    };
+    conditions.chain(order).chain(consistency.map(|level| ("consistency", level.to_owned()))).collect()
+}

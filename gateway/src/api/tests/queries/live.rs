@@ -1,0 +1,102 @@
+//! Live queries.
+
+use super::*;
+
+const STREAM: (&str, &str) = ("accept", "text/event-stream");
+
+async fn open(api: &Api<Scripted>, path: &str) -> Body {
+    let request = Request::builder().uri(path).header("host", "gateway").header(STREAM.0, STREAM.1);
+    let response = api.answer(request.body(Full::new(Bytes::new())).unwrap()).await;
+    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    response.into_body()
+}
+
+/// The messages of the next half minute, without comments and hints.
+async fn messages(api: &Api<Scripted>, body: &mut Body) -> Vec<String> {
+    let mut text = String::new();
+    let reading = async {
+        while let Some(frame) = body.frame().await {
+            text.push_str(std::str::from_utf8(frame.unwrap().data_ref().unwrap()).unwrap());
+        }
+    };
+    api.operations.seams.spawner.timeout(Duration::from_secs(30), reading).await;
+    text.split("\n\n").filter(|message| message.contains("data: ")).map(str::to_owned).collect()
+}
+
+fn count(count: u32) -> [String; 1] {
+    [format!(r#"data: {{"groups":[{{"key":{{}},"count":{count}}}]}}"#)]
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_is_sent_again_only_when_it_differs() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    let mut body = open(&api, &format!("{CARTS}?order=-total&limit=1")).await;
+    assert!(matches!(&messages(&api, &mut body).await[..], [first] if first.contains(r#""id":"c29""#)));
+    world.lock().carts.remove("c00");
+    assert_eq!(messages(&api, &mut body).await, [""; 0]);
+    world.lock().carts.remove("c29");
+    assert!(matches!(&messages(&api, &mut body).await[..], [next] if next.contains(r#""id":"c28""#)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_live_query_waits_through_an_outage_and_ends_with_its_index() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    let mut body = open(&api, TOTALS).await;
+    assert_eq!(messages(&api, &mut body).await, count(30));
+    world.lock().down = vec![2];
+    world.lock().carts.remove("c00");
+    assert_eq!(messages(&api, &mut body).await, [""; 0], "no partial count");
+    world.lock().down.clear();
+    assert_eq!(messages(&api, &mut body).await, count(29));
+    world.lock().indexes.fill(Vec::new());
+    let last = messages(&api, &mut body).await.concat();
+    assert!(last.starts_with("event: problem\ndata: {") && last.contains(r#""code":"no-index""#), "{last}");
+    assert!(body.frame().await.is_none());
+    assert_eq!(api.operations.streams.watches(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn live_queries_are_limited_and_stop_asking_when_their_clients_leave() {
+    let api = World::gateway(&World::new(&[by_total()]));
+    let mut bodies = Vec::new();
+    for _ in 0..WATCHES_MAX {
+        bodies.push(open(&api, TOTALS).await);
+    }
+    let refused = ask(&api, "GET", TOTALS, &[STREAM], "").await;
+    assert!(refused.header("retry-after").is_some() && refused.body.starts_with(b"retry: "), "{:?}", refused.body);
+    assert_eq!(get(&api, TOTALS).await.status, 200);
+
+    drop(bodies);
+    let asked = api.operations.forward.nodes().asked();
+    api.operations.seams.spawner.sleep(Duration::from_secs(10)).await;
+    assert_eq!((api.operations.forward.nodes().asked(), api.operations.streams.taken()), (asked, 0));
+    assert_eq!(messages(&api, &mut open(&api, TOTALS).await).await, count(30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistake_is_refused_before_the_stream_begins() {
+    let api = World::gateway(&World::new(&[by_total()]));
+    for (query, status, code, cause) in [
+        ("order=note", 400, "no-index", "note"),
+        ("order=total&cursor=x", 400, "invalid-request", "takes no cursor"),
+        ("limit=1", 406, "not-acceptable", "queries with where or order"),
+    ] {
+        assert_refused(&ask(&api, "GET", &format!("{CARTS}?{query}"), &[STREAM], "").await, status, code, cause);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_live_query_is_repeated_less_often() {
+    let mut repetitions = Vec::new();
+    for millis in [0, 1000] {
+        let world = World::new(&[by_total()]);
+        let api = World::gateway(&world);
+        let mut body = open(&api, TOTALS).await;
+        *api.operations.forward.nodes().takes.lock() = Duration::from_millis(millis);
+        messages(&api, &mut body).await;
+        repetitions.push(world.lock().asked.len() / 3 - 1);
+    }
+    assert!(matches!(repetitions[..], [29 | 30, 4..=8]), "{repetitions:?}");
+}

@@ -1,0 +1,159 @@
+//! Fetches and caches what nodes know about a kind: the schema of its state, and its indexes. Nodes may differ during a rolling
+//! update, so all owners are asked. The result only guides the choice of an index; each node checks the index that a request names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::message::{Request, Response};
+use berth_shared::peer;
+use berth_shared::problem::Code;
+use berth_shared::query::{self, Definition, Types, schema};
+use berth_shared::seam::BootInstant;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+
+use super::scatter::{Failure, too_old};
+use super::{ATTEMPT_TIME_MIN, Forward};
+use crate::nodes::Nodes;
+
+/// Age at which a catalog is fetched again, which bounds how long a new and better index stays unused.
+const AGE_MAX: Duration = Duration::from_secs(5);
+/// Time that the other nodes get once one has answered, so that a dead node delays a query only briefly.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// The schemas and indexes of one kind on all nodes that have answered.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    /// The different schemas of the state; more than one only during a rolling update.
+    schemas: Vec<serde_json::Value>,
+    /// The different indexes, ascending, each with whether all nodes are ready to serve it.
+    pub(crate) indexes: Vec<(Definition, bool)>,
+}
+
+/// The latest catalogs by kind, with the times of their requests. It holds only kinds that a node has confirmed.
+#[derive(Debug, Default)]
+pub(super) struct Cache(Mutex<BTreeMap<String, (Arc<Catalog>, BootInstant)>>);
+
+impl Catalog {
+    pub(crate) fn of(nodes: &[query::Catalog]) -> Self {
+        let schemas: BTreeSet<&str> = nodes.iter().map(|node| node.schema.as_str()).collect();
+        let declared: BTreeSet<_> =
+            nodes.iter().flat_map(|node| &node.indexes).map(|index| &index.definition).collect();
+        let is_ready = |wanted: &Definition| {
+            nodes
+                .iter()
+                .all(|node| node.indexes.iter().any(|index| index.is_complete && index.definition.covers(wanted)))
+        };
+        Self {
+            schemas: schemas.into_iter().filter_map(|schema| serde_json::from_str(schema).ok()).collect(),
+            indexes: declared.into_iter().map(|definition| (definition.clone(), is_ready(definition))).collect(),
+        }
+    }
+
+    /// The types that a field has in any of the schemas.
+    pub(crate) fn types(&self, field: &str) -> Result<Types, schema::Error> {
+        let either = |one: Result<Types, _>, other: Result<Types, _>| match (one, other) {
+            (Ok(one), Ok(other)) => Ok(Types {
+                null: one.null || other.null,
+                boolean: one.boolean || other.boolean,
+                number: one.number || other.number,
+                text: one.text || other.text,
+                time: one.time || other.time,
+            }),
+            (one, other) => one.or(other),
+        };
+        let types = self.schemas.iter().map(|schema| schema::types(schema, field)).reduce(either);
+        types.unwrap_or_else(|| schema::types(&serde_json::Value::Bool(true), field))
+    }
+}
+
+impl<N: Nodes> Forward<N> {
+    /// The cached catalog of a kind. Once it is too old, one caller gets `None` and fetches it, while the others continue with it.
+    pub(crate) fn cached_catalog(&self, kind: &str) -> Option<Arc<Catalog>> {
+        let (now, mut cache) = (self.now(), self.catalogs.0.lock());
+        let (catalog, requested) = cache.get_mut(kind)?;
+        if now.since(*requested) < AGE_MAX {
+            return Some(catalog.clone());
+        }
+        *requested = now;
+        None
+    }
+
+    /// Drops a catalog that a node has contradicted.
+    pub(crate) fn forget_catalog(&self, kind: &str) {
+        self.catalogs.0.lock().remove(kind);
+    }
+
+    /// Asks the nodes for their catalogs of a kind, until at least one has answered.
+    pub(crate) async fn fetch_catalog(&self, kind: &str, deadline: BootInstant) -> Result<Arc<Catalog>, Failure> {
+        let mut pauses = 0;
+        while deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
+            let (mut catalogs, mut failure) = (Vec::new(), None);
+            for result in self.ask_for_catalogs(kind, pauses, deadline).await {
+                match result {
+                    Ok(catalog) => catalogs.push(catalog),
+                    Err(refused) => failure = Some(refused),
+                }
+            }
+            if !catalogs.is_empty() {
+                let catalog = Arc::new(Catalog::of(&catalogs));
+                self.catalogs.0.lock().insert(kind.to_owned(), (catalog.clone(), self.now()));
+                return Ok(catalog);
+            }
+            if let Some(failure) = failure {
+                self.forget_catalog(kind);
+                return Err(failure);
+            }
+            self.nodes.report_stale_map();
+            self.rest(&mut pauses, deadline).await;
+        }
+        Err(Failure::GivenUp(Code::Unavailable))
+    }
+
+    /// Asks all owners once, and returns the results of those that answer. After the first `turn`, another node is asked too,
+    /// because replicas can serve some queries while all owners are gone.
+    async fn ask_for_catalogs(
+        &self,
+        kind: &str,
+        turn: u32,
+        deadline: BootInstant,
+    ) -> Vec<Result<query::Catalog, Failure>> {
+        let table = self.nodes.table();
+        let other = if turn > 0 { self.nodes.anyone(turn) } else { None };
+        let addresses: BTreeSet<&String> = table.owners().map(|owner| &owner.address).chain(&other).collect();
+        let mut until = deadline.min(self.now() + self.attempt_timeout);
+        let mut asked: FuturesUnordered<_> =
+            addresses.into_iter().map(|address| self.ask_for_catalog(kind, address, until)).collect();
+        let mut results = Vec::new();
+        while let Some(Some(result)) = self.seams.spawner.timeout(until.since(self.now()), asked.next()).await {
+            if matches!(result, Some(Ok(_))) {
+                until = until.min(self.now() + GRACE);
+            }
+            results.extend(result);
+        }
+        results
+    }
+
+    async fn ask_for_catalog(
+        &self,
+        kind: &str,
+        address: &str,
+        until: BootInstant,
+    ) -> Option<Result<query::Catalog, Failure>> {
+        if self.nodes.version(address)? < ClusterVersion::FEED_AND_QUERIES {
+            return Some(Err(too_old()));
+        }
+        let payload = peer::encode(&Request::Query(query::Request::Catalog { kind: kind.to_owned() })).ok()?;
+        let frame = self.nodes.call(address, payload, until, std::future::pending()).await.ok()?;
+        match peer::decode(&frame).ok()? {
+            Response::Query(query::Answer::Catalog(catalog)) => Some(Ok(catalog)),
+            Response::Refused(refusal) if refusal.code == Code::UnknownKind => {
+                Some(Err(Failure::Refused(refusal.code, refusal.detail.to_owned())))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Reads pages and totals of one index from all shards, and merges them. The index is already chosen.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::ShardId;
+use berth_shared::message::{Consistency, ReadPosition, Request, Response};
+use berth_shared::peer;
+use berth_shared::problem::Code;
+use berth_shared::query::{
+    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Match, PAGE_BYTES_MAX, Paging, Selection,
+};
+use berth_shared::seam::BootInstant;
+use bytes::Bytes;
+
+use super::Forward;
+use super::scatter::{Failure, Missing, Scatter, Wanted};
+use crate::nodes::Nodes;
+
+/// The rows to read.
+#[derive(Clone, Copy)]
+pub(crate) struct Rows<'a> {
+    pub(crate) kind: &'a str,
+    pub(crate) index: &'a Definition,
+    pub(crate) conditions: &'a [Condition],
+    pub(crate) consistency: &'a (dyn Fn(ShardId) -> Consistency + Sync),
+    pub(crate) traceparent: &'a str,
+    pub(crate) deadline: BootInstant,
+}
+
+/// Entities in the requested order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Page {
+    pub(crate) entities: Vec<Match>,
+    /// The key at which the page ends, if there may be more entities. Up to this key none is missing.
+    pub(crate) more_after: Option<Vec<u8>>,
+}
+
+/// What a result says about the shards that it was read from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sources {
+    /// How much of each shard's history the result may include.
+    pub(crate) seen: Vec<(ShardId, ReadPosition)>,
+    /// For stale reads, the greatest staleness; `None` if some replica cannot tell.
+    pub(crate) lag_micros: Option<u64>,
+    pub(crate) unreadable: u64,
+}
+
+impl Rows<'_> {
+    fn selection(&self, shards: &[Wanted]) -> Selection {
+        Selection {
+            shards: shards.to_vec(),
+            kind: self.kind.to_owned(),
+            index: self.index.clone(),
+            conditions: self.conditions.to_vec(),
+            prefix: String::new(),
+            traceparent: self.traceparent.to_owned(),
+        }
+    }
+}
+
+impl Sources {
+    fn new() -> Self {
+        Self { seen: Vec::new(), lag_micros: Some(0), unreadable: 0 }
+    }
+
+    /// Adds one node's answer, and returns what that lacks.
+    fn add(&mut self, coverage: Coverage) -> Missing {
+        if !coverage.seen.is_empty() {
+            self.lag_micros = self.lag_micros.zip(coverage.lag_micros).map(|(one, other)| one.max(other));
+        }
+        self.seen.extend(coverage.seen);
+        self.unreadable = self.unreadable.saturating_add(coverage.unreadable);
+        Missing { shards: coverage.not_owned, owners: coverage.owners }
+    }
+}
+
+impl<N: Nodes> Forward<N> {
+    /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`.
+    pub(crate) async fn query(&self, rows: Rows<'_>, paging: &Paging) -> Result<(Page, Sources), Failure> {
+        let encode = |shards: &[Wanted]| {
+            let request = query::Request::Page { selection: rows.selection(shards), paging: paging.clone() };
+            peer::encode(&Request::Query(request)).ok()
+        };
+        let mut pauses = 0;
+        loop {
+            let (mut pages, mut sources) = (Vec::new(), Sources::new());
+            let mut gather = |response: Response<'_>, _: &Bytes| {
+                let Response::Query(query::Answer::Page(page)) = response else { return None };
+                let query::Page { entities, more_after, coverage } = page;
+                let page = Page { entities, more_after };
+                is_sound(&page, rows.index, paging).then(|| {
+                    pages.push(page);
+                    sources.add(coverage)
+                })
+            };
+            self.scatter(scatter(rows, &encode, false), &mut gather).await?;
+            if pages.iter().all(|page| page.more_after.as_ref() != Some(&paging.after)) {
+                return Ok((together(pages, paging), sources));
+            }
+            // A node has run out of time before its first row, so nothing is known to come first.
+            self.rest(&mut pauses, rows.deadline).await;
+        }
+    }
+
+    /// Computes totals. The groups are ascending by key.
+    pub(crate) async fn totals(
+        &self,
+        rows: Rows<'_>,
+        aggregates: &Aggregates,
+    ) -> Result<(Vec<Group>, Sources), Failure> {
+        let encode = |shards: &[Wanted]| {
+            let request = query::Request::Totals { selection: rows.selection(shards), aggregates: aggregates.clone() };
+            peer::encode(&Request::Query(request)).ok()
+        };
+        let (mut groups, mut sources) = (BTreeMap::new(), Sources::new());
+        let mut gather = |response: Response<'_>, _: &Bytes| {
+            let Response::Query(query::Answer::Totals(totals)) = response else { return None };
+            if !totals.groups.iter().all(|group| has_shape(group, aggregates)) {
+                return None;
+            }
+            for group in totals.groups {
+                let is_refused = groups.len() > GROUPS_MAX;
+                match groups.entry(group.key.clone()) {
+                    Entry::Vacant(_) if is_refused => {}
+                    Entry::Vacant(entry) => _ = entry.insert(group),
+                    Entry::Occupied(mut entry) => entry.get_mut().merge(group),
+                }
+            }
+            Some(sources.add(totals.coverage))
+        };
+        self.scatter(scatter(rows, &encode, true), &mut gather).await?;
+        if groups.len() > GROUPS_MAX {
+            let detail =
+                format!("the totals have more than {GROUPS_MAX} groups; add conditions, or group by fewer fields");
+            return Err(Failure::Refused(Code::TooBroad, detail));
+        }
+        Ok((groups.into_values().collect(), sources))
+    }
+}
+
+fn scatter<'a>(rows: Rows<'a>, encode: &'a (dyn Fn(&[Wanted]) -> Option<Bytes> + Sync), is_long: bool) -> Scatter<'a> {
+    let version = ClusterVersion::FEED_AND_QUERIES;
+    Scatter { consistency: rows.consistency, encode, version, is_long, deadline: rows.deadline }
+}
+
+/// Compares two keys in the order of the page.
+fn compare(one: &[u8], other: &[u8], paging: &Paging) -> Ordering {
+    if paging.descending { other.cmp(one) } else { one.cmp(other) }
+}
+
+/// Returns whether a node's page continues where it should, and has the fields of the index.
+fn is_sound(page: &Page, index: &Definition, paging: &Paging) -> bool {
+    let is_beyond =
+        |key: &[u8]| !key.is_empty() && (paging.after.is_empty() || compare(&paging.after, key, paging).is_lt());
+    page.entities.iter().all(|entity| is_beyond(&entity.key) && entity.fields.len() == index.fields().count())
+        && page.more_after.as_ref().is_none_or(|end| *end == paging.after || is_beyond(end))
+}
+
+fn has_shape(group: &Group, aggregates: &Aggregates) -> bool {
+    let Aggregates { group: key, sum, min, max } = aggregates;
+    [group.key.len(), group.sum.len(), group.min.len(), group.max.len()] == [key, sum, min, max].map(Vec::len)
+}
+
+/// Merges pages up to the key that all of them cover, and cuts the result at the limits on entities and bytes.
+fn together(pages: Vec<Page>, paging: &Paging) -> Page {
+    let ends = pages.iter().filter_map(|page| page.more_after.as_ref());
+    let mut more_after = ends.min_by(|one, other| compare(one, other, paging)).cloned();
+    let mut entities: Vec<Match> = pages.into_iter().flat_map(|page| page.entities).collect();
+    if let Some(end) = &more_after {
+        entities.retain(|entity| compare(&entity.key, end, paging).is_le());
+    }
+    entities.sort_by(|one, other| compare(&one.key, &other.key, paging));
+    let sizes = entities.iter().map(|entity| entity.state.as_ref().map_or(0, String::len));
+    let count = fitting(sizes, PAGE_BYTES_MAX).min(paging.limit as usize);
+    if count < entities.len() {
+        entities.truncate(count);
+        more_after = entities.last().map(|entity| entity.key.clone());
+    }
+    Page { entities, more_after }
+}
+
+/// The number of entries of these sizes on a page that ends once it has `bytes_max` bytes.
+pub(super) fn fitting(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+    let before = sizes.scan(0, |bytes, size| Some(std::mem::replace(bytes, *bytes + size)));
+    before.take_while(|bytes| *bytes < bytes_max).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn entity(key: &[u8]) -> Match {
+        Match { key: key.to_vec(), id: String::new(), version: 1, fields: Vec::new(), state: None }
+    }
+
+    #[test]
+    fn a_page_of_states_ends_after_a_mebibyte() {
+        let large = |key| Match { state: Some("7".repeat(PAGE_BYTES_MAX / 2)), ..entity(key) };
+        let pages = [[b"a", b"c"], [b"b", b"d"]]
+            .map(|keys| Page { entities: keys.map(|key| large(key)).into(), more_after: None });
+        let page = together(pages.into(), &Paging { limit: 100, ..Paging::default() });
+        assert_eq!((page.entities.len(), page.more_after), (2, Some(b"b".to_vec())));
+    }
+
+    proptest! {
+        /// Each node reads as many of its rows as it likes, of which only some match.
+        #[test]
+        fn paging_over_nodes_finds_every_match_once_and_in_order(
+            rows in prop::collection::btree_map(prop::collection::vec(1_u8..4, 1..4), (0_usize..4, any::<bool>()), 0..30),
+            read in prop::collection::vec(1_usize..6, 1..40),
+            limit in 1_u32..8,
+            descending: bool,
+        ) {
+            let mut paging = Paging { descending, after: Vec::new(), limit, wants_state: false };
+            let mut rows: Vec<_> = rows.into_iter().collect();
+            if descending {
+                rows.reverse();
+            }
+            let (mut read, mut found, mut ends) = (read.iter().cycle(), Vec::new(), BTreeSet::new());
+            loop {
+                let begin = rows.iter().position(|(key, _)| *key == paging.after).map_or(0, |place| place + 1);
+                let pages = (0..4).map(|node| {
+                    let mut left = rows[begin..].iter().filter(|(_, (owner, _))| *owner == node);
+                    let taken: Vec<_> = left.by_ref().take(*read.next().unwrap()).collect();
+                    let entities = taken.iter().filter(|(_, (_, matches))| *matches).map(|(key, _)| entity(key)).collect();
+                    Page { entities, more_after: left.next().and(taken.last()).map(|(key, _)| key.clone()) }
+                });
+                let pages: Vec<_> = pages.collect();
+                prop_assert!(pages.iter().all(|page| is_sound(page, &Definition::default(), &paging)));
+                let page = together(pages, &paging);
+                prop_assert!(page.entities.len() <= limit as usize);
+                found.extend(page.entities.into_iter().map(|entity| entity.key));
+                let Some(end) = page.more_after else { break };
+                prop_assert!(ends.insert(end.clone()));
+                paging.after = end;
+            }
+            let matching: Vec<_> = rows.into_iter().filter(|(_, (_, matches))| *matches).map(|(key, _)| key).collect();
+            prop_assert_eq!(found, matching);
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Sends a request that concerns all shards, as listings, queries and totals do. Each node is asked once for all its shards, and
+//! shards that it did not answer for are requested elsewhere until the deadline. It does not know what is asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::ShardId;
+use berth_shared::message::{Consistency, Response};
+use berth_shared::peer;
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+use berth_shared::shard_map::ShardOwner;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::SemaphorePermit;
+
+use super::target::{is_at_replica, of_attempt};
+use super::verdict::Attempt;
+use super::{ATTEMPT_TIME_MIN, Forward, call_result, pause};
+use crate::nodes::{CallError, Nodes};
+use crate::router::Table;
+
+/// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. Excess ones are
+/// refused rather than queued: while queued they would hold permits for requests in flight, which they must not use up.
+pub(super) const LISTINGS_MAX: usize = 32;
+/// Maximum number of concurrent repetitions of live queries. They have a limit of their own, so that they cannot crowd out other
+/// requests. Excess ones queue, one per live query.
+pub(super) const REPETITIONS_MAX: usize = 16;
+/// Silence after which a node is given up if some of the requested shards have another owner.
+const SILENCE_MAX: Duration = Duration::from_millis(200);
+/// Interval between checks for that.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Failure of a request to all shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// A node has refused, and repeating the request would not help.
+    Refused(Code, String),
+    GivenUp(Code),
+}
+
+/// A request to all shards.
+pub(super) struct Scatter<'a> {
+    pub(super) consistency: &'a (dyn Fn(ShardId) -> Consistency + Sync),
+    /// Encodes the request for some of the shards.
+    pub(super) encode: &'a (dyn Fn(&[Wanted]) -> Option<Bytes> + Sync),
+    /// The version that a node needs to decode the request.
+    pub(super) version: ClusterVersion,
+    /// The request may take longer than `attempt_timeout`, and another attempt would start from the beginning.
+    pub(super) is_long: bool,
+    pub(super) deadline: BootInstant,
+}
+
+/// A shard, and the consistency at which it is read.
+pub(super) type Wanted = (ShardId, Consistency);
+
+/// Takes the result from a response, and returns what the response lacks. Takes nothing and returns `None` if the response does
+/// not fit the request. It also gets the frame from which the response borrows.
+pub(super) type Gather<'a> = &'a mut (dyn FnMut(Response<'_>, &Bytes) -> Option<Missing> + Send);
+
+/// The requested shards that a node has not answered for, and their owners as far as it knows them.
+#[derive(Debug)]
+pub(super) struct Missing {
+    pub(super) shards: Vec<ShardId>,
+    pub(super) owners: Vec<ShardOwner>,
+}
+
+/// The part of a round that goes to one node.
+#[derive(Debug, Default)]
+struct Share {
+    shards: Vec<Wanted>,
+    /// The node is asked as a replica for some of the shards, so their owners may still succeed where it fails.
+    is_replica: bool,
+}
+
+/// What a round has shown besides results.
+#[derive(Debug, Default)]
+struct Round {
+    has_asked_replicas: bool,
+    /// A node has said that it does not own some shard.
+    is_elsewhere: bool,
+    /// A node was overloaded.
+    is_crowded: bool,
+}
+
+impl<N: Nodes> Forward<N> {
+    /// A permit for a listing, a query or totals.
+    pub(crate) fn enter_listing(&self) -> Result<SemaphorePermit<'_>, Failure> {
+        self.listings.try_acquire().map_err(|_| Failure::GivenUp(Code::Overloaded))
+    }
+
+    /// Waits for a permit to repeat a live query.
+    pub(crate) async fn enter_repetition(&self) -> Option<SemaphorePermit<'_>> {
+        self.repetitions.acquire().await.ok()
+    }
+
+    /// Asks until every shard is included in exactly one response that `gather` has taken. Shards that any replica may answer for
+    /// alternate between a replica and the owner, as single reads do.
+    pub(super) async fn scatter(&self, request: Scatter<'_>, gather: Gather<'_>) -> Result<(), Failure> {
+        let mut open: Option<BTreeSet<ShardId>> = None;
+        let (mut attempt, mut pauses, mut round) = (0, 0, Round::default());
+        let replacements = self.nodes.replacements();
+        let mut start = None;
+        while request.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
+            let table = self.nodes.table();
+            if open.is_none() {
+                open = table.shards().map(|shards| (0..shards).map(ShardId).collect());
+            }
+            let Some(open) = &mut open else {
+                self.nodes.report_stale_map();
+                self.rest(&mut pauses, request.deadline).await;
+                continue;
+            };
+            attempt += 1;
+            let shares = self.divide(&request, open, &table, attempt, &mut start);
+            let asked = shares.iter().map(|(address, share)| self.ask_share(&request, address, share));
+            let results = join_all(asked).await;
+            // The parts may be of two clusters, with different numbers of shards.
+            if replacements != self.nodes.replacements() {
+                return Err(Failure::GivenUp(Code::Unavailable));
+            }
+            round = Round::default();
+            let mut outcome = Ok(());
+            for (share, result) in shares.values().zip(results) {
+                outcome = outcome.and(self.take_in(share, result, gather, open, &mut round));
+            }
+            outcome?;
+            if open.is_empty() {
+                return Ok(());
+            }
+            if round.has_asked_replicas {
+                continue;
+            }
+            // New owners that nodes have named are asked without a pause, but only once. If shards move faster, it backs off.
+            if round.is_elsewhere && pauses == 0 && self.knows_owners(open, &table) {
+                pauses += 1;
+            } else {
+                self.nodes.report_stale_map();
+                self.rest(&mut pauses, request.deadline).await;
+            }
+        }
+        Err(Failure::GivenUp(if round.is_crowded { Code::Overloaded } else { Code::Unavailable }))
+    }
+
+    /// Assigns the `open` shards to nodes, by address. A shard without a known owner or replica waits for a later round. `start` is
+    /// the random number that spreads requests over the replicas, once one was needed.
+    fn divide(
+        &self,
+        request: &Scatter<'_>,
+        open: &BTreeSet<ShardId>,
+        table: &Table,
+        attempt: u32,
+        start: &mut Option<u64>,
+    ) -> BTreeMap<String, Share> {
+        let mut shares: BTreeMap<String, Share> = BTreeMap::new();
+        for &shard in open {
+            let consistency = of_attempt((request.consistency)(shard), attempt);
+            let replica = match consistency {
+                Consistency::Session { .. } | Consistency::Stale if is_at_replica(attempt) => {
+                    let start = *start.get_or_insert_with(|| self.seams.random.next_u64());
+                    self.nodes.replica(shard, start.wrapping_add(shard.0.into()), attempt / 2)
+                }
+                _ => None,
+            };
+            let is_replica = replica.is_some();
+            let Some(address) = replica.or_else(|| Some(table.owner(shard)?.address.clone())) else { continue };
+            let share = shares.entry(address).or_default();
+            share.shards.push((shard, consistency));
+            share.is_replica |= is_replica;
+        }
+        shares
+    }
+
+    /// Returns the node's response, or `None` if the node is too old for the request.
+    async fn ask_share(&self, request: &Scatter<'_>, address: &str, share: &Share) -> Option<Result<Bytes, CallError>> {
+        if request.version > ClusterVersion::FIRST {
+            match self.nodes.version(address) {
+                None => return Some(Err(CallError::NotExecuted)),
+                Some(version) if version < request.version => return None,
+                Some(_) => {}
+            }
+        }
+        let Some(payload) = (request.encode)(&share.shards) else { return Some(Err(CallError::NotExecuted)) };
+        let now = self.now();
+        // The owners are asked in the time that a replica leaves.
+        let left = request.deadline.since(now) / if share.is_replica { 2 } else { 1 };
+        let until = now + if request.is_long { left } else { left.min(self.attempt_timeout) };
+        Some(self.nodes.call(address, payload, until, self.leaves(address, share)).await)
+    }
+
+    /// Passes a node's result to `gather`, and removes the shards that it covers from `open`.
+    fn take_in(
+        &self,
+        share: &Share,
+        result: Option<Result<Bytes, CallError>>,
+        gather: Gather<'_>,
+        open: &mut BTreeSet<ShardId>,
+        round: &mut Round,
+    ) -> Result<(), Failure> {
+        round.has_asked_replicas |= share.is_replica;
+        let mut failure = None;
+        let attempt = match result {
+            None => {
+                failure = Some(too_old());
+                Attempt::NotExecuted
+            }
+            Some(Err(CallError::Busy)) => Attempt::NodeBusy,
+            Some(Err(CallError::NotExecuted)) => Attempt::NotExecuted,
+            Some(Err(CallError::MaybeExecuted)) => Attempt::MaybeExecuted,
+            Some(Ok(frame)) => match peer::decode(&frame) {
+                Ok(Response::Refused(refusal)) => {
+                    failure = is_final(refusal.code).then(|| Failure::Refused(refusal.code, refusal.detail.to_owned()));
+                    Attempt::Refused { code: refusal.code, decided: false }
+                }
+                response => match response.ok().and_then(|response| gather(response, &frame)) {
+                    None => Attempt::MaybeExecuted,
+                    Some(Missing { shards, owners }) => {
+                        owners.into_iter().for_each(|owner| self.nodes.learn(owner));
+                        round.is_elsewhere |= !shards.is_empty();
+                        let missing: BTreeSet<_> = shards.into_iter().collect();
+                        for (shard, _) in share.shards.iter().filter(|(shard, _)| !missing.contains(shard)) {
+                            open.remove(shard);
+                        }
+                        Attempt::Answered
+                    }
+                },
+            },
+        };
+        self.metrics.count_call(call_result(attempt));
+        round.is_crowded |= matches!(attempt, Attempt::NodeBusy | Attempt::Refused { code: Code::Overloaded, .. });
+        failure.filter(|_| !share.is_replica).map_or(Ok(()), Err)
+    }
+
+    /// Returns whether each of these shards has a known owner that differs from `before`.
+    fn knows_owners(&self, shards: &BTreeSet<ShardId>, before: &Table) -> bool {
+        let now = self.nodes.table();
+        shards.iter().all(|shard| now.owner(*shard).is_some_and(|owner| Some(owner) != before.owner(*shard)))
+    }
+
+    /// Backs off, at most until `deadline`.
+    pub(super) async fn rest(&self, pauses: &mut u32, deadline: BootInstant) {
+        let pause = pause(*pauses, self.seams.random.next_u64());
+        *pauses += 1;
+        self.seams.spawner.sleep(pause.min(deadline.since(self.now()))).await;
+    }
+
+    /// Completes when the owner at `address` has been silent for a while and no longer owns all of its share.
+    async fn leaves(&self, address: &str, share: &Share) {
+        if share.is_replica {
+            return std::future::pending().await;
+        }
+        self.seams.spawner.sleep(SILENCE_MAX).await;
+        loop {
+            let table = self.nodes.table();
+            if share.shards.iter().any(|(shard, _)| table.owner(*shard).is_none_or(|owner| owner.address != address)) {
+                return;
+            }
+            self.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+    }
+}
+
+/// The failure for a node whose release cannot decode a request.
+pub(super) fn too_old() -> Failure {
+    let detail =
+        "a node runs a release without queries, totals and include=state; try again once all nodes are updated";
+    Failure::Refused(Code::Unavailable, detail.to_owned())
+}
+
+/// Returns whether an owner's refusal ends the request. An index that is being built may take minutes, so nobody waits for it.
+fn is_final(code: Code) -> bool {
+    matches!(
+        code,
+        Code::UnknownKind | Code::InvalidRequest | Code::Internal | Code::NoIndex | Code::Building | Code::TooBroad
+    )
+}

@@ -1,0 +1,63 @@
+//! Fuzz checks for the values, plans and cursors of queries; `api::fuzz` calls them. They panic when an invariant is violated.
+
+use berth_shared::message::Consistency;
+use berth_shared::query::{self as wire, CatalogIndex, Definition, Filter, TENANT, Value};
+
+use super::cursor::Cursor;
+use super::plan::Question;
+use super::tenant::Scope;
+use super::{Paging, QueryRequest, Request, TotalsRequest};
+use crate::forward::catalog::Catalog;
+
+const SCHEMA: &str = r#"{"type":"object","required":["status","total"],
+    "properties":{"status":{"type":"string"},"total":{"type":"integer"},"paid":{"type":"boolean"},"any":true}}"#;
+
+/// Plans a query.
+pub(crate) fn query(request: &QueryRequest) {
+    request.question().iter().for_each(plan);
+}
+
+/// Plans totals.
+pub(crate) fn totals(request: &TotalsRequest) {
+    request.question().iter().for_each(plan);
+}
+
+/// Decodes `data` as a cursor, and as the key in a cursor.
+pub(crate) fn cursor(data: &[u8]) {
+    let request = QueryRequest {
+        kind: "cart".to_owned(),
+        conditions: Vec::new(),
+        order: None,
+        paging: Paging { limit: 1, cursor: None, includes_state: false },
+        consistency: Consistency::Linearizable,
+    };
+    let text = String::from_utf8_lossy(data);
+    if let Ok(cursor) = Cursor::decode(&request, &text) {
+        assert_eq!(cursor.encode(&request), text, "a cursor has one spelling");
+    }
+    let made = Cursor::new(&Definition::default(), data.to_vec());
+    if let Ok(cursor) = Cursor::decode(&request, &made.encode(&request)) {
+        assert_eq!(cursor, made);
+    }
+}
+
+/// Nodes accept every plan, and a tenant's plan reads no row of another tenant.
+fn plan(question: &Question<'_>) {
+    let indexes = [
+        Definition::new(&["status", "@updated"], &["total", "paid"]),
+        Definition::new(&["any.a"], &["any.b"]),
+        Definition::new(&[TENANT, "total"], &["status", "@updated"]),
+    ];
+    let indexes = indexes.map(|definition| CatalogIndex { definition, is_complete: true }).into();
+    let catalog = Catalog::of(&[wire::Catalog { schema: SCHEMA.to_owned(), indexes }]);
+    for scope in [Scope::All, Scope::Prefixes(vec!["acme/".to_owned()])] {
+        let Ok(plan) = question.plan(&catalog, &scope) else { continue };
+        assert!(!plan.indexes.is_empty(), "{question:?}");
+        for index in plan.indexes {
+            let filter = Filter::new(index, &plan.conditions).unwrap_or_else(|error| panic!("{question:?}: {error}"));
+            let is_confined =
+                [filter.from, filter.to].iter().all(|key| key.starts_with(Value::text("acme").as_bytes()));
+            assert!(scope == Scope::All || is_confined, "{question:?}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Queries and totals: checks a request against the kind's schema and the caller's rights, chooses an index, and has the nodes read
+//! it. No request scans states, or sorts more than the pages of the nodes.
+
+mod answer;
+mod cursor;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod live;
+mod plan;
+mod request;
+mod tenant;
+mod value;
+
+use berth_shared::message::Consistency;
+use berth_shared::problem::Code;
+use berth_shared::query::{self as wire, Definition};
+use berth_shared::seam::BootInstant;
+use futures_util::future::BoxFuture;
+
+pub(crate) use self::answer::{Answer, Entity, Found, Group, Totals};
+pub(crate) use self::live::Live;
+pub(crate) use self::request::{
+    CONDITIONS_MAX, Caller, Condition, LIMIT_DEFAULT, ListRequest, Operator, Order, Paging, QueryRequest, TotalsRequest,
+};
+
+use self::cursor::Cursor;
+use self::plan::{Plan, Question};
+use super::Operations;
+use super::problem::Problem;
+use super::replica::Lag;
+use crate::forward::Forward;
+use crate::forward::query::{Rows, Sources};
+use crate::forward::scatter::Failure;
+use crate::nodes::Nodes;
+
+/// What queries and totals do differently.
+trait Request: Send + Sync + 'static {
+    type Content: Clone + PartialEq + Send + Sync + 'static;
+
+    /// Checks what can be checked without the kind's schema.
+    fn question(&self) -> Result<Question<'_>, Problem>;
+
+    /// Reads `rows` from the nodes, after the key `after` unless that is empty.
+    fn read<'a, N: Nodes>(
+        &'a self,
+        forward: &'a Forward<N>,
+        rows: Rows<'a>,
+        after: &'a [u8],
+    ) -> BoxFuture<'a, Result<(Self::Content, Sources), Failure>>;
+}
+
+impl Request for QueryRequest {
+    type Content = Found;
+
+    fn question(&self) -> Result<Question<'_>, Problem> {
+        self.paging.checked_limit()?;
+        let cursor = self.paging.cursor.as_deref().map(|text| Cursor::decode(self, text));
+        let cursor = cursor.transpose().map_err(|error| Problem::invalid(error.to_string()))?;
+        let order = self.order.as_ref().map(|order| order.field.as_str());
+        Question { order, cursor, ..Question::new(&self.kind, &self.conditions, self.consistency) }.checked()
+    }
+
+    fn read<'a, N: Nodes>(
+        &'a self,
+        forward: &'a Forward<N>,
+        rows: Rows<'a>,
+        after: &'a [u8],
+    ) -> BoxFuture<'a, Result<(Found, Sources), Failure>> {
+        Box::pin(async move {
+            let paging = wire::Paging {
+                descending: self.order.as_ref().is_some_and(|order| order.is_descending),
+                after: after.to_vec(),
+                limit: self.paging.limit,
+                wants_state: self.paging.includes_state,
+            };
+            let (page, sources) = forward.query(rows, &paging).await?;
+            let found = Found {
+                entities: page.entities.into_iter().map(|found| Entity::of(found, rows.index)).collect(),
+                next: page.more_after.map(|key| Cursor::new(rows.index, key).encode(self)),
+                unreadable: sources.unreadable,
+            };
+            Ok((found, sources))
+        })
+    }
+}
+
+impl Request for TotalsRequest {
+    type Content = Totals;
+
+    fn question(&self) -> Result<Question<'_>, Problem> {
+        let totals = [&*self.group, &*self.sum, &*self.min, &*self.max];
+        Question { totals, ..Question::new(&self.kind, &self.conditions, self.consistency) }.checked()
+    }
+
+    fn read<'a, N: Nodes>(
+        &'a self,
+        forward: &'a Forward<N>,
+        rows: Rows<'a>,
+        _after: &'a [u8],
+    ) -> BoxFuture<'a, Result<(Totals, Sources), Failure>> {
+        Box::pin(async move {
+            let Self { group, sum, min, max, .. } = self.clone();
+            let aggregates = wire::Aggregates { group, sum, min, max };
+            let (mut groups, sources) = forward.totals(rows, &aggregates).await?;
+            // As in SQL, a count of nothing is 0 rather than absent.
+            if groups.is_empty() && aggregates.group.is_empty() {
+                groups.push(wire::Group::empty(Vec::new(), &aggregates));
+            }
+            let groups = groups.iter().map(|group| Group::of(group, &aggregates)).collect();
+            Ok((Totals { groups, unreadable: sources.unreadable }, sources))
+        })
+    }
+}
+
+impl<N: Nodes> Operations<N> {
+    /// Admits a query and reads one page.
+    pub(crate) async fn query(&self, request: &QueryRequest, caller: Caller<'_>) -> Result<Answer<Found>, Problem> {
+        self.admit_and_run(request, caller).await
+    }
+
+    /// Admits and computes totals.
+    pub(crate) async fn totals(&self, request: &TotalsRequest, caller: Caller<'_>) -> Result<Answer<Totals>, Problem> {
+        self.admit_and_run(request, caller).await
+    }
+
+    async fn admit_and_run<R: Request>(&self, request: &R, caller: Caller<'_>) -> Result<Answer<R::Content>, Problem> {
+        let question = request.question()?;
+        let _permits = (self.admit()?, self.forward.enter_listing()?);
+        self.run(request, &question, caller).await
+    }
+
+    /// Plans with the cached catalog first. A failure may only mean that it is out of date, so only a fresh one can refuse.
+    async fn run<R: Request>(
+        &self,
+        request: &R,
+        question: &Question<'_>,
+        caller: Caller<'_>,
+    ) -> Result<Answer<R::Content>, Problem> {
+        let deadline = self.seams.clock.now() + caller.time;
+        let scope = tenant::Scope::of(&caller.principal.grants, question.kind);
+        let mut cached = self.forward.cached_catalog(question.kind);
+        loop {
+            let is_fresh = cached.is_none();
+            let catalog = match cached.take() {
+                Some(catalog) => catalog,
+                None => self.forward.fetch_catalog(question.kind, deadline).await?,
+            };
+            let problem = match question.plan(&catalog, &scope) {
+                Err(problem) => problem,
+                Ok(plan) => match self.try_indexes(request, question, &plan, caller, deadline).await {
+                    Err(Failure::Refused(Code::Building, detail)) => Problem::new(Code::Building, detail),
+                    result => return Ok(result?),
+                },
+            };
+            if is_fresh {
+                return Err(problem);
+            }
+        }
+    }
+
+    /// Uses the first index of the plan that every node is ready to serve. Fails with `Building` if there is none.
+    async fn try_indexes<R: Request>(
+        &self,
+        request: &R,
+        question: &Question<'_>,
+        plan: &Plan<'_>,
+        caller: Caller<'_>,
+        deadline: BootInstant,
+    ) -> Result<Answer<R::Content>, Failure> {
+        let (kind, traceparent) = (question.kind, caller.traceparent);
+        let consistency = |shard| self.consistency_of_shard(shard, question.consistency, caller.session);
+        let after = question.cursor.as_ref().map_or(&[][..], |cursor| &cursor.key);
+        let mut reason = None;
+        for &index in &plan.indexes {
+            let rows =
+                Rows { kind, index, conditions: &plan.conditions, consistency: &consistency, traceparent, deadline };
+            match request.read(&self.forward, rows, after).await {
+                Ok((content, sources)) => {
+                    let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));
+                    let session = caller.session.after_all(self.forward.nodes().cluster(), sources.seen);
+                    return Ok(Answer { content, session, lag });
+                }
+                Err(Failure::Refused(Code::Building, progress)) => _ = reason.get_or_insert(progress),
+                Err(Failure::Refused(Code::NoIndex, _)) => _ = reason.get_or_insert_with(|| not_everywhere(index)),
+                Err(failure) => return Err(failure),
+            }
+            self.metrics.index_misses.increment();
+            self.forward.forget_catalog(kind);
+        }
+        Err(Failure::Refused(Code::Building, reason.unwrap_or_default()))
+    }
+}
+
+fn not_everywhere(index: &Definition) -> String {
+    format!(
+        "the index with {index} is declared on only some nodes; try again after the rolling update, or give all nodes the same \
+        indexes"
+    )
+}

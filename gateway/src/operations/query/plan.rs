@@ -1,0 +1,179 @@
+//! Chooses the indexes that can answer a query or totals, or says which one to declare. Pure.
+
+use std::cmp::Reverse;
+
+use berth_shared::message::Consistency;
+use berth_shared::problem::Code;
+use berth_shared::query::{self as wire, Definition, FIELDS_MAX, Operator, TENANT, check_field};
+
+use super::cursor::Cursor;
+use super::request::{CONDITIONS_MAX, Condition};
+use super::tenant::Scope;
+use super::value;
+use crate::forward::catalog::Catalog;
+use crate::operations::parse::check_kind;
+use crate::operations::problem::Problem;
+
+/// The parameters of totals that name fields.
+const TOTALS: [&str; 4] = ["group", "sum", "min", "max"];
+
+/// The parts of a query or of totals that decide about the index.
+#[derive(Debug)]
+pub(super) struct Question<'a> {
+    pub(super) kind: &'a str,
+    pub(super) conditions: &'a [Condition],
+    pub(super) order: Option<&'a str>,
+    /// The fields of each of [`TOTALS`].
+    pub(super) totals: [&'a [String]; 4],
+    pub(super) cursor: Option<Cursor>,
+    pub(super) consistency: Consistency,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    /// With typed values, and narrowed to the caller's tenant.
+    pub(super) conditions: Vec<wire::Condition>,
+    /// The indexes that fit, the best first. Never empty.
+    pub(super) indexes: Vec<&'a Definition>,
+}
+
+/// What an index must offer.
+struct Needs<'a> {
+    conditions: &'a [wire::Condition],
+    /// The field to sort by, unless `eq` fixes it.
+    order: Option<&'a str>,
+    /// All fields of the request, each once.
+    fields: Vec<&'a str>,
+    /// The index must begin with the tenant.
+    is_for_tenant: bool,
+}
+
+impl<'a> Question<'a> {
+    pub(super) fn new(kind: &'a str, conditions: &'a [Condition], consistency: Consistency) -> Self {
+        Self { kind, conditions, order: None, totals: [&[]; 4], cursor: None, consistency }
+    }
+
+    /// Checks the bounds, and the spelling of the kind and the fields.
+    pub(super) fn checked(self) -> Result<Self, Problem> {
+        check_kind(self.kind)?;
+        if self.conditions.len() > CONDITIONS_MAX {
+            return Err(Problem::invalid(format!("a request may have at most {CONDITIONS_MAX} conditions")));
+        }
+        self.fields().try_for_each(check_field).map_err(|error| Problem::invalid(error.to_string()))?;
+        check_count(distinct(self.fields()).len())?;
+        for (name, fields) in TOTALS.into_iter().zip(self.totals) {
+            if distinct(fields.iter().map(String::as_str)).len() < fields.len() {
+                return Err(Problem::invalid(format!("{name} names a field twice; remove one")));
+            }
+        }
+        Ok(self)
+    }
+
+    pub(super) fn plan<'b>(&self, catalog: &'b Catalog, scope: &Scope) -> Result<Plan<'b>, Problem> {
+        let types = |field: &str| catalog.types(field).map_err(|error| Problem::invalid(error.to_string()));
+        let typed = self.conditions.iter().map(|condition| value::read(condition, types(&condition.field)?));
+        let mut conditions = typed.collect::<Result<Vec<_>, _>>()?;
+        for field in self.fields().skip(self.conditions.len()) {
+            if !types(field)?.number && self.totals[1].iter().any(|summed| summed == field) {
+                return Err(Problem::invalid(format!("sum needs a field with numbers, and {field:?} has none")));
+            }
+        }
+        let is_for_tenant = scope.narrow(self.kind, &mut conditions)?;
+        let fields = distinct(is_for_tenant.then_some(TENANT).into_iter().chain(self.fields()));
+        check_count(fields.len())?;
+        let mut needs = Needs { conditions: &conditions, order: None, fields, is_for_tenant };
+        needs.order = self.order.filter(|field| !needs.is_fixed(field));
+
+        let mut fitting: Vec<_> = catalog.indexes.iter().filter(|(index, _)| needs.are_met_by(index)).collect();
+        if fitting.is_empty() {
+            return Err(no_index(self.kind, &needs));
+        }
+        // A cursor is a position in one order of rows, which a better index must not change between two pages.
+        fitting.retain(|(index, _)| self.cursor.as_ref().is_none_or(|cursor| cursor.is_in(index)));
+        if fitting.is_empty() {
+            return Err(Problem::invalid(
+                "the index of this cursor is no longer declared; start again without a cursor",
+            ));
+        }
+        // The sort is stable and the catalog is sorted, so all gateways choose alike.
+        fitting.sort_by_key(|(index, is_ready)| (!is_ready, Reverse(needs.narrowing(index)), index.fields().count()));
+        Ok(Plan { conditions, indexes: fitting.into_iter().map(|(index, _)| index).collect() })
+    }
+
+    /// The fields of the conditions, followed by all others.
+    fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let totals = self.totals.into_iter().flatten().map(String::as_str);
+        self.conditions.iter().map(|condition| condition.field.as_str()).chain(self.order).chain(totals)
+    }
+}
+
+impl Needs<'_> {
+    fn is_fixed(&self, field: &str) -> bool {
+        self.conditions.iter().any(|condition| condition.field == field && condition.operator == Operator::Eq)
+    }
+
+    /// Returns whether a condition other than `eq` confines the field to a range.
+    fn is_ranged(&self, field: &str) -> bool {
+        let is_range = |operator| !matches!(operator, Operator::Eq | Operator::Ne);
+        self.conditions.iter().any(|condition| condition.field == field && is_range(condition.operator))
+    }
+
+    fn are_met_by(&self, index: &Definition) -> bool {
+        let sorted_by = index.on.iter().find(|field| !self.is_fixed(field));
+        self.fields.iter().all(|field| index.position(field).is_some())
+            && self.order.is_none_or(|order| sorted_by.is_some_and(|field| field == order))
+            && (!self.is_for_tenant || index.on.first().is_some_and(|field| field == TENANT))
+    }
+
+    /// The number of leading fields that are fixed, and whether the next one is confined. Nodes read only that range.
+    fn narrowing(&self, index: &Definition) -> (usize, bool) {
+        let fixed = index.on.iter().take_while(|field| self.is_fixed(field)).count();
+        (fixed, index.on.get(fixed).is_some_and(|field| self.is_ranged(field)))
+    }
+
+    /// The index that serves the request best.
+    fn ideal(&self) -> Definition {
+        let (mut on, mut with): (Vec<&str>, Vec<&str>) = self.fields.iter().partition(|field| self.is_fixed(field));
+        let next = self.order.or_else(|| with.iter().copied().find(|field| self.is_ranged(field)));
+        // An index needs a field to sort by. A plain count names none, and the tenant is one that never changes.
+        let next = next.or_else(|| on.is_empty().then(|| with.first().copied().unwrap_or(TENANT)));
+        on.extend(next);
+        with.retain(|field| Some(*field) != next);
+        Definition::new(&on, &with)
+    }
+}
+
+fn no_index(kind: &str, needs: &Needs<'_>) -> Problem {
+    let Definition { on, with } = needs.ideal();
+    let (mut toml, mut rust) = (format!("[[indexes]]\nkind = {kind:?}\non = {on:?}"), format!("Index::on(&{on:?})"));
+    if !with.is_empty() {
+        (toml, rust) = (format!("{toml}\nwith = {with:?}"), format!("{rust}.with(&{with:?})"));
+    }
+    let why = match needs.is_for_tenant {
+        true => ", and begins with @tenant as it must for a caller that may read only some ids",
+        false => "",
+    };
+    let detail = format!(
+        "no index of {kind} fits this request{why}. Add this to the configuration of all nodes (for the program berth, as [[node.indexes]]):\n{toml}\nOr add this to INDEXES in \
+        the kind's Rust code:\n{rust}"
+    );
+    Problem::new(Code::NoIndex, detail)
+}
+
+/// The different fields, in the order of their first appearance. It stops at one more than an index can have.
+fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut distinct = Vec::new();
+    for field in fields {
+        if distinct.len() <= FIELDS_MAX && !distinct.contains(&field) {
+            distinct.push(field);
+        }
+    }
+    distinct
+}
+
+fn check_count(fields: usize) -> Result<(), Problem> {
+    match fields {
+        ..=FIELDS_MAX => Ok(()),
+        _ => Err(Problem::invalid(format!("a request may use at most {FIELDS_MAX} different fields, as an index may"))),
+    }
+}

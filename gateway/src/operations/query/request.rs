@@ -1,0 +1,91 @@
+//! Requests for listings, queries and totals, as both protocols state them. Fields and values are still text, because reading
+//! them needs the kind's schema. Pure.
+
+use std::time::Duration;
+
+use berth_shared::auth::Principal;
+use berth_shared::message::Consistency;
+
+pub(crate) use berth_shared::query::Operator;
+
+use crate::operations::problem::Problem;
+use crate::operations::session::Session;
+
+/// Default number of entities on a page.
+pub(crate) const LIMIT_DEFAULT: u32 = 100;
+/// Maximum number of entities on a page.
+pub(crate) const LIMIT_MAX: u32 = berth_shared::query::LIMIT_MAX;
+/// Maximum number of conditions. Nodes accept more, which leaves room for that of the caller's tenant.
+pub(crate) const CONDITIONS_MAX: usize = 16;
+
+/// A page of the entities of a kind, in the byte order of their ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ListRequest {
+    pub(crate) kind: String,
+    pub(crate) prefix: String,
+    pub(crate) paging: Paging,
+}
+
+/// A page of the entities that meet all conditions, in the order of an index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct QueryRequest {
+    pub(crate) kind: String,
+    pub(crate) conditions: Vec<Condition>,
+    pub(crate) order: Option<Order>,
+    pub(crate) paging: Paging,
+    pub(crate) consistency: Consistency,
+}
+
+/// Counts and aggregates of the entities that meet all conditions. The four lists name fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TotalsRequest {
+    pub(crate) kind: String,
+    pub(crate) conditions: Vec<Condition>,
+    pub(crate) group: Vec<String>,
+    pub(crate) sum: Vec<String>,
+    pub(crate) min: Vec<String>,
+    pub(crate) max: Vec<String>,
+    pub(crate) consistency: Consistency,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Paging {
+    /// From 1 to [`LIMIT_MAX`], which the operation checks.
+    pub(crate) limit: u32,
+    /// The `next` of the page before.
+    pub(crate) cursor: Option<String>,
+    pub(crate) includes_state: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Condition {
+    pub(crate) field: String,
+    pub(crate) operator: Operator,
+    /// JSON if the schema allows that type for the field, and otherwise text.
+    pub(crate) value: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Order {
+    pub(crate) field: String,
+    pub(crate) is_descending: bool,
+}
+
+/// The caller of a request, and its time limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller<'a> {
+    pub(crate) principal: &'a Principal,
+    pub(crate) session: &'a Session,
+    pub(crate) time: Duration,
+    pub(crate) traceparent: &'a str,
+}
+
+impl Paging {
+    /// Checks the limit, and returns it.
+    pub(crate) fn checked_limit(&self) -> Result<usize, Problem> {
+        match self.limit {
+            1..=LIMIT_MAX => Ok(self.limit as usize),
+            _ => Err(Problem::invalid("limit must be 1 to 1000")),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Confines the queries of a caller that may read only some ids to one of its tenants. Filtering the results would not be enough:
+//! cursors hold the values of rows that were merely read, and response times show how many there are. Pure.
+
+use berth_shared::auth::Grants;
+use berth_shared::query::{Condition, Operator, TENANT, Value};
+
+use crate::operations::problem::Problem;
+
+/// The entities of a kind that a caller may read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// The ids with one of these prefixes.
+    Prefixes(Vec<String>),
+}
+
+impl Scope {
+    pub(super) fn of(grants: &Grants, kind: &str) -> Self {
+        match grants.readable(kind, "") {
+            prefixes if prefixes == [""] => Self::All,
+            prefixes => Self::Prefixes(prefixes),
+        }
+    }
+
+    /// Checks that the conditions select one tenant that the caller may read entirely. Adds the condition if
+    /// the caller has a single tenant. Returns whether the caller is confined.
+    pub(super) fn narrow(&self, kind: &str, conditions: &mut Vec<Condition>) -> Result<bool, Problem> {
+        let Self::Prefixes(prefixes) = self else { return Ok(false) };
+        let is_named = |condition: &Condition| condition.field == TENANT && condition.operator == Operator::Eq;
+        if !conditions.iter().any(is_named) {
+            let Some(tenant) = only_tenant(prefixes) else {
+                return Err(Problem::out_of_scope(format!(
+                    "this caller may read only some ids of {kind}, so it must add where=@tenant:eq:NAME, for a tenant whose ids \
+                    (NAME/…) it may all read"
+                )));
+            };
+            conditions.push(Condition { field: TENANT.to_owned(), operator: Operator::Eq, value: Value::text(tenant) });
+            return Ok(true);
+        }
+        // Every one is checked, because a node reads the range of any of them.
+        if conditions.iter().filter(|condition| is_named(condition)).all(|condition| covers(prefixes, &condition.value))
+        {
+            return Ok(true);
+        }
+        Err(Problem::out_of_scope(format!(
+            "this caller may not read all ids of {kind} in that tenant; it needs a role such as read:{kind}:NAME/"
+        )))
+    }
+}
+
+/// The tenant, if the prefixes cover exactly one and nothing else.
+fn only_tenant(prefixes: &[String]) -> Option<&str> {
+    let [prefix] = prefixes else { return None };
+    whole_tenant(prefix)
+}
+
+fn whole_tenant(prefix: &str) -> Option<&str> {
+    prefix.strip_suffix('/').filter(|tenant| !tenant.contains('/'))
+}
+
+/// Returns whether one of the prefixes covers all ids of a tenant.
+fn covers(prefixes: &[String], tenant: &Value) -> bool {
+    prefixes.iter().any(|prefix| match prefix.contains('/') {
+        true => whole_tenant(prefix).is_some_and(|whole| Value::text(whole) == *tenant),
+        false => Value::text(prefix).as_prefix().is_some_and(|start| tenant.as_bytes().starts_with(start)),
+    })
+}
