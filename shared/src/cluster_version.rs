@@ -10,6 +10,7 @@
 //! | 7 | 0.1.0 | messages, timers, erasure, retention, state versions and key lifetimes. Every cluster has at least this version |
 //! | 8 | 0.1.1 | records without an idempotency key, and gaps in a shard's time (batch layout 5) |
 //! | 9 | 0.1.1 | clients' idempotency keys that are stored under their entities, and looked up on disk |
+//! | 10 | 0.1.1 | requests for the feed and for queries, and derived rows in snapshots |
 
 use std::fmt;
 use std::sync::Arc;
@@ -53,14 +54,16 @@ impl ClusterVersion {
     pub const KEYLESS_RECORDS_AND_GAPS: Self = Self(8);
     /// Outcomes under clients' keys may be stored under their entities.
     pub const KEYS_ON_DISK: Self = Self(9);
+    /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
+    pub const FEED_AND_QUERIES: Self = Self(10);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(9);
+    pub const NEWEST: Self = Self(10);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
-            8 | 9 => "release 0.1.1 or later".to_owned(),
+            8..=10 => "release 0.1.1 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -66,10 +66,26 @@ pub enum Bug {
     PurgeBeforeCheckpoint,
     /// Owners from before a recovery deliver and confirm messages.
     DeliverFromOutlivedIncarnation,
+    /// A feed cursor passes events that were cut from its page.
+    CursorPassesCutEvents,
+    /// A feed cursor does not carry the horizons of kinds with retention.
+    CursorForgetsHorizon,
+    /// A feed cursor continues although it is beyond the events that survived a recovery.
+    CursorBeyondBreakAccepted,
+    /// A backfill writes the index row of an entity that has changed since it was read.
+    BackfillOverwritesNewerRow,
+    /// A deletion leaves the entity's index rows.
+    DeletedEntityKeepsIndexRow,
+    /// An index answers queries before its backfill has ended.
+    IncompleteIndexAnswers,
+    /// A query combines the store's layers with a file that was written after them.
+    QueryCombinesLayersWithNewerFile,
+    /// A consumer group takes a cursor from a member that has lost the partition.
+    StaleSyncMovesCursor,
 }
 
 impl Bug {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 35] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -97,6 +113,14 @@ impl Bug {
         Self::LoseMovedTimer,
         Self::PurgeBeforeCheckpoint,
         Self::DeliverFromOutlivedIncarnation,
+        Self::CursorPassesCutEvents,
+        Self::CursorForgetsHorizon,
+        Self::CursorBeyondBreakAccepted,
+        Self::BackfillOverwritesNewerRow,
+        Self::DeletedEntityKeepsIndexRow,
+        Self::IncompleteIndexAnswers,
+        Self::QueryCombinesLayersWithNewerFile,
+        Self::StaleSyncMovesCursor,
     ];
 
     /// Name on a command line.
@@ -129,6 +153,14 @@ impl Bug {
             Self::LoseMovedTimer => "lose-moved-timer",
             Self::PurgeBeforeCheckpoint => "purge-before-checkpoint",
             Self::DeliverFromOutlivedIncarnation => "deliver-from-outlived-incarnation",
+            Self::CursorPassesCutEvents => "cursor-passes-cut-events",
+            Self::CursorForgetsHorizon => "cursor-forgets-horizon",
+            Self::CursorBeyondBreakAccepted => "cursor-beyond-break-accepted",
+            Self::BackfillOverwritesNewerRow => "backfill-overwrites-newer-row",
+            Self::DeletedEntityKeepsIndexRow => "deleted-entity-keeps-index-row",
+            Self::IncompleteIndexAnswers => "incomplete-index-answers",
+            Self::QueryCombinesLayersWithNewerFile => "query-combines-layers-with-newer-file",
+            Self::StaleSyncMovesCursor => "stale-sync-moves-cursor",
         }
     }
 }

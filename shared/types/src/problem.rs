@@ -22,10 +22,20 @@ pub enum Code {
     Internal,
     /// A key that a gateway made is too old, or from the future: never executed.
     KeyExpired,
+    /// An owner has not finished building the feed or an index. Since protocol version 10, like the next four.
+    Building,
+    /// A feed cursor is beyond the events that survived a recovery or a restore.
+    HistoryChanged,
+    /// No index fits a query.
+    NoIndex,
+    /// Totals would need more groups or rows than allowed.
+    TooBroad,
+    /// The feed is not switched on for a kind.
+    NoFeed,
 }
 
 impl Code {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 20] = [
         Self::InvalidRequest,
         Self::UnknownKind,
         Self::UnknownCommand,
@@ -41,6 +51,11 @@ impl Code {
         Self::UnknownOutcome,
         Self::Internal,
         Self::KeyExpired,
+        Self::Building,
+        Self::HistoryChanged,
+        Self::NoIndex,
+        Self::TooBroad,
+        Self::NoFeed,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -59,6 +74,11 @@ impl Code {
             Self::Unavailable => "unavailable",
             Self::UnknownOutcome => "unknown-outcome",
             Self::Internal => "internal",
+            Self::Building => "building",
+            Self::HistoryChanged => "history-changed",
+            Self::NoIndex => "no-index",
+            Self::TooBroad => "too-broad",
+            Self::NoFeed => "no-feed",
         }
     }
 }
