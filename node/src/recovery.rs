@@ -3,10 +3,12 @@
 //! [`Survivor`] has shown what this replica has.
 //!
 //! The replica's group must have stopped. All entries of its log stay, committed or not, because any of them may have been
-//! acknowledged. Two entries are appended in one journal transaction, so that a crash leaves both or none: the new membership,
-//! and a batch that begins the next *incarnation* of the shard. When the group is started again, the replica elects itself as
-//! the only voter and applies them like any other entry. Later members learn the incarnation from the log or a snapshot.
-//! Session tokens name their incarnation, so an index from before the recovery is never taken for one after it.
+//! acknowledged. Three entries are appended in one journal transaction, so that a crash leaves all or none: the new membership, a
+//! [`Break`] for the feed's cursors, and a batch that begins the next *incarnation* of the shard.
+//!
+//! When the group is started again, the replica elects itself as the only voter and applies them like any other entry. Later
+//! members learn the incarnation from the log or a snapshot. Session tokens name their incarnation, so an index from before the
+//! recovery is never taken for one after it.
 //!
 //! The replica continues under a new id. Messages that others still expect from the old one never come, and no earlier
 //! membership counts the new one.
@@ -21,12 +23,15 @@ pub mod survey;
 
 use std::io;
 
-use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::feed::Origin;
+use berth_shared::ids::{ClusterId, LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::seam::simulation::{self, Phase};
 
 use crate::journal::{Entry, Journal, LogState, Payload, Vote};
 use crate::raft;
-use crate::record::Batch;
+use crate::record::{Agenda, Batch, Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
+use crate::shard::SYSTEM_SHARD;
+use crate::shard::reads::breaks::Break;
 use crate::shard::state::incarnation::{first_term_after, recoveries_between};
 use crate::store::{ShardHead, Store};
 
@@ -45,6 +50,15 @@ pub struct Survivor {
     pub shard_time_micros: u64,
     /// Number of earlier recoveries.
     pub incarnation: u32,
+}
+
+/// What the cluster knows about a shard that is to be recovered.
+#[derive(Clone, Copy, Debug)]
+pub struct Known {
+    pub cluster: ClusterId,
+    pub shards: u16,
+    /// The latest term of the shard that any node knows. It is later than the replica's if that has missed a recovery.
+    pub term: Term,
 }
 
 /// Result of a recovery.
@@ -89,8 +103,7 @@ pub async fn survivor(journal: &Journal, store: &Store, shard: ShardId) -> Resul
 
 /// Makes this node's replica of `shard` the only member of a new incarnation. Its group must have stopped. `only_voter` is the
 /// replica's new id, with this node and its address. `confirmed` is the `last` of the [`Survivor`] that the operator has
-/// confirmed. `known` is the latest term of the shard that any node knows, which is later than the replica's if that has missed
-/// a recovery. On return everything is on disk, and the group can be started like any other that has a log.
+/// confirmed. On return everything is on disk, and the group can be started like any other that has a log.
 ///
 /// After an error or a crash, the replica is either unchanged or recovered. Repeating the recovery is safe: it begins one more
 /// incarnation.
@@ -100,7 +113,7 @@ pub async fn recover(
     shard: ShardId,
     only_voter: (ReplicaId, NodeId, &str),
     confirmed: LogId,
-    known: Term,
+    known: Known,
 ) -> Result<Recovered, Error> {
     let _phase = simulation::during(Phase::Recovery);
     let survivor = survivor(journal, store, shard).await?;
@@ -112,7 +125,11 @@ pub async fn recover(
         // A snapshot was installed, and the power failed before the log was purged up to it. The next start would do that.
         journal.purge(shard, survivor.last).await.map_err(failed)?;
     }
-    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known).await?;
+    // Only applied entries are surely committed. The lost members may have had others in place of the later ones.
+    let common_micros = store.shard_head(shard).map_or(0, |head| head.shard_time_micros);
+    let origin = Origin { cluster: known.cluster, incarnation: survivor.incarnation };
+    let ended = (shard != SYSTEM_SHARD).then(|| Break::of_shard(origin, shard, known.shards, common_micros));
+    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known.term, ended).await?;
     let incarnation = recovered.incarnation;
     tracing::warn!(%shard, incarnation, last = ?survivor.last, "a shard without its quorum is recovered from this replica alone");
     Ok(recovered)
@@ -125,12 +142,13 @@ pub async fn begin_restored(
     shard: ShardId,
     only_voter: (ReplicaId, NodeId, &str),
     last: LogId,
+    ended: Option<Break>,
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     store.checkpoint_shard(shard).await.map_err(|error| failed(error.into()))?;
     journal.purge(shard, last).await.map_err(failed)?;
     let survivor = survivor(journal, store, shard).await?;
-    begin_incarnation(journal, shard, survivor, only_voter, 0).await
+    begin_incarnation(journal, shard, survivor, only_voter, 0, ended).await
 }
 
 async fn begin_incarnation(
@@ -139,20 +157,33 @@ async fn begin_incarnation(
     survivor: Survivor,
     only_voter: (ReplicaId, NodeId, &str),
     known: Term,
+    ended: Option<Break>,
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     let (replica, node, address) = only_voter;
     let seen = journal.vote(shard).map_or(0, |vote| vote.term).max(survivor.last.term).max(known);
     let term = first_term_after(seen);
     let incarnation = survivor.incarnation.saturating_add(recoveries_between(survivor.last.term, term));
-    let [members, begins] = [1, 2].map(|offset| LogId { term, index: survivor.last.index + offset });
-    let membership = Payload::Membership(raft::sole_voter(replica, node, address).map_err(failed)?);
-    let batch = Payload::Batch(Batch::of_incarnation(term, incarnation).into());
-    let entries = vec![Entry { log_id: members, payload: membership }, Entry { log_id: begins, payload: batch }];
+    let mut payloads = vec![Payload::Membership(raft::sole_voter(replica, node, address).map_err(failed)?)];
+    payloads.extend(ended.map(|ended| batch_of_break(&ended, term, replica, survivor.shard_time_micros)));
+    payloads.push(Payload::Batch(Batch::of_incarnation(term, incarnation).into()));
+    let begins = LogId { term, index: survivor.last.index + payloads.len() as u64 };
+    let entry = |(payload, index)| Entry { log_id: LogId { term, index }, payload };
+    let entries = payloads.into_iter().zip(survivor.last.index + 1..).map(entry).collect();
     // The same vote as if the leader of that term had written the entries.
     let vote = Vote { term, replica, committed: true };
     journal.append_as_leader(shard, entries, vote).await.map_err(failed)?;
     Ok(Recovered { survivor, incarnation, last: begins })
+}
+
+/// The record has an idempotency key, which nobody else uses, because release 0.1.0 reads no record without one.
+fn batch_of_break(ended: &Break, term: Term, replica: ReplicaId, time_micros: u64) -> Payload {
+    let unique = (u128::from(term) << 64 | u128::from(replica.0)).to_le_bytes();
+    let origin = KeyOrigin::Gateway { created_micros: time_micros };
+    let request = RequestKey { scope: Scope(unique), fingerprint: Fingerprint(unique), origin };
+    let agenda = Some(Box::new(Agenda { received: None, rows: vec![ended.row()] }));
+    let record = Record { agenda, ..Record::of_system(SystemRecord::Agenda, request, time_micros) };
+    Payload::Batch(Batch::new(term, vec![record]).into())
 }
 
 /// Adds what the unapplied entries of the log say.

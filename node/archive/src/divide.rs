@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hashbrown::HashMap;
 
 use berth_node_shard::messaging::agenda::{self, Envelope};
+use berth_node_shard::reads::breaks;
 use berth_node_shard::state::extensions::{self, Extensions};
 use berth_node_shard::state::segments::{self, Segments};
 use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
@@ -68,6 +69,10 @@ pub async fn divide(
                 filling.agenda.push(change);
             }
         }
+        for ended in breaks::all(from, restored.shard)?.iter().chain(&restored.ended) {
+            let concerned = filling.iter_mut().filter(|(shard, _)| ended.concerns(**shard, count));
+            concerned.for_each(|(_, filling)| filling.agenda.push(ended.row()));
+        }
     }
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
@@ -87,6 +92,7 @@ pub async fn divide(
             content_hash: 0,
             key_micros: key_micros.clone(),
             lost: None,
+            ended: None,
         });
     }
     Ok(divided)

@@ -44,6 +44,14 @@ impl Erasures {
         shards
     }
 
+    /// The entities of `shard`, among `count`, that were erased after this time.
+    pub(super) fn after(&self, time_micros: u64, shard: ShardId, count: u16) -> Vec<EntityKey> {
+        let later = self.0.iter().filter(|(_, micros)| **micros > time_micros);
+        let keys =
+            later.filter_map(|(entity, _)| entity.split_once('/').and_then(|(kind, id)| EntityKey::new(kind, id).ok()));
+        keys.filter(|key| key.shard(count) == shard).collect()
+    }
+
     /// What the objects mention that can hold data of these entities, in a cluster of `count` shards.
     pub(super) fn mentions(&self, count: u16) -> Mentions {
         let mut mentions = Mentions::default();

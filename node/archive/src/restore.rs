@@ -10,6 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use berth_node_entity::Registry;
 use berth_node_entity::Timestamp;
 use berth_node_shard::Shard;
+use berth_node_shard::reads::breaks::Break;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_shard::state::window::{expires_micros, lane_of};
@@ -62,6 +63,8 @@ pub struct Restored {
     pub key_micros: BTreeSet<u64>,
     /// Set if something is missing that was archived, and belongs to the wanted time.
     pub lost: Option<Lost>,
+    /// Where the archived history was cut, if the store does not have that break yet.
+    pub ended: Option<Break>,
 }
 
 /// Missing parts of a restored shard.
@@ -146,10 +149,32 @@ async fn restore_shards(source: &Source, shards: &[ShardId], target: &Target) ->
     }
     let damage = replay(source, &mut growing).await?;
     let mut restored: Vec<_> = growing.into_iter().map(|(id, shard)| shard.end(id, source, damage.as_ref())).collect();
+    for shard in &mut restored {
+        end_before_erased(shard, source, target).await?;
+    }
     if !lacking.is_empty() {
         restored.extend(substitute(source, lacking, target).await?);
     }
     Ok(restored)
+}
+
+/// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. The break is
+/// moved before the last of them, so that no reader of the feed continues without seeing it.
+async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
+    let (store, shard) = (target.store.clone(), restored.shard);
+    let erased = source.erasures.after(restored.time_micros, shard, source.shards());
+    let Some(ended) = restored.ended.as_mut().filter(|_| !erased.is_empty()) else { return Ok(()) };
+    let mut time_micros = ended.time_micros;
+    let earliest = move || {
+        for key in &erased {
+            if let Some(stored) = store.entity(shard, key)? {
+                time_micros = time_micros.min(stored.last_event_time_micros.saturating_sub(1));
+            }
+        }
+        Ok::<_, store::Error>(time_micros)
+    };
+    ended.time_micros = target.seams.spawner.blocking(earliest).await?;
+    Ok(())
 }
 
 /// Applies the entries after the bases. Returns what is known about log objects that cannot be read.
@@ -216,6 +241,7 @@ async fn substitute(
             content_hash: 0,
             key_micros: BTreeSet::new(),
             lost: None,
+            ended: source.break_of(shard, incarnation, 0),
         });
     }
     for Restored { shard, time_micros, lost, .. } in restored.iter_mut().filter(|restored| restored.lost.is_none()) {
@@ -344,7 +370,8 @@ impl Growing {
         let head = self.shard.machine().head().clone();
         let ShardHead { shard_time_micros: time_micros, content_hash, .. } = head;
         let content_hash = content_hash.wrapping_add(self.redacted_hash);
-        Restored { shard, last: self.last, time_micros, content_hash, key_micros: self.key_micros, lost }
+        let ended = source.break_of(shard, self.incarnation, time_micros);
+        Restored { shard, last: self.last, time_micros, content_hash, key_micros: self.key_micros, lost, ended }
     }
 
     /// True if it has everything that was archived and belongs to the wanted time.

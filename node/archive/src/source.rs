@@ -1,6 +1,8 @@
 //! Decides what a restore reads: a cluster of the archive, and the time up to which its shards are restored.
 
 use berth_node_entity::Timestamp;
+use berth_node_shard::reads::breaks::Break;
+use berth_shared::feed::Origin;
 use berth_shared::ids::{ClusterId, LogIndex, ShardId};
 
 use super::erasures::Erasures;
@@ -120,6 +122,13 @@ impl Source {
     /// The name of the cluster's folder, which is its id.
     pub fn cluster(&self) -> String {
         self.folder.location.cluster()
+    }
+
+    /// The break of a shard that is restored up to `time_micros`. `None` if the cluster's folder was renamed, because only
+    /// its name tells the cluster's id.
+    pub(super) fn break_of(&self, shard: ShardId, incarnation: u32, time_micros: u64) -> Option<Break> {
+        let origin = Origin { cluster: self.cluster().parse().ok()?, incarnation };
+        Some(Break::of_shard(origin, shard, self.shards(), time_micros))
     }
 
     pub fn shards(&self) -> u16 {

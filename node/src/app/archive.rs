@@ -172,10 +172,10 @@ impl Node {
         };
         let until_micros = restored.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
         self.require_version_of_keys(context, &shards).await?;
-        for Restored { shard, last, .. } in restored {
+        for Restored { shard, last, ended, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, context.identity.address.as_str());
-            recovery::begin_restored(&context.journal, &context.store, shard, only_voter, last).await?;
+            recovery::begin_restored(&context.journal, &context.store, shard, only_voter, last, ended).await?;
         }
         context.store.checkpoint().await?;
         let last_write = Timestamp::from_micros(until_micros);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use berth_shared::cluster_view::time_of;
-use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::peer::{self, Class};
 use berth_shared::recovery_view::{LostShard, MessageRisks, OtherReplica, RecoveredView, RecoveryView};
 use berth_shared::seam::Seams;
@@ -20,7 +20,7 @@ use crate::journal::Journal;
 use crate::links::Links;
 use crate::recovery::messages::{self, Positions};
 use crate::recovery::survey::{Holding, Obstacle, cannot_elect, obstacle, phrase};
-use crate::recovery::{self, Survivor};
+use crate::recovery::{self, Known, Survivor};
 use crate::replicas::{Replicas, sees_quorum};
 use crate::service::owners::Owners;
 use crate::shard::SYSTEM_SHARD;
@@ -34,6 +34,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The parts of a node that a recovery uses.
 pub(crate) struct Context {
+    pub(crate) cluster: ClusterId,
     pub(crate) links: Links,
     /// This node's peer address.
     pub(crate) address: String,
@@ -121,7 +122,8 @@ pub(crate) async fn recover(
     if confirm != expected {
         return Err(Refusal::Confirm(expected));
     }
-    let known = crate::maintenance::incarnations::latest(&context.links, &context.incarnations, shard, seams).await;
+    let term = crate::maintenance::incarnations::latest(&context.links, &context.incarnations, shard, seams).await;
+    let known = Known { cluster: context.cluster, shards: context.links.shard_table.shards(), term };
     match context.replicas.recover(shard, &context.address, last, known).await {
         Ok(Some(recovered)) => Ok(RecoveredView {
             shard: path_name(shard),

@@ -8,14 +8,17 @@ use berth_shared::ids::{LogId, ReplicaId};
 
 use crate::cluster::{Ask, Cluster, SHARD, open_files};
 
+const KNOWN: recovery::Known = recovery::Known { cluster: berth_shared::ids::ClusterId(1), shards: 64, term: 0 };
+
 impl Cluster {
     /// Recovers the replica of a node that is down, as an operator does.
     async fn recover(&mut self, place: usize) -> Recovered {
         let (id, seams) = (self.id(place), self.seams.clone());
         let (journal, store) = open_files(self.disk(place), &seams).await.unwrap();
         let survivor = recovery::survivor(&journal, &store, SHARD).await.unwrap();
-        let recovered =
-            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, 0).await.unwrap();
+        let recovered = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, KNOWN)
+            .await
+            .unwrap();
         assert_eq!(recovered.survivor, survivor);
         assert_eq!(journal.log_state(SHARD).last, Some(recovered.last));
         // As if the node were killed right afterwards.
@@ -46,7 +49,7 @@ async fn the_replica_that_is_left_goes_on_and_later_members_are_of_its_incarnati
     let Recovered { survivor, incarnation, last } = cluster.recover(2).await;
     assert_eq!((incarnation, survivor.incarnation), (1, 0));
     assert!(survivor.shard_time_micros > 0 && survivor.applied <= Some(survivor.last), "{survivor:?}");
-    assert!(last.index == survivor.last.index + 2 && last.term > survivor.last.term + 1000, "{survivor:?} {last:?}");
+    assert!(last.index == survivor.last.index + 3 && last.term > survivor.last.term + 1000, "{survivor:?} {last:?}");
 
     cluster.run(2).await;
     cluster.until("it leads", |cluster| cluster.term_of(2).is_some()).await;
@@ -116,11 +119,11 @@ async fn only_what_was_confirmed_is_recovered() {
     let Survivor { last, .. } = recovery::survivor(&journal, &store, SHARD).await.unwrap();
     let before = (journal.log_state(SHARD), journal.vote(SHARD));
     let confirmed = LogId { index: last.index - 1, ..last };
-    let refused = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, ""), confirmed, 0).await;
+    let refused = recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, ""), confirmed, KNOWN).await;
     assert!(matches!(refused, Err(Error::Changed { found, .. }) if found == last), "{refused:?}");
     let other = berth_shared::ids::ShardId(9);
     assert!(matches!(recovery::survivor(&journal, &store, other).await, Err(Error::Absent(_))));
-    let absent = recovery::recover(&journal, &store, other, (ReplicaId(9), id, ""), last, 0).await;
+    let absent = recovery::recover(&journal, &store, other, (ReplicaId(9), id, ""), last, KNOWN).await;
     assert!(matches!(absent, Err(Error::Absent(_))), "{absent:?}");
     assert_eq!((journal.log_state(SHARD), journal.vote(SHARD)), before);
     assert_eq!(journal.shards(), [SHARD]);
@@ -142,13 +145,13 @@ async fn a_recovery_that_is_cut_short_leaves_the_replica_as_it_was_or_recovered(
         let vote = journal.vote(SHARD);
         disk.cut_power_after(operations);
         let recovered =
-            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, 0).await;
+            recovery::recover(&journal, &store, SHARD, (ReplicaId(9), id, "here:1"), survivor.last, KNOWN).await;
         let is_over = recovered.is_ok() && !disk.power_is_off();
         let disk = disk.power_cut(seeds.next().unwrap());
 
         let (journal, store) = open_files(&disk, &seams).await.unwrap();
         let found = recovery::survivor(&journal, &store, SHARD).await.unwrap();
-        let is_recovered = found.last.index == survivor.last.index + 2;
+        let is_recovered = found.last.index == survivor.last.index + 3;
         assert!(is_recovered || (recovered.is_err() && found == survivor), "{found:?} of {survivor:?}, {recovered:?}");
         assert_eq!(journal.vote(SHARD) == vote, !is_recovered, "the vote goes with the entries");
         untouched += usize::from(!is_recovered);

@@ -3,6 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -76,6 +77,12 @@ pub fn shard_of_hash(hash: u64, shards: u16) -> ShardId {
     ShardId(((u128::from(hash) * u128::from(shards)) >> 64) as u16)
 }
 
+/// The hashes that [`shard_of_hash`] maps to `shard`.
+pub fn hashes_of_shard(shard: ShardId, shards: u16) -> RangeInclusive<u64> {
+    let first = |shard: u128| (shard << 64).div_ceil(u128::from(shards));
+    first(shard.0.into()) as u64..=(first(u128::from(shard.0) + 1) - 1) as u64
+}
+
 pub fn check_kind(kind: &str) -> Result<(), Error> {
     let bytes = kind.as_bytes();
     let first_is_letter = bytes.first().is_some_and(u8::is_ascii_lowercase);
@@ -143,6 +150,19 @@ mod tests {
         ] {
             let key = EntityKey::new(kind, id).unwrap();
             assert_eq!((key.hash64(), key.shard(64)), (hash, ShardId(shard)), "{key}");
+        }
+    }
+
+    #[test]
+    fn hash_ranges_of_shards_adjoin() {
+        for shards in [1, 3, 6, 64, 1000] {
+            let mut next = 0;
+            for shard in (0..shards).map(ShardId) {
+                let (first, last) = hashes_of_shard(shard, shards).into_inner();
+                assert_eq!((first, shard_of_hash(first, shards), shard_of_hash(last, shards)), (next, shard, shard));
+                next = last.wrapping_add(1);
+            }
+            assert_eq!(next, 0);
         }
     }
 

@@ -9,6 +9,7 @@
 //! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
 //! | | time (8), entity, a zero byte | empty, for a timer |
 //! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
+//! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
 //!
 //! Numbers are big-endian, so that rows are in order.
 

@@ -1,0 +1,124 @@
+//! Feed cursors of a lost cluster, used on clusters that were restored from its archive.
+
+use berth_node::entity::Timestamp;
+use serde_json::Value;
+
+use crate::client::Connection;
+use crate::program::{Local, Process, eventually, printed};
+
+const COUNTERS: usize = 12;
+
+async fn count(gateway: &mut Connection) {
+    for counter in 0..COUNTERS {
+        let path = format!("/v1/entities/counter/{counter}/add");
+        assert_eq!(gateway.post(&path, &[crate::JSON], r#"{"by":1}"#).await.status, 200);
+    }
+}
+
+/// Reads until it has caught up, and returns the versions and the last cursor, or the problem.
+async fn read(gateway: &mut Connection, mut cursor: String) -> Result<(Vec<u64>, String), Value> {
+    let mut versions = Vec::new();
+    loop {
+        let answer = gateway.get(&format!("/v1/feed?limit=5&cursor={cursor}")).await;
+        let page = answer.json();
+        if answer.status != 200 {
+            return Err(page);
+        }
+        versions.extend(page["events"].as_array().unwrap().iter().map(|event| event["version"].as_u64().unwrap()));
+        page["cursor"].as_str().unwrap().clone_into(&mut cursor);
+        if page["caughtUp"] == true {
+            return Ok((versions, cursor));
+        }
+    }
+}
+
+/// Follows `resume` until it can read. Returns the versions, and whether it was refused.
+async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64>, bool) {
+    for refusals in 0..3 {
+        match read(gateway, cursor.clone()).await {
+            Ok((versions, _)) => return (versions, refusals > 0),
+            Err(problem) => {
+                assert_eq!(problem["code"], "history-changed", "{problem}");
+                problem["resume"].as_str().unwrap().clone_into(&mut cursor);
+            }
+        }
+    }
+    panic!("two shards have refused three cursors");
+}
+
+/// Starts a cluster, and waits until its feed is built.
+async fn start(arguments: &[&str]) -> (Local, Connection) {
+    let local = Local::start(&[&["--nodes", "1"], arguments].concat()).await;
+    eventually(async || {
+        read(&mut local.gateway().await, String::new()).await.map(drop).map_err(|problem| problem.to_string())
+    })
+    .await;
+    let gateway = local.gateway().await;
+    (local, gateway)
+}
+
+/// Returns once the archive has bases, because a restore reaches back only to those.
+async fn start_archived(archive: &str) -> (Local, Connection) {
+    let started = start(&["--ephemeral", "--shards", "2", "--archive", archive]).await;
+    eventually(async || {
+        let verified = Process::start(&["verify", "--from", archive]).ended().await;
+        if verified.success() { Ok(()) } else { Err("the archive has no bases".to_owned()) }
+    })
+    .await;
+    started
+}
+
+fn now(local: &Local) -> String {
+    Timestamp::from_micros(local.process.seams.clock.wall_micros()).to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cursor_continues_after_a_restore_unless_its_events_were_lost() {
+    let folder = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| folder.path().join(name).display().to_string());
+    let (lost, mut gateway) = start_archived(&archive).await;
+    count(&mut gateway).await;
+    let (_, early) = read(&mut gateway, String::new()).await.unwrap();
+    let between = now(&lost);
+    count(&mut gateway).await;
+    let (versions, late) = read(&mut gateway, early.clone()).await.unwrap();
+    assert_eq!(versions, [2; COUNTERS]);
+    lost.stop("TERM").await;
+
+    printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
+    let (earlier, mut gateway) = start(&["--data", &data]).await;
+    count(&mut gateway).await;
+    let (versions, foreign) = read(&mut gateway, early.clone()).await.unwrap();
+    assert_eq!(versions, [2; COUNTERS]);
+    assert_eq!(read_resuming(&mut gateway, late.clone()).await, (vec![2; COUNTERS], true));
+    earlier.kill();
+
+    let (divided, mut gateway) = start(&["--ephemeral", "--shards", "3", "--archive", &archive]).await;
+    assert_eq!(read(&mut gateway, early).await.unwrap().0, [2; COUNTERS]);
+    count(&mut gateway).await;
+    assert_eq!(read(&mut gateway, late).await.unwrap().0, [3; COUNTERS]);
+    let problem = read(&mut gateway, foreign).await.unwrap_err();
+    assert!(problem["code"] == "history-changed" && problem["resume"].is_null(), "{problem}");
+    divided.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_learns_of_an_erasure_that_came_after_the_restored_time() {
+    let folder = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| folder.path().join(name).display().to_string());
+    let (lost, mut gateway) = start_archived(&archive).await;
+    count(&mut gateway).await;
+    let (_, cursor) = read(&mut gateway, String::new()).await.unwrap();
+    let between = now(&lost);
+    let last = format!("/v1/entities/counter/{}?erase=true", COUNTERS - 1);
+    assert_eq!(gateway.try_send("DELETE", &last, &[], "").await.unwrap().status, 204);
+    lost.stop("TERM").await;
+
+    printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
+    let (restored, mut gateway) = start(&["--data", &data]).await;
+    let problem = read(&mut gateway, cursor).await.unwrap_err();
+    let page = gateway.get(&format!("/v1/feed?cursor={}", problem["resume"].as_str().unwrap())).await.json();
+    let events = page["events"].as_array().unwrap();
+    assert!(events.len() == 1 && events[0]["data"]["erased"] == true, "{page}");
+    restored.kill();
+}
