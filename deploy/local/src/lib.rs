@@ -1,7 +1,7 @@
 //! A whole Berth cluster in one process, on loopback: some nodes and a gateway, for trying it out. It runs the same code as the
 //! separate programs; only the wiring is here.
 //!
-//! [`main_with`] is the whole public interface. The program `berth` calls it with the example kinds.
+//! [`main_with`] is the whole public interface. The program `berth` is the same with the example kinds and indexes for them.
 
 mod admin_port;
 mod archive;
@@ -22,6 +22,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use berth_node::config::IndexConfig;
 use berth_node::entity::{Registry, registry};
 use berth_shared::cause::in_one_line;
 use berth_shared::seam::Seams;
@@ -43,8 +44,18 @@ const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
 /// An error, such as an invalid kind, is printed as one line on standard error, and the exit code reports the failure. This
 /// library does not select an allocator, because a program can have only one; `node/README.md` shows how to use Berth's.
 pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> ExitCode {
+    parse_and_run(kinds, Vec::new())
+}
+
+/// The `main` of the program `berth`. Other programs do not get its indexes, because their own `cart` may have other fields.
+#[doc(hidden)]
+pub fn main_with_examples() -> ExitCode {
+    parse_and_run(|| Ok(Registry::all_examples()), settings::example_indexes())
+}
+
+fn parse_and_run(kinds: impl FnOnce() -> Result<Registry, registry::Error>, indexes: Vec<IndexConfig>) -> ExitCode {
     let ended = match Arguments::try_parse() {
-        Ok(arguments) => kinds().map_err(anyhow::Error::from).and_then(|kinds| run(&arguments, kinds)),
+        Ok(arguments) => kinds().map_err(anyhow::Error::from).and_then(|kinds| run(&arguments, kinds, indexes)),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
     };
@@ -57,7 +68,7 @@ pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> E
     }
 }
 
-fn run(arguments: &Arguments, kinds: Registry) -> anyhow::Result<ExitCode> {
+fn run(arguments: &Arguments, kinds: Registry, indexes: Vec<IndexConfig>) -> anyhow::Result<ExitCode> {
     if let Some(command) = &arguments.command {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
@@ -72,7 +83,7 @@ fn run(arguments: &Arguments, kinds: Registry) -> anyhow::Result<ExitCode> {
     if let Some(ignored) = ignored(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
         eprintln!("berth: {ignored}");
     }
-    let options = arguments.options(kinds, Settings::load(arguments)?);
+    let options = arguments.options(kinds, Settings::load(arguments, indexes)?);
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
     let temporary =
         arguments.ephemeral.then(tempfile::tempdir).transpose().context("cannot create a temporary folder")?;

@@ -2,11 +2,9 @@
 
 use std::process::ExitCode;
 
-use berth_node::entity::Registry;
-
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    berth_local::main_with(|| Ok(Registry::all_examples()))
+    berth_local::main_with_examples()
 }

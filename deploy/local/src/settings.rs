@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use berth_node::config::Restore;
+use berth_node::config::{IndexConfig, Restore};
 use berth_shared::config::{self, Validate};
 use serde::{Deserialize, Serialize};
 use toml_edit::DocumentMut;
@@ -45,18 +45,27 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Reads the file, if there is one, and adds the options. A setting that both give is an error.
-    pub(crate) fn load(arguments: &Arguments) -> anyhow::Result<Self> {
-        let Some(path) = &arguments.config else { return Self::default().with_options(arguments) };
+    pub(crate) fn load(arguments: &Arguments, indexes: Vec<IndexConfig>) -> anyhow::Result<Self> {
+        let Some(path) = &arguments.config else { return Self::parse("", "", arguments, indexes) };
         let text = read(path).with_context(|| format!("cannot read the configuration file {}", path.display()))?;
-        Self::parse(&path.display().to_string(), &text, arguments)
+        Self::parse(&path.display().to_string(), &text, arguments, indexes)
     }
 
-    fn parse(name: &str, text: &str, arguments: &Arguments) -> anyhow::Result<Self> {
+    /// The feed has all kinds unless the file lists them. The file's indexes are added to `indexes`, and an empty list removes all.
+    fn parse(name: &str, text: &str, arguments: &Arguments, indexes: Vec<IndexConfig>) -> anyhow::Result<Self> {
         // The loader below reports syntax errors, without quoting lines that may hold secrets.
-        if let Ok(document) = text.parse::<DocumentMut>() {
-            check_keys(name, &document, arguments)?;
+        let document = text.parse::<DocumentMut>().unwrap_or_default();
+        check_keys(name, &document, arguments)?;
+        let mut settings = config::load_from::<Self>(Some((name, text)), config::PREFIX, [])?;
+        let node = &mut settings.node;
+        if !has(&document, "node.feed.kinds") {
+            node.feed.kinds = vec!["*".to_owned()];
         }
-        config::load_from::<Self>(Some((name, text)), config::PREFIX, [])?.with_options(arguments)
+        if !has(&document, "node.indexes") || !node.indexes.is_empty() {
+            let missing: Vec<_> = indexes.into_iter().filter(|index| !node.indexes.contains(index)).collect();
+            node.indexes.extend(missing);
+        }
+        settings.with_options(arguments)
     }
 
     fn with_options(mut self, arguments: &Arguments) -> anyhow::Result<Self> {
@@ -86,6 +95,21 @@ fn read(path: &Path) -> anyhow::Result<String> {
     Ok(berth_shared::text::decode(&bytes)?.into_owned())
 }
 
+fn has(document: &DocumentMut, key: &str) -> bool {
+    key.split('.').try_fold(document.as_item(), |item, part| item.get(part)).is_some()
+}
+
+/// Indexes of the example kinds, which the manual's queries use.
+pub(crate) fn example_indexes() -> Vec<IndexConfig> {
+    let names = |fields: &[&str]| fields.iter().map(|field| (*field).to_owned()).collect();
+    let index = |kind: &str, on, with| IndexConfig { kind: kind.to_owned(), on: names(on), with: names(with) };
+    vec![
+        index("cart", &["status", "@updated"], &["totalCents"]),
+        index("cart", &["status", "totalCents"], &[]),
+        index("account", &["balanceCents"], &["open"]),
+    ]
+}
+
 /// Refuses keys that would have no effect: those outside the two tables, reserved ones, and those that an option also sets.
 fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyhow::Result<()> {
     if let Some((key, _)) = document.iter().find(|(key, _)| !["node", "gateway"].contains(key)) {
@@ -94,7 +118,7 @@ fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyh
              config/node.toml becomes [node.shard]"
         );
     }
-    let has = |key: &str| key.split('.').try_fold(document.as_item(), |item, part| item.get(part)).is_some();
+    let has = |key: &str| has(document, key);
     if let Some((key, remedy)) = RESERVED.iter().find(|(key, _)| has(key)) {
         bail!("{name} sets {key}, which a one-process cluster does not take from a file; {remedy}");
     }
@@ -124,7 +148,7 @@ mod tests {
 
     fn parse(text: &str, options: &[&str]) -> Result<Settings, String> {
         let arguments = Arguments::parse_from(["berth"].iter().chain(options));
-        Settings::parse("my.toml", text, &arguments).map_err(|error| in_one_line(&*error))
+        Settings::parse("my.toml", text, &arguments, example_indexes()).map_err(|error| in_one_line(&*error))
     }
 
     #[test]
@@ -136,6 +160,16 @@ mod tests {
         assert_eq!(node.shard.resident_bytes_max.to_string(), "2MiB");
         assert_eq!(gateway.cors_origins, ["http://a", "*"]);
         assert_eq!(parse("node.cluster.shards = 9", &[]).unwrap().node.cluster.shards, Some(9));
+    }
+
+    #[test]
+    fn feed_and_indexes_are_on_unless_the_file_switches_them_off() {
+        let derived =
+            |text| parse(text, &[]).map(|Settings { node, .. }| (node.feed.kinds, node.indexes.len())).unwrap();
+        let (all, examples) = (vec!["*".to_owned()], example_indexes().len());
+        assert_eq!(derived("node.feed.keep = '2h'"), (all.clone(), examples));
+        assert_eq!(derived("[[node.indexes]]\nkind = 'counter'\non = ['value']"), (all, examples + 1));
+        assert_eq!(derived("node.feed.kinds = []\nnode.indexes = []"), (Vec::new(), 0));
     }
 
     #[test]
