@@ -115,6 +115,10 @@ tests:
       - {series: 'berth_node_conflicting_shards{namespace="default", service="berth-nodes", pod="a"}', values: 1x40}
       - {series: 'berth_node_disk_free_bytes{namespace="default", service="berth-nodes", pod="a"}', values: 1000000000x40}
       - {series: 'berth_node_archive_lag_seconds{namespace="default", service="berth-nodes", pod="a"}', values: 0+60x40}
+      - {series: 'berth_node_building_replicas{namespace="default", service="berth-nodes", pod="a"}', values: 2x40}
+      - {series: 'berth_node_backfilled_entities{namespace="default", service="berth-nodes", pod="a"}', values: 2x40}
+      - {series: 'berth_node_derived_rows_removed{namespace="default", service="berth-nodes", pod="a"}', values: 2x40}
+      - {series: 'berth_node_consumer_lag_seconds{namespace="default", service="berth-nodes", pod="a"}', values: 0+60x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="200"}', values: 0+1000x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="504"}', values: 0+100x40}
       - {series: 'berth_gateway_requests_total{namespace="default", service="berth-admin", status="429"}', values: 0+100x40}
@@ -125,7 +129,7 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 35m
-        exp_samples: [{labels: "{}", value: 10}]
+        exp_samples: [{labels: "{}", value: 12}]
     alert_rule_test:
       - eval_time: 35m
         alertname: BerthCopiesContradict
