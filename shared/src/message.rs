@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
 
 use crate::cluster_version::VersionReport;
+use crate::feed;
 use crate::ids::{LogIndex, RequestId, ShardId, Version};
 use crate::problem::Code;
+use crate::query;
 use crate::report::{Member, NodeReport};
 use crate::shard_map::ShardOwner;
 use crate::shard_set::ShardSet;
@@ -55,6 +57,12 @@ pub enum Request<'a> {
     Notices,
     /// Answered with [`Response::Version`]. Since version 8.
     Version,
+    /// Answered with [`Response::Feed`]. Since version 10.
+    Feed(feed::Read<'a>),
+    /// Answered with [`Response::Query`]. Since version 10.
+    Query(query::Request),
+    /// Like [`Request::List`]; answered with [`Response::ListedStates`]. Since version 10.
+    ListStates(List<'a>),
 }
 
 /// Selects one of an entity's past states.
@@ -203,6 +211,9 @@ pub enum Response<'a> {
         seen: ReadPosition,
     },
     Version(VersionReport),
+    Feed(feed::Answer<'a>),
+    Query(query::Answer),
+    ListedStates(query::ListedStates<'a>),
 }
 
 /// Response to [`List`].

@@ -12,12 +12,14 @@ use berth_types::key;
 
 use super::variant::{self, UnitContent};
 use super::violations::{self, BodySchema};
-use super::{Entity, event};
+use super::{Entity, event, indexes};
 
 /// The description of a kind for its callers.
 pub(super) struct Description {
     /// `{"kind","state":schema,"commands":{name:schema},"events":{type:schema},"reply":schema}`; each schema stands alone.
     pub(super) json: Bytes,
+    /// The schema of the state, as in `json`.
+    pub(super) state: Value,
     /// Schema of each command's body, ordered by name.
     pub(super) commands: Vec<(String, BodySchema)>,
 }
@@ -39,6 +41,9 @@ pub enum Error {
     CommandSchema { name: String, message: String },
     #[error("its event '{name}' is not allowed: {source}")]
     Event { name: String, source: event::Error },
+    /// It is here because this enum cannot be named outside the crate, so a new variant breaks no `match`.
+    #[error(transparent)]
+    Index(Box<indexes::Error>),
     #[error("its description is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -82,14 +87,15 @@ pub(super) fn describe<E: Entity>() -> Result<Description, Error> {
         .filter(|(name, _)| !E::INTERNAL.contains(&name.as_str()))
         .map(|(n, s)| (n.clone(), s.clone()))
         .collect();
+    let state = schema_of::<E::State>(Direction::Written).standing_alone();
     let json = serde_json::to_vec(&json!({
         "kind": E::KIND,
-        "state": schema_of::<E::State>(Direction::Written).standing_alone(),
+        "state": state,
         "commands": public,
         "events": events,
         "reply": schema_of::<E::Reply>(Direction::Written).standing_alone(),
     }))?;
-    Ok(Description { json: json.into(), commands: bodies })
+    Ok(Description { json: json.into(), state, commands: bodies })
 }
 
 /// A schema and the definitions that it may refer to.

@@ -16,6 +16,7 @@ use berth_types::event::{EventBody, REPLY_BYTES_MAX};
 use berth_types::key;
 
 use super::describe::{self, Description};
+use super::extract::{Fields, Paths};
 use super::json::{self, shorten};
 use super::numbers;
 use super::variant::{self, UnitContent};
@@ -41,6 +42,9 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// JSON: `{"kind","state":schema,"commands":{name:schema},"events":{type:schema},"reply":schema}`.
     fn description(&self) -> &Bytes;
+
+    /// The JSON Schema of the state.
+    fn state_schema(&self) -> &serde_json::Value;
 
     /// [`Entity::STATE_VERSION`].
     fn state_version(&self) -> u32;
@@ -70,6 +74,9 @@ pub trait Kind: fmt::Debug + Send + Sync {
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error>;
 
     fn state_json(&self, state: &State) -> Result<Bytes, Error>;
+
+    /// Extracts the values at these paths of the state's JSON, without writing it.
+    fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error>;
 
     /// Parses the output of [`Self::state_json`].
     fn state_from_json(&self, json: &[u8]) -> Result<State, Error>;
@@ -210,6 +217,10 @@ impl<E: Entity> Kind for Erased<E> {
         &self.description.json
     }
 
+    fn state_schema(&self) -> &serde_json::Value {
+        &self.description.state
+    }
+
     fn state_version(&self) -> u32 {
         E::STATE_VERSION
     }
@@ -296,6 +307,12 @@ impl<E: Entity> Kind for Erased<E> {
             return Err(Error::Unwritable { kind: E::KIND, message: "it is nested too deep".into() });
         }
         Ok(json)
+    }
+
+    fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error> {
+        let state = state.get::<E>()?;
+        let extracted = contain(E::KIND, "writing a state", || paths.extract(state, fields))?;
+        extracted.map_err(|error| Error::Unwritable { kind: E::KIND, message: error.to_string() })
     }
 
     fn state_from_json(&self, json: &[u8]) -> Result<State, Error> {

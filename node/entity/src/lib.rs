@@ -10,6 +10,11 @@ mod describe;
 #[doc(hidden)]
 pub mod erased;
 mod event;
+#[doc(hidden)]
+pub mod extract;
+mod index;
+#[doc(hidden)]
+pub mod indexes;
 mod json;
 pub mod kinds;
 mod message;
@@ -36,6 +41,7 @@ use serde::de::DeserializeOwned;
 use berth_types::ids::Version;
 
 pub use berth_types::key::EntityKey;
+pub use index::Index;
 pub use message::{Due, Message, Outcome};
 pub use registry::{Happened, Registry};
 pub use retention::Retention;
@@ -120,6 +126,11 @@ pub trait Entity: Send + Sync + 'static {
     /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients get
     /// 404 (`unknown-command`).
     const INTERNAL: &'static [&'static str] = &[];
+
+    /// Indexes for queries and totals, at most 8 together with those of the node's configuration. Each costs a row per entity, which
+    /// is rewritten with every change. A new index is built in the background, and so are all after a change of
+    /// [`STATE_VERSION`](Self::STATE_VERSION).
+    const INDEXES: &'static [Index] = &[];
 
     /// The state on which commands are decided, and the result of a read. `default` is the state before the first event. It
     /// must survive a round trip through JSON, of at most 1 MiB and a depth of [`STORED_DEPTH_MAX`].

@@ -9,6 +9,7 @@ use berth_types::event::{EventBody, is_tombstone};
 use berth_types::key;
 
 use super::erased::{self, Erased, Kind, contain, read_event};
+use super::indexes::{self, Definition, Indexes};
 use super::kinds::{Account, Cart, Counter, Document, Reminder, Topic, Transfer};
 use super::{Entity, EntityKey, Message, describe};
 
@@ -34,6 +35,8 @@ pub enum Error {
 pub struct Registry {
     kinds: BTreeMap<&'static str, Arc<dyn Kind>>,
     reactions: BTreeMap<&'static str, Vec<Reaction>>,
+    /// Only kinds that have an index.
+    indexes: BTreeMap<&'static str, Arc<Indexes>>,
 }
 
 /// Reaction of others to an event.
@@ -127,7 +130,34 @@ impl Registry {
         let kind = kind.map_err(|source| Error::Types { kind: E::KIND, source })?;
         check_initial_state(&kind)?;
         self.kinds.insert(E::KIND, Arc::new(kind));
+        for index in E::INDEXES {
+            let refused = |error| Error::Types { kind: E::KIND, source: describe::Error::Index(Box::new(error)) };
+            self.declare(E::KIND, index.definition()).map_err(refused)?;
+        }
         Ok(self)
+    }
+
+    /// Adds an index from the node's configuration.
+    #[doc(hidden)]
+    pub fn add_index(mut self, kind: &str, on: Vec<String>, with: Vec<String>) -> Result<Self, indexes::Error> {
+        self.declare(kind, Definition { on, with })?;
+        Ok(self)
+    }
+
+    /// The indexes of a kind; `None` if it has none.
+    #[doc(hidden)]
+    pub fn indexes(&self, kind: &str) -> Option<&Arc<Indexes>> {
+        self.indexes.get(kind)
+    }
+
+    fn declare(&mut self, kind: &str, definition: Definition) -> Result<(), indexes::Error> {
+        let refused = |cause| indexes::Error { kind: kind.to_owned(), definition: definition.to_string(), cause };
+        let Some(kind) = self.kinds.get(kind) else {
+            let known: Vec<_> = self.kinds.keys().copied().collect();
+            return Err(refused(indexes::Cause::UnknownKind(known.join(", "))));
+        };
+        let indexes = self.indexes.entry(kind.name()).or_insert_with(|| Arc::new(Indexes::new(kind.clone())));
+        Arc::make_mut(indexes).add(definition.clone()).map_err(refused)
     }
 
     pub fn get(&self, kind: &str) -> Option<&Arc<dyn Kind>> {

@@ -7,6 +7,7 @@ use berth_shared::key;
 use berth_shared::message::{List, Listed, ListedEntity, Response};
 use berth_shared::peer::Reply;
 use berth_shared::problem::Code;
+use berth_shared::query::ListedStates;
 use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
@@ -19,7 +20,7 @@ use crate::store::Span;
 const LIMIT_MAX: u32 = 1000;
 
 impl Service {
-    pub(super) fn list(&self, list: &List<'_>, deadline: BootInstant, reply: Reply) {
+    pub(super) fn list(&self, list: &List<'_>, wants_state: bool, deadline: BootInstant, reply: Reply) {
         let shards = self.shard_table.shards();
         if list.shards.len() > usize::from(shards) || list.shards.iter().any(|shard| shard.0 >= shards) {
             return refuse(
@@ -55,8 +56,14 @@ impl Service {
         let until = now + deadline.since(now) / 2;
         let owners = self.owners.clone();
         let read = async move {
-            match listing::list(readers, wanted, until).await {
-                Ok(part) => answer(&owners, part, not_hosted, reply),
+            let listed = match wants_state {
+                true => {
+                    listing::list_with_states(readers, wanted, until).await.map(|(part, states)| (part, Some(states)))
+                }
+                false => listing::list(readers, wanted, until).await.map(|part| (part, None)),
+            };
+            match listed {
+                Ok((part, states)) => answer(&owners, part, states, not_hosted, reply),
                 Err(error) => {
                     tracing::error!(%error, "cannot read the store");
                     refuse(reply, Code::Unavailable, "the node cannot read its store");
@@ -67,7 +74,13 @@ impl Service {
     }
 }
 
-fn answer(owners: &Arc<Owners>, part: Part, not_hosted: Vec<ShardId>, reply: Reply) {
+fn answer(
+    owners: &Arc<Owners>,
+    part: Part,
+    states: Option<Vec<Option<String>>>,
+    not_hosted: Vec<ShardId>,
+    reply: Reply,
+) {
     let Part { entries, more_after, mut not_owned, seen } = part;
     not_owned.extend(not_hosted);
     not_owned.sort_unstable();
@@ -78,5 +91,11 @@ fn answer(owners: &Arc<Owners>, part: Part, not_hosted: Vec<ShardId>, reply: Rep
         not_owned,
         seen,
     };
-    send(reply, &Response::Listed(listed));
+    let response = match &states {
+        Some(states) => {
+            Response::ListedStates(ListedStates { listed, states: states.iter().map(Option::as_deref).collect() })
+        }
+        None => Response::Listed(listed),
+    };
+    send(reply, &response);
 }

@@ -4,10 +4,12 @@
 mod answering;
 pub mod backlog;
 pub mod deliveries;
+mod feed;
 mod from_nodes;
 mod listing;
 pub mod owners;
 mod past;
+mod query;
 
 use std::fmt;
 use std::sync::Arc;
@@ -148,7 +150,15 @@ impl Handler for Service {
             }
             Ok(Request::List(list)) => {
                 let span = self.span("list", list.traceparent);
-                span.in_scope(|| self.list(&list, deadline, reply));
+                span.in_scope(|| self.list(&list, false, deadline, reply));
+            }
+            Ok(Request::ListStates(list)) => {
+                let span = self.span("list", list.traceparent);
+                span.in_scope(|| self.list(&list, true, deadline, reply));
+            }
+            Ok(Request::Query(request)) => self.query(request, deadline, reply),
+            Ok(Request::Feed(read)) => {
+                self.span("feed", read.traceparent).in_scope(|| self.feed(read, deadline, reply));
             }
             Ok(Request::Kinds) => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
             Ok(Request::Report) => send(reply, &Response::Report(Box::new(self.reporter.report()))),

@@ -77,10 +77,10 @@ impl Service {
         key: &EntityKey,
         time_micros: u64,
         deadline: BootInstant,
-    ) -> Result<Passed, Response<'static>> {
+    ) -> Result<Passed, Box<Response<'static>>> {
         let kind = self.registry.get(key.kind()).ok_or(Response::WrongOwner { owner: None })?.clone();
         if self.journal.is_full() {
-            return Err(refusal(Code::Overloaded, "the node's journal is full"));
+            return Err(refusal(Code::Overloaded, "the node's journal is full").into());
         }
         let (sender, passed) = oneshot::channel();
         let answer = Answer::new(move |response| {
@@ -117,9 +117,9 @@ impl Service {
         match hosted.mailbox.try_send(command) {
             Ok(()) => Ok(passed),
             Err(TrySendError::Full(_)) => {
-                Err(refusal(Code::Overloaded, "too many commands wait for the entity's shard"))
+                Err(refusal(Code::Overloaded, "too many commands wait for the entity's shard").into())
             }
-            Err(TrySendError::Closed(_)) => Err(Response::WrongOwner { owner: None }),
+            Err(TrySendError::Closed(_)) => Err(Response::WrongOwner { owner: None }.into()),
         }
     }
 }

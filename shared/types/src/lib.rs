@@ -1,7 +1,8 @@
-//! The values that all parts of Berth share: ids, entity keys, stored events and problem codes. It has no I/O and no async
-//! runtime, so the programming model can depend on it.
+//! The values that all parts of Berth share: ids, entity keys, stored events, indexes and problem codes. It has no I/O and no
+//! async runtime, so the programming model can depend on it.
 
 pub mod event;
 pub mod ids;
+pub mod index;
 pub mod key;
 pub mod problem;

@@ -3,6 +3,8 @@
 
 pub mod account;
 pub mod cart;
+#[doc(hidden)]
+pub mod consumer;
 pub mod counter;
 pub mod document;
 pub mod reminder;

@@ -3,6 +3,7 @@
 mod containment;
 mod folding;
 mod hostile;
+mod indexes;
 mod kinds;
 mod schemas;
 mod violations;

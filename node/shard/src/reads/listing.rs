@@ -5,10 +5,13 @@ mod merge;
 
 use berth_node_storage::store::{self, Span};
 use berth_shared::ids::{ShardId, Term};
+use berth_shared::key::EntityKey;
 use berth_shared::message::ReadPosition;
+use berth_shared::query::PAGE_BYTES_MAX;
 use berth_shared::seam::BootInstant;
 
-use crate::reads::reader::Reader;
+use crate::reads::reader::{Reader, Warrant};
+use crate::reads::states;
 
 pub use merge::{Entry, Merge};
 
@@ -51,6 +54,38 @@ pub struct Part {
 /// Lists the entities of the shards that this node owns, until `until` at most. It includes everything applied before the call,
 /// and may include changes made meanwhile.
 pub async fn list(readers: Vec<Reader>, wanted: Wanted, until: BootInstant) -> Result<Part, store::Error> {
+    Ok(list_owned(readers, wanted, until).await?.0)
+}
+
+/// Like [`list`], and also returns each entity's state as JSON, or `None` if it cannot be read. The states may cut the page short.
+pub async fn list_with_states(
+    readers: Vec<Reader>,
+    wanted: Wanted,
+    until: BootInstant,
+) -> Result<(Part, Vec<Option<String>>), store::Error> {
+    let (kind, after) = (wanted.span.kind.clone(), wanted.after.clone());
+    let (mut part, owned) = list_owned(readers, wanted, until).await?;
+    let wanted = part.entries.iter().map(|entry| {
+        let damaged = |_| store::Error::damaged("entities", entry.id.as_bytes(), store::RowError::Field("an id"));
+        let (key, (reader, term)) = (EntityKey::new(&kind, &entry.id).map_err(damaged)?, &owned[entry.source]);
+        Ok(states::Wanted { reader, warrant: Warrant::Lease(*term), key, version: entry.version })
+    });
+    let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
+    let id_bytes: usize = part.entries.iter().map(|entry| entry.id.len()).sum();
+    let states = states::read(&wanted, PAGE_BYTES_MAX.saturating_sub(id_bytes), until).await?;
+    if states.len() < part.entries.len() {
+        part.entries.truncate(states.len());
+        part.more_after = Some(part.entries.last().map_or(after, |last| last.id.clone()));
+    }
+    Ok((part, states))
+}
+
+/// Returns the page, and the shards to which the sources of its entries refer.
+async fn list_owned(
+    readers: Vec<Reader>,
+    wanted: Wanted,
+    until: BootInstant,
+) -> Result<(Part, Vec<(Reader, Term)>), store::Error> {
     let mut not_owned = Vec::new();
     let mut owned: Vec<(Reader, Term)> = Vec::with_capacity(readers.len());
     for reader in readers {
@@ -59,7 +94,7 @@ pub async fn list(readers: Vec<Reader>, wanted: Wanted, until: BootInstant) -> R
             None => not_owned.push(reader.shard.id),
         }
     }
-    let Some((first, _)) = owned.first() else { return Ok(Part { not_owned, ..Part::default() }) };
+    let Some((first, _)) = owned.first() else { return Ok((Part { not_owned, ..Part::default() }, owned)) };
     let shard = first.shard.clone();
     let clock = &shard.seams.clock;
     let mut state = State::new(owned.iter().map(|(reader, _)| reader.shard.id).collect(), wanted);
@@ -78,7 +113,7 @@ pub async fn list(readers: Vec<Reader>, wanted: Wanted, until: BootInstant) -> R
     not_owned.extend(lost.map(|((reader, _), _)| reader.shard.id));
     let seen = owned.iter().zip(seen).zip(&still_owned).filter(|(_, owned)| **owned);
     let seen = seen.map(|(((reader, _), seen), _)| (reader.shard.id, seen)).collect();
-    Ok(Part { entries, more_after, not_owned, seen })
+    Ok((Part { entries, more_after, not_owned, seen }, owned))
 }
 
 /// A listing in progress.

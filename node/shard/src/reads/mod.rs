@@ -1,7 +1,11 @@
-//! Reads of states, histories and listings, and the requests that wait for more to be applied.
+//! Reads of states, histories, listings, the feed and indexes, and the requests that wait for more to be applied.
 
+pub mod breaks;
+pub mod feed;
 pub mod history;
 pub mod listing;
 pub mod polling;
+pub mod query;
 pub mod reader;
+mod states;
 pub mod waiting;

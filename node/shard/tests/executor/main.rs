@@ -15,6 +15,7 @@ mod past;
 mod pauses;
 mod pipelining;
 mod polls;
+mod queries;
 mod reads;
 mod refusals;
 mod retries;

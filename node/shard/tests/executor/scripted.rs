@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
+use berth_node_shard::derived::{Definitions, Settings};
 use berth_node_shard::executor::command::{Answer, Command};
 use berth_node_shard::executor::pause::Pause;
 use berth_node_shard::executor::queued::Queued;
@@ -207,6 +208,7 @@ impl Held {
 pub(crate) struct Stage {
     pub(crate) seams: Seams,
     pub(crate) shard: Arc<Shard>,
+    pub(crate) store: Store,
     pub(crate) group: Arc<ScriptedGroup>,
     pub(crate) reader: Reader,
     pub(crate) residency: Arc<Residency>,
@@ -225,12 +227,16 @@ pub(crate) struct Options {
     pub(crate) resident_bytes_max: usize,
     pub(crate) keys_bytes_max: usize,
     pub(crate) registry: Registry,
+    pub(crate) shard: ShardId,
+    /// The store of an earlier stage, for a restart.
+    pub(crate) store: Option<Store>,
 }
 
 impl Default for Options {
     fn default() -> Self {
         let executor = executor::Config::standalone(4096, 100_000);
-        Self { executor, resident_bytes_max: 256 << 20, keys_bytes_max: usize::MAX, registry: Registry::built_in() }
+        let (registry, shard) = (Registry::built_in(), ShardId(0));
+        Self { executor, resident_bytes_max: 256 << 20, keys_bytes_max: usize::MAX, registry, shard, store: None }
     }
 }
 
@@ -251,10 +257,22 @@ impl Stage {
         let seams = Seams::simulated(1);
         let journal: store::JournalFlushed = Arc::new(|| Box::pin(std::future::ready(Ok(()))));
         let config = store::Config { fatal: Arc::new(|line| panic!("{line}")), ..store::Config::default() };
-        let store = Store::open(&SimulatedDisk::new(), journal, config, seams.clone()).await.unwrap();
+        let store = match options.store {
+            Some(store) => store,
+            None => Store::open(&SimulatedDisk::new(), journal, config, seams.clone()).await.unwrap(),
+        };
         let residency = Residency::with_keys(options.resident_bytes_max, options.keys_bytes_max);
         let registry = Arc::new(options.registry);
-        let shard = Shard::open(ShardId(0), registry.clone(), store, residency.clone(), seams.clone()).unwrap();
+        let definitions = Definitions::new(&registry, &Settings::default()).unwrap();
+        let shard = Shard::open_with(
+            options.shard,
+            registry.clone(),
+            definitions,
+            store.clone(),
+            residency.clone(),
+            seams.clone(),
+        );
+        let shard = shard.unwrap();
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
         let batch_records = Batches::new(&metrics);
@@ -262,10 +280,11 @@ impl Stage {
         let executor = Executor::start(options.executor, shard.clone(), group.clone(), batch_records, seams.clone());
         let executor::Handle { mailbox, internal, pause } = executor;
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry: registry.clone() };
-        let (last_index, last_request) = (AtomicU64::new(0), AtomicU64::new(0));
+        let (last_index, last_request) = (AtomicU64::new(shard.seen().index), AtomicU64::new(0));
         Self {
             seams,
             shard,
+            store,
             group,
             reader,
             residency,

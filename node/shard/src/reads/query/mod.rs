@@ -1,0 +1,208 @@
+//! Answers queries and totals from the indexes of this node's shards. It never scans states, and never sorts more than a page.
+//!
+//! Each shard is read in one consistent view, so an entity that moves within an index meanwhile counts once. As with the read of
+//! one entity, the right to answer is checked before and after (rules R1 and R4). There is no common view of several shards.
+
+mod page;
+mod scan;
+mod totals;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+
+use berth_node_entity::indexes::Indexes;
+use berth_node_storage::store;
+use berth_shared::message::{Consistency, ReadPosition};
+use berth_shared::planted::{self, Bug};
+use berth_shared::query::{Aggregates, CatalogIndex, Coverage, GROUPS_MAX, Page, Paging, Totals};
+use berth_shared::seam::{BootInstant, Clock};
+
+use crate::derived::{Progress, View, Viewer};
+use crate::reads::reader::{Reader, Warrant};
+use scan::Scan;
+
+pub use scan::Plan;
+
+/// Shards per read of the store. Other reads get their turn in between.
+const SHARDS_AT_ONCE: usize = 128;
+
+/// A query of some shards on this node.
+#[derive(Debug)]
+pub struct Query {
+    pub plan: Plan,
+    pub shards: Vec<(Reader, Consistency)>,
+    /// How long a replica may take to catch up with a session token, or an owner to be confirmed by a quorum.
+    pub patience: Duration,
+    /// The query gives up at this time.
+    pub until: BootInstant,
+}
+
+/// Reasons why a query has no answer. The texts are for the caller.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("a node does not declare the index {0}; it works once every node does")]
+    NoIndex(String),
+    #[error("the index is being built, and has {entities_done} entities of shard {shard} so far; try again later")]
+    Building { shard: u16, entities_done: u64 },
+    #[error("the totals have more than {GROUPS_MAX} groups; add conditions, or group by other fields")]
+    TooManyGroups,
+    #[error("the totals are larger than {0} bytes on one node; add conditions, or use fields with shorter values")]
+    TooManyBytes(usize),
+    #[error(
+        "the totals need more than {0} rows on one node; add conditions on the index's leading fields, or raise query.rows_max"
+    )]
+    TooManyRows(u64),
+    #[error(
+        "the totals were not finished in time, after {0} rows on one node; add conditions on the index's leading fields, or allow \
+        more time"
+    )]
+    TooSlow(u64),
+    #[error("the node did not get to the query in time")]
+    Late,
+    #[error(transparent)]
+    Store(#[from] store::Error),
+}
+
+impl Query {
+    /// Returns the first matching entities of the shards for which this node may answer.
+    pub fn page(self, paging: Paging) -> BoxFuture<'static, Result<Page, Error>> {
+        Box::pin(page::read(self, paging))
+    }
+
+    /// Returns the totals of the shards for which this node may answer, from at most `rows_max` rows.
+    pub fn totals(self, aggregates: Aggregates, rows_max: u64) -> BoxFuture<'static, Result<Totals, Error>> {
+        Box::pin(totals::read(self, aggregates, rows_max))
+    }
+
+    /// Obtains the right to answer for each shard. Those without it are noted as not covered.
+    async fn admit(&self, covered: &mut Covered) -> Vec<Source> {
+        let warrants = self.shards.iter().map(|(reader, consistency)| async move {
+            let fresh_at = (*consistency == Consistency::Stale).then(|| reader.fresh_at());
+            let warrant = match consistency {
+                // The usual case needs no timer.
+                Consistency::Linearizable => reader.lease().ok(),
+                _ => {
+                    let warrant = reader.warrant(*consistency, self.patience);
+                    reader.shard.seams.spawner.timeout(self.patience, warrant).await?.ok()
+                }
+            };
+            let freshness = fresh_at.map_or(Freshness::NotAsked, Freshness::from);
+            Some(Source { reader: reader.clone(), warrant: warrant?, freshness })
+        });
+        let mut sources = Vec::with_capacity(self.shards.len());
+        for ((reader, _), source) in self.shards.iter().zip(join_all(warrants).await) {
+            match source {
+                Some(source) => sources.push(source),
+                None => covered.coverage.not_owned.push(reader.shard.id),
+            }
+        }
+        sources
+    }
+}
+
+/// Describes a kind's indexes, and says which are complete in all of these shards that this node owns.
+pub async fn catalog(indexes: Arc<Indexes>, mut readers: Vec<Reader>) -> Result<Vec<CatalogIndex>, store::Error> {
+    let describe = |declared| CatalogIndex { definition: declared, is_complete: true };
+    let mut catalog: Vec<_> = indexes.iter().map(|declared| describe(declared.definition.clone())).collect();
+    readers.retain(|reader| reader.owned_in().is_some());
+    for readers in readers.chunks(SHARDS_AT_ONCE) {
+        let viewers: Vec<_> = readers.iter().map(|reader| reader.shard.viewer()).collect();
+        let indexes = indexes.clone();
+        let check = move || {
+            for viewer in viewers {
+                let view = viewer.view()?;
+                for (declared, described) in indexes.iter().zip(&mut catalog) {
+                    described.is_complete &= matches!(view.index_progress(declared.hash)?, Progress::Complete { .. });
+                }
+            }
+            Ok::<_, store::Error>(catalog)
+        };
+        catalog = readers[0].shard.blocking(check).await?;
+    }
+    Ok(catalog)
+}
+
+/// A shard for which this node may answer.
+#[derive(Clone, Debug)]
+struct Source {
+    reader: Reader,
+    warrant: Warrant,
+    freshness: Freshness,
+}
+
+/// The staleness of stale reads. Of several, the greatest describes them all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Freshness {
+    #[default]
+    NotAsked,
+    /// Everything acknowledged before this moment is included.
+    Since(std::cmp::Reverse<BootInstant>),
+    Unknown,
+}
+
+impl From<Option<BootInstant>> for Freshness {
+    fn from(fresh_at: Option<BootInstant>) -> Self {
+        fresh_at.map_or(Self::Unknown, |at| Self::Since(std::cmp::Reverse(at)))
+    }
+}
+
+/// The shards that an answer includes so far.
+#[derive(Debug, Default)]
+struct Covered {
+    coverage: Coverage,
+    freshness: Freshness,
+}
+
+impl Covered {
+    /// Runs `read` on one view of a shard, with a complete index. Returns `None`, and notes the shard as not covered, if the result
+    /// must not be used. Blocks.
+    fn read<'p, T>(
+        &mut self,
+        plan: &'p Plan,
+        source: &Source,
+        viewer: Viewer,
+        read: impl FnOnce(&View, &'p Scan) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
+        let (shard, view) = (source.reader.shard.id, viewer.view()?);
+        let found = complete_scan(plan, &view, shard.0)
+            .and_then(|scan| Ok((read(&view, scan)?, plan.count_unreadable(&view, scan)?)));
+        // A replica that is still building leaves the shard to its owner.
+        let is_left_to_owner = matches!((&found, source.warrant), (Err(Error::Building { .. }), Warrant::Replica))
+            && source.reader.owned_in().is_none();
+        if is_left_to_owner || source.reader.check(source.warrant).is_err() {
+            self.coverage.not_owned.push(shard);
+            return Ok(None);
+        }
+        let ((found, unreadable), head) = (found?, view.head());
+        let index = head.applied.map_or(0, |applied| applied.index);
+        self.coverage.seen.push((shard, ReadPosition { incarnation: head.incarnation, index }));
+        self.coverage.unreadable += unreadable;
+        self.freshness = self.freshness.max(source.freshness);
+        Ok(Some(found))
+    }
+
+    fn finish(mut self, clock: &dyn Clock) -> Coverage {
+        if let Freshness::Since(at) = self.freshness {
+            self.coverage.lag_micros = Some(u64::try_from(clock.now().since(at.0).as_micros()).unwrap_or(u64::MAX));
+        }
+        self.coverage
+    }
+}
+
+/// Returns the first of the plan's indexes that has all rows in this view.
+fn complete_scan<'p>(plan: &'p Plan, view: &View, shard: u16) -> Result<&'p Scan, Error> {
+    let mut done = 0;
+    for scan in &plan.scans {
+        match view.index_progress(scan.hash)? {
+            Progress::Building { entities_done } if !planted::is(Bug::IncompleteIndexAnswers) => {
+                done = entities_done.max(done);
+            }
+            _ => return Ok(scan),
+        }
+    }
+    Err(Error::Building { shard, entities_done: done })
+}

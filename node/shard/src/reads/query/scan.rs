@@ -1,0 +1,135 @@
+//! Prepares a selection for this node's indexes, and visits the rows that it selects in a view.
+
+use std::ops::ControlFlow;
+
+use berth_node_entity::Registry;
+use berth_node_entity::indexes::Declared;
+use berth_node_storage::store::{self, Direction, RowError, Table};
+use berth_shared::query::row::{ABOVE, Parts, Row, UNREADABLE};
+use berth_shared::query::{self, Condition, Definition, Filter, Operator, Scalar, Selection, TENANT, Value};
+
+use super::Error;
+use crate::derived::View;
+
+/// Limit on the unreadable entities that are counted in one shard.
+const UNREADABLE_MAX: usize = 1000;
+
+/// A selection, checked and prepared for this node.
+#[derive(Debug)]
+pub struct Plan {
+    pub(super) kind: String,
+    /// The index as the gateway has named it.
+    pub(super) index: Definition,
+    /// The indexes that cover it. There is at least one. Several exist while one replaces another with more fields.
+    pub(super) scans: Vec<Scan>,
+    prefix: String,
+    /// The conditions that an id alone decides.
+    tenant_conditions: Vec<Condition>,
+}
+
+/// A selection, prepared for one stored index.
+#[derive(Debug)]
+pub(super) struct Scan {
+    pub(super) hash: u64,
+    pub(super) filter: Filter,
+    /// For each field of the requested index, its place in a stored row.
+    pub(super) places: Vec<usize>,
+    on: usize,
+    with: usize,
+    prefix: String,
+}
+
+impl Plan {
+    /// It ignores the selection's shards.
+    pub fn new(registry: &Registry, selection: &Selection) -> Result<Self, Error> {
+        let Selection { kind, index, conditions, prefix, .. } = selection;
+        index.check().map_err(|error| Error::Invalid(format!("the index cannot be used: {error}")))?;
+        Filter::new(index, conditions).map_err(Error::Invalid)?;
+        let declared = registry.indexes(kind).into_iter().flat_map(|indexes| indexes.iter());
+        let covering = declared.filter(|declared| declared.definition.covers(index));
+        let scans = covering.map(|declared| Scan::new(declared, selection)).collect::<Result<Vec<_>, _>>()?;
+        if scans.is_empty() {
+            return Err(Error::NoIndex(index.to_string()));
+        }
+        let tenant_conditions = conditions.iter().filter(|condition| condition.field == TENANT).cloned().collect();
+        Ok(Self { kind: kind.clone(), index: index.clone(), scans, prefix: prefix.clone(), tenant_conditions })
+    }
+
+    /// Counts the unreadable entities that the selection might include. A tenant learns nothing of the others'. Blocks.
+    pub(super) fn count_unreadable(&self, view: &View, scan: &Scan) -> Result<u64, store::Error> {
+        let fixed = self.tenant_conditions.iter().find(|c| c.operator == Operator::Eq && !c.value.is_cut());
+        let start = match fixed.map(|condition| condition.value.scalar()) {
+            Some(Scalar::Text(tenant)) if tenant.len() >= self.prefix.len() => format!("{tenant}/"),
+            _ => self.prefix.clone(),
+        };
+        let from = [&[UNREADABLE], start.as_bytes()].concat();
+        let (mut visited, mut count) = (0, 0);
+        view.scan_index(
+            scan.hash,
+            &from,
+            Some(&[&from[..], &[ABOVE]].concat()),
+            Direction::Ascending,
+            &mut |key, _| {
+                let id = String::from_utf8_lossy(&key[1..]);
+                let tenant = query::tenant(&id).map_or_else(Value::null, Value::text);
+                count +=
+                    u64::from(id.starts_with(&self.prefix) && self.tenant_conditions.iter().all(|c| c.holds(&tenant)));
+                visited += 1;
+                if visited < UNREADABLE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            },
+        )?;
+        Ok(count)
+    }
+}
+
+impl Scan {
+    fn new(declared: &Declared, selection: &Selection) -> Result<Self, Error> {
+        let stored = &declared.definition;
+        Ok(Self {
+            hash: declared.hash,
+            filter: Filter::new(stored, &selection.conditions).map_err(Error::Invalid)?,
+            places: selection.index.fields().filter_map(|field| stored.position(field)).collect(),
+            on: stored.on.len(),
+            with: stored.with.len(),
+            prefix: selection.prefix.clone(),
+        })
+    }
+
+    /// Visits all rows with keys in `from..to`, until `visit` breaks. It gets each row's key and value, and its parts if it matches.
+    /// Blocks.
+    pub(super) fn visit(
+        &self,
+        view: &View,
+        (from, to): (&[u8], &[u8]),
+        direction: Direction,
+        mut visit: impl FnMut(&[u8], &[u8], Option<&Parts<'_>>) -> ControlFlow<()>,
+    ) -> Result<(), store::Error> {
+        if from >= to {
+            return Ok(());
+        }
+        let mut damage = None;
+        view.scan_index(self.hash, from, Some(to), direction, &mut |key, value| {
+            let Some(parts) = Parts::of(key, value, self.on, self.with) else {
+                damage = Some(damaged(key));
+                return ControlFlow::Break(());
+            };
+            let matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);
+            visit(key, value, matches.then_some(&parts))
+        })?;
+        damage.map_or(Ok(()), Err)
+    }
+
+    /// Decodes a row that was visited, with the fields of the requested index.
+    pub(super) fn decode(&self, row: Row) -> Result<query::Match, store::Error> {
+        let decoded = Parts::of(&row.key, &row.value, self.on, self.with).and_then(|parts| {
+            let fields = self.places.iter().map(|place| Value::from_bytes(parts.fields[*place]));
+            Some((std::str::from_utf8(parts.id).ok()?.to_owned(), parts.version, fields.collect::<Option<_>>()?))
+        });
+        let (id, version, fields) = decoded.ok_or_else(|| damaged(&row.key))?;
+        Ok(query::Match { key: row.key, id, version, fields, state: None })
+    }
+}
+
+pub(super) fn damaged(key: &[u8]) -> store::Error {
+    store::Error::damaged(Table::Derived.name(), key, RowError::Field("the values of an index"))
+}

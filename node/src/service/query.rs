@@ -1,0 +1,122 @@
+//! Answers the queries and totals of gateways over many shards, and describes this node's indexes to them.
+
+use berth_shared::ids::ShardId;
+use berth_shared::key;
+use berth_shared::message::Response;
+use berth_shared::peer::Reply;
+use berth_shared::problem::Code;
+use berth_shared::query::{Answer, Catalog, Coverage, Request, Selection};
+use berth_shared::seam::BootInstant;
+use tracing::Instrument;
+
+use super::owners::Owners;
+use super::{Service, elsewhere, refuse, send};
+use crate::shard::reads::query::{self, Error, Plan, Query};
+
+impl Service {
+    pub(super) fn query(&self, request: Request, deadline: BootInstant, reply: Reply) {
+        let (Request::Catalog { kind }
+        | Request::Page { selection: Selection { kind, .. }, .. }
+        | Request::Totals { selection: Selection { kind, .. }, .. }) = &request;
+        let Some(schema) = self.registry.get(kind).map(|kind| kind.state_schema()) else {
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
+        };
+        let now = self.seams.clock.now();
+        let (owners, time) = (self.owners.clone(), deadline.since(now));
+        match request {
+            Request::Catalog { kind } => self.catalog(&kind, schema.to_string(), deadline, reply),
+            Request::Page { selection, paging } => {
+                // Half of the time, so that the states found by then still reach the gateway.
+                let prepared = self.prepare(&selection, now + time / 2, deadline);
+                let read = async move {
+                    let (query, not_hosted) = prepared?;
+                    let mut page = query.page(paging).await?;
+                    complete(&mut page.coverage, not_hosted, &owners);
+                    Ok(Answer::Page(page))
+                };
+                let span = self.span("query", &selection.traceparent);
+                self.seams.spawner.spawn(async move { answer(reply, read.await) }.instrument(span));
+            }
+            Request::Totals { selection, aggregates } => {
+                // Partial totals are of no use, so the scan gets most of the time.
+                let prepared = self.prepare(&selection, now + time * 9 / 10, deadline);
+                let read = async move {
+                    let (query, not_hosted) = prepared?;
+                    let first = query.shards.first();
+                    let rows_max = first.map_or(0, |(reader, _)| reader.shard.definitions().query_rows_max());
+                    let mut totals = query.totals(aggregates, rows_max).await?;
+                    complete(&mut totals.coverage, not_hosted, &owners);
+                    Ok(Answer::Totals(totals))
+                };
+                let span = self.span("totals", &selection.traceparent);
+                self.seams.spawner.spawn(async move { answer(reply, read.await) }.instrument(span));
+            }
+        }
+    }
+
+    fn catalog(&self, kind: &str, schema: String, deadline: BootInstant, reply: Reply) {
+        let Some(indexes) = self.registry.indexes(kind).cloned() else {
+            return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })));
+        };
+        let hosted = (0..self.shard_table.shards()).filter_map(|shard| self.shard_table.get(ShardId(shard)));
+        let readers = hosted.map(|hosted| hosted.reader.clone()).collect();
+        self.spawn_until(deadline, async move {
+            let indexes = query::catalog(indexes, readers).await.map_err(Error::from);
+            answer(reply, indexes.map(|indexes| Answer::Catalog(Catalog { schema, indexes })));
+        });
+    }
+
+    /// Checks a selection. Returns its query, which gives up at `until`, and the shards that have no replica here.
+    fn prepare(
+        &self,
+        selection: &Selection,
+        until: BootInstant,
+        deadline: BootInstant,
+    ) -> Result<(Query, Vec<ShardId>), Error> {
+        let shards = self.shard_table.shards();
+        if selection.shards.len() > usize::from(shards) || selection.shards.iter().any(|(shard, _)| shard.0 >= shards) {
+            return Err(Error::Invalid("the gateway and this node disagree about the number of shards".to_owned()));
+        }
+        key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
+        let plan = Plan::new(&self.registry, selection)?;
+        self.metrics.reads.increment();
+        let mut asked = selection.shards.clone();
+        asked.sort_by_key(|(shard, _)| *shard);
+        asked.dedup_by_key(|(shard, _)| *shard);
+        let (mut hosted, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
+        for (shard, consistency) in asked {
+            match self.shard_table.get(shard) {
+                Some(replica) => hosted.push((replica.reader.clone(), consistency)),
+                None => not_hosted.push(shard),
+            }
+        }
+        // Half of a single read's patience, so that one slow shard leaves time to read the others.
+        Ok((Query { plan, shards: hosted, patience: self.patience(deadline) / 2, until }, not_hosted))
+    }
+}
+
+/// Adds the shards without a replica here, and names the owners of all that are not covered.
+fn complete(coverage: &mut Coverage, not_hosted: Vec<ShardId>, owners: &Owners) {
+    coverage.not_owned.extend(not_hosted);
+    coverage.not_owned.sort_unstable();
+    coverage.owners = coverage.not_owned.iter().filter_map(|shard| elsewhere(owners, *shard)).collect();
+}
+
+fn answer(reply: Reply, result: Result<Answer, Error>) {
+    let error = match result {
+        Ok(answer) => return send(reply, &Response::Query(answer)),
+        Err(error) => error,
+    };
+    let code = match &error {
+        Error::Invalid(_) => Code::InvalidRequest,
+        Error::NoIndex(_) => Code::NoIndex,
+        Error::Building { .. } => Code::Building,
+        Error::TooManyGroups | Error::TooManyBytes(_) | Error::TooManyRows(_) | Error::TooSlow(_) => Code::TooBroad,
+        Error::Late => Code::Overloaded,
+        Error::Store(error) => {
+            tracing::error!(%error, "cannot read the store");
+            return refuse(reply, Code::Unavailable, "the node cannot read its store");
+        }
+    };
+    refuse(reply, code, &error.to_string());
+}

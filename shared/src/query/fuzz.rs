@@ -1,0 +1,51 @@
+//! Fuzz entry points for the values and rows of indexes; see `loadtests/fuzz`.
+
+use super::row::{self, Parts};
+use super::{Condition, FIELDS_MAX, Number, Operator, Sum, Value, schema};
+
+/// Takes the data as a series of values, as a row, and as a line with a field followed by a schema. Panics if an invariant is
+/// violated.
+pub fn values(data: &[u8]) {
+    let (mut values, mut rest, mut sum) = (Vec::new(), data, Sum::default());
+    while let Some((bytes, after)) = Value::split(rest).filter(|_| values.len() < FIELDS_MAX) {
+        // Totals decode numbers without checking them.
+        Number::decode(bytes).into_iter().for_each(|number| sum.add(number));
+        values.extend(Value::from_bytes(bytes));
+        rest = after;
+    }
+    sum.number();
+    for value in &values {
+        assert!(value.is_cut() || Value::from_json(&value.to_json()) == *value, "{value:?} changes in JSON");
+        values.iter().for_each(|other| check_conditions(value, other));
+    }
+    for on in 0..=FIELDS_MAX {
+        Parts::of(data, data, on, on);
+        if let Some((values, id)) = row::decode_key(data, on) {
+            let encoded: Vec<_> = values.iter().map(Value::as_bytes).collect();
+            let row = row::Row::new(&encoded, &[], id, 1);
+            assert_eq!(row.key, data, "a key has one spelling");
+            assert_eq!(Parts::of(&row.key, &row.value, on, 0).map(|parts| parts.id), Some(id.as_bytes()));
+        }
+    }
+    if let Some((field, schema)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('\n'))
+        && let Ok(schema) = serde_json::from_str(schema)
+    {
+        let _ = schema::types(&schema, field);
+    }
+}
+
+fn check_conditions(value: &Value, operand: &Value) {
+    let holds = |operator| Condition { field: String::new(), operator, value: operand.clone() }.holds(value);
+    let is_comparable = value.type_bounds() == operand.type_bounds();
+    assert_eq!((holds(Operator::Eq), holds(Operator::Ne)), (value == operand, value != operand));
+    assert_eq!(holds(Operator::Lt), is_comparable && value < operand);
+    assert_eq!(holds(Operator::Gt), is_comparable && value > operand);
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_corpus_holds() {
+        crate::replay::replay("index_value", super::values);
+    }
+}

@@ -1,0 +1,150 @@
+//! Tests of conditions, ranges and totals.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value as Json, json};
+
+use super::row::{Parts, Row};
+use super::*;
+
+fn condition(field: &str, operator: Operator, value: &Json) -> Condition {
+    Condition { field: field.to_owned(), operator, value: Value::from_json(value) }
+}
+
+fn row(on: &[&Json], with: &[&Json]) -> Row {
+    let values: Vec<_> = on.iter().chain(with).map(|json| Value::from_json(json)).collect();
+    let encoded: Vec<_> = values.iter().map(Value::as_bytes).collect();
+    Row::new(&encoded[..on.len()], &encoded[on.len()..], "é", 1)
+}
+
+fn is_in_range(filter: &Filter, row: &Row) -> bool {
+    filter.from <= row.key && row.key < filter.to
+}
+
+/// The meaning of an operator, stated without the encoding.
+fn holds(value: &Json, operator: Operator, operand: &Json) -> bool {
+    let order = match (value, operand) {
+        (Json::Null, Json::Null) => Some(std::cmp::Ordering::Equal),
+        (Json::Bool(value), Json::Bool(operand)) => Some(value.cmp(operand)),
+        (Json::Number(value), Json::Number(operand)) => value.as_f64().partial_cmp(&operand.as_f64()),
+        (Json::String(value), Json::String(operand)) => Some(value.cmp(operand)),
+        _ => None,
+    };
+    match operator {
+        Operator::Eq => order.is_some_and(std::cmp::Ordering::is_eq),
+        Operator::Ne => order.is_none_or(std::cmp::Ordering::is_ne),
+        Operator::Lt => order.is_some_and(std::cmp::Ordering::is_lt),
+        Operator::Le => order.is_some_and(std::cmp::Ordering::is_le),
+        Operator::Gt => order.is_some_and(std::cmp::Ordering::is_gt),
+        Operator::Ge => order.is_some_and(std::cmp::Ordering::is_ge),
+        Operator::Prefix => value.as_str().zip(operand.as_str()).is_some_and(|(text, start)| text.starts_with(start)),
+    }
+}
+
+fn samples() -> Vec<Json> {
+    let long = "a".repeat(TEXT_BYTES_MAX);
+    let all = json!([null, false, true, -2, -1.5, 0, 1, 1.0, 1.5, "", "a", "a\0", "ab", "b", long, format!("{long}a")]);
+    all.as_array().unwrap().clone()
+}
+
+fn sum(numbers: &[Number]) -> Sum {
+    let mut sum = Sum::default();
+    numbers.iter().for_each(|number| sum.add(*number));
+    sum
+}
+
+#[test]
+fn one_condition_after_the_fixed_fields_reads_exactly_its_rows() {
+    let index = Definition::new(&["a", "b"], &[]);
+    for (operator, operand) in Operator::ALL.into_iter().flat_map(|o| samples().into_iter().map(move |s| (o, s))) {
+        let conditions = [condition("a", Operator::Eq, &json!("a")), condition("b", operator, &operand)];
+        let Ok(filter) = Filter::new(&index, &conditions) else { continue };
+        for (a, b) in samples().iter().flat_map(|a| samples().into_iter().map(move |b| (a, b))) {
+            let expected = a == "a" && (operator == Operator::Ne || holds(&b, operator, &operand));
+            assert_eq!(is_in_range(&filter, &row(&[a, &b], &[])), expected, "{a} {b} {operator:?} {operand}");
+        }
+    }
+}
+
+#[test]
+fn no_range_includes_unreadable_entities() {
+    let filter = Filter::new(&Definition::new(&["a"], &[]), &[]).unwrap();
+    assert!(!is_in_range(&filter, &Row::unreadable("\u{10ffff}", 1)));
+    assert!(samples().iter().all(|sample| is_in_range(&filter, &row(&[sample], &[]))));
+}
+
+#[test]
+fn conditions_that_an_index_cannot_decide_are_refused() {
+    let refusal = |conditions: &[Condition]| Filter::new(&Definition::new(&["a"], &[]), conditions).unwrap_err();
+    let long = json!("x".repeat(TEXT_BYTES_MAX + 1));
+    assert!(refusal(&[condition("a", Operator::Lt, &long)]).contains("longer than 256 bytes"));
+    assert!(refusal(&[condition("a", Operator::Prefix, &long)]).contains("longer than 256 bytes"));
+    assert!(refusal(&[condition("a", Operator::Prefix, &json!(1))]).contains("needs text"));
+    assert!(refusal(&[condition("b", Operator::Eq, &json!(1))]).contains("no field \"b\""));
+    assert!(refusal(&vec![condition("a", Operator::Eq, &json!(1)); CONDITIONS_MAX + 1]).contains("at most 32"));
+}
+
+#[test]
+fn sums_are_exact() {
+    use Number::{Float, Integer};
+    let most = Integer(u64::MAX.into());
+    assert_eq!(sum(&[]).number(), Some(Integer(0)));
+    assert_eq!(sum(&[most, most, Integer(-1)]).number(), Some(Integer(2 * i128::from(u64::MAX) - 1)));
+    assert_eq!(sum(&[Float(0.1); 10]).number(), Some(Float(1.0)));
+    assert_eq!(sum(&[Float(1e100), Float(0.5), Integer(-3), Float(-1e100)]).number(), Some(Float(-2.5)));
+    // Without the smallest number, this would be a tie that rounds down.
+    let above_tie = [Integer(1), Float(f64::EPSILON / 2.0), Float(1e-200)];
+    assert_eq!(sum(&above_tie).number(), Some(Float(1.0 + f64::EPSILON)));
+    assert_eq!(sum(&[Float(f64::MAX), Float(f64::MAX), Float(0.5)]).number(), None);
+}
+
+#[test]
+fn merged_extremes_ignore_nulls() {
+    let group = |value: Value| Group { count: 1, min: vec![value.clone()], max: vec![value], ..Group::default() };
+    let mut merged = group(Value::null());
+    for value in [Value::integer(3), Value::null(), Value::integer(-1), Value::text("a"), Value::null()] {
+        merged.merge(group(value));
+    }
+    assert_eq!((merged.count, merged.min, merged.max), (6, vec![Value::integer(-1)], vec![Value::text("a")]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn a_filter_matches_what_its_conditions_mean_within_its_range(
+        conditions in prop::collection::vec(
+            (0_usize..3, prop::sample::select(Operator::ALL.to_vec()), prop::sample::select(samples())),
+            0..4,
+        ),
+        rows in prop::collection::vec(prop::array::uniform3(prop::sample::select(samples())), 32),
+    ) {
+        let index = Definition::new(&["0", "1"], &["2"]);
+        let stated = |(field, operator, operand): &(usize, Operator, Json)| condition(&field.to_string(), *operator, operand);
+        let conditions: Vec<_> = conditions.into_iter().filter(|c| stated(c).check().is_ok()).collect();
+        let filter = Filter::new(&index, &conditions.iter().map(stated).collect::<Vec<_>>()).unwrap();
+        for values in rows {
+            let row = row(&[&values[0], &values[1]], &[&values[2]]);
+            let expected = conditions.iter().all(|(field, operator, operand)| holds(&values[*field], *operator, operand));
+            prop_assert_eq!(filter.matches(&Parts::of(&row.key, &row.value, 2, 1).unwrap()), expected);
+            prop_assert!(!expected || is_in_range(&filter, &row));
+        }
+    }
+
+    /// The numbers are multiples of 2^-60, so their exact sum fits into an integer.
+    #[test]
+    fn a_sum_is_the_nearest_double_however_it_is_divided(
+        terms in prop::collection::vec((-(1_i64 << 52)..1 << 52, 0_i32..60), 1..24),
+        integer in -(1_i64 << 60)..1 << 60,
+        cut in any::<prop::sample::Index>(),
+    ) {
+        let float = |(digits, shift): &(i64, i32)| Number::Float(*digits as f64 / (1_u64 << (60 - shift)) as f64);
+        let mut numbers: Vec<_> = terms.iter().map(float).collect();
+        numbers.push(Number::Integer(integer.into()));
+        let exact = terms.iter().map(|(digits, shift)| i128::from(*digits) << shift).sum::<i128>() + (i128::from(integer) << 60);
+        let (first, second) = numbers.split_at(cut.index(numbers.len()));
+        let mut merged = sum(second);
+        merged.merge(&sum(first));
+        prop_assert_eq!(merged.number(), Some(Number::Float(exact as f64 / (1_u64 << 60) as f64)));
+    }
+}

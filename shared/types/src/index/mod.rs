@@ -1,0 +1,130 @@
+//! Secondary indexes, as kinds, shards and gateways all see them: their definitions, the values of their fields, and the layout of
+//! their rows. Pure.
+
+pub mod row;
+pub mod schema;
+#[cfg(test)]
+mod tests;
+mod value;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use value::{Number, Scalar, TEXT_BYTES_MAX, Value};
+
+/// The field with the time of an entity's last event. Its value is an integer: microseconds since 1970.
+pub const UPDATED: &str = "@updated";
+/// The field with an entity's id up to its first slash, which is not included. It is null for an id without a slash, because the
+/// prefix `acme/` gives no right to the id `acme`.
+pub const TENANT: &str = "@tenant";
+
+/// Limit on the indexes of a kind.
+pub const INDEXES_MAX: usize = 8;
+/// Limit on the fields of an index, in `on` and `with` together.
+pub const FIELDS_MAX: usize = 8;
+/// Limit on the length of a field's path.
+pub const PATH_BYTES_MAX: usize = 256;
+
+/// The fields of an index. A field is a dotted path in the state, [`UPDATED`] or [`TENANT`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Definition {
+    /// The fields by which rows are sorted. The id decides between rows with equal values.
+    pub on: Vec<String>,
+    /// Further fields that each row carries, for conditions and totals.
+    pub with: Vec<String>,
+}
+
+/// Reasons why fields do not form an index, whatever the kind.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("`on` is empty; name at least one field to sort by")]
+    NoField,
+    #[error("it has {0} fields, and the maximum is {FIELDS_MAX}")]
+    TooManyFields(usize),
+    #[error("the field {0:?} appears twice; remove one")]
+    Repeated(String),
+    #[error("the field {0:?} is unknown; the fields that begin with '@' are {UPDATED} and {TENANT}")]
+    Reserved(String),
+    #[error("a field is longer than {PATH_BYTES_MAX} bytes")]
+    TooLong,
+    #[error(
+        "the field {0:?} is not a path such as address.city: names must not be empty or contain ':', ',' or control \
+        characters, and the first must not begin with '-'"
+    )]
+    Path(String),
+}
+
+impl Definition {
+    pub fn new(on: &[&str], with: &[&str]) -> Self {
+        let owned = |fields: &[&str]| fields.iter().map(|field| (*field).to_owned()).collect();
+        Self { on: owned(on), with: owned(with) }
+    }
+
+    /// The fields of `on`, then those of `with`.
+    pub fn fields(&self) -> impl Iterator<Item = &str> {
+        self.on.iter().chain(&self.with).map(String::as_str)
+    }
+
+    /// The place of a field among [`Self::fields`].
+    pub fn position(&self, field: &str) -> Option<usize> {
+        self.fields().position(|known| known == field)
+    }
+
+    /// True if this index can answer everything that `other` can, in the same order.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.on == other.on && other.with.iter().all(|field| self.with.contains(field))
+    }
+
+    /// Identifies the stored rows of this index. They are rebuilt if the kind's state version or the layout of rows changes.
+    pub fn rows_hash(&self, kind: &str, state_version: u32) -> u64 {
+        // The separators are unambiguous, because neither kinds nor fields contain them.
+        let (on, with) = (self.on.join(","), self.with.join(","));
+        xxh3_64(format!("{}:{kind}:{state_version}:{on}:{with}", row::LAYOUT).as_bytes())
+    }
+
+    pub fn check(&self) -> Result<(), Error> {
+        if self.on.is_empty() {
+            return Err(Error::NoField);
+        }
+        if self.fields().count() > FIELDS_MAX {
+            return Err(Error::TooManyFields(self.fields().count()));
+        }
+        for (place, field) in self.fields().enumerate() {
+            check_field(field)?;
+            if self.position(field) != Some(place) {
+                return Err(Error::Repeated(field.to_owned()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the spelling of a field. The characters that it excludes are separators in the parameters of a query.
+pub fn check_field(field: &str) -> Result<(), Error> {
+    if field.len() > PATH_BYTES_MAX {
+        return Err(Error::TooLong);
+    }
+    if field.starts_with('@') && field != UPDATED && field != TENANT {
+        return Err(Error::Reserved(field.to_owned()));
+    }
+    let has_separator = field.starts_with('-') || field.contains(|c: char| c == ':' || c == ',' || c.is_control());
+    if has_separator || field.split('.').any(str::is_empty) {
+        return Err(Error::Path(field.to_owned()));
+    }
+    Ok(())
+}
+
+/// The tenant of an id; see [`TENANT`].
+pub fn tenant(id: &str) -> Option<&str> {
+    id.split_once('/').map(|(tenant, _)| tenant)
+}
+
+/// Prints the fields on one line, as in `on = ["status"], with = ["totalCents"]`.
+impl fmt::Display for Definition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "on = {:?}", self.on)?;
+        if self.with.is_empty() { Ok(()) } else { write!(f, ", with = {:?}", self.with) }
+    }
+}

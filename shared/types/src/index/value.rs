@@ -1,0 +1,328 @@
+//! The value of an indexed field, in an encoding whose byte order is the order of the values: null, booleans, numbers, text. No
+//! encoding is the beginning of another, so values can be joined into keys. Rows and cursors keep these bytes, so they never change
+//! their meaning.
+//!
+//! | value | bytes |
+//! | --- | --- |
+//! | null, false, true | 1, 2, 3 |
+//! | negative number | 4, then its magnitude with all bits inverted |
+//! | zero | 5 |
+//! | positive number | 6, then its magnitude |
+//! | text | 7, each byte of its UTF-8 plus 2, then 0 |
+//! | text beyond 256 bytes | 7, each of its first 256 bytes plus 2, then 1 and the first 16 bytes of its BLAKE3 hash |
+//!
+//! A magnitude is 1.f × 2^e. It is written as e + 1074 in two bytes, big-endian so that they sort, and then f in groups of seven
+//! bits without trailing groups of zeros. The lowest bit of each byte says whether another follows. Integers of 64 bits and doubles
+//! share this form, so they compare exactly, and 1.0 is the same value as 1.
+//!
+//! UTF-8 has no byte above 0xF4, so adding 2 frees two bytes to end a text without escapes.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Longer text is cut to this length, and followed by its hash. It still compares exactly for equality, and with any shorter text.
+pub const TEXT_BYTES_MAX: usize = 256;
+
+const NULL: u8 = 1;
+const FALSE: u8 = 2;
+const TRUE: u8 = 3;
+const NEGATIVE: u8 = 4;
+const ZERO: u8 = 5;
+const POSITIVE: u8 = 6;
+const TEXT: u8 = 7;
+
+const TEXT_END: u8 = 0;
+const TEXT_CUT: u8 = 1;
+const TEXT_SHIFT: u8 = 2;
+const HASH_BYTES: usize = 16;
+
+/// The smallest double is 2 to the power of minus this.
+const EXPONENT_BIAS: i32 = 1074;
+/// Groups of seven bits in the 63 bits of a fraction.
+const GROUPS_MAX: usize = 9;
+
+/// An encoded value. Its order is that of the index. It is serialized as its encoding; [`Self::scalar`] gives the form for JSON.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Value(Vec<u8>);
+
+/// A decoded value. It is serialized as the plain JSON value.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Scalar<'a> {
+    Null,
+    Boolean(bool),
+    Number(Number),
+    /// Text that was cut is decoded as its beginning and `…`.
+    Text(Cow<'a, str>),
+}
+
+/// A number. It is serialized as the plain JSON number.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Number {
+    /// In a [`Value`], an integer is exact if its magnitude fits into 64 bits, and otherwise the nearest double.
+    Integer(i128),
+    /// In a [`Value`], a double that is not finite is null, as in JSON.
+    Float(f64),
+}
+
+impl Value {
+    pub fn new(scalar: &Scalar<'_>) -> Self {
+        let mut bytes = Vec::new();
+        scalar.encode(&mut bytes);
+        Self(bytes)
+    }
+
+    pub fn null() -> Self {
+        Self::new(&Scalar::Null)
+    }
+
+    pub fn boolean(boolean: bool) -> Self {
+        Self::new(&Scalar::Boolean(boolean))
+    }
+
+    pub fn integer(integer: impl Into<i128>) -> Self {
+        Self::new(&Scalar::Number(Number::Integer(integer.into())))
+    }
+
+    pub fn float(float: f64) -> Self {
+        Self::new(&Scalar::Number(Number::Float(float)))
+    }
+
+    pub fn text(text: &str) -> Self {
+        Self::new(&Scalar::Text(text.into()))
+    }
+
+    /// Arrays and objects count as null.
+    pub fn from_json(json: &serde_json::Value) -> Self {
+        match json {
+            serde_json::Value::Bool(boolean) => Self::boolean(*boolean),
+            serde_json::Value::Number(number) => match (number.as_i128(), number.as_f64()) {
+                (Some(integer), _) => Self::integer(integer),
+                (None, float) => float.map_or_else(Self::null, Self::float),
+            },
+            serde_json::Value::String(text) => Self::text(text),
+            _ => Self::null(),
+        }
+    }
+
+    /// `None` unless the bytes are exactly the encoding of one value.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (_, []) = Self::split(bytes)? else { return None };
+        let value = Self(bytes.to_vec());
+        let is_valid = match value.is_cut() {
+            true => value.text_bytes().is_some_and(|start| is_cut_text(&start)),
+            false => Self::new(&value.scalar()) == value,
+        };
+        is_valid.then_some(value)
+    }
+
+    /// Splits the encoding of the first value from the bytes after it. It checks only the length.
+    #[inline]
+    pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        let length = match *bytes.first()? {
+            NULL | FALSE | TRUE | ZERO => 1,
+            tag @ (NEGATIVE | POSITIVE) => {
+                let last = u8::from(tag == NEGATIVE);
+                4 + bytes.get(3..)?.iter().take(GROUPS_MAX).position(|group| group & 1 == last)?
+            }
+            TEXT => {
+                let end = bytes.iter().position(|byte| *byte < TEXT_SHIFT)?;
+                end + 1 + if bytes[end] == TEXT_CUT { HASH_BYTES } else { 0 }
+            }
+            _ => return None,
+        };
+        bytes.split_at_checked(length)
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub fn scalar(&self) -> Scalar<'static> {
+        match self.0.first() {
+            Some(&FALSE) => Scalar::Boolean(false),
+            Some(&TRUE) => Scalar::Boolean(true),
+            Some(&TEXT) => {
+                let bytes = self.text_bytes().unwrap_or_default();
+                // The cut may have divided a character.
+                let text = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+                Scalar::Text(if self.is_cut() { format!("{text}…") } else { text.to_owned() }.into())
+            }
+            _ => Number::decode(&self.0).map_or(Scalar::Null, Scalar::Number),
+        }
+    }
+
+    pub fn to_json(&self) -> serde_json::Value {
+        match self.scalar() {
+            Scalar::Null => serde_json::Value::Null,
+            Scalar::Boolean(boolean) => boolean.into(),
+            Scalar::Number(Number::Integer(integer)) => {
+                serde_json::Number::from_i128(integer).map_or_else(|| (integer as f64).into(), Into::into)
+            }
+            Scalar::Number(Number::Float(float)) => float.into(),
+            Scalar::Text(text) => text.into_owned().into(),
+        }
+    }
+
+    pub fn is_null(&self) -> bool {
+        self.0 == [NULL]
+    }
+
+    /// True for text that was longer than [`TEXT_BYTES_MAX`].
+    pub fn is_cut(&self) -> bool {
+        self.0.len() > TEXT_BYTES_MAX + 2
+    }
+
+    /// The first byte of all values of this one's type, and the byte after their last.
+    pub fn type_bounds(&self) -> (u8, u8) {
+        match self.0.first() {
+            Some(&(FALSE | TRUE)) => (FALSE, NEGATIVE),
+            Some(&(NEGATIVE | ZERO | POSITIVE)) => (NEGATIVE, TEXT),
+            Some(&TEXT) => (TEXT, TEXT + 1),
+            _ => (NULL, FALSE),
+        }
+    }
+
+    /// The bytes with which all texts begin that have this text as a prefix. `None` for other types, and for text that was cut.
+    pub fn as_prefix(&self) -> Option<&[u8]> {
+        self.0.strip_suffix(&[TEXT_END]).filter(|start| start.first() == Some(&TEXT) && !self.is_cut())
+    }
+
+    fn text_bytes(&self) -> Option<Vec<u8>> {
+        let shifted = self.0.strip_prefix(&[TEXT])?;
+        Some(shifted.iter().map_while(|byte| byte.checked_sub(TEXT_SHIFT)).collect())
+    }
+}
+
+/// True for the first [`TEXT_BYTES_MAX`] bytes of some text.
+fn is_cut_text(start: &[u8]) -> bool {
+    start.len() == TEXT_BYTES_MAX && std::str::from_utf8(start).err().is_none_or(|error| error.error_len().is_none())
+}
+
+impl Scalar<'_> {
+    /// Appends the encoding.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Null => out.push(NULL),
+            Self::Boolean(boolean) => out.push(if *boolean { TRUE } else { FALSE }),
+            Self::Number(number) => number.encode(out),
+            Self::Text(text) => {
+                out.push(TEXT);
+                out.extend(text.bytes().take(TEXT_BYTES_MAX).map(|byte| byte + TEXT_SHIFT));
+                if text.len() <= TEXT_BYTES_MAX {
+                    out.push(TEXT_END);
+                } else {
+                    // A cryptographic hash, because users choose the text, and equality keeps tenants apart.
+                    out.push(TEXT_CUT);
+                    out.extend(&blake3::hash(text.as_bytes()).as_bytes()[..HASH_BYTES]);
+                }
+            }
+        }
+    }
+}
+
+impl Number {
+    /// Decodes a value that [`Value::split`] has returned. `None` if it is not a number. Whole numbers whose magnitude fits into 64
+    /// bits are integers.
+    #[inline]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mask, sign) = match *bytes.first()? {
+            ZERO => return Some(Self::Integer(0)),
+            POSITIVE => (0, 1_i8),
+            NEGATIVE => (0xFF, -1),
+            _ => return None,
+        };
+        let [_, high, low, groups @ ..] = bytes else { return None };
+        let exponent = i32::from(u16::from_be_bytes([high ^ mask, low ^ mask])) - EXPONENT_BIAS;
+        let mut mantissa = 1_u64 << 63;
+        for (place, group) in groups.iter().take(GROUPS_MAX).enumerate() {
+            mantissa |= u64::from((group ^ mask) >> 1) << (56 - 7 * place);
+        }
+        if let Ok(exponent @ 0..64) = u32::try_from(exponent)
+            && mantissa.trailing_zeros() >= 63 - exponent
+        {
+            return Some(Self::Integer(i128::from(sign) * i128::from(mantissa >> (63 - exponent))));
+        }
+        let bits = match u64::try_from(exponent + 1023) {
+            Ok(biased @ 1..2047) => biased << 52 | mantissa << 1 >> 12,
+            Ok(2047..) => return None,
+            // A subnormal double.
+            _ => mantissa >> (63 - (exponent + EXPONENT_BIAS)),
+        };
+        Some(Self::Float(f64::from(sign) * f64::from_bits(bits)))
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        match self {
+            Self::Integer(integer) => match u64::try_from(integer.unsigned_abs()) {
+                Ok(magnitude) => encode_number(integer < 0, magnitude, 0, out),
+                Err(_) => Self::Float(integer as f64).encode(out),
+            },
+            Self::Float(float) if !float.is_finite() => out.push(NULL),
+            Self::Float(float) => {
+                let (biased, fraction) = ((float.to_bits() >> 52 & 0x7FF) as i32, float.to_bits() & ((1 << 52) - 1));
+                let (digits, scale) = if biased == 0 { (fraction, 1) } else { (fraction | 1 << 52, biased) };
+                encode_number(float < 0.0, digits, scale - 1075, out);
+            }
+        }
+    }
+}
+
+/// Appends the number `digits` × 2^`scale`.
+fn encode_number(is_negative: bool, digits: u64, scale: i32, out: &mut Vec<u8>) {
+    if digits == 0 {
+        return out.push(ZERO);
+    }
+    let (tag, mask) = if is_negative { (NEGATIVE, 0xFF) } else { (POSITIVE, 0) };
+    let [.., high, low] = (digits.ilog2().cast_signed() + scale + EXPONENT_BIAS).to_be_bytes();
+    out.extend([tag, high ^ mask, low ^ mask]);
+    let mut fraction = digits << digits.leading_zeros() << 1;
+    loop {
+        let group = (fraction >> 57) as u8;
+        fraction <<= 7;
+        out.push((group << 1 | u8::from(fraction != 0)) ^ mask);
+        if fraction == 0 {
+            return;
+        }
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.to_json())
+    }
+}
+
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = Vec::<u8>::deserialize(deserializer)?;
+        Self::from_bytes(&bytes).ok_or_else(|| serde::de::Error::custom("the bytes are not an encoded value"))
+    }
+}
+
+impl Serialize for Scalar<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Null => serializer.serialize_unit(),
+            Self::Boolean(boolean) => serializer.serialize_bool(*boolean),
+            Self::Number(number) => number.serialize(serializer),
+            Self::Text(text) => serializer.serialize_str(text),
+        }
+    }
+}
+
+impl Serialize for Number {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match *self {
+            Self::Integer(integer) => serializer.serialize_i128(integer),
+            Self::Float(float) => serializer.serialize_f64(float),
+        }
+    }
+}
