@@ -176,8 +176,8 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
 async fn refusals_name_the_remedy() {
     let mut gateway = Local::shared().await.gateway().await;
     for (method, path, body, remedy) in [
-        ("POST", "/v1/entities/boat/a/sail", "", "the kinds are: account, cart, counter"),
-        ("GET", "/v1/entities/boat", "", "the kinds are: account, cart, counter"),
+        ("POST", "/v1/entities/boat/a/sail", "", "the kinds are: account, berth-consumer, cart"),
+        ("GET", "/v1/entities/boat", "", "the kinds are: account, berth-consumer, cart"),
         ("GET", "/v1/entities/Cart/a", "", "GET /v1/kinds"),
         ("POST", "/v1/entities/counter/a/fly", "", "are: add, reset"),
         ("POST", "/v1/entities/reminder/a/ring", "", "internal"),
