@@ -4,10 +4,14 @@
 //! A key sets one bit in each of the eight words of one block. Scopes are hashes already: the first eight bytes choose the block,
 //! and each of the others a bit. Filters are stored, so this never changes.
 
+mod bank;
+
 use bytes::Bytes;
 
 use berth_node_storage::record::Scope;
 use berth_node_storage::store::keys::BLOCK_BYTES;
+
+pub use bank::Bank;
 
 /// The keys per block for which filters are planned. That is 20 bits per key, and one false positive in 4,000 lookups.
 pub const KEYS_PER_BLOCK: usize = 25;
@@ -83,12 +87,12 @@ impl Block {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use xxhash_rust::xxh3::xxh3_128;
 
     use super::*;
 
-    fn probe(number: usize) -> Probe {
+    pub(in crate::state) fn probe(number: usize) -> Probe {
         Probe::new(&Scope(xxh3_128(&number.to_le_bytes()).to_le_bytes()))
     }
 

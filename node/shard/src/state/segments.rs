@@ -4,7 +4,7 @@
 //! A key is known if the store has a row for it that has not expired. Filters only say which segments need not be read, and a
 //! segment is removed only after its last key has expired. So all replicas reach the same verdict, whatever memory they have.
 
-use std::collections::VecDeque;
+mod closed;
 
 use bytes::Bytes;
 use hashbrown::HashSet;
@@ -15,10 +15,11 @@ use berth_node_storage::store::{self, Lane, RowChange, RowError, Rows, Scan, Tab
 use berth_shared::key::EntityKey;
 
 use crate::state::filter::{Filter, KEYS_PER_BLOCK, Probe};
+use closed::Closed;
 
 /// The smallest segment is planned for 6,400 keys.
 const BLOCKS_LOG_MIN: u8 = 8;
-/// A new segment is planned for at most this fraction of its lane's keys. Each segment costs a probe per lookup, while inserts
+/// A new segment is planned for at most this fraction of its lane's keys. Each segment adds false positives, while inserts
 /// into a larger one touch more pages.
 const SEGMENTS_PER_LANE: usize = 32;
 /// A segment takes keys for this fraction of their lifetime, so an expired key stays on disk for that long.
@@ -30,8 +31,10 @@ const PAGE_BYTES_MAX: usize = 512 * 1024;
 
 #[derive(Debug, Default)]
 pub struct Segments {
-    /// Oldest first. The last segment of a lane is open: it takes new keys, and its filter is not stored yet.
-    lanes: [VecDeque<Filtered>; 2],
+    /// By lane: the newest segment, which takes new keys, and whose filter is not stored yet.
+    open: [Option<Open>; 2],
+    /// By lane: the earlier segments. A lane has none unless it has an open one.
+    closed: [Closed; 2],
     /// The number of keys in each lane.
     keys: [usize; 2],
     /// Whether the header of a lane's open segment has changed since it was stored.
@@ -45,7 +48,7 @@ pub struct Segments {
 }
 
 #[derive(Debug)]
-struct Filtered {
+struct Open {
     header: Segment,
     filter: Filter,
 }
@@ -90,7 +93,9 @@ impl Segments {
                 }
             };
             segments.keys[header.id.lane as usize] += header.keys as usize;
-            segments.lanes[header.id.lane as usize].push_back(Filtered { header, filter });
+            if let Some(before) = segments.open[header.id.lane as usize].replace(Open { header, filter }) {
+                segments.closed[header.id.lane as usize].push(before.header, &before.filter);
+            }
             while segments.bytes().closed > bytes_max && segments.halve_sparsest() > 0 {}
         }
         Ok(segments)
@@ -102,14 +107,16 @@ impl Segments {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lanes.iter().all(VecDeque::is_empty)
+        self.open.iter().all(Option::is_none)
     }
 
     /// The number of keys that [`Self::finish`] would leave at this time of the shard.
     pub fn len_at(&self, time_micros: u64) -> usize {
         let now = self.gaps.key_time(time_micros);
-        let left = self.lanes.iter().flat_map(|lane| lane.iter().skip_while(|segment| segment.has_expired(now)));
-        left.map(|segment| segment.header.keys as usize).sum()
+        let lanes = self.closed.iter().zip(&self.open);
+        let lanes = lanes.map(|(closed, open)| closed.headers().chain(open.iter().map(|open| &open.header)));
+        let left = lanes.flat_map(|lane| lane.skip_while(|header| has_expired(header, now)));
+        left.map(|header| header.keys as usize).sum()
     }
 
     /// Returns the rows to read in order to know these keys at this time of the shard. Usually there are none.
@@ -117,8 +124,10 @@ impl Segments {
         let mut names = Vec::new();
         for (entity, scope) in keys {
             let probe = Probe::new(&scope);
-            let candidates = self.lanes.iter().flatten().filter(|segment| segment.filter.may_contain(&probe));
-            candidates.for_each(|segment| names.push(segment.header.id.key(entity, &scope)));
+            let open = self.open.iter().flatten().filter(|open| open.filter.may_contain(&probe));
+            let closed = self.closed.iter().flat_map(|closed| closed.candidates(&probe));
+            let candidates = closed.chain(open.map(|open| &open.header));
+            candidates.for_each(|header| names.push(header.id.key(entity, &scope)));
         }
         Lookup { names, key_time_micros: self.gaps.key_time(time_micros) }
     }
@@ -135,11 +144,13 @@ impl Segments {
     ) {
         let now = self.gaps.key_time(time_micros);
         row.expires_micros = self.gaps.key_time(row.expires_micros);
-        let mut open = match self.lanes[lane as usize].pop_back() {
+        let mut open = match self.open[lane as usize].take() {
             Some(open) if open.takes_keys(now) => open,
             last => {
                 let number = last.as_ref().map_or(0, |last| last.header.id.number + 1).max(time_micros);
-                self.lanes[lane as usize].extend(last.map(|last| last.close(changes)));
+                if let Some(last) = last {
+                    last.close(&mut self.closed[lane as usize], changes);
+                }
                 let span_micros = row.expires_micros.saturating_sub(now) / SEGMENTS_PER_LIFETIME;
                 self.open(SegmentId { lane, number }, now + span_micros.max(1))
             }
@@ -151,7 +162,7 @@ impl Segments {
         open.header.keys += 1;
         open.header.expires_micros = open.header.expires_micros.max(row.expires_micros);
         changes.push(RowChange::Put { table: Table::Key, key: open.header.id.key(entity, scope), row: row.encode() });
-        self.lanes[lane as usize].push_back(open);
+        self.open[lane as usize] = Some(open);
         self.keys[lane as usize] += 1;
         self.is_changed[lane as usize] = true;
     }
@@ -160,13 +171,21 @@ impl Segments {
     /// shard.
     pub fn finish(&mut self, time_micros: u64, changes: &mut Vec<RowChange>) {
         let now = self.gaps.key_time(time_micros);
-        for (at, lane) in self.lanes.iter_mut().enumerate() {
+        for (at, (closed, open)) in self.closed.iter_mut().zip(&mut self.open).enumerate() {
             if std::mem::take(&mut self.is_changed[at]) {
-                changes.extend(lane.back().map(|open| open.header.change()));
+                changes.extend(open.as_ref().map(|open| open.header.change()));
             }
-            while let Some(expired) = lane.pop_front_if(|segment| segment.has_expired(now)) {
-                self.keys[at] -= expired.header.keys as usize;
-                changes.extend(expired.header.id.removal());
+            let mut remove = |expired: Segment| {
+                self.keys[at] -= expired.keys as usize;
+                changes.extend(expired.id.removal());
+            };
+            while let Some(expired) = closed.pop_if(|header| has_expired(header, now)) {
+                remove(expired);
+            }
+            if closed.headers().next().is_none()
+                && let Some(expired) = open.take_if(|open| has_expired(&open.header, now))
+            {
+                remove(expired.header);
             }
         }
     }
@@ -193,70 +212,60 @@ impl Segments {
     }
 
     pub fn bytes(&self) -> FilterBytes {
-        let mut bytes = FilterBytes::default();
-        for lane in &self.lanes {
-            bytes.open += lane.back().map_or(0, |open| open.filter.blocks() * BLOCK_BYTES);
-            for closed in lane.iter().rev().skip(1) {
-                bytes.closed += closed.filter.blocks() * BLOCK_BYTES;
-                bytes.lacking += closed.blocks_needed().saturating_sub(closed.filter.blocks()) * BLOCK_BYTES;
-            }
+        let open = self.open.iter().flatten().map(|open| open.filter.blocks() * BLOCK_BYTES).sum();
+        let mut bytes = FilterBytes { open, ..FilterBytes::default() };
+        for (header, blocks) in self.closed.iter().flat_map(Closed::blocks) {
+            bytes.closed += blocks * BLOCK_BYTES;
+            bytes.lacking += blocks_needed(header).saturating_sub(blocks) * BLOCK_BYTES;
         }
         bytes
     }
 
-    /// The keys per block of the filter that [`Self::halve_sparsest`] would halve.
+    /// The keys per block of the filters that [`Self::halve_sparsest`] would halve.
     pub fn sparsest(&self) -> Option<usize> {
-        let closed = self.lanes.iter().flat_map(|lane| lane.iter().rev().skip(1));
-        closed.filter_map(Filtered::keys_per_block).min()
+        self.closed.iter().filter_map(Closed::sparsest).map(|(keys_per_block, _)| keys_per_block).min()
     }
 
-    /// Halves the closed filter with the most memory per key. Returns the freed bytes, which are 0 if no filter can shrink.
+    /// Halves the bank of closed filters with the most memory per key. Returns the freed bytes, which are 0 if none can shrink.
     pub fn halve_sparsest(&mut self) -> usize {
-        let closed = self.lanes.iter_mut().flat_map(|lane| lane.iter_mut().rev().skip(1));
-        let halvable = closed.filter_map(|segment| Some((segment.keys_per_block()?, segment)));
-        let Some((_, segment)) = halvable.min_by_key(|(keys, _)| *keys) else { return 0 };
-        segment.filter.halve();
-        segment.filter.blocks() * BLOCK_BYTES
+        let halvable = self.closed.iter_mut().filter_map(|closed| Some((closed.sparsest()?, closed)));
+        halvable.min_by_key(|(sparsest, _)| *sparsest).map_or(0, |((_, index), closed)| closed.halve(index))
     }
 
-    fn open(&mut self, id: SegmentId, closes_micros: u64) -> Filtered {
+    fn open(&mut self, id: SegmentId, closes_micros: u64) -> Open {
         let blocks = self.keys[id.lane as usize] / SEGMENTS_PER_LANE / KEYS_PER_BLOCK;
         let blocks_log = (blocks.max(1).ilog2() as u8).clamp(BLOCKS_LOG_MIN, BLOCKS_LOG_MAX);
         self.has_grown = true;
         let header = Segment { id, keys: 0, blocks_log, closes_micros, expires_micros: 0 };
-        Filtered { header, filter: Filter::new(blocks_log) }
+        Open { header, filter: Filter::new(blocks_log) }
     }
 }
 
-impl Filtered {
+impl Open {
     fn takes_keys(&self, key_time_micros: u64) -> bool {
         let Segment { keys, blocks_log, closes_micros, .. } = self.header;
         (keys as usize) < KEYS_PER_BLOCK << blocks_log && key_time_micros < closes_micros
     }
 
-    fn has_expired(&self, key_time_micros: u64) -> bool {
-        self.header.expires_micros <= key_time_micros
-    }
-
-    fn blocks_needed(&self) -> usize {
-        (self.header.keys as usize).div_ceil(KEYS_PER_BLOCK).next_power_of_two()
-    }
-
-    /// `None` if the filter cannot shrink.
-    fn keys_per_block(&self) -> Option<usize> {
-        (self.filter.blocks() > 1).then(|| self.header.keys as usize / self.filter.blocks())
-    }
-
-    /// Fits the filter to the keys that came, and appends the changes that store it and the final header.
-    fn close(mut self, changes: &mut Vec<RowChange>) -> Self {
-        while self.filter.blocks() > self.blocks_needed() {
+    /// Fits the filter to the keys that came, adds the segment to `closed`, and appends the changes that store the filter and the
+    /// final header.
+    fn close(mut self, closed: &mut Closed, changes: &mut Vec<RowChange>) {
+        while self.filter.blocks() > blocks_needed(&self.header) {
             self.filter.halve();
         }
         let filter =
             RowChange::Put { table: Table::Segment, key: self.header.id.filter_key(), row: self.filter.encode() };
         changes.extend([self.header.change(), filter]);
-        self
+        closed.push(self.header, &self.filter);
     }
+}
+
+fn has_expired(header: &Segment, key_time_micros: u64) -> bool {
+    header.expires_micros <= key_time_micros
+}
+
+fn blocks_needed(header: &Segment) -> usize {
+    (header.keys as usize).div_ceil(KEYS_PER_BLOCK).next_power_of_two()
 }
 
 /// Reads the sum of a shard's gaps through `read`.
