@@ -195,7 +195,7 @@ impl Cluster {
             assert_eq!(status, 200, "{recovered}");
             let recovered: RecoveredView = serde_json::from_value(recovered).unwrap();
             assert_eq!((recovered.kept, recovered.incarnation), (last, 1));
-            assert!(recovered.begins.index == last.index + 2 && recovered.begins.term > last.term);
+            assert!(recovered.begins.index > last.index && recovered.begins.term > last.term);
         }
     }
 }

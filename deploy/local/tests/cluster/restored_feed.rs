@@ -48,7 +48,7 @@ async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64
 
 /// Starts a cluster, and waits until its feed is built.
 async fn start(arguments: &[&str]) -> (Local, Connection) {
-    let local = Local::start(&[&["--nodes", "1"], arguments].concat()).await;
+    let local = Local::greeted(Process::start(&[&["--nodes", "1"], arguments].concat())).await;
     eventually(async || {
         read(&mut local.gateway().await, String::new()).await.map(drop).map_err(|problem| problem.to_string())
     })
