@@ -11,7 +11,7 @@ use berth_shared::message::{Event, Execute, Executed, Listed, Push, ReadPosition
 use berth_shared::peer::{self, Class, Handler, Identity, Incoming, PushSender, Role};
 use berth_shared::problem::Code;
 use berth_shared::report::{Member, NodeReport, NodeState, ReplicaReport};
-use berth_shared::seam::{Clock, Seams};
+use berth_shared::seam::{Clock, Seams, Spawner};
 use berth_shared::shard_map::ShardOwner;
 use berth_shared::telemetry::{Metrics, Tracing};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub(crate) enum Does {
     Serve(Arc<Replicated>),
     /// Likewise, but never answers.
     ServeAndHang(Arc<Replicated>),
-    /// Answers with what the function returns.
+    /// Answers with what the function returns. A long poll of the feed is answered at the end of its wait.
     Say(Saying),
 }
 
@@ -97,6 +97,7 @@ pub(crate) struct Script {
     /// Time left for every request by a client.
     time_left: Mutex<Vec<Duration>>,
     clock: Arc<dyn Clock>,
+    spawner: Spawner,
     /// Number of shards, which is sent with the owners to every gateway that connects or asks for owners.
     shards: u16,
     owners: Mutex<Vec<ShardOwner>>,
@@ -164,6 +165,7 @@ impl ScriptedNode {
             principals: Mutex::default(),
             time_left: Mutex::default(),
             clock: seams.clock.clone(),
+            spawner: seams.spawner,
             shards,
             owners: Mutex::new(owners),
             members: Mutex::default(),
@@ -302,10 +304,7 @@ impl Handler for Script {
             }
             Does::Tell(last) => tell(incoming, last),
             Does::Abandon => drop(incoming),
-            Does::Say(Saying(answer)) => {
-                let answer = answer(&peer::decode(&incoming.payload).unwrap());
-                incoming.reply.send(answer);
-            }
+            Does::Say(saying) => self.say(&saying, incoming),
             Does::Hang => self.hanging.lock().push(incoming),
             Does::HangWaits => match peer::decode(&incoming.payload).unwrap() {
                 Request::Events { wait_millis: 1.., .. } => self.hanging.lock().push(incoming),
@@ -341,6 +340,20 @@ impl Handler for Script {
 }
 
 impl Script {
+    fn say(&self, saying: &Saying, incoming: Incoming) {
+        let request = peer::decode(&incoming.payload).unwrap();
+        let wait_millis = if let Request::Feed(read) = &request { read.wait_millis } else { 0 };
+        let answer = saying.0(&request);
+        if wait_millis == 0 {
+            return incoming.reply.send(answer);
+        }
+        let spawner = self.spawner;
+        spawner.spawn(async move {
+            spawner.sleep(Duration::from_millis(wait_millis.into())).await;
+            incoming.reply.send(answer);
+        });
+    }
+
     /// A report with a single replica, of shard 0.
     fn report(&self) -> NodeReport {
         let owner = self.owners.lock().first().cloned();
