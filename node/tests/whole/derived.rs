@@ -17,7 +17,7 @@ use berth_shared::telemetry::Tracing;
 
 use crate::support::{self, ADDRESS, Call, Caller, settle, start};
 
-const SHARDS: u16 = 2;
+const SHARDS: u16 = 3;
 const COUNTERS: u64 = 20;
 
 fn plain(address: &str) -> Config {
@@ -105,10 +105,12 @@ async fn settings_that_do_not_fit_the_kinds_prevent_the_start() {
 #[tokio::test(start_paused = true)]
 async fn switched_off_there_is_no_row_and_no_task() {
     let (seams, disk) = (Seams::simulated(1), SimulatedDisk::new());
+    let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let run = async |config| {
+        let before = alive();
         let node = start(config, Arc::new(disk.clone()), &seams).await;
         seams.spawner.sleep(Duration::from_secs(5)).await;
-        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        let tasks = alive() - before;
         node.shutdown().await.unwrap();
         let rows = stored_rows(&disk, &seams).await;
         seams.spawner.sleep(Duration::from_secs(20)).await;

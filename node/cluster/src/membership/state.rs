@@ -226,6 +226,7 @@ mod tests {
             ("disk", "low"),
             ("agenda", "full"),
             ("stopping", "yes"),
+            ("building", "yes"),
             ("archive.writes", "yes"),
             ("archive.whole", "15"),
             ("archive.beginning", "b"),

@@ -10,6 +10,7 @@ use berth_shared::key::EntityKey;
 
 use super::layout::{self, FeedRow};
 use crate::Shard;
+use crate::state::summary::{self, Erasure};
 
 /// Limits on one read. It may exceed each by a page, and has at least two commands, so that trimming advances.
 const COMMANDS_MAX: usize = 4096;
@@ -21,7 +22,7 @@ const PAGE_BYTES: usize = 1 << 20;
 /// A part of one entity's history, without the events' content.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Commands {
-    /// Ascending. The ids are left empty.
+    /// Ascending, beginning with the row of an erasure that trimming has removed. The ids are left empty.
     pub(super) rows: Vec<FeedRow<'static>>,
     /// The time of the first event if that is a summary or a trimmed tombstone, and otherwise 0.
     pub(super) horizon_micros: u64,
@@ -57,7 +58,7 @@ impl Commands {
     pub(crate) fn read(store: &Store, shard: ShardId, key: &EntityKey, after: Version) -> Result<Self, store::Error> {
         let (mut commands, mut next) = (Self::default(), Some(after));
         while let Some(after) = next {
-            if commands.rows.len() > 2 && commands.is_full() {
+            if commands.rows.len() > 3 && commands.is_full() {
                 // The last command may have more events.
                 commands.rows.pop();
                 commands.is_cut = true;
@@ -83,6 +84,9 @@ impl Commands {
         self.bytes += event.stored_bytes() as usize;
         if event.is_beginning() && !event.is_erasure() {
             self.horizon_micros = event.time_micros;
+            if let Some(Erasure { version, time_micros }) = summary::removed_erasure(event) {
+                self.rows.push(FeedRow { time_micros, id: "", first: version, count: 1, is_erasure: true });
+            }
         }
         match self.rows.last_mut() {
             Some(row) if row.time_micros == event.time_micros && !event.is_erasure() => row.count += 1,

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use berth_node_entity::Retention;
-use berth_node_storage::record::{EventBody, is_tombstone};
 use berth_node_storage::store::{self, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -85,12 +84,8 @@ impl Shard {
         };
         // After an erasure, the history begins later.
         let Some(kind) = self.registry.get(key.kind()).filter(|_| event.version == last) else { return Ok(None) };
-        let beginning = if is_tombstone(&event.event_type) {
-            let EventBody { event_type, data } = EventBody::trimmed_tombstone();
-            StoredEvent { event_type, data, metadata: bytes::Bytes::new(), ..event }
-        } else {
-            summary::of(&event, state, kind.state_version())
-        };
+        let Some(first) = self.event(key, 1).await? else { return Ok(None) };
+        let beginning = summary::of(&first, &event, state, kind.state_version());
         self.load(vec![key.clone()]).await?;
         self.store.room().await?;
         let _turn = self.deriving.lock().await;

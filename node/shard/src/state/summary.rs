@@ -2,28 +2,55 @@
 //!
 //! A summary cannot be folded anew, so its metadata names the version of its state: `{"stateVersion":2}`. One without metadata is
 //! of a release that allowed no new version after events were removed, and counts as current.
+//!
+//! If the removed events included an erasure, the metadata also names that: `"erasure":{"version":5,"timeMicros":17}`. The same holds
+//! for a trimmed tombstone. A feed that is rebuilt from the history can thus still tell its readers to erase their copies.
 
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{EventBody, SUMMARY};
+use berth_node_storage::record::{EventBody, SUMMARY, is_tombstone};
 use berth_node_storage::store::StoredEvent;
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
 use crate::state::machine::fold;
 
-#[derive(Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Metadata {
-    state_version: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state_version: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erasure: Option<Erasure>,
 }
 
-/// The summary that takes the place of `last` and all events before it.
-pub(crate) fn of(last: &StoredEvent, state: Bytes, state_version: u32) -> StoredEvent {
-    let metadata = format!(r#"{{"stateVersion":{state_version}}}"#).into();
-    StoredEvent { event_type: SUMMARY.into(), data: state, metadata, ..*last }
+/// The place of a tombstone that erases.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Erasure {
+    pub(crate) version: Version,
+    pub(crate) time_micros: u64,
+}
+
+/// The summary or trimmed tombstone that takes the place of a history's events from its `first` up to `last`.
+pub(crate) fn of(first: &StoredEvent, last: &StoredEvent, state: Bytes, state_version: u32) -> StoredEvent {
+    let own = first.is_erasure().then_some(Erasure { version: first.version, time_micros: first.time_micros });
+    let (EventBody { event_type, data }, state_version) = match is_tombstone(&last.event_type) {
+        true => (EventBody::trimmed_tombstone(), None),
+        false => (EventBody { event_type: SUMMARY.into(), data: state }, Some(state_version)),
+    };
+    let metadata = Metadata { state_version, erasure: own.or_else(|| removed_erasure(first)) };
+    // Numbers always encode.
+    let metadata = (metadata != Metadata::default()).then(|| serde_json::to_vec(&metadata).unwrap_or_default());
+    StoredEvent { event_type, data, metadata: metadata.unwrap_or_default().into(), ..*last }
+}
+
+/// The erasure among the events that a summary or trimmed tombstone stands for.
+pub(crate) fn removed_erasure(beginning: &StoredEvent) -> Option<Erasure> {
+    serde_json::from_slice::<Metadata>(&beginning.metadata).ok()?.erasure
 }
 
 /// Folds stored events, of which the first may be a summary. `None` if this program cannot read one.
@@ -39,7 +66,7 @@ pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, ev
 fn state_of(registry: &Registry, key: &EntityKey, summary: &StoredEvent) -> Option<State> {
     let kind = registry.get(key.kind())?;
     let read = match serde_json::from_slice(&summary.metadata) {
-        Ok(Metadata { state_version }) if state_version != kind.state_version() => {
+        Ok(Metadata { state_version: Some(state_version), .. }) if state_version != kind.state_version() => {
             kind.upcast_state(state_version, &summary.data)
         }
         _ => kind.state_from_json(&summary.data),
@@ -66,6 +93,10 @@ mod tests {
         assert_eq!(read("").unwrap(), r#"{"value":7}"#);
         assert_eq!(read(r#"{"stateVersion":0}"#).unwrap(), r#"{"value":7}"#);
         assert_eq!(read(r#"{"stateVersion":1}"#), None);
-        assert_eq!(of(&stored(""), stored("").data, 3), stored(r#"{"stateVersion":3}"#));
+        assert_eq!(of(&stored(""), &stored(""), stored("").data, 3), stored(r#"{"stateVersion":3}"#));
+        let after_erasure = r#"{"stateVersion":0,"erasure":{"version":5,"timeMicros":17}}"#;
+        assert_eq!(read(after_erasure).unwrap(), r#"{"value":7}"#);
+        assert_eq!(removed_erasure(&stored(after_erasure)), Some(Erasure { version: 5, time_micros: 17 }));
+        assert_eq!(of(&stored(after_erasure), &stored(""), stored("").data, 0), stored(after_erasure));
     }
 }

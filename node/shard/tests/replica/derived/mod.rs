@@ -1,14 +1,13 @@
 //! Feed rows and index rows of one replica, compared with its histories and states.
 
 mod building;
+mod interleaving;
 mod model;
 mod removing;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use berth_node_entity::Registry;
@@ -24,9 +23,11 @@ use berth_node_storage::store::{self, Direction, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::query::row;
-use berth_shared::seam::{Seams, Spawner};
+use berth_shared::seam::Seams;
 use bytes::Bytes;
 use serde_json::json;
+
+use interleaving::interleave;
 
 const SHARD: ShardId = ShardId(2);
 const KIND: &str = "counter";
@@ -99,29 +100,8 @@ fn open_shard(store: &Store, seams: &Seams, mut kinds: Registry, declared: Decla
     let feed_kinds = declared.feed.iter().map(|kind| (*kind).to_owned()).collect();
     let definitions =
         Definitions::new(&kinds, &Settings { feed_kinds, feed_keep: declared.keep, ..Settings::default() });
-    // With threads, each read is a point at which [`interleave`] can stop an operation.
-    let (residency, seams) = (Residency::new(bytes), Seams { spawner: Spawner::Threads, ..seams.clone() });
-    Shard::open_with(SHARD, Arc::new(kinds), definitions.unwrap(), store.clone(), residency, seams).unwrap()
-}
-
-/// Stops `first` after so many of its reads, runs `second` until that ends or has to wait for `first`, and then finishes both.
-async fn interleave(first: impl Future<Output = ()>, mut reads: u64, second: impl Future<Output = ()>) {
-    let (mut first, mut second) = (pin!(first), pin!(second));
-    let has_ended = std::future::poll_fn(|context| match reads.checked_sub(1) {
-        Some(left) => {
-            reads = left;
-            first.as_mut().poll(context).map(|()| true)
-        }
-        None => Poll::Ready(false),
-    });
-    let has_ended = has_ended.await;
-    let is_waiting = Spawner::Inline.timeout(Duration::from_millis(1), &mut second).await.is_none();
-    if !has_ended {
-        first.await;
-    }
-    if is_waiting {
-        second.await;
-    }
+    let residency = Residency::new(bytes);
+    Shard::open_with(SHARD, Arc::new(kinds), definitions.unwrap(), store.clone(), residency, seams.clone()).unwrap()
 }
 
 impl Log {

@@ -21,7 +21,7 @@ fn pick<T: Copy>(random: &SeededRandom, choices: &[T]) -> T {
 async fn race(replica: &mut Replica, random: &SeededRandom) {
     let commands = [Command::Add(1), Command::Add(1), Command::Add(3), Command::Delete, Command::Erase];
     let batch: Vec<_> = (0..pick(random, &[1, 2, 4])).map(|_| (pick(random, &IDS), pick(random, &commands))).collect();
-    let (entities, reads) = (pick(random, &[1, 3, 9]), random.next_u64() % 4);
+    let (entities, reads) = (pick(random, &[1, 3, 9]), pick(random, &[0, 1, 2, 3]));
     let change = replica.log.run(&replica.shard, &batch);
     let step = async { _ = replica.shard.backfill(entities).await.unwrap() };
     match pick(random, &[true, true, false]) {

@@ -99,17 +99,32 @@ async fn trimming_loses_to_an_erasure_at_any_point() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn trimming_keeps_the_row_of_an_erasure() {
-    let mut replica = Replica::new(FEED).await;
-    replica.run(&[("a", Add(1)), ("a", Erase), ("a", Add(20)), ("a", Delete), ("a", Add(1))]).await;
-    trim(&replica, 1).await;
-    let mut rows = Vec::new();
-    let mut visit = |row: berth_node_shard::derived::FeedRow<'_>| {
-        rows.push((row.first, row.is_erasure));
-        ControlFlow::Continue(())
+async fn the_row_of_an_erasure_survives_trimming_and_rebuilds() {
+    let rows = |replica: &Replica| {
+        let mut rows = Vec::new();
+        let mut visit = |row: berth_node_shard::derived::FeedRow<'_>| {
+            rows.push((row.time_micros, row.first, row.is_erasure));
+            ControlFlow::Continue(())
+        };
+        replica.view().scan_feed(KIND, 0, u64::MAX, &mut visit).unwrap();
+        rows
     };
-    replica.view().scan_feed(KIND, 0, u64::MAX, &mut visit).unwrap();
-    assert_eq!((rows, horizon(&replica)), (vec![(2, true), (23, false), (24, false)], 4));
+    let mut replica = Replica::new(FEED).await;
+    replica.run(&[("a", Add(1)), ("a", Erase)]).await;
+    // The history begins with a trimmed tombstone, and then with a summary.
+    for (last, time, version) in [(Delete, 4, 23), (Add(1), 7, 45)] {
+        replica.run(&[("a", Add(20)), ("a", last), ("a", Add(1))]).await;
+        trim(&replica, 1).await;
+        let mut rebuilt = Replica::new(FEED).await;
+        rebuilt.install(&replica, false).await;
+        rebuilt.finish_backfill().await;
+        for replica in [&replica, &rebuilt] {
+            assert_eq!(rows(replica), [(2, 2, true), (time, version, false), (time + 1, version + 1, false)]);
+            assert_eq!(horizon(replica), time);
+        }
+    }
+    replica.run(&[("a", Erase)]).await;
+    assert_eq!(rows(&replica), [(9, 47, true)]);
 }
 
 #[tokio::test(start_paused = true)]
