@@ -28,7 +28,7 @@ const GRACE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Catalog {
     /// The different schemas of the state; more than one only during a rolling update.
-    schemas: Vec<serde_json::Value>,
+    pub(crate) schemas: Vec<serde_json::Value>,
     /// The different indexes, ascending, each with whether all nodes are ready to serve it.
     pub(crate) indexes: Vec<(Definition, bool)>,
 }

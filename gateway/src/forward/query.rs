@@ -1,8 +1,8 @@
 //! Reads pages and totals of one index from all shards, and merges them. The index is already chosen.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
@@ -18,6 +18,9 @@ use bytes::Bytes;
 use super::Forward;
 use super::scatter::{Failure, Missing, Scatter, Wanted};
 use crate::nodes::Nodes;
+
+/// Limit on the reads for the page of a live query. Each covers up to 65,536 rows per node.
+const READS_MAX: usize = 8;
 
 /// The rows to read.
 #[derive(Clone, Copy)]
@@ -105,6 +108,35 @@ impl<N: Nodes> Forward<N> {
         }
     }
 
+    /// Reads pages until they add up to a full one, for a caller that cannot ask for the next. The result ends at its last entity
+    /// rather than at the last row read, so that it does not change with writes to other entities.
+    pub(crate) async fn full_page(&self, rows: Rows<'_>, mut paging: Paging) -> Result<(Page, Sources), Failure> {
+        let (limit, mut bytes) = (paging.limit as usize, 0);
+        let (mut entities, mut ids, mut all) = (Vec::new(), BTreeSet::new(), Sources::new());
+        for _ in 0..READS_MAX {
+            let (page, Sources { seen, lag_micros, unreadable }) = self.query(rows, &paging).await?;
+            all.add(Coverage { seen, lag_micros, ..Coverage::default() });
+            all.unreadable = unreadable;
+            // An entity that moves within the index between two reads may be in both.
+            for entity in page.entities.into_iter().filter(|entity| ids.insert(entity.id.clone())) {
+                bytes += entity.key.len() + entity.state.as_ref().map_or(0, String::len);
+                entities.push(entity);
+            }
+            match page.more_after {
+                Some(end) if entities.len() < limit && bytes < PAGE_BYTES_MAX => {
+                    (paging.after, paging.limit) = (end, (limit - entities.len()) as u32);
+                }
+                end => {
+                    let more_after = end.and(entities.last()).map(|last| last.key.clone());
+                    return Ok((Page { entities, more_after }, all));
+                }
+            }
+        }
+        let detail = "this live query reads too many rows that do not match; add conditions on the leading fields of its \
+            index, or declare an index that begins with the fields of its conditions";
+        Err(Failure::Refused(Code::TooBroad, detail.to_owned()))
+    }
+
     /// Computes totals. The groups are ascending by key.
     pub(crate) async fn totals(
         &self,
@@ -190,8 +222,6 @@ pub(super) fn fitting(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> u
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;

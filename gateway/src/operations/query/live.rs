@@ -10,6 +10,7 @@ use berth_shared::problem::Code;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 
+use super::plan::Question;
 use super::{Answer, Caller, Found, QueryRequest, Request, Totals, TotalsRequest};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
@@ -69,7 +70,7 @@ impl<N: Nodes> Operations<N> {
         caller: Caller<'_>,
     ) -> Result<Live<R::Content>, Problem> {
         let permit = self.enter_watch()?;
-        let first = self.admit_and_run(&request, caller).await?;
+        let first = self.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
         let repetitions = Repetitions {
             operations: self.clone(),
             request,
@@ -93,7 +94,7 @@ impl<N: Nodes> Operations<N> {
 impl<N: Nodes, R: Request> Repetitions<N, R> {
     /// Repeats the request until its answer differs, or a retry makes no sense.
     async fn next(&mut self) -> Result<R::Content, Problem> {
-        let mut question = self.request.question()?;
+        let mut question = Question { is_live: true, ..self.request.question()? };
         if question.consistency == Consistency::Stale {
             question.consistency = Consistency::Session { at_least: None };
         }

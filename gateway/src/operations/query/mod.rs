@@ -2,6 +2,7 @@
 //! it. No request scans states, or sorts more than the pages of the nodes.
 
 mod answer;
+mod choices;
 mod cursor;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -40,12 +41,12 @@ trait Request: Send + Sync + 'static {
     /// Checks what can be checked without the kind's schema.
     fn question(&self) -> Result<Question<'_>, Problem>;
 
-    /// Reads `rows` from the nodes, after the key `after` unless that is empty.
+    /// Reads `rows` from the nodes.
     fn read<'a, N: Nodes>(
         &'a self,
         forward: &'a Forward<N>,
         rows: Rows<'a>,
-        after: &'a [u8],
+        question: &'a Question<'a>,
     ) -> BoxFuture<'a, Result<(Self::Content, Sources), Failure>>;
 }
 
@@ -64,16 +65,19 @@ impl Request for QueryRequest {
         &'a self,
         forward: &'a Forward<N>,
         rows: Rows<'a>,
-        after: &'a [u8],
+        question: &'a Question<'a>,
     ) -> BoxFuture<'a, Result<(Found, Sources), Failure>> {
         Box::pin(async move {
             let paging = wire::Paging {
                 descending: self.order.as_ref().is_some_and(|order| order.is_descending),
-                after: after.to_vec(),
+                after: question.cursor.as_ref().map(|cursor| cursor.key.clone()).unwrap_or_default(),
                 limit: self.paging.limit,
                 wants_state: self.paging.includes_state,
             };
-            let (page, sources) = forward.query(rows, &paging).await?;
+            let (page, sources) = match question.is_live {
+                true => forward.full_page(rows, paging).await?,
+                false => forward.query(rows, &paging).await?,
+            };
             let found = Found {
                 entities: page.entities.into_iter().map(|found| Entity::of(found, rows.index)).collect(),
                 next: page.more_after.map(|key| Cursor::new(rows.index, key).encode(self)),
@@ -96,7 +100,7 @@ impl Request for TotalsRequest {
         &'a self,
         forward: &'a Forward<N>,
         rows: Rows<'a>,
-        _after: &'a [u8],
+        _: &'a Question<'a>,
     ) -> BoxFuture<'a, Result<(Totals, Sources), Failure>> {
         Box::pin(async move {
             let Self { group, sum, min, max, .. } = self.clone();
@@ -115,18 +119,22 @@ impl Request for TotalsRequest {
 impl<N: Nodes> Operations<N> {
     /// Admits a query and reads one page.
     pub(crate) async fn query(&self, request: &QueryRequest, caller: Caller<'_>) -> Result<Answer<Found>, Problem> {
-        self.admit_and_run(request, caller).await
+        self.admit_and_run(request, &request.question()?, caller).await
     }
 
     /// Admits and computes totals.
     pub(crate) async fn totals(&self, request: &TotalsRequest, caller: Caller<'_>) -> Result<Answer<Totals>, Problem> {
-        self.admit_and_run(request, caller).await
+        self.admit_and_run(request, &request.question()?, caller).await
     }
 
-    async fn admit_and_run<R: Request>(&self, request: &R, caller: Caller<'_>) -> Result<Answer<R::Content>, Problem> {
-        let question = request.question()?;
+    async fn admit_and_run<R: Request>(
+        &self,
+        request: &R,
+        question: &Question<'_>,
+        caller: Caller<'_>,
+    ) -> Result<Answer<R::Content>, Problem> {
         let _permits = (self.admit()?, self.forward.enter_listing()?);
-        self.run(request, &question, caller).await
+        self.run(request, question, caller).await
     }
 
     /// Plans with the cached catalog first. A failure may only mean that it is out of date, so only a fresh one can refuse.
@@ -148,6 +156,10 @@ impl<N: Nodes> Operations<N> {
             let problem = match question.plan(&catalog, &scope) {
                 Err(problem) => problem,
                 Ok(plan) => match self.try_indexes(request, question, &plan, caller, deadline).await {
+                    // The progress counts the entities of all tenants.
+                    Err(Failure::Refused(Code::Building, _)) if scope != tenant::Scope::All => {
+                        Problem::new(Code::Building, "the index is not ready on all nodes yet; try again later")
+                    }
                     Err(Failure::Refused(Code::Building, detail)) => Problem::new(Code::Building, detail),
                     result => return Ok(result?),
                 },
@@ -169,12 +181,11 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Answer<R::Content>, Failure> {
         let (kind, traceparent) = (question.kind, caller.traceparent);
         let consistency = |shard| self.consistency_of_shard(shard, question.consistency, caller.session);
-        let after = question.cursor.as_ref().map_or(&[][..], |cursor| &cursor.key);
         let mut reason = None;
         for &index in &plan.indexes {
             let rows =
                 Rows { kind, index, conditions: &plan.conditions, consistency: &consistency, traceparent, deadline };
-            match request.read(&self.forward, rows, after).await {
+            match request.read(&self.forward, rows, question).await {
                 Ok((content, sources)) => {
                     let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));
                     let session = caller.session.after_all(self.forward.nodes().cluster(), sources.seen);

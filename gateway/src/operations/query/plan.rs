@@ -9,13 +9,15 @@ use berth_shared::query::{self as wire, Definition, FIELDS_MAX, Operator, TENANT
 use super::cursor::Cursor;
 use super::request::{CONDITIONS_MAX, Condition};
 use super::tenant::Scope;
-use super::value;
+use super::{choices, value};
 use crate::forward::catalog::Catalog;
 use crate::operations::parse::check_kind;
 use crate::operations::problem::Problem;
 
 /// The parameters of totals that name fields.
 const TOTALS: [&str; 4] = ["group", "sum", "min", "max"];
+const SEPARATOR_HINT: &str =
+    "order takes one field, as -FIELD to sort descending; repeat group, sum, min or max for several fields";
 
 /// The parts of a query or of totals that decide about the index.
 #[derive(Debug)]
@@ -27,6 +29,8 @@ pub(super) struct Question<'a> {
     pub(super) totals: [&'a [String]; 4],
     pub(super) cursor: Option<Cursor>,
     pub(super) consistency: Consistency,
+    /// The caller cannot ask for a next page, so the first must be full.
+    pub(super) is_live: bool,
 }
 
 #[derive(Debug)]
@@ -50,7 +54,7 @@ struct Needs<'a> {
 
 impl<'a> Question<'a> {
     pub(super) fn new(kind: &'a str, conditions: &'a [Condition], consistency: Consistency) -> Self {
-        Self { kind, conditions, order: None, totals: [&[]; 4], cursor: None, consistency }
+        Self { kind, conditions, order: None, totals: [&[]; 4], cursor: None, consistency, is_live: false }
     }
 
     /// Checks the bounds, and the spelling of the kind and the fields.
@@ -59,7 +63,12 @@ impl<'a> Question<'a> {
         if self.conditions.len() > CONDITIONS_MAX {
             return Err(Problem::invalid(format!("a request may have at most {CONDITIONS_MAX} conditions")));
         }
-        self.fields().try_for_each(check_field).map_err(|error| Problem::invalid(error.to_string()))?;
+        for field in self.fields() {
+            check_field(field).map_err(|error| match field.contains([':', ',']) {
+                true => Problem::invalid(error.to_string()).with_hint(SEPARATOR_HINT),
+                false => Problem::invalid(error.to_string()),
+            })?;
+        }
         check_count(distinct(self.fields()).len())?;
         for (name, fields) in TOTALS.into_iter().zip(self.totals) {
             if distinct(fields.iter().map(String::as_str)).len() < fields.len() {
@@ -73,6 +82,7 @@ impl<'a> Question<'a> {
         let types = |field: &str| catalog.types(field).map_err(|error| Problem::invalid(error.to_string()));
         let typed = self.conditions.iter().map(|condition| value::read(condition, types(&condition.field)?));
         let mut conditions = typed.collect::<Result<Vec<_>, _>>()?;
+        conditions.iter().try_for_each(|condition| choices::check(&catalog.schemas, condition))?;
         for field in self.fields().skip(self.conditions.len()) {
             if !types(field)?.number && self.totals[1].iter().any(|summed| summed == field) {
                 return Err(Problem::invalid(format!("sum needs a field with numbers, and {field:?} has none")));
@@ -92,7 +102,7 @@ impl<'a> Question<'a> {
         fitting.retain(|(index, _)| self.cursor.as_ref().is_none_or(|cursor| cursor.is_in(index)));
         if fitting.is_empty() {
             return Err(Problem::invalid(
-                "the index of this cursor is no longer declared; start again without a cursor",
+                "the index of this cursor is no longer declared, or this caller may not use it; start again without a cursor",
             ));
         }
         // The sort is stable and the catalog is sorted, so all gateways choose alike.

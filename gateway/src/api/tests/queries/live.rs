@@ -100,3 +100,20 @@ async fn a_slow_live_query_is_repeated_less_often() {
     }
     assert!(matches!(repetitions[..], [29 | 30, 4..=8]), "{repetitions:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_live_query_fills_its_page_or_is_refused_as_too_broad() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    world.lock().carts.values_mut().take(27).for_each(|cart| cart["status"] = json!("closed"));
+    world.lock().rows_max = 3;
+    let path = format!("{CARTS}?where=status:eq:open&order=total&limit=20");
+    assert_eq!(ids(&get(&api, &path).await), [""; 0]);
+    let mut body = open(&api, &path).await;
+    let first = messages(&api, &mut body).await.concat();
+    assert!(first.contains("c28") && first.contains("c29") && first.ends_with(r#""next":null}"#), "{first}");
+    world.lock().carts.remove("c01");
+    assert_eq!(messages(&api, &mut body).await, [""; 0]);
+    world.lock().carts.extend((0..200).map(|n| (n.to_string(), json!({ "status": "closed", "total": 1 }))));
+    assert!(messages(&api, &mut body).await.concat().contains(r#""code":"too-broad""#));
+}

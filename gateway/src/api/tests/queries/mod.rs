@@ -166,6 +166,8 @@ async fn mistakes_are_named_before_any_index_is_read() {
         (format!("{CARTS}?where=total:gt:ten"), "\"total\" holds a number"),
         (format!("{CARTS}?where=total:prefix:1"), "prefix needs a field with text"),
         (format!("{CARTS}?where=@updated:gt:yesterday"), "RFC 3339"),
+        (format!("{TOTALS}?where=status:ne:Open"), r#"never "Open"; its values are "closed", "open""#),
+        (format!("{CARTS}?order=total:desc"), "-FIELD"),
         (format!("{CARTS}?where=total:is:1"), "use eq, ne"),
         (format!("{CARTS}?where=total=1"), "FIELD:OPERATOR:VALUE"),
         (format!("{CARTS}?order=total&order=status"), "twice"),
