@@ -156,8 +156,8 @@ impl<'a> Texts<'a> {
     fn of(part: &'a Part) -> Self {
         let progress = match &part.status {
             Status::Building { kind, entities_done } => format!(
-                "the owner of some shard is still adding earlier events to its feed, and has done {entities_done} entities of the \
-                 kind {kind}; try again later"
+                "the owner of some shard is still adding earlier events of the kind {kind} to its feed{}; try again later",
+                entities_done.map(|done| format!(", and has done {done} entities")).unwrap_or_default()
             ),
             _ => String::new(),
         };

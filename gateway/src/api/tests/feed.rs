@@ -61,7 +61,7 @@ async fn problem_after_the_other_shards(api: &Api<Scripted>) -> String {
 #[tokio::test(start_paused = true)]
 async fn the_oldest_event_comes_first_even_from_a_slower_node() {
     let api = gateway(|range| events(range, "b", &[1, 3]));
-    *api.operations.forward.nodes().takes_at.lock() = Some((NODE_2, Duration::from_millis(300)));
+    *api.operations.forward.nodes().takes_at.lock() = Some((NODE_2, Duration::from_millis(1500)));
     let mut cursor = String::new();
     for expected in ["b1", "a1", "b2", "a2"] {
         let (events, is_caught_up, next) = page(&api, &format!("limit=1&cursor={cursor}")).await;
@@ -96,6 +96,21 @@ async fn a_node_of_an_earlier_release_is_not_asked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_feed_that_only_some_owners_have_yet_is_still_building() {
+    let owners = (0..64).map(|shard| owner(shard, if shard == 63 { 2 } else { 1 }, 1)).collect();
+    let script = |address: &str, question: &Question<'_>, _| match question {
+        Question::Feed(read) if address != NODE_2 => {
+            let parts = read.ranges.iter().map(|range| events(range, "", &[])).collect();
+            reply(&Reply::Feed(feed::Answer { parts, horizons: feed::Horizons::new(), owners: vec![] }))
+        }
+        _ => reply(&Reply::Refused(refused(Code::NoFeed))),
+    };
+    let api = api_of(16, owners, Box::new(script));
+    assert_eq!(ask(&api, "GET", "/v1/feed", &[], "").await.code(), "building");
+    assert_eq!(ask(&api, "GET", "/v1/feed?partition=63/64&wait=30", &[], "").await.code(), "no-feed");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_break_is_reported_although_other_shards_have_events() {
     let api = gateway(|range| match range.after {
         Some(after) if after.time_micros > 1 => Part::ChangedAfter(1),
@@ -126,6 +141,14 @@ async fn waiting_readers_are_limited_and_end_with_the_gateway() {
     let (pages, ()) = api.operations.seams.spawner.timeout(Duration::from_secs(2), both).await.unwrap();
     assert!(pages.iter().all(|(events, is_caught_up, _)| events.is_empty() && *is_caught_up));
     assert_eq!(api.operations.streams.watches(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_do_not_wait_are_not_asked_in_a_tight_loop() {
+    let api = gateway(|range| events(range, "", &[]));
+    *api.operations.forward.nodes().takes.lock() = Duration::from_millis(1);
+    page(&api, "from=now&wait=2").await;
+    assert!(api.operations.forward.nodes().asked() < 30);
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,6 +21,9 @@ use crate::nodes::{CallError, Nodes};
 /// Interval at which a request checks that its node still owns the shards.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A node that answers a waiting request sooner, and without news, is not asked again until this has passed.
+const WAIT_MIN: Duration = Duration::from_millis(200);
+
 /// The result of a request.
 #[derive(Debug)]
 pub(super) enum Called {
@@ -34,6 +37,13 @@ pub(super) enum Called {
     Failed(Delay),
 }
 
+impl Called {
+    fn has_no_news(&self) -> bool {
+        let is_idle = |outcome: &Outcome| matches!(outcome, Outcome::Read(offer) if offer.is_caught_up && offer.events.is_empty());
+        matches!(self, Self::Answered { outcomes, .. } if outcomes.iter().all(is_idle))
+    }
+}
+
 impl<N: Nodes> Forward<N> {
     /// Sends `read` to the node at `address`. Dropping the future cancels the request.
     pub(super) fn call_feed(self: Arc<Self>, address: String, read: Read<'_>) -> BoxFuture<'static, Called> {
@@ -42,7 +52,8 @@ impl<N: Nodes> Forward<N> {
         let call = async move {
             let Ok(payload) = payload else { return Called::Failed(Delay::NoOwner) };
             let shards: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
-            let deadline = self.seams.clock.now() + wait + self.attempt_timeout;
+            let began = self.seams.clock.now();
+            let deadline = began + wait + self.attempt_timeout;
             let given_up = self.loses_any(&address, &shards);
             let answer = match wait.is_zero() {
                 true => self.nodes.call(&address, payload, deadline, given_up).await,
@@ -55,6 +66,10 @@ impl<N: Nodes> Forward<N> {
                 Err(CallError::MaybeExecuted) => (Called::Failed(Delay::NoOwner), CallResult::Unknown),
             };
             self.metrics.count_call(result);
+            let early = (began + WAIT_MIN).since(self.seams.clock.now());
+            if !wait.is_zero() && !early.is_zero() && called.has_no_news() {
+                self.seams.spawner.sleep(early).await;
+            }
             called
         };
         call.boxed()
@@ -87,6 +102,7 @@ impl<N: Nodes> Forward<N> {
             Ok(Response::Refused(refusal)) => {
                 let called = match refusal.code {
                     Code::Overloaded => Called::Failed(Delay::Overloaded),
+                    Code::NoFeed => Called::Failed(Delay::NoFeed(refusal.detail.to_owned())),
                     Code::Unavailable => Called::Failed(Delay::NoOwner),
                     code => Called::Refused(code, refusal.detail.to_owned()),
                 };

@@ -34,8 +34,9 @@ use self::progress::{Draft, Outcome, Progress, Status};
 use super::{Forward, pause};
 use crate::nodes::Nodes;
 
-/// Time for which a page that has events waits for a slow node. Nodes stop reading long before, so a healthy one is not left out.
-const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+/// Time for which a page that has events waits for a retry. A first attempt gets all its time, or a node that is always slow
+/// would be left out of every page.
+const RETRY_WAIT: Duration = Duration::from_millis(100);
 /// Rounds after its first event in which a page is filled up.
 const ROUNDS_MAX: u32 = 4;
 /// Time for which a request without a wait goes on while nodes find only events that are not selected.
@@ -195,11 +196,15 @@ impl<N: Nodes> Reading<N> {
     fn follow_cluster(&mut self) {
         let replacements = self.forward.nodes.replacements();
         let shards = self.forward.nodes.table().shards().unwrap_or(self.progress.shards);
-        if (shards, replacements) != (self.progress.shards, self.replacements) {
-            self.calls.clear();
+        let is_other = (shards, replacements) != (self.progress.shards, self.replacements);
+        if is_other {
             self.progress.lay_out(shards);
-            self.turns = vec![Turn::default(); self.progress.tracks.len()];
             self.replacements = replacements;
+        }
+        if self.progress.join_neighbours() || is_other {
+            // The tracks have other numbers now.
+            self.calls.clear();
+            self.turns = vec![Turn::default(); self.progress.tracks.len()];
         }
     }
 
@@ -234,8 +239,9 @@ impl<N: Nodes> Reading<N> {
                     .call_feed(address.to_owned(), self.read(cluster, &tracks, draft, shares, waits)),
             };
             tracks.iter().for_each(|track| self.turns[*track].is_in_call = true);
-            let (address, overdue_at) =
-                (address.unwrap_or_default().to_owned(), (!waits).then(|| now + STRAGGLER_WAIT));
+            let is_retry = tracks.iter().all(|track| self.turns[*track].delays > 0);
+            let overdue_at = (!waits).then(|| now + if is_retry { RETRY_WAIT } else { self.forward.attempt_timeout });
+            let address = address.unwrap_or_default().to_owned();
             self.calls.push(Call { address, tracks, overdue_at, answer });
         }
     }
@@ -315,7 +321,8 @@ impl<N: Nodes> Reading<N> {
             return Err(refusal);
         }
         self.schedule(&outcomes);
-        self.progress.merge(outcomes, self.wanted.view, draft).map_err(Failure::Broken)
+        self.progress.merge(outcomes, self.wanted.view, draft).map_err(Failure::Broken)?;
+        self.progress.switched_off().map_or(Ok(()), |detail| Err(Failure::Refused(Code::NoFeed, detail.to_owned())))
     }
 
     /// Pauses the tracks that are delayed. They share one random number, so that they are asked for together again.

@@ -51,6 +51,8 @@ pub(crate) enum Delay {
     Overloaded,
     /// With the owner's description of its progress.
     Building(String),
+    /// The owner's settings have no such feed, as this text explains.
+    NoFeed(String),
     /// The owner's release has no feed.
     OldNode,
     Unreadable(EntityKey),
@@ -133,6 +135,21 @@ impl Progress {
         self.shards = shards;
     }
 
+    /// Joins neighbours that are alike and in the same shard, and returns whether there were any. After a restore into fewer
+    /// shards, each shard has many ranges, which would otherwise be read one by one for as long as a stream lasts.
+    pub(super) fn join_neighbours(&mut self) -> bool {
+        let before = self.tracks.len();
+        self.tracks.dedup_by(|next, kept| {
+            let is_alike = (next.range.shard, next.range.after, &next.status)
+                == (kept.range.shard, kept.range.after, &kept.status);
+            if is_alike {
+                kept.range.hashes.last = next.range.hashes.last;
+            }
+            is_alike
+        });
+        self.tracks.len() < before
+    }
+
     /// True if every range has a position. A reader that begins at the present has no cursor until then.
     pub(super) fn is_placed(&self) -> bool {
         self.tracks.iter().all(|track| track.range.after.is_some())
@@ -145,6 +162,15 @@ impl Progress {
     /// The most telling reason why some range cannot be read.
     pub(super) fn delay(&self) -> Option<&Delay> {
         self.tracks.iter().filter_map(|track| track.status.delay()).max()
+    }
+
+    /// The owners' explanation if none of them has the feed switched on. If only some lack it, a rolling update is under way.
+    pub(super) fn switched_off(&self) -> Option<&str> {
+        let details = self.tracks.iter().map(|track| match track.status.delay() {
+            Some(Delay::NoFeed(detail)) => Some(detail.as_str()),
+            _ => None,
+        });
+        details.reduce(Option::and)?
     }
 
     /// The cursor, once every range has a position. Neighbours with the same position become one range.
@@ -362,6 +388,7 @@ mod tests {
                 let cursor = Cursor::decode(&text, filter).unwrap().narrowed(Hashes::part(index, count)).unwrap();
                 let (mut progress, mut draft) = (Progress::new(Start::At(cursor)), Draft::new(limit));
                 progress.lay_out(shards);
+                progress.join_neighbours();
                 let outcomes = progress.tracks.iter().map(|track| owner(&history, track.range, offered.next().unwrap()));
                 progress.merge(outcomes.enumerate().collect(), View::Events, &mut draft).unwrap();
                 let events = draft.into_events();
@@ -394,6 +421,15 @@ mod tests {
             }
         };
         assert_eq!([resumed(View::Events, 7, 0), resumed(View::Events, 3, 7), resumed(View::States, 7, 0)], [5, 0, 0]);
+    }
+
+    #[test]
+    fn ranges_with_the_same_position_become_one_per_shard() {
+        let mut progress = Progress::new(Start::At(Cursor::after(Hashes::ALL, 7)));
+        [100, 3].into_iter().for_each(|shards| progress.lay_out(shards));
+        assert!(progress.join_neighbours());
+        let hashes: Vec<_> = progress.tracks.iter().map(|track| track.range.hashes).collect();
+        assert_eq!(hashes, [0, 1, 2].map(|shard| Hashes::part(shard, 3)));
     }
 
     #[test]

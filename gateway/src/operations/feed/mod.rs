@@ -147,7 +147,7 @@ impl<N: Nodes> Follower<N> {
             Failure::Delayed(delay) => delayed(delay),
             Failure::Broken(Break::UnknownOrigin) => Problem::new(
                 Code::HistoryChanged,
-                "the cursor comes from another cluster, whose history this one does not continue; begin again without a cursor",
+                "the cursor comes from another cluster, or from a history that a recovery has discarded; begin again without a cursor",
             ),
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
@@ -167,6 +167,7 @@ fn delayed(delay: Delay) -> Problem {
         Delay::NoOwner => Problem::new(Code::Unavailable, "the owner of some shard did not answer in time"),
         Delay::Overloaded => Problem::new(Code::Overloaded, "the owner of some shard has too many requests in flight"),
         Delay::Building(progress) => Problem::new(Code::Building, progress),
+        Delay::NoFeed(detail) => Problem::new(Code::Building, format!("at the owner of some shard, {detail}")),
         Delay::OldNode => Problem::new(
             Code::Unavailable,
             "the owner of some shard runs a release without the feed; finish the update of all nodes",

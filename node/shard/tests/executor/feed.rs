@@ -8,11 +8,14 @@ use berth_shared::ids::ClusterId;
 
 use crate::scripted::{Ask, Stage, TERM};
 
-async fn read(stage: &Stage, position: Option<Position>) -> Part {
+fn request(stage: &Stage, parts: Vec<Part>) -> Request {
     let selection = Selection::default();
     let wanted = Wanted { cluster: ClusterId(1), selection, view: View::Events, limit: 10, bytes_max: 1000 };
-    let parts = vec![Part::new(Some(stage.reader.clone()), Hashes::ALL, position)];
-    let mut request = Request::new(wanted, parts, Horizons::new(), stage.seams.clone());
+    Request::new(wanted, parts, Horizons::new(), stage.seams.clone())
+}
+
+async fn read(stage: &Stage, position: Option<Position>) -> Part {
+    let mut request = request(stage, vec![Part::new(Some(stage.reader.clone()), Hashes::ALL, position)]);
     request.read(Duration::ZERO).await.unwrap();
     request.parts.remove(0)
 }
@@ -29,6 +32,19 @@ async fn an_owner_without_its_lease_reports_no_position() {
             assert_eq!(read(&stage, position).await.status, Status::NotOwner);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_watches_a_shard_once_however_many_ranges_it_has() {
+    let stage = Stage::leading().await;
+    let parts = (0..100).map(|index| Part::new(Some(stage.reader.clone()), Hashes::part(index, 100), None));
+    let mut request = request(&stage, parts.collect());
+    let counting = async {
+        stage.seams.spawner.sleep(Duration::from_millis(500)).await;
+        stage.shard.waiting().len()
+    };
+    let (read, watchers) = tokio::join!(request.read(Duration::from_secs(1)), counting);
+    assert_eq!((read.is_ok(), watchers, stage.shard.waiting().len()), (true, 1, 0));
 }
 
 #[tokio::test(start_paused = true)]

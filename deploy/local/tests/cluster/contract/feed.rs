@@ -15,7 +15,7 @@ pub(crate) fn pages() -> Vec<Line> {
         ("POST", add, [JSON], r#"{"by":1}"# => 200 "", []),
         ("GET", format!("{feed}&from=now"), [("last-event-id", "{fed}")], "" => 200 "", [("/events/0/version", "2")]),
         ("POST", "/v1/feed", [JSON], r#"{"kind":["counter"],"prefix":"feed-","view":"states"}"# => 200 "", [("/events/0/type", r#""berth-summary""#), ("/events/0/data/value", "5")]),
-        ("GET", feed, [("accept", "text/event-stream")], "" => 200 "", [("content-type", "text/event-stream")]),
+        ("HEAD", feed, [("accept", "text/event-stream")], "" => 200 "", [("content-type", "text/event-stream")]),
         ("GET", "/v1/feed?kind=cart&cursor={fed}", [], "" => 400 "invalid-request", []),
         ("GET", format!("{feed}&cursor=x"), [], "" => 400 "invalid-request", []),
         ("GET", "/v1/feed?kind=boat", [], "" => 404 "unknown-kind", []),

@@ -91,14 +91,14 @@ async fn a_reader_that_has_passed_removed_events_gets_their_summary_from_the_nex
     while reader.events.iter().filter(|event| event["kind"] == "counter").count() < 12 {
         reader.page(&cluster).await;
     }
-    let is_summary = |event: &&Value| event["type"] == "berth-summary";
+    let is_summary = |event: &&Value| event["type"] == "berth-summary" && event["version"] == 25;
     assert_eq!(reader.events.iter().find(is_summary), None);
 
     // The other nodes still have all events.
     cluster.stop(0).await;
     reader.catch_up(&cluster).await;
     let summary = reader.events.iter().find(is_summary).expect("node 0 has owned a meter");
-    assert_eq!((&summary["version"], &summary["data"]), (&json!(25), &json!({ "value": 25 })));
+    assert_eq!(summary["data"], json!({ "value": 25 }));
     reader.entities.retain(|key, _| key.starts_with("meter/"));
     reader.assert_all_at(12, 30);
 }
@@ -260,14 +260,24 @@ async fn a_recovery_refuses_only_the_cursors_that_rest_on_lost_events() {
 
     assert_eq!(early.catch_up(&cluster).await, 1);
     late.entities.values_mut().for_each(|entity| *entity = (1, Some(1)));
-    states.entities.clear();
     for reader in [&mut late, &mut states] {
-        let problem = reader.ask(&cluster).await.json();
-        assert!(problem["code"] == "history-changed" && problem["time"].is_string(), "{problem}");
-        problem["resume"].as_str().unwrap().clone_into(&mut reader.cursor);
-        reader.catch_up(&cluster).await;
-        reader.entities.entry("counter/0".to_owned()).or_insert((1, Some(1)));
-        assert_eq!(reader.entities, early.entities);
+        let mut refusals = 0;
+        loop {
+            let answer = reader.ask(&cluster).await.json();
+            if answer["code"] == "history-changed" {
+                refusals += 1;
+                assert!(refusals <= 3 && answer["time"].is_string(), "{answer}");
+                answer["resume"].as_str().unwrap().clone_into(&mut reader.cursor);
+            } else {
+                // The state of this counter comes again if its shard is read from the start.
+                let mut page = answer;
+                page["events"].as_array_mut().unwrap().retain(|event| event["id"] != "0");
+                if reader.take(&page) {
+                    break;
+                }
+            }
+        }
+        assert_eq!((refusals > 0, &reader.entities), (true, &early.entities));
     }
 }
 

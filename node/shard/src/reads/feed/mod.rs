@@ -3,7 +3,7 @@
 
 mod scan;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::Notify;
 
 use crate::reads::reader::Reader;
+use crate::reads::waiting::Watcher;
 use scan::{Budget, Scan};
 
 /// Time after which a request begins no further read of the store. Gateways stop waiting for a slow node when others have events.
@@ -64,10 +65,10 @@ pub enum Status {
     Behind,
     CaughtUp,
     NotOwner,
-    /// The feed of a kind is not complete yet.
+    /// The feed of a kind is not complete yet. Only a reader of all its entities learns their number.
     Building {
         kind: String,
-        entities_done: u64,
+        entities_done: Option<u64>,
     },
     /// The state of this entity comes next, and cannot be computed.
     Unreadable(EntityKey),
@@ -114,13 +115,7 @@ impl Request {
         }
         let (until, changed) = (self.seams.clock.now() + wait, Arc::new(Notify::new()));
         // From here on no event is missed.
-        let watch = |part: &Part| {
-            let (wanted, hashes) = (self.wanted.clone(), part.hashes);
-            let concerns =
-                move |key: &EntityKey| wanted.selection.contains(key.kind(), key.id()) && hashes.contains(key.hash64());
-            Some(part.reader.as_ref()?.shard.waiting().watch(Box::new(concerns), changed.clone()))
-        };
-        let _watchers: Vec<_> = self.parts.iter().map(watch).collect();
+        let _watchers = self.watch(&changed);
         loop {
             self.pass().await?;
             let left = until.since(self.seams.clock.now());
@@ -131,6 +126,24 @@ impl Request {
             }
             self.seams.spawner.timeout(left, changed.notified()).await;
         }
+    }
+
+    /// Has `changed` notified of selected events. Watchers run while entries are applied, so each shard gets only one, however
+    /// many parts the reader's cursor has in it.
+    fn watch(&self, changed: &Arc<Notify>) -> Vec<Watcher> {
+        let mut spans = BTreeMap::new();
+        for part in &self.parts {
+            let Some(Reader { shard, .. }) = &part.reader else { continue };
+            let (_, span) = spans.entry(shard.id).or_insert((shard, part.hashes));
+            *span = Hashes { first: span.first.min(part.hashes.first), last: span.last.max(part.hashes.last) };
+        }
+        let watchers = spans.into_values().map(|(shard, span)| {
+            let wanted = self.wanted.clone();
+            let concerns =
+                move |key: &EntityKey| wanted.selection.contains(key.kind(), key.id()) && span.contains(key.hash64());
+            shard.waiting().watch(Box::new(concerns), changed.clone())
+        });
+        watchers.collect()
     }
 
     /// Reads every part once, as far as the limits allow.

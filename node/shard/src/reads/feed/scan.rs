@@ -137,6 +137,7 @@ impl Scan {
         for kind in kinds {
             match view.feed_progress(kind)? {
                 Progress::Building { entities_done } => {
+                    let entities_done = self.wanted.selection.contains(kind, "").then_some(entities_done);
                     return Ok(Some(Status::Building { kind: kind.clone(), entities_done }));
                 }
                 Progress::Complete { horizon_micros } => {
