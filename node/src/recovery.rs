@@ -129,7 +129,7 @@ pub async fn recover(
     let common_micros = store.shard_head(shard).map_or(0, |head| head.shard_time_micros);
     let origin = Origin { cluster: known.cluster, incarnation: survivor.incarnation };
     let ended = (shard != SYSTEM_SHARD).then(|| Break::of_shard(origin, shard, known.shards, common_micros));
-    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known.term, ended).await?;
+    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known.term, ended.as_slice()).await?;
     let incarnation = recovered.incarnation;
     tracing::warn!(%shard, incarnation, last = ?survivor.last, "a shard without its quorum is recovered from this replica alone");
     Ok(recovered)
@@ -142,7 +142,7 @@ pub async fn begin_restored(
     shard: ShardId,
     only_voter: (ReplicaId, NodeId, &str),
     last: LogId,
-    ended: Option<Break>,
+    ended: &[Break],
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     store.checkpoint_shard(shard).await.map_err(|error| failed(error.into()))?;
@@ -157,7 +157,7 @@ async fn begin_incarnation(
     survivor: Survivor,
     only_voter: (ReplicaId, NodeId, &str),
     known: Term,
-    ended: Option<Break>,
+    ended: &[Break],
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     let (replica, node, address) = only_voter;
@@ -165,7 +165,7 @@ async fn begin_incarnation(
     let term = first_term_after(seen);
     let incarnation = survivor.incarnation.saturating_add(recoveries_between(survivor.last.term, term));
     let mut payloads = vec![Payload::Membership(raft::sole_voter(replica, node, address).map_err(failed)?)];
-    payloads.extend(ended.map(|ended| batch_of_break(&ended, term, replica, survivor.shard_time_micros)));
+    payloads.extend((!ended.is_empty()).then(|| batch_of_breaks(ended, term, replica, survivor.shard_time_micros)));
     payloads.push(Payload::Batch(Batch::of_incarnation(term, incarnation).into()));
     let begins = LogId { term, index: survivor.last.index + payloads.len() as u64 };
     let entry = |(payload, index)| Entry { log_id: LogId { term, index }, payload };
@@ -177,11 +177,11 @@ async fn begin_incarnation(
 }
 
 /// The record has an idempotency key, which nobody else uses, because release 0.1.0 reads no record without one.
-fn batch_of_break(ended: &Break, term: Term, replica: ReplicaId, time_micros: u64) -> Payload {
+fn batch_of_breaks(ended: &[Break], term: Term, replica: ReplicaId, time_micros: u64) -> Payload {
     let unique = (u128::from(term) << 64 | u128::from(replica.0)).to_le_bytes();
     let origin = KeyOrigin::Gateway { created_micros: time_micros };
     let request = RequestKey { scope: Scope(unique), fingerprint: Fingerprint(unique), origin };
-    let agenda = Some(Box::new(Agenda { received: None, rows: vec![ended.row()] }));
+    let agenda = Some(Box::new(Agenda { received: None, rows: ended.iter().map(Break::row).collect() }));
     let record = Record { agenda, ..Record::of_system(SystemRecord::Agenda, request, time_micros) };
     Payload::Batch(Batch::new(term, vec![record]).into())
 }

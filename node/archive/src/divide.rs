@@ -92,7 +92,7 @@ pub async fn divide(
             content_hash: 0,
             key_micros: key_micros.clone(),
             lost: None,
-            ended: None,
+            ended: Vec::new(),
         });
     }
     Ok(divided)

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use berth_node_entity::Registry;
 use berth_node_entity::Timestamp;
 use berth_node_shard::Shard;
-use berth_node_shard::reads::breaks::Break;
+use berth_node_shard::reads::breaks::{self, Break};
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_shard::state::window::{expires_micros, lane_of};
@@ -63,8 +63,8 @@ pub struct Restored {
     pub key_micros: BTreeSet<u64>,
     /// Set if something is missing that was archived, and belongs to the wanted time.
     pub lost: Option<Lost>,
-    /// Where the archived history was cut, if the store does not have that break yet.
-    pub ended: Option<Break>,
+    /// Breaks that the store does not have yet: where the archived history was cut, and earlier breaks that were moved.
+    pub ended: Vec<Break>,
 }
 
 /// Missing parts of a restored shard.
@@ -158,22 +158,26 @@ async fn restore_shards(source: &Source, shards: &[ShardId], target: &Target) ->
     Ok(restored)
 }
 
-/// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. The break is
+/// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. All breaks are
 /// moved before the last of them, so that no reader of the feed continues without seeing it.
 async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
     let (store, shard) = (target.store.clone(), restored.shard);
     let erased = source.erasures.after(restored.time_micros, shard, source.shards());
-    let Some(ended) = restored.ended.as_mut().filter(|_| !erased.is_empty()) else { return Ok(()) };
-    let mut time_micros = ended.time_micros;
-    let earliest = move || {
+    if erased.is_empty() {
+        return Ok(());
+    }
+    let mut ended = std::mem::take(&mut restored.ended);
+    let moved = move || {
+        ended.extend(breaks::all(&store, shard)?);
         for key in &erased {
-            if let Some(stored) = store.entity(shard, key)? {
-                time_micros = time_micros.min(stored.last_event_time_micros.saturating_sub(1));
+            let Some(stored) = store.entity(shard, key)? else { continue };
+            for ended in ended.iter_mut().filter(|ended| ended.hashes.contains(&key.hash64())) {
+                ended.time_micros = ended.time_micros.min(stored.last_event_time_micros.saturating_sub(1));
             }
         }
-        Ok::<_, store::Error>(time_micros)
+        Ok::<_, store::Error>(ended)
     };
-    ended.time_micros = target.seams.spawner.blocking(earliest).await?;
+    restored.ended = target.seams.spawner.blocking(moved).await?;
     Ok(())
 }
 
@@ -241,7 +245,7 @@ async fn substitute(
             content_hash: 0,
             key_micros: BTreeSet::new(),
             lost: None,
-            ended: source.break_of(shard, incarnation, 0),
+            ended: Vec::from_iter(source.break_of(shard, incarnation, 0)),
         });
     }
     for Restored { shard, time_micros, lost, .. } in restored.iter_mut().filter(|restored| restored.lost.is_none()) {
@@ -370,7 +374,7 @@ impl Growing {
         let head = self.shard.machine().head().clone();
         let ShardHead { shard_time_micros: time_micros, content_hash, .. } = head;
         let content_hash = content_hash.wrapping_add(self.redacted_hash);
-        let ended = source.break_of(shard, self.incarnation, time_micros);
+        let ended = Vec::from_iter(source.break_of(shard, self.incarnation, time_micros));
         Restored { shard, last: self.last, time_micros, content_hash, key_micros: self.key_micros, lost, ended }
     }
 

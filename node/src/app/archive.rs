@@ -175,7 +175,7 @@ impl Node {
         for Restored { shard, last, ended, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, context.identity.address.as_str());
-            recovery::begin_restored(&context.journal, &context.store, shard, only_voter, last, ended).await?;
+            recovery::begin_restored(&context.journal, &context.store, shard, only_voter, last, &ended).await?;
         }
         context.store.checkpoint().await?;
         let last_write = Timestamp::from_micros(until_micros);
