@@ -51,7 +51,7 @@ impl Settings {
         Self::parse(&path.display().to_string(), &text, arguments, indexes)
     }
 
-    /// The feed has all kinds unless the file lists them. The file's indexes are added to `indexes`, and an empty list removes all.
+    /// The feed has all kinds, and the indexes are `indexes`, unless the file sets them.
     fn parse(name: &str, text: &str, arguments: &Arguments, indexes: Vec<IndexConfig>) -> anyhow::Result<Self> {
         // The loader below reports syntax errors, without quoting lines that may hold secrets.
         let document = text.parse::<DocumentMut>().unwrap_or_default();
@@ -61,9 +61,8 @@ impl Settings {
         if !has(&document, "node.feed.kinds") {
             node.feed.kinds = vec!["*".to_owned()];
         }
-        if !has(&document, "node.indexes") || !node.indexes.is_empty() {
-            let missing: Vec<_> = indexes.into_iter().filter(|index| !node.indexes.contains(index)).collect();
-            node.indexes.extend(missing);
+        if !has(&document, "node.indexes") {
+            node.indexes = indexes;
         }
         settings.with_options(arguments)
     }
@@ -163,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn feed_and_indexes_are_on_unless_the_file_switches_them_off() {
+    fn feed_and_indexes_are_on_unless_the_file_sets_them() {
         let derived =
             |text| parse(text, &[]).map(|Settings { node, .. }| (node.feed.kinds, node.indexes.len())).unwrap();
         let (all, examples) = (vec!["*".to_owned()], example_indexes().len());
         assert_eq!(derived("node.feed.keep = '2h'"), (all.clone(), examples));
-        assert_eq!(derived("[[node.indexes]]\nkind = 'counter'\non = ['value']"), (all, examples + 1));
+        assert_eq!(derived("[[node.indexes]]\nkind = 'counter'\non = ['value']"), (all, 1));
         assert_eq!(derived("node.feed.kinds = []\nnode.indexes = []"), (Vec::new(), 0));
     }
 
