@@ -17,7 +17,7 @@ pub struct FeedConfig {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = r#"TOML tables such as {kind = "cart", on = ["status"]}"#)]
 pub struct IndexConfig {
     pub kind: String,
     /// The fields by which the index is sorted.
