@@ -1,15 +1,18 @@
-//! The one rule of consumer groups that their kind cannot check, because kinds do not see permissions: a caller may move a
-//! group's cursors only if it may read everything that the group's filter selects. The feed leaves out what a caller may not
-//! read, so its cursors would pass events that the group never gets. The kind checks that the filter is the group's. Pure.
+//! The rules of consumer groups that their kind cannot check, because kinds see neither permissions nor the inside of cursors.
+//! The kind checks that a command's filter is the group's. Pure.
 //!
-//! The check runs for every `sync`, so it also stops a member whose roles are reduced while it runs.
+//! - A caller may move a group's cursors only if it may read everything that the filter selects. The feed leaves out what a caller
+//!   may not read, so its cursors would pass events that the group never gets. This also stops a member whose roles are reduced.
+//! - A reported cursor must be one of the feed with that filter. Any other would replace the partition's position for good.
 
 use berth_shared::auth::{Grants, Role, Target};
+use berth_shared::feed::View;
 use berth_shared::key::EntityKey;
 use serde_json::Value;
 
 use super::problem::Problem;
 use crate::forward::Action;
+use crate::forward::feed::cursor::{Cursor, Filter};
 
 const KIND: &str = "berth-consumer";
 /// Stands for all kinds, as in roles.
@@ -18,12 +21,19 @@ const ANY_KIND: &str = "*";
 /// Checks a command before it is forwarded. Commands of other kinds always pass.
 pub(crate) fn authorize(key: &EntityKey, action: Action<'_>, body: &[u8], grants: &Grants) -> Result<(), Problem> {
     let moves_cursors = key.kind() == KIND && matches!(action, Action::Run("sync" | "reset"));
-    if !moves_cursors || grants.allow(Role::Read, Target::Everything) {
+    if !moves_cursors {
         return Ok(());
     }
-    // A body that is not understood here must not pass, in case the node understands it.
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    let (kinds, prefix) = filter(&body).ok_or_else(|| {
+    if !grants.allow(Role::Read, Target::Everything) {
+        check_roles(&body, grants)?;
+    }
+    check_cursors(&body)
+}
+
+fn check_roles(body: &Value, grants: &Grants) -> Result<(), Problem> {
+    // A body that is not understood here must not pass, in case the node understands it.
+    let (kinds, prefix) = filter(body).ok_or_else(|| {
         Problem::invalid(r#"the body must be a JSON object with a filter, such as {"filter":{"kinds":["cart"]}}"#)
     })?;
     if kinds.iter().all(|kind| grants.readable(kind, prefix) == [prefix]) {
@@ -34,6 +44,21 @@ pub(crate) fn authorize(key: &EntityKey, action: Action<'_>, body: &[u8], grants
          use a credential that is, or a group with narrower kinds and prefix"
             .to_owned(),
     ))
+}
+
+/// Leaves a malformed filter or report to the node, which names the place.
+fn check_cursors(body: &Value) -> Result<(), Problem> {
+    let named = if body.get("filter").is_some() { filter(body) } else { Some((Vec::new(), "")) };
+    let Some((kinds, prefix)) = named else { return Ok(()) };
+    let kinds = kinds.into_iter().filter(|kind| *kind != ANY_KIND).map(str::to_owned).collect();
+    let view = if body["filter"]["view"] == "states" { View::States } else { View::Events };
+    let filter = Filter::new(&kinds, prefix, view);
+    for (number, report) in body["reports"].as_array().into_iter().flatten().enumerate() {
+        if let Some(Err(error)) = report["cursor"].as_str().map(|cursor| Cursor::decode(cursor, filter)) {
+            return Err(Problem::invalid(format!("in /reports/{number}, {error}. No report was stored")));
+        }
+    }
+    Ok(())
 }
 
 /// The kinds and the prefix of a command's filter.
@@ -78,6 +103,24 @@ mod tests {
                 assert_eq!(checked.is_ok(), is_allowed, "{roles} {command} {filter}");
                 assert!(is_allowed || matches!(checked, Err(ProblemCode::Forbidden { .. })));
             }
+        }
+    }
+
+    #[test]
+    fn a_reported_cursor_must_be_one_of_the_filter() {
+        let cursor = |kinds: &[&str], prefix, view| {
+            let filter = Filter::new(&kinds.iter().map(ToString::to_string).collect(), prefix, view);
+            Cursor::after(berth_shared::feed::Hashes::ALL, 1).encode(filter)
+        };
+        let carts = r#"{"kinds":["cart","account"],"prefix":"a/","view":"states"}"#;
+        for (filter, cursor, is_allowed) in [
+            ("{}", cursor(&[], "", View::Events), true),
+            (carts, cursor(&["account", "cart"], "a/", View::States), true),
+            (carts, cursor(&["account", "cart"], "a/", View::Events), false),
+            ("{}", "undefined".to_owned(), false),
+        ] {
+            let body = format!(r#"{{"filter":{filter},"reports":[{{"partition":0}},{{"cursor":"{cursor}"}}]}}"#);
+            assert_eq!(check("read", "sync", &body).is_ok(), is_allowed, "{body}");
         }
     }
 
