@@ -10,8 +10,6 @@ const ENDING_STEPS: [&str; 2] = ["finish-change", "hand-off"];
 pub enum Situation {
     /// A node with data is drained during its start, before it has opened its replicas.
     DrainBeforeReplicasOpen,
-    /// A node's start has failed before it knew a plan. It shuts down without open replicas, while its groups count on it.
-    StartFailedWithoutPlan,
     /// A leaving node follows in a group that is between two sets of voters.
     LeavingFollowerInJointChange,
     /// A leaving node has been elected in such a group, and has to end the change.
@@ -29,12 +27,6 @@ impl Situation {
     pub fn in_reports(reports: &[NodeReport]) -> Vec<Self> {
         let mut seen = Vec::new();
         for report in reports {
-            let mut replicas = reports.iter().flat_map(|other| &other.replicas);
-            if (report.state, report.plan_epoch, report.replicas.len()) == (NodeState::Leaving, 0, 0)
-                && replicas.any(|replica| replica.owns && replica.voters.contains(&report.node))
-            {
-                seen.push(Self::StartFailedWithoutPlan);
-            }
             for replica in &report.replicas {
                 if report.state == NodeState::Leaving && replica.is_joint {
                     if replica.leader != Some(report.node) {

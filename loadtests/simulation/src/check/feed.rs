@@ -5,8 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use serde_json::json;
-
 use crate::history::derived::{Change, Item, Page, Reading};
 use crate::history::{History, Outcome, TOMBSTONE, Violation};
 use crate::model;
@@ -177,18 +175,14 @@ impl<'a> Follower<'a> {
             return if is_gauge || kind(&item.key) == TICKET { wrong(IN_ORDER, "was never written") } else { Ok(()) };
         };
         let change = changes.get(item.version as usize - 1).filter(|change| change.invoked <= page.completed);
-        if !change.is_some_and(|change| shows(item, change, is_gauge)) {
+        if !change.is_some_and(|change| shows(item, change)) {
             return wrong(IN_ORDER, &format!("is not what was written, {:.300}", format!("{change:?}")));
         }
         let erasures = || (1..).zip(changes).filter(|(_, change)| change.is_erasure());
         if erasures().any(|(version, erasure)| version > item.version && erasure.acknowledged < page.invoked) {
             return wrong(ERASED, "had been erased");
         }
-        // Retention may remove a tombstone.
-        if !is_erasure
-            && !is_gauge
-            && erasures().any(|(version, _)| *position.end() < version && version < item.version)
-        {
+        if !is_erasure && erasures().any(|(version, _)| *position.end() < version && version < item.version) {
             return wrong(ERASED, "skips an erasure");
         }
         Ok(())
@@ -224,12 +218,10 @@ fn selects(reader: Reader, key: &str) -> bool {
 }
 
 /// True if the item is the event of the change, or stands for the history up to it.
-fn shows(item: &Item, change: &Change, is_trimmed: bool) -> bool {
+fn shows(item: &Item, change: &Change) -> bool {
     match item.name.as_str() {
         SUMMARY => change.name != TOMBSTONE && item.data == change.state,
-        TOMBSTONE if change.is_erasure() => {
-            item.data == change.data || (is_trimmed && item.data == json!({ "earlierEventsRemoved": true }))
-        }
+        TOMBSTONE if change.is_erasure() => item.data == change.data,
         TOMBSTONE => change.name == TOMBSTONE && item.data["erased"] != true,
         _ => (&item.name, &item.data) == (&change.name, &change.data),
     }
@@ -241,7 +233,7 @@ fn describe(item: &Item) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 

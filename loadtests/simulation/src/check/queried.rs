@@ -18,10 +18,15 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     let derived = &history.derived;
     let about =
         |selection: &Selection, Violation { promise, what }| Violation::new(promise, format!("{what}; {selection:?}"));
-    let queries =
-        derived.queries.iter().filter_map(|query| Some(about(&query.selection, check_query(derived, query).err()?)));
-    let totals =
-        derived.totals.iter().filter_map(|totals| Some(about(&totals.selection, check_totals(derived, totals).err()?)));
+    // Until a former member learns of a recovery, it answers reads that any replica may answer, as it does for single entities.
+    let is_checked = |selection: &Selection| {
+        let needs_owner = matches!(selection.consistency, Consistency::Linearizable | Consistency::Strict);
+        needs_owner || !derived.has_lost_events || selection.invoked >= history.healed
+    };
+    let queries = derived.queries.iter().filter(|query| is_checked(&query.selection));
+    let queries = queries.filter_map(|query| Some(about(&query.selection, check_query(derived, query).err()?)));
+    let totals = derived.totals.iter().filter(|totals| is_checked(&totals.selection));
+    let totals = totals.filter_map(|totals| Some(about(&totals.selection, check_totals(derived, totals).err()?)));
     let replicas = derived.replicas.iter().filter_map(|index| {
         let what = check_replica(derived, index).err()?;
         Some(Violation::new(REPLICAS, format!("{}: {what}", index.name)))

@@ -25,6 +25,8 @@ pub struct Derived {
     pub replicas: Vec<ReplicaIndex>,
     /// True if some nodes have run without the feed and the indexes.
     pub was_off: bool,
+    /// True if a recovery has lost tickets' events, which former members may still have.
+    pub has_lost_events: bool,
     /// When all writes had ended and the event logs had been read.
     pub finished: u64,
 }

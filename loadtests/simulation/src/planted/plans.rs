@@ -204,9 +204,9 @@ pub(super) fn followers_leave(seed: u64) -> Plan {
     plan
 }
 
-/// Tickets are written, deleted and queried. A reader's pages are smaller than what the nodes together have for it.
+/// Tickets are written, deleted and queried. A reader is behind, and its pages are smaller than what the nodes together offer.
 pub(super) fn small_pages(seed: u64) -> Plan {
-    let readers = vec![Reader { limit_max: 3, pause: millis(20), ..Reader::TICKETS }];
+    let readers = vec![Reader { limit_max: 2, pause: millis(20), begins_at: millis(300), ..Reader::TICKETS }];
     Plan { shards: 3, ..with_feed(seed, 700, Derived { readers, deletions_percent: 20, ..Derived::default() }) }
 }
 
@@ -215,8 +215,10 @@ pub(super) fn small_pages(seed: u64) -> Plan {
 pub(super) fn failover_after_trimming(seed: u64) -> Plan {
     let slow = |begins_at| Reader {
         kinds: &[GAUGE],
+        // One per shard, so that the older events of the others do not fill all pages.
+        partitions: 3,
         limit_max: 1,
-        pause: millis(150),
+        pause: millis(80),
         begins_at: millis(begins_at),
         ..Reader::TICKETS
     };
@@ -243,22 +245,24 @@ pub(super) fn lost_events(seed: u64) -> Plan {
     plan
 }
 
-/// The followers get the indexes while tickets are written. Their slow disks leave time between a backfill's read and its write.
+/// A follower runs without the indexes for a moment, and rebuilds them while tickets are written. Its slow disk leaves time between
+/// the backfill's reads and writes.
 pub(super) fn writes_during_backfills(seed: u64) -> Plan {
     let derived = Derived {
-        is_on_at_first: false,
-        backfill_entities: 8,
-        backfill_pause: millis(100),
+        backfill_entities: 3,
+        backfill_pause: millis(10),
         users: 6,
         pause: millis(5),
         queries_percent: 0,
         ..Derived::default()
     };
     let mut plan = with_feed(seed, 1500, derived);
-    plan.ending.settling = millis(2500);
-    plan.at(300, Action::AssignRoles);
-    plan.at(300, Action::SlowDisk { host: FOLLOWERS[0].to_owned(), pause_max: millis(40) });
-    plan.at(300, Action::Declare { host: FOLLOWERS[0].to_owned(), is_on: true });
+    let host = || FOLLOWERS[0].to_owned();
+    plan.checkpoint_interval = millis(100);
+    plan.at(200, Action::AssignRoles);
+    plan.at(200, Action::Declare { host: host(), is_on: false });
+    plan.at(500, Action::Declare { host: host(), is_on: true });
+    plan.at(600, Action::SlowDisk { host: host(), pause_max: millis(20) });
     plan
 }
 
@@ -267,13 +271,13 @@ pub(super) fn queries_during_backfills(seed: u64) -> Plan {
     let derived = Derived {
         is_on_at_first: false,
         backfill_entities: 1,
-        backfill_pause: millis(100),
+        backfill_pause: millis(30),
         queries_percent: 30,
         ..Derived::default()
     };
-    let mut plan = with_feed(seed, 3000, derived);
+    let mut plan = with_feed(seed, 2000, derived);
     plan.ending.settling = millis(1500);
-    NODES.iter().for_each(|node| plan.at(1000, Action::Declare { host: (*node).to_owned(), is_on: true }));
+    NODES.iter().for_each(|node| plan.at(800, Action::Declare { host: (*node).to_owned(), is_on: true }));
     plan
 }
 

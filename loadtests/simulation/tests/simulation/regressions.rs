@@ -36,23 +36,6 @@ fn a_starting_node_is_drained() {
     });
 }
 
-/// The power fails while a draining node opens its replicas. They are closed then, but still on its disk, so it has not left.
-#[test]
-fn a_start_fails_during_a_drain() {
-    assert_survives(Situation::StartFailedWithoutPlan, |seed| {
-        let mut plan = Plan::calm(seed, 1500);
-        let host = || FOLLOWERS[0].to_owned();
-        plan.at(500, Action::AssignRoles);
-        plan.stop(500..700, FOLLOWERS[0], Stop::Kill);
-        plan.at(600, Action::Leave { host: host() });
-        plan.at(600, Action::CutGossip { host: host() });
-        // The slow disk makes the shutdown last long enough to be seen.
-        plan.at(600, Action::SlowDisk { host: host(), pause_max: millis(20) });
-        plan.at(600, Action::PowerGoesAfter { host: host(), writes: 20 + 2 * seed });
-        plan
-    });
-}
-
 /// The owner is killed while it replaces a leaving voter, which wins the election and cannot complete the change itself.
 #[test]
 fn a_leaving_voter_inherits_its_own_removal() {

@@ -56,7 +56,8 @@ impl Client {
     /// Writes what will survive a loss of all quorums, and adds a reader that has exactly that.
     pub async fn write_what_survives(&mut self, plan: &Derived) {
         for user in 0..plan.users {
-            let mut client = self.sibling(user as usize);
+            // Its number differs from that of the later user, because its session does.
+            let mut client = self.sibling((plan.users + user) as usize);
             for _ in 0..SURVIVING_WRITES {
                 client.change(user, plan).await;
             }
@@ -68,6 +69,7 @@ impl Client {
     /// Writes what will be lost, and adds a reader that has it.
     pub async fn read_what_is_lost(&mut self) {
         self.write_lost_tickets().await;
+        self.history.lock().derived.has_lost_events = true;
         let number = self.add_reading(Reader::TICKETS);
         self.catch_up(number, true, u64::MAX).await;
     }
