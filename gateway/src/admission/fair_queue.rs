@@ -1,9 +1,6 @@
 //! Fair queue for the commands of each entity. A hot entity gets a share of the capacity while others are busy too, and a
 //! multiple of it while it is alone. Further commands wait in order of arrival.
 //!
-//! Under competition, those that waited start in rounds of one share each. Otherwise each response would start the next command,
-//! and a hot entity would keep the processors of its nodes busy, however small its share is.
-//!
 //! Each waiting command already holds a permit of its entity, which bounds the queue.
 
 use std::collections::HashMap;
@@ -20,8 +17,6 @@ const OTHERS_LAST: Duration = Duration::from_secs(1);
 /// Minimum concurrency of an entity without competition: enough to write its log at about full speed, and few enough to keep the
 /// queue short for the commands that follow.
 const ALONE_MIN: usize = 64;
-/// Minimum time between the starts of two rounds of one entity.
-const ROUND: Duration = Duration::from_millis(8);
 
 /// Cheap to clone; clones share the queues.
 #[derive(Clone, Debug)]
@@ -39,20 +34,11 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The entities with running or waiting commands.
-    entities: HashMap<EntityKey, Entity>,
+    /// By entity with running or waiting commands: their number, and the semaphore of its share.
+    entities: HashMap<EntityKey, (usize, Arc<Semaphore>)>,
     newest: Option<(EntityKey, BootInstant)>,
     /// Time of the last command for any entity other than `newest`.
     before: Option<BootInstant>,
-}
-
-#[derive(Debug)]
-struct Entity {
-    /// The number of running and waiting commands.
-    commands: usize,
-    turns: Arc<Semaphore>,
-    /// When the latest round starts, and the number of commands in it.
-    round: (BootInstant, usize),
 }
 
 /// Turn of a command, which may run until this is dropped.
@@ -60,8 +46,6 @@ struct Entity {
 pub(crate) struct Turn {
     shared: Arc<Shared>,
     key: EntityKey,
-    /// Whether the command exceeded its entity's share under competition when it came.
-    is_paced: bool,
     /// `None` while the command waits.
     permits: Option<OwnedSemaphorePermit>,
 }
@@ -74,42 +58,19 @@ impl FairQueue {
 
     /// Waits for a turn of this entity.
     pub(super) async fn take(&self, key: &EntityKey, now: BootInstant) -> Turn {
-        let (weight, turns, is_paced) = {
+        let (weight, turns) = {
             let mut state = self.shared.state.lock();
-            let competes = state.notice(key, now);
-            let weight = if competes { self.shared.weight } else { 1 };
+            let weight = if state.notice(key, now) { self.shared.weight } else { 1 };
             let turns = || Arc::new(Semaphore::new(self.shared.share * self.shared.weight));
-            let new = || Entity { commands: 0, turns: turns(), round: (now, 0) };
-            let entity = state.entities.entry(key.clone()).or_insert_with(new);
-            entity.commands += 1;
-            (weight, entity.turns.clone(), competes && entity.commands > self.shared.share)
+            let (count, turns) = state.entities.entry(key.clone()).or_insert_with(|| (0, turns()));
+            *count += 1;
+            (weight, turns.clone())
         };
         // Created before the wait, so that a cancelled command is no longer counted.
-        let mut turn = Turn { shared: self.shared.clone(), key: key.clone(), is_paced, permits: None };
+        let mut turn = Turn { shared: self.shared.clone(), key: key.clone(), permits: None };
         // The semaphore is never closed.
         turn.permits = turns.acquire_many_owned(weight as u32).await.ok();
         turn
-    }
-}
-
-impl Turn {
-    /// Gives the command a place in a round of its entity, and returns the time until it starts, which is at most [`ROUND`].
-    /// Call it once.
-    pub(crate) fn join_round(&self, now: BootInstant) -> Duration {
-        if !self.is_paced {
-            return Duration::ZERO;
-        }
-        let mut state = self.shared.state.lock();
-        let Some(Entity { round: (start, commands), .. }) = state.entities.get_mut(&self.key) else {
-            return Duration::ZERO;
-        };
-        let next = *start + ROUND;
-        // A round that has not started is full only of commands that have given up their turn, so it still has room.
-        if now >= next || (now >= *start && *commands >= self.shared.share) {
-            (*start, *commands) = (next.max(now), 0);
-        }
-        *commands += 1;
-        start.since(now)
     }
 }
 
@@ -127,9 +88,9 @@ impl State {
 impl Drop for Turn {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        if let Some(entity) = state.entities.get_mut(&self.key) {
-            entity.commands -= 1;
-            if entity.commands == 0 {
+        if let Some((count, _)) = state.entities.get_mut(&self.key) {
+            *count -= 1;
+            if *count == 0 {
                 state.entities.remove(&self.key);
             }
         }
@@ -220,37 +181,6 @@ mod tests {
         assert!(others.iter().all(|(taken, _)| taken.len() == 1));
         drop((hot, others));
         assert!(queue.shared.state.lock().entities.is_empty());
-    }
-
-    /// The milliseconds that each of `count` commands waits for its round, if all others are answered at once.
-    fn delays(queue: &FairQueue, count: usize) -> Vec<u128> {
-        let (taken, waiting) = ask(queue, "hot", count, START);
-        let mut delays: Vec<_> = taken.into_iter().map(|turn| turn.join_round(START).as_millis()).collect();
-        let mut now = START;
-        for asking in waiting {
-            let delay = asking.now_or_never().unwrap().join_round(now);
-            delays.push(delay.as_millis());
-            now = now + delay;
-        }
-        delays
-    }
-
-    #[test]
-    fn only_commands_beyond_the_share_under_competition_start_in_rounds() {
-        let queue = FairQueue::new(2);
-        assert_eq!(delays(&queue, 70), [0; 70]);
-        drop(ask(&queue, "other", 1, START));
-        assert_eq!(delays(&queue, 9), [0, 0, 0, 0, 8, 0, 8, 0, 8]);
-    }
-
-    #[test]
-    fn commands_that_give_up_do_not_postpone_the_next_round() {
-        let queue = FairQueue::new(1);
-        drop(ask(&queue, "other", 1, START));
-        let (taken, waiting) = ask(&queue, "hot", 5, START);
-        drop(taken);
-        let delays = waiting.into_iter().map(|asking| asking.now_or_never().unwrap().join_round(START));
-        assert_eq!(delays.collect::<Vec<_>>(), [Duration::ZERO, ROUND, ROUND, ROUND]);
     }
 
     proptest! {

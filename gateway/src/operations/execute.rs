@@ -87,15 +87,7 @@ impl<N: Nodes> Operations<N> {
     /// because a command sent with too little time left would end with an unknown outcome.
     async fn take_turn(&self, key: &EntityKey, time: Duration) -> Result<(Turn, Duration), Problem> {
         let began = self.seams.clock.now();
-        let waiting = async {
-            let turn = self.admission.take_turn(key, began).await;
-            let delay = turn.join_round(self.seams.clock.now());
-            if !delay.is_zero() {
-                self.seams.spawner.sleep(delay).await;
-            }
-            turn
-        };
-        let turn = self.seams.spawner.timeout(time / 2, waiting).await;
+        let turn = self.seams.spawner.timeout(time / 2, self.admission.take_turn(key, began)).await;
         let turn = turn.ok_or_else(|| self.refuse(LimitReached::Entity))?;
         Ok((turn, time.saturating_sub(self.seams.clock.now().since(began))))
     }

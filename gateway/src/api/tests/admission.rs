@@ -307,16 +307,6 @@ async fn a_command_whose_turn_does_not_come_in_half_of_its_time_is_refused_and_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hot_entity_leaves_quick_nodes_idle_between_its_rounds() {
-    let api = shares_of_two();
-    takes(&api, 1);
-    assert_eq!(ask(&api, "POST", "/v1/entities/counter/other/add", &[], "").await.status, 200);
-    let mut answers = crowd(&api, 5).await;
-    answers.sort_unstable();
-    assert_eq!(answers[..8], [1, 1, 2, 2, 9, 9, 17, 17].map(|millis| (200, millis)));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_client_that_goes_away_gives_up_its_turn() {
     let api = shares_of_two();
     assert_eq!(ask(&api, "POST", "/v1/entities/counter/other/add", &[], "").await.status, 200);
