@@ -79,6 +79,10 @@ impl Shard {
             let (store, id, key) = (self.store.clone(), self.id, key.clone());
             last = last.min(commands.insert(self.blocking(move || Commands::read(&store, id, &key, 0)).await?).last());
         }
+        // The entity is gone, because the replica was deleted or replaced meanwhile.
+        if last == 0 {
+            return Ok(None);
+        }
         let (Some(event), Some(state)) = (self.event(key, last).await?, self.state_at(key, last).await?) else {
             return Ok(None);
         };

@@ -99,6 +99,22 @@ async fn trimming_loses_to_an_erasure_at_any_point() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn trimming_survives_the_deletion_of_its_replica_at_any_point() {
+    for reads in 0..10 {
+        let mut replica = Replica::new(FEED).await;
+        replica.run(&[("a", Add(1)); 30]).await;
+        let (shard, store) = (&replica.shard, &replica.store);
+        let trim = async { drop(shard.trim_histories(KIND, Retention::Last(4), String::new()).await) };
+        let delete = async {
+            shard.close_derived();
+            store.delete(SHARD).await.unwrap();
+        };
+        interleave(trim, reads, delete).await;
+        assert_eq!(store.shard_head(SHARD), None, "after {reads} reads");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_row_of_an_erasure_survives_trimming_and_rebuilds() {
     let rows = |replica: &Replica| {
         let mut rows = Vec::new();
