@@ -235,7 +235,7 @@ pub struct Changes {
     pub replace_after: Duration,
     pub joined: u64,
     pub left: u64,
-    /// Nodes that lost their disk and returned with a new identity, or that ended over a full disk.
+    /// Nodes that lost their disk and returned with a new identity, or that ended over a full disk or during their start.
     pub replaced: u64,
     pub absences: Vec<Absence>,
 }

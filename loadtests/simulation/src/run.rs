@@ -417,6 +417,8 @@ impl<'a> Run<'a> {
             let Some(message) = host.take_end() else { continue };
             let number = self.node_number(&host.name);
             if let Some(strike) = number.and_then(|number| self.watches[number].struck()) {
+                // A node may announce its failed start before it ends, as with a full disk below.
+                self.changes.replaced += u64::from(strike.phase == simulation::Phase::Start);
                 self.stop(&host.name, strike.how)?;
                 let action = Action::Start { host: host.name.clone() };
                 self.soon.push(Scheduled { at: self.sim.elapsed() + strike.down, action });
