@@ -35,8 +35,6 @@ from chaos.cluster import ROOT, Cluster, Shape, Stuck
 from chaos.network import Loopback, come_first
 
 HOT = ("counter", "hot")
-# The default of three nodes.
-SHARDS = 6
 GROUPS = ("in its shard", "of its owner", "of other owners")
 PATIENCE_SECONDS = 7
 # Pause before each measurement, so that it does not include background work of the last one (checkpoints, log purges).
@@ -330,7 +328,9 @@ def run(options, place):
     """Runs all rounds and returns what does not hold."""
     settings = dict(options.gateway_env)
     unbound = (UNBOUND_NODE, UNBOUND_GATEWAY) if options.prove else ({}, {})
-    shape = Shape(options.programs, gateways=1, shards=SHARDS, node_settings=unbound[0], gateway_settings=settings | unbound[1])
+    shape = Shape(
+        options.programs, gateways=1, shards=options.shards, node_settings=unbound[0], gateway_settings=settings | unbound[1]
+    )
     network = Loopback()
     cluster = Cluster(shape, network, place)
     many = [("counter", f"many-{number}") for number in range(options.crowd)]
@@ -370,6 +370,7 @@ def setting(text):
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--programs", default=os.path.join(ROOT, "target", "release"), help="where the programs lie")
+    parser.add_argument("--shards", type=int, default=6, help="of the cluster")
     parser.add_argument("--rounds", type=int, default=3, help="how often everything is measured")
     parser.add_argument("--seconds", type=float, default=10, help="per measurement")
     parser.add_argument("--warm", type=float, default=1, help="seconds that the crowd is there before anything is measured")
