@@ -1040,6 +1040,29 @@ spec:
               If berth_gateway_full_total{bound="entity"} grows, one entity is asked for too often: spread its load over several. If bound="gateway" grows, add
               nodes, or gateways where their processors are busy. If neither grows, a caller exceeds rate_limit, or a node's own limits are reached: its log
               and settings under [shard] and [journal] say which.
+        - alert: BerthBuildIsStuck
+          expr: |
+            max by (pod) (berth_node_building_replicas{namespace="default", service="berth-nodes"}) > 0
+              and max by (pod) (changes(berth_node_backfilled_entities{namespace="default", service="berth-nodes"}[15m])) == 0
+              and max by (pod) (changes(berth_node_derived_rows_removed{namespace="default", service="berth-nodes"}[15m])) == 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The feed or an index is not being built.
+            description: "{{ $labels.pod }} has made no progress with {{ $value }} replicas for 15 minutes."
+            runbook: >-
+              The build pauses while the free space is below store.reserve: enlarge the disk, or remove the new setting. Otherwise the node's log names the
+              cause. The node is not ready until the build ends.
+        - alert: BerthConsumersLag
+          expr: max(berth_node_consumer_lag_seconds{namespace="default", service="berth-nodes"}) > 300
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: A consumer group is behind the feed.
+            description: "A consumer group is {{ $value | humanizeDuration }} behind."
+            runbook: >-
+              GET /v1/entities/berth-consumer?include=state shows the groups and their partitions. Start the members of a group that has none, or add members
+              to one that is slow. Delete a group that is no longer used.
         - alert: BerthCredentialsRefused
           expr: |
             sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[5m]))
