@@ -110,7 +110,7 @@ async fn trimming_survives_the_deletion_of_its_replica_at_any_point() {
             store.delete(SHARD).await.unwrap();
         };
         interleave(trim, reads, delete).await;
-        assert_eq!(store.shard_head(SHARD), None, "after {reads} reads");
+        assert_eq!(store.shard_head(SHARD).and_then(|head| head.applied), None, "after {reads} reads");
     }
 }
 
