@@ -11,6 +11,7 @@
 //! | 8 | 0.1.1 | records without an idempotency key, and gaps in a shard's time (batch layout 5) |
 //! | 9 | 0.1.1 | clients' idempotency keys that are stored under their entities, and looked up on disk |
 //! | 10 | 0.1.1 | requests for the feed and for queries, and derived rows in snapshots |
+//! | 11 | 0.1.1 | splits of shards. Nothing is stored in a new format before the first split |
 
 use std::fmt;
 use std::sync::Arc;
@@ -56,14 +57,16 @@ impl ClusterVersion {
     pub const KEYS_ON_DISK: Self = Self(9);
     /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
     pub const FEED_AND_QUERIES: Self = Self(10);
+    /// Shards may split.
+    pub const SPLITS: Self = Self(11);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(10);
+    pub const NEWEST: Self = Self(11);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
-            8..=10 => "release 0.1.1 or later".to_owned(),
+            8..=11 => "release 0.1.1 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -35,7 +35,7 @@ pub mod tls;
 mod warnings_test;
 pub mod watched;
 
-pub use berth_types::{ids, key, problem};
+pub use berth_types::{ids, key, part, problem};
 
 #[cfg(test)]
 #[path = "../../loadtests/fuzz/replay.rs"]

@@ -82,10 +82,38 @@ pub enum Bug {
     QueryCombinesLayersWithNewerFile,
     /// A consumer group takes a cursor from a member that has lost the partition.
     StaleSyncMovesCursor,
+    /// An owner answers reads between proposing a split and applying it.
+    ReadAfterProposingSplit,
+    /// The group of an upper half starts before the split is durable in the store.
+    StartHalfBeforeCheckpoint,
+    /// A lower half purges its log and sends snapshots before the upper half has a quorum.
+    SnapshotDuringHold,
+    /// A voter that has passed a split by a snapshot never opens the upper half.
+    NeverOpenMissedHalf,
+    /// A node opens a blank upper half while an unsplit replica still covers its keys.
+    OpenCoveredHalf,
+    /// An upper half starts without the idempotency keys of its parent.
+    HalfForgetsKeys,
+    /// Deleting a replica also removes the other half's rows.
+    DeletionClearsSharedRows,
+    /// A gateway ignores the part of a session token that names a shard which it does not know yet.
+    IgnoreUnknownShardInToken,
+    /// A node lists its lower half when it is asked for a part that it has split.
+    ListingAcceptsSplitPart,
+    /// Messages to a part and to its ancestors are delivered lane by lane, not in the order of their numbers.
+    DeliverLanesInTurn,
+    /// A shard takes messages from a part although it has some from a descendant of that part.
+    AcceptLateParentDelivery,
+    /// Recovering a shard from before its split creates the upper half again, although that half is healthy.
+    RecoveryRecreatesLivingHalf,
+    /// Pruning removes an ancestor's base that an upper half still needs.
+    PruneAncestorBase,
+    /// An upper half does not continue its parent's time.
+    HalfTimeBelowParent,
 }
 
 impl Bug {
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 49] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -121,6 +149,20 @@ impl Bug {
         Self::IncompleteIndexAnswers,
         Self::QueryCombinesLayersWithNewerFile,
         Self::StaleSyncMovesCursor,
+        Self::ReadAfterProposingSplit,
+        Self::StartHalfBeforeCheckpoint,
+        Self::SnapshotDuringHold,
+        Self::NeverOpenMissedHalf,
+        Self::OpenCoveredHalf,
+        Self::HalfForgetsKeys,
+        Self::DeletionClearsSharedRows,
+        Self::IgnoreUnknownShardInToken,
+        Self::ListingAcceptsSplitPart,
+        Self::DeliverLanesInTurn,
+        Self::AcceptLateParentDelivery,
+        Self::RecoveryRecreatesLivingHalf,
+        Self::PruneAncestorBase,
+        Self::HalfTimeBelowParent,
     ];
 
     /// Name on a command line.
@@ -161,6 +203,20 @@ impl Bug {
             Self::IncompleteIndexAnswers => "incomplete-index-answers",
             Self::QueryCombinesLayersWithNewerFile => "query-combines-layers-with-newer-file",
             Self::StaleSyncMovesCursor => "stale-sync-moves-cursor",
+            Self::ReadAfterProposingSplit => "read-after-proposing-split",
+            Self::StartHalfBeforeCheckpoint => "start-half-before-checkpoint",
+            Self::SnapshotDuringHold => "snapshot-during-hold",
+            Self::NeverOpenMissedHalf => "never-open-missed-half",
+            Self::OpenCoveredHalf => "open-covered-half",
+            Self::HalfForgetsKeys => "half-forgets-keys",
+            Self::DeletionClearsSharedRows => "deletion-clears-shared-rows",
+            Self::IgnoreUnknownShardInToken => "ignore-unknown-shard-in-token",
+            Self::ListingAcceptsSplitPart => "listing-accepts-split-part",
+            Self::DeliverLanesInTurn => "deliver-lanes-in-turn",
+            Self::AcceptLateParentDelivery => "accept-late-parent-delivery",
+            Self::RecoveryRecreatesLivingHalf => "recovery-recreates-living-half",
+            Self::PruneAncestorBase => "prune-ancestor-base",
+            Self::HalfTimeBelowParent => "half-time-below-parent",
         }
     }
 }

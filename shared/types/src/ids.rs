@@ -24,7 +24,7 @@ pub struct NodeId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
-/// A fixed hash partition of all entity keys, counted from 0. Each shard is one Raft group.
+/// A hash partition of all entity keys, counted from 0. Each shard is one Raft group. A split halves its keys ([`crate::part`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ShardId(pub u16);
 

@@ -64,10 +64,19 @@ impl EntityKey {
         xxh3_64(self.text.as_bytes())
     }
 
-    /// The shard of this entity in a cluster of `shards` shards.
+    /// The shard of this entity in a cluster that was founded with `shards` shards, until it splits; see [`crate::part`].
     pub fn shard(&self, shards: u16) -> ShardId {
         shard_of_hash(self.hash64(), shards)
     }
+}
+
+/// [`EntityKey::hash64`] of a kind and an id that are stored apart. Longer ones than a key allows are cut.
+pub fn hash_of(kind: &[u8], id: &[u8]) -> u64 {
+    let (kind, id) = (&kind[..kind.len().min(KIND_BYTES_MAX)], &id[..id.len().min(ID_BYTES_MAX)]);
+    let mut text = [b'/'; KIND_BYTES_MAX + 1 + ID_BYTES_MAX];
+    text[..kind.len()].copy_from_slice(kind);
+    text[kind.len() + 1..][..id.len()].copy_from_slice(id);
+    xxh3_64(&text[..kind.len() + 1 + id.len()])
 }
 
 /// Spreads 64-bit hashes evenly over `shards` by multiplication (Lemire 2019, "Fast random integer generation in an
@@ -150,6 +159,7 @@ mod tests {
         ] {
             let key = EntityKey::new(kind, id).unwrap();
             assert_eq!((key.hash64(), key.shard(64)), (hash, ShardId(shard)), "{key}");
+            assert_eq!(hash_of(kind.as_bytes(), id.as_bytes()), hash, "{key}");
         }
     }
 

@@ -5,4 +5,5 @@ pub mod event;
 pub mod ids;
 pub mod index;
 pub mod key;
+pub mod part;
 pub mod problem;
