@@ -4,6 +4,8 @@
 pub mod derived;
 pub mod executor;
 pub mod group;
+mod hold;
+mod holding;
 pub mod maintenance;
 pub mod messaging;
 pub mod metrics;
@@ -35,6 +37,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::message::ReadPosition;
 use berth_shared::seam::Seams;
 use derived::{Definitions, Maintained};
+use holding::Holding;
 use messaging::agenda;
 use reads::waiting::Waiting;
 use state::entities::{LoadTicket, Resident};
@@ -59,6 +62,7 @@ pub struct Shard {
     store: Store,
     seams: Seams,
     machine: Mutex<Machine>,
+    holding: Holding,
     residency: Arc<Residency>,
     /// Requests that wait until more is applied.
     waiting: Arc<Waiting>,
@@ -84,17 +88,20 @@ impl Shard {
     /// Like [`Self::open_with`], for a shard without a feed or indexes.
     pub fn open(
         id: ShardId,
+        founded: u16,
         registry: Arc<Registry>,
         store: Store,
         residency: Arc<Residency>,
         seams: Seams,
     ) -> Result<Arc<Self>, store::Error> {
-        Self::open_with(id, registry, Arc::default(), store, residency, seams)
+        Self::open_with(id, founded, registry, Arc::default(), store, residency, seams)
     }
 
-    /// Opens the shard as the store has it. Blocks while it reads the index and the filters of the idempotency window.
+    /// Opens the shard as the store has it, in a cluster that was founded with `founded` shards. Blocks while it reads the index and
+    /// the filters of the idempotency window.
     pub fn open_with(
         id: ShardId,
+        founded: u16,
         registry: Arc<Registry>,
         definitions: Arc<Definitions>,
         store: Store,
@@ -119,16 +126,31 @@ impl Shard {
         let mut window: Window = rows.into_iter().collect();
         let loading = residency.loading_filters.lock();
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
-        let mut machine = Machine::new(id, registry.clone(), head, window, agenda);
+        let mut machine = Machine::new(id, founded, registry, head, window, agenda);
         machine.derived = Maintained::load(definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
+        let shard = Self::of_machine(machine, definitions, store, residency.clone(), seams);
+        residency.fit_filters();
+        drop(loading);
+        Ok(shard)
+    }
+
+    /// The caller must not hold a shard's lock.
+    fn of_machine(
+        machine: Machine,
+        definitions: Arc<Definitions>,
+        store: Store,
+        residency: Arc<Residency>,
+        seams: Seams,
+    ) -> Arc<Self> {
         let shard = Arc::new(Self {
-            id,
-            registry,
+            id: machine.shard,
+            registry: machine.registry.clone(),
             definitions,
             store,
             seams,
+            holding: Holding::new(machine.part()),
             machine: Mutex::new(machine),
-            residency: residency.clone(),
+            residency,
             waiting: Arc::default(),
             reported_bytes: AtomicUsize::new(0),
             reported_keys: AtomicUsize::new(0),
@@ -139,11 +161,9 @@ impl Shard {
             deriving: tokio::sync::Mutex::default(),
             agenda_changed: Notify::new(),
         });
-        residency.register(&shard);
+        shard.residency.register(&shard);
         shard.report(&shard.machine());
-        residency.fit_filters();
-        drop(loading);
-        Ok(shard)
+        shard
     }
 
     pub fn id(&self) -> ShardId {
@@ -300,8 +320,13 @@ impl Shard {
         Ok(known)
     }
 
-    /// Applies a batch. Afterwards its changes are readable, and queued in the store.
+    /// Applies a batch. Afterwards its changes are readable, and queued in the store. Of a split, it keeps only the lower half; see
+    /// [`Self::apply_split`].
     pub async fn apply(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
+        Ok(self.apply_split(log_id, batch, Vec::new()).await?.0)
+    }
+
+    async fn apply_records(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
         self.store.room().await.map_err(io::Error::other)?;
         let _turn = self.prepare_derived(batch).await.map_err(io::Error::other)?;
         // Only this task applies, so a loaded entity stays current even if it is passivated again meanwhile. A resident entity

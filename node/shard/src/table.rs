@@ -6,6 +6,8 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+use berth_shared::part::{Part, SHARDS_MAX};
 
 use crate::executor::Mailbox;
 use crate::executor::pause::Pause;
@@ -30,25 +32,50 @@ pub struct Replica {
 /// All hosted shards, by number. The table is replaced as a whole, so that requests read it without waiting.
 #[derive(Debug)]
 pub struct ShardTable {
+    founded: u16,
+    /// Grows when a shard that a split has created is added.
     table: ArcSwap<Vec<Option<Arc<Replica>>>>,
     /// Separate from the table, so that no shard number from a client leads to it.
     system: watch::Sender<Option<Arc<Replica>>>,
 }
 
 impl ShardTable {
-    /// Creates an empty table for a cluster with this many shards.
-    pub fn new(shards: u16) -> Arc<Self> {
-        let table = ArcSwap::from_pointee((0..shards).map(|_| None).collect());
-        Arc::new(Self { table, system: watch::Sender::new(None) })
+    /// Creates an empty table for a cluster that was founded with this many shards.
+    pub fn new(founded: u16) -> Arc<Self> {
+        Arc::new(Self { founded, table: ArcSwap::default(), system: watch::Sender::new(None) })
     }
 
-    /// Number of shards in the cluster.
+    /// The number of shards with which the cluster was founded.
+    pub fn founded(&self) -> u16 {
+        self.founded
+    }
+
+    /// The same as [`Self::founded`].
     pub fn shards(&self) -> u16 {
-        self.table.load().len() as u16
+        self.founded
     }
 
     pub fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.table.load().get(usize::from(shard.0))?.clone()
+    }
+
+    /// The hosted replica that holds `key`.
+    pub fn holder(&self, key: &EntityKey) -> Option<Arc<Replica>> {
+        let (table, hash) = (self.table.load(), key.hash64());
+        let path = Part::path(self.founded, hash).map_while(|part| table.get(usize::from(part.shard().0)));
+        path.flatten().filter(|hosted| hosted.shard.part().contains(hash)).last().cloned()
+    }
+
+    /// The hosted replica that is exactly `part`: it has neither split it, nor has yet to apply the split that begins it.
+    pub fn of_part(&self, part: Part) -> Option<Arc<Replica>> {
+        self.get(part.shard()).filter(|hosted| hosted.shard.part() == part)
+    }
+
+    /// The hosted replica of another shard that still holds the keys of `shard` (rule S8). A blank one counts, because it may
+    /// get the log from before the split.
+    pub fn covering(&self, shard: ShardId) -> Option<Arc<Replica>> {
+        let first = Part::first_of(self.founded, shard)?;
+        first.lineage().skip(1).find_map(|ancestor| self.of_part(ancestor))
     }
 
     /// The system shard, if it is hosted.
@@ -73,8 +100,7 @@ impl ShardTable {
 
     /// Removes all shards, the system shard included, and returns them.
     pub fn clear(&self) -> Vec<Arc<Replica>> {
-        let none = (0..self.shards()).map(|_| None).collect();
-        self.table.swap(Arc::new(none)).iter().flatten().cloned().chain(self.system.send_replace(None)).collect()
+        self.table.swap(Arc::default()).iter().flatten().cloned().chain(self.system.send_replace(None)).collect()
     }
 
     /// Adds a hosted shard.
@@ -94,6 +120,9 @@ impl ShardTable {
         }
         self.table.rcu(|table| {
             let mut table = Vec::clone(table);
+            if hosted.is_some() && shard.0 < SHARDS_MAX {
+                table.resize(table.len().max(usize::from(shard.0) + 1), None);
+            }
             if let Some(slot) = table.get_mut(usize::from(shard.0)) {
                 slot.clone_from(&hosted);
             }

@@ -56,6 +56,8 @@ pub(crate) async fn run(disk: Weak<dyn Disk>, registry: Arc<Registry>, shard_tab
                 }
             }
         }
+        // A shard that a split has created meanwhile inherits the states that were still outdated.
+        is_done &= shard_table.all().iter().all(|hosted| hosted.shard.outdated_kinds().is_empty());
         if is_done && current.iter().any(|(kind, version)| stored.get(kind).copied().unwrap_or(Some(0)) != *version) {
             stored.clone_from(&current);
             write(&disk, &stored, &seams).await;

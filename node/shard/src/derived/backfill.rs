@@ -112,6 +112,12 @@ impl Shard {
         Ok(true)
     }
 
+    /// Starts the feed of a kind that a read has found without a status. After a split, such a kind may have entities only in the
+    /// other half, so that no event here would start it.
+    pub fn note_kind(&self, kind: &str) {
+        self.machine().derived.note_kind(kind);
+    }
+
     /// Ends the background work for good, before the replica is deleted or opened again.
     pub fn close_derived(&self) {
         self.machine().derived.is_closed = true;
@@ -342,10 +348,12 @@ fn unreadable(
 ) -> Result<Page, store::Error> {
     let prefix = [&layout::index_prefix(hash)[..], &[UNREADABLE]].concat();
     let (from, mut page) = ([&prefix, after.as_bytes(), &[0]].concat(), Page::default());
-    store.shard_view(shard)?.scan_derived(&from, &layout::end_of(&prefix), Direction::Ascending, &mut |key, _| {
+    let (view, mut visited) = (store.shard_view(shard)?, 0);
+    view.scan_derived(&from, &layout::end_of(&prefix), Direction::Ascending, &mut |key, _| {
         let id = std::str::from_utf8(&key[prefix.len()..]).unwrap_or_default();
-        page.keys.extend(EntityKey::new(kind, id));
-        if page.keys.len() < limit {
+        page.keys.extend(EntityKey::new(kind, id).ok().filter(|_| view.holds(kind.as_bytes(), id.as_bytes())));
+        visited += 1;
+        if visited < limit {
             return ControlFlow::Continue(());
         }
         page.more_after = Some(id.to_owned());

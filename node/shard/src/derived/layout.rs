@@ -21,8 +21,8 @@ use berth_shared::ids::{LogId, Version};
 use berth_shared::key::EntityKey;
 
 const FEED: u8 = 1;
-const INDEX: u8 = 2;
-const KEYS: u8 = 3;
+pub(super) const INDEX: u8 = 2;
+pub(super) const KEYS: u8 = 3;
 pub(super) const PURGE: u8 = 4;
 pub(super) const STATUS: u8 = 5;
 pub(super) const MARK_KEY: &[u8] = &[6];

@@ -45,14 +45,14 @@ pub(crate) struct Maintained {
 }
 
 /// The maintained definitions of one kind.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct KindStatus {
     pub(super) feed: Option<Status>,
     pub(super) indexes: Option<IndexStatus>,
 }
 
 /// Invariant: at least one index is maintained.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct IndexStatus {
     pub(super) declared: Arc<Indexes>,
     /// One for each declared index, in order, with its hash; `None` if it is not maintained.
@@ -105,6 +105,24 @@ impl Maintained {
     pub(crate) fn replace_by(&mut self, installed: Self) {
         *self = Self { is_closed: self.is_closed, ..installed };
         self.definitions.activity.work.notify_one();
+    }
+
+    /// The definitions of an upper half. A backfill, sweep or purge that is under way continues in both halves.
+    pub(crate) fn of_half(&self) -> Self {
+        Self {
+            definitions: self.definitions.clone(),
+            kinds: self.kinds.clone(),
+            sweep_from: self.sweep_from.clone(),
+            new_kinds: self.new_kinds.clone(),
+            purges_due: self.purges_due,
+            ..Self::default()
+        }
+    }
+
+    /// The rows that bring an upper half's copy of the statuses and the mark up to the split at `applied`. Between two changes of
+    /// the store, only those can be unwritten.
+    pub(crate) fn rows_of_half(&self, applied: LogId) -> Vec<RowChange> {
+        self.unwritten.iter().cloned().chain(self.mark(Some(applied))).collect()
     }
 
     /// Continues with a stored status. Returns false if its definition is not declared.
@@ -255,10 +273,13 @@ impl Maintained {
             activity.rows_written.fetch_add(written as u64, Ordering::Relaxed);
             activity.rows_removed.fetch_add((rows.len() - written) as u64, Ordering::Relaxed);
         }
-        if let Some(applied) = applied.filter(|_| !self.kinds.is_empty()) {
-            rows.push(layout::put(layout::MARK_KEY.into(), layout::encode_mark(applied)));
-        }
+        rows.extend(self.mark(applied));
         rows
+    }
+
+    fn mark(&self, applied: Option<LogId>) -> Option<RowChange> {
+        let applied = applied.filter(|_| !self.kinds.is_empty())?;
+        Some(layout::put(layout::MARK_KEY.into(), layout::encode_mark(applied)))
     }
 }
 

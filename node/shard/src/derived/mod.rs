@@ -14,6 +14,8 @@
 //! 4. A *backfill* then visits the existing entities in the order of their ids, and stores its position with their rows. It reads
 //!    without a lock, and skips what has changed since. Only a complete definition may answer.
 //! 5. A deleted entity has no index row. After an erasure, readers see none of the entity's earlier feed rows.
+//! 6. After a split, the halves share all rows but the statuses and the mark. Each writes and removes only those of its own
+//!    entities. A step that began before the split writes nothing, because the shard has a new generation.
 //!
 //! Without definitions, no row is written and no task runs.
 

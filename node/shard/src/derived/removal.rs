@@ -1,21 +1,21 @@
 //! Removes derived rows in small steps: the sweep of definitions that are not maintained, and the purge of long histories that
-//! were erased.
+//! were erased. Both leave the rows of other shards alone, which may be ahead in maintaining a definition.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use berth_node_storage::store::{self, Direction, RowChange, ShardView};
+use berth_node_storage::store::{self, Direction, RowChange, ShardView, Visit};
 
-use super::layout::{self, FeedRow, Status};
+use super::layout::{self, FeedRow, IndexKeys, Status};
 use super::maintained::Maintained;
 use super::view::damaged;
 use crate::Shard;
 
 /// Rows that one step removes.
 const REMOVED_MAX: usize = 1024;
-/// Rows that one step of a purge reads.
+/// Rows that one step reads.
 const READ_MAX: usize = 16_384;
 
 impl Shard {
@@ -30,8 +30,8 @@ impl Shard {
         let (garbage, kinds) = self.blocking(read).await?;
         self.write_derived(generation, |derived, _| {
             kinds.iter().for_each(|kind| derived.note_kind(kind));
-            derived.sweep_from = garbage.last().filter(|_| garbage.len() == REMOVED_MAX).cloned();
-            derived.unwritten.extend(garbage.into_iter().map(layout::remove));
+            derived.sweep_from = garbage.next;
+            derived.unwritten.extend(garbage.keys.into_iter().map(layout::remove));
             if derived.sweep_from.is_none() {
                 derived.begin(&Status::default());
             }
@@ -72,26 +72,77 @@ impl Maintained {
     }
 }
 
-/// The first keys from `from` on that lie between the `kept` prefixes.
-fn garbage(view: &ShardView, from: &[u8], kept: &[Bytes]) -> Result<Vec<Bytes>, store::Error> {
-    let (mut keys, mut start) = (Vec::new(), from.to_vec());
-    for end in kept.iter().map(|prefix| &prefix[..]).chain([&[layout::STATUS][..]]) {
-        view.scan_derived(&start, end, Direction::Ascending, &mut |key, _| {
-            keys.push(Bytes::copy_from_slice(key));
-            if keys.len() == REMOVED_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+/// The result of one step of a sweep.
+#[derive(Default)]
+struct Garbage {
+    keys: Vec<Bytes>,
+    /// The key at which the next step begins; `None` at the end.
+    next: Option<Bytes>,
+}
+
+/// The first of the shard's rows from `from` on that lie between the `kept` prefixes.
+///
+/// An index row does not name its entity's kind, so its key does not tell which shard it belongs to. Among the rows of other shards,
+/// index rows are therefore found through the lists in the keys lane.
+fn garbage(view: &ShardView, from: &[u8], kept: &[Bytes]) -> Result<Garbage, store::Error> {
+    let (is_shared, mut skipped) = (view.head().shared.is_some(), kept.to_vec());
+    if is_shared {
+        let mut has_index_garbage = false;
+        scan_between(view, &[layout::INDEX], kept, &mut |key, _| {
+            has_index_garbage = key.starts_with(&[layout::INDEX]);
+            ControlFlow::Break(())
         })?;
-        if keys.len() == REMOVED_MAX {
+        skipped.retain(|prefix| !(has_index_garbage && prefix.starts_with(&[layout::KEYS])));
+        skipped.push(Bytes::from_static(&[layout::INDEX]));
+        skipped.sort_unstable();
+    }
+    let is_garbage = |key: &Bytes| !kept.iter().any(|prefix| key.starts_with(prefix));
+    let (mut garbage, mut read, mut damage) = (Garbage::default(), 0, None);
+    scan_between(view, from, &skipped, &mut |key, row| {
+        let key = Bytes::copy_from_slice(key);
+        if read == READ_MAX || garbage.keys.len() >= REMOVED_MAX {
+            garbage.next = Some(key);
+            return ControlFlow::Break(());
+        }
+        read += 1;
+        if view.is_foreign(&key) {
+            return ControlFlow::Continue(());
+        }
+        if is_shared && key.starts_with(&[layout::KEYS]) {
+            match IndexKeys::decode(Bytes::copy_from_slice(row)) {
+                Ok(listed) => garbage.keys.extend(listed.iter().filter(is_garbage)),
+                Err(error) => damage = Some(damaged(&key, error)),
+            }
+        }
+        garbage.keys.extend(Some(key).filter(is_garbage));
+        ControlFlow::Continue(())
+    })?;
+    damage.map_or(Ok(garbage), Err)
+}
+
+/// Visits the rows from `from` up to the statuses, except those under the ascending `skipped` prefixes, until `visit` breaks.
+fn scan_between(view: &ShardView, from: &[u8], skipped: &[Bytes], visit: Visit<'_>) -> Result<(), store::Error> {
+    let (mut start, mut flow) = (from.to_vec(), ControlFlow::Continue(()));
+    for end in skipped.iter().map(|prefix| &prefix[..]).chain([&[layout::STATUS][..]]) {
+        view.scan_derived(&start, end, Direction::Ascending, &mut |key, row| {
+            flow = visit(key, row);
+            flow
+        })?;
+        if flow.is_break() {
             break;
         }
         start = start.max(layout::end_of(end));
     }
-    Ok(keys)
+    Ok(())
 }
 
-/// Returns the changes for one step of the first purge, and none if there is no purge.
+/// Returns the changes for one step of the shard's first purge, and none if there is no purge.
 fn purge_some(view: &ShardView) -> Result<Vec<RowChange>, store::Error> {
     let mut first = None;
     view.scan_derived(&[layout::PURGE], &[layout::PURGE + 1], Direction::Ascending, &mut |key, row| {
+        if view.is_foreign(key) {
+            return ControlFlow::Continue(());
+        }
         first = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
         ControlFlow::Break(())
     })?;

@@ -72,6 +72,11 @@ impl View {
         &self.shard
     }
 
+    /// False for an entity of another shard. After a split, scans of the feed and the indexes also visit the rows of those.
+    pub fn holds(&self, kind: &str, id: &str) -> bool {
+        self.shard.holds(kind.as_bytes(), id.as_bytes())
+    }
+
     /// The kinds in the feed that have entities in this view. With a whole feed, the program need not know them all.
     pub fn feed_kinds(&self, definitions: &Definitions) -> Result<BTreeSet<String>, store::Error> {
         let mut kinds = self.shard.kinds()?;

@@ -109,6 +109,7 @@ impl Executor {
         let shard = self.shard.clone();
         self.seams.spawner.spawn(async move {
             match shard.state_at(&command.key, version).await {
+                _ if shard.has_lost(&command.key) => command.answer.send(Response::WrongOwner { owner: None }),
                 Ok(Some(state)) => command.answer.outcome(&outcome, version, Some(&state), true, seen),
                 // Its events were removed since, or this program cannot read them. The outcome holds all the same.
                 Ok(None) => command.answer.outcome(&outcome, version, None, true, seen),

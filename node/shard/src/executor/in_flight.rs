@@ -78,9 +78,11 @@ impl InFlight {
                 for (decided, verdict) in decided.into_iter().zip(&applied.verdicts) {
                     match verdict {
                         Verdict::Applied => done.push(decided),
-                        Verdict::WrongTerm | Verdict::KnownKey | Verdict::WrongBase | Verdict::OutOfOrder => {
-                            again.push(decided.into_queued());
-                        }
+                        Verdict::WrongTerm
+                        | Verdict::KnownKey
+                        | Verdict::WrongBase
+                        | Verdict::OutOfOrder
+                        | Verdict::WrongShard => again.push(decided.into_queued()),
                     }
                 }
                 // The executor learns of it first. Otherwise a caller who repeats an answered request would be told that it is

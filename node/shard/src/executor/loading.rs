@@ -38,14 +38,15 @@ impl Executor {
         let mut rows: Vec<RowId> = Vec::new();
         let lookup = {
             let machine = self.shard.machine();
-            for command in self.again.iter().take(count).filter_map(Queued::command) {
+            let commands = self.again.iter().take(count).filter_map(Queued::command);
+            let commands = commands.filter(|command| !machine.has_lost(&command.key));
+            for command in commands.clone() {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
                 let key = &command.key;
                 if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
                     keys.push(key.clone());
                 }
             }
-            let commands = self.again.iter().take(count).filter_map(Queued::command);
             let keyed = commands.filter(|command| command.request.origin != KeyOrigin::Internal);
             let scopes = keyed.flat_map(|command| command.scopes().map(|scope| (&command.key, scope)));
             machine.window.segments.lookup(scopes, machine.head().shard_time_micros)
@@ -76,7 +77,7 @@ impl Executor {
         let waited = self.again.iter().take(count).filter_map(|queued| queued.internal()?.retried_receiver());
         let receivers: BTreeSet<EntityKey> = waited.collect();
         let mut erased = HashMap::new();
-        for key in receivers {
+        for key in receivers.into_iter().filter(|key| !self.shard.has_lost(key)) {
             let first = self.shard.events_within(&key, 0, 1, 0).await?.and_then(|page| page.events.into_iter().next());
             erased.extend(first.filter(StoredEvent::is_erasure).map(|first| (key, first.time_micros)));
         }

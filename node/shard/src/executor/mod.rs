@@ -3,7 +3,8 @@
 //!
 //! It enforces these rules. W1: one task per shard proposes, in the order of decisions, fenced by its term. W2: any refusal,
 //! drop or change of leadership voids everything decided ahead. W3: it decides only in a term whose blank entry is applied. W4:
-//! an outcome without events waits for every record it was decided on, and for a confirmed leadership.
+//! an outcome without events waits for every record it was decided on, and for a confirmed leadership. S3: it
+//! decides nothing between the proposal of a split and its application, and afterwards refuses the entities that have left.
 
 mod admission;
 pub mod command;
@@ -118,6 +119,8 @@ pub struct Executor {
     mailbox: mpsc::Receiver<Command>,
     internal: mpsc::Receiver<Queued>,
     pausing: Pausing,
+    /// The term in which a split is proposed and not applied yet.
+    split_proposed: watch::Receiver<Option<Term>>,
     /// Bounded by the batches in flight.
     finished: mpsc::UnboundedReceiver<Finished>,
     finished_sender: mpsc::UnboundedSender<Finished>,
@@ -159,6 +162,7 @@ impl Executor {
         let (finished_sender, finished) = mpsc::unbounded_channel();
         let executor = Self {
             config,
+            split_proposed: shard.holding.watch_proposed(),
             shard,
             leading: group.leading(),
             group,
@@ -187,7 +191,9 @@ impl Executor {
         self.leadership_changed();
         loop {
             let has_settled = self.speculation.in_flight_len() == 0 && self.waiting.is_empty();
-            let is_paused = self.pausing.is_paused(has_settled);
+            // In this order, because a split is proposed during a pause, and may outlast it.
+            let is_paused =
+                self.pausing.is_paused(has_settled) || *self.split_proposed.borrow_and_update() == self.term;
             let may_decide = self.term.is_none()
                 || (!is_paused
                     && !self.settling
@@ -203,6 +209,7 @@ impl Executor {
                 }
                 Some(finished) = self.finished.recv() => self.batch_finished(finished),
                 () = self.pausing.changed() => {}
+                _ = self.split_proposed.changed(), if !may_decide => {}
                 () = std::future::ready(()), if decides_again => self.decide_next().await,
                 count = self.mailbox.recv_many(&mut received, BATCH_RECORDS_MAX), if may_decide => {
                     if count == 0 { return }
@@ -283,7 +290,7 @@ impl Executor {
         let leads = self.term.is_some_and(|term| self.group.holds_lease(term));
         let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
         while let Some(waiting) = self.waiting.pop_front_if(|waiting| waiting.rests_on <= batch) {
-            if leads {
+            if leads && !self.shard.has_lost(&waiting.decided.command.key) {
                 waiting.decided.answer(seen);
             } else {
                 self.again.push_back(waiting.decided.command.into());
@@ -317,7 +324,7 @@ impl Executor {
     }
 
     fn refuse_undecided(&mut self) {
-        self.again.drain(..).for_each(|command| command.into_answer().send(Response::WrongOwner { owner: None }));
+        self.again.drain(..).for_each(refuse_as_not_owner);
     }
 
     async fn decide_next(&mut self) {
@@ -353,6 +360,7 @@ impl Executor {
                 break;
             }
             match self.again.pop_front() {
+                Some(queued) if queued.has_left(&self.shard) => refuse_as_not_owner(queued),
                 Some(Queued::Entity(command)) => self.decide_one(term, batch, command, &loaded, &mut draft),
                 Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, &loaded, &mut draft),
                 None => break,
@@ -370,7 +378,7 @@ impl Executor {
     fn answer_without_record(&mut self, term: Term, decided: Decided) {
         match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
             Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
-            None if self.group.holds_lease(term) => {
+            None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
                 let seen = self.shard.seen();
                 decided.answer(seen);
             }
@@ -420,6 +428,10 @@ impl Executor {
         }
         Batch::new(term, records)
     }
+}
+
+fn refuse_as_not_owner(command: Queued) {
+    command.into_answer().send(Response::WrongOwner { owner: None });
 }
 
 impl fmt::Debug for Executor {

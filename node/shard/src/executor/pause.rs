@@ -1,4 +1,4 @@
-//! Pauses the decisions of a shard while its leadership is handed over: batches in flight settle, commands wait in the mailbox,
+//! Pauses the decisions of a shard for a hand-off or a split: batches in flight settle, commands wait in the mailbox,
 //! within its bound, and reads continue. `Pause` requests the pause, and the executor obeys through `Pausing`.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub struct Paused(Arc<watch::Sender<Asked>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Asked {
-    /// Number of current requests. Bounded by the hand-offs in progress, one per shard.
+    /// Number of current requests. Bounded by the hand-offs and splits in progress, one of each per shard.
     requests: usize,
     /// Counts all requests.
     number: u64,

@@ -3,7 +3,9 @@
 use berth_node_storage::record::RequestKey;
 use berth_shared::seam::BootInstant;
 
+use crate::Shard;
 use crate::executor::command::{Answer, Command};
+use crate::messaging::agenda::Envelope;
 use crate::messaging::internal::InternalCommand;
 
 /// Both sorts share one queue, because the messages of a delivery must stay in order whether they are run or stored.
@@ -36,6 +38,18 @@ impl Queued {
         match self {
             Self::Entity(command) => command.internal.as_deref(),
             Self::Agenda(command) => Some(&command.internal),
+        }
+    }
+
+    /// True if a split has given the command's entity to another shard.
+    pub(super) fn has_left(&self, shard: &Shard) -> bool {
+        match self {
+            Self::Entity(command) => shard.has_lost(&command.key),
+            Self::Agenda(_) if shard.part().is_founding() => false,
+            Self::Agenda(command) => match &command.internal {
+                InternalCommand::Timer { entity, .. } => shard.has_lost(entity),
+                internal => internal.envelope().and_then(Envelope::receiver).is_some_and(|key| shard.has_lost(&key)),
+            },
         }
     }
 

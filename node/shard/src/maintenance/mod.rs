@@ -1,5 +1,6 @@
-//! Work on a shard that no request asks for: hand-offs, preloading, and the removal of old events.
+//! Work on a shard that no request asks for: hand-offs, splits, preloading, and the removal of old events.
 
 pub mod hand_off;
+pub mod split;
 pub(crate) mod trimming;
 pub(crate) mod warming;

@@ -37,7 +37,7 @@ impl Shard {
         let listed = self.blocking(move || store.list_all(&span, &[(id, after)], AT_ONCE)).await?;
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
         for (entity, version) in page.entities {
-            let Ok(key) = EntityKey::new(kind, &entity) else { continue };
+            let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };
             if let Some(last) = self.last_removed(&key, version, retention).await? {
                 while self.summarize(&key, last).await?.is_some_and(|reached| reached < last) {}
             }
@@ -94,7 +94,7 @@ impl Shard {
         self.store.room().await?;
         let _turn = self.deriving.lock().await;
         let mut machine = self.machine();
-        if machine.entities.peek(key).is_none() || machine.derived.is_closed {
+        if machine.entities.peek(key).is_none() || machine.derived.is_closed || machine.has_lost(key) {
             return Ok(None);
         }
         if let Some(commands) = &commands {

@@ -14,7 +14,10 @@ const WARMED_SHARE: usize = 8;
 impl Shard {
     /// The most recently used entities in memory, newest first. Costs O(`count`).
     pub fn busiest(&self, count: usize) -> Vec<EntityKey> {
-        self.machine().entities.busiest(count)
+        let mut keys = self.machine().entities.busiest(count);
+        // After a split, the other half's entities stay in memory until they are passivated.
+        keys.retain(|key| !self.has_lost(key));
+        keys
     }
 
     /// Loads `keys`, which [`Self::busiest`] of another replica returned, and marks them as used in that order. Stops once they
@@ -22,6 +25,7 @@ impl Shard {
     /// meanwhile.
     pub async fn warm(&self, keys: &[EntityKey]) -> Result<usize, store::Error> {
         let bytes_max = self.residency.bytes_max() / WARMED_SHARE;
+        let keys: Vec<EntityKey> = keys.iter().filter(|key| !self.has_lost(key)).cloned().collect();
         let (mut warmed, mut bytes) = (0, 0);
         for keys in keys.chunks(WARMED_AT_ONCE) {
             if bytes >= bytes_max {

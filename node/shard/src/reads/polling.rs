@@ -59,10 +59,7 @@ impl Reader {
         patience: Duration,
     ) -> Result<EntityState, Error> {
         let warrant = self.here(at_least, patience).await?;
-        match self.shard.resident(key) {
-            Some(resident) => self.answer(warrant, key, resident),
-            None => self.load(warrant, key).await,
-        }
+        self.read_under(warrant, key).await
     }
 
     /// Everything acknowledged before this moment is applied here; `None` if that is not known. To be called before a read,
@@ -112,16 +109,17 @@ impl Reader {
     async fn page(&self, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
         let fresh_at = if poll.consistency == Consistency::Stale { self.fresh_at() } else { None };
         let warrant = self.warrant(poll.consistency, poll.patience).await?;
-        let page = self.shard.events_within(key, poll.after, poll.limit, poll.bytes_max).await?;
+        let page = self.shard.events_within(key, poll.after, poll.limit, poll.bytes_max).await;
         // Taken after the read, so that it covers everything in the page.
         let seen = self.shard.seen();
-        self.check(warrant)?;
-        Ok(Polled { page: page.ok_or(Error::NotFound)?, seen, fresh_at })
+        self.confirm_key(warrant, key).await?;
+        Ok(Polled { page: page?.ok_or(Error::NotFound)?, seen, fresh_at })
     }
 
     pub(crate) async fn warrant(&self, consistency: Consistency, patience: Duration) -> Result<Warrant, Error> {
+        self.await_split().await;
         match consistency {
-            Consistency::Linearizable => self.lease(),
+            Consistency::Linearizable => self.lease_before_read(),
             Consistency::Strict => self.quorum().await,
             Consistency::Session { at_least } => self.here(at_least, patience).await,
             Consistency::Stale => self.here(None, patience).await,
@@ -130,12 +128,22 @@ impl Reader {
 
     /// Checks that a poll may keep waiting. An owner that has lost its lease sends it to the next one.
     fn check_still(&self, poll: &Poll) -> Result<(), Error> {
-        if poll.rests_on_leading() { self.lease().map(|_| ()) } else { self.check(Warrant::Replica) }
+        if poll.rests_on_leading() {
+            self.lease_before_read().map(|_| ())
+        } else {
+            self.check_warrant(Warrant::Replica)
+        }
+    }
+
+    /// Like [`Self::lease`], but a proposed split is left to the check after the read, which waits for it.
+    fn lease_before_read(&self) -> Result<Warrant, Error> {
+        let warrant = Warrant::Lease(self.group.term().ok_or(Error::NotOwner)?);
+        self.check_warrant(warrant).map(|()| warrant)
     }
 
     /// Waits until this replica has applied `at_least`, no longer than `patience`.
     async fn here(&self, at_least: Option<ReadPosition>, patience: Duration) -> Result<Warrant, Error> {
-        self.check(Warrant::Replica)?;
+        self.check_warrant(Warrant::Replica)?;
         let Some(wanted) = at_least.filter(|_| !planted::is(Bug::IgnoreSessionToken)) else {
             return Ok(Warrant::Replica);
         };
@@ -156,7 +164,7 @@ impl Reader {
             if left.is_zero() || seams.spawner.timeout(left, waiter.woken()).await.is_none() {
                 return Err(Error::Behind);
             }
-            self.check(Warrant::Replica)?;
+            self.check_warrant(Warrant::Replica)?;
         }
         Ok(Warrant::Replica)
     }

@@ -1,5 +1,8 @@
 //! Reads at the owner: from memory, under a lease that is checked again after the read (rule R1), or after a quorum has
 //! confirmed the leadership (rule R4, ReadIndex), which relies on no clock.
+//!
+//! An owner that has proposed a split answers nothing until it has applied it (rule S3), because its followers may apply it first
+//! and accept writes for the upper half. After every read, the shard must still hold the key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +22,9 @@ use crate::group::Group;
 use crate::reads::history::{PAGE_BYTES_MAX, Past};
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
+
+/// Limit on the wait for a proposed split, which takes one round of replication.
+const SPLIT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Reads one shard.
 #[derive(Clone, Debug)]
@@ -73,31 +79,36 @@ pub(crate) enum Warrant {
 }
 
 impl Reader {
-    /// Reads the state if the entity is in memory; `None` if it must be loaded.
+    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split.
     pub fn try_read(&self, key: &EntityKey) -> Option<Result<EntityState, Error>> {
-        let warrant = match self.lease() {
-            Ok(warrant) => warrant,
-            Err(error) => return Some(Err(error)),
+        let read = match self.lease() {
+            Ok(warrant) => {
+                let state = self.state_of(key, self.shard.resident(key)?);
+                self.check_key(warrant, key).and(state)
+            }
+            Err(error) => Err(error),
         };
-        let resident = self.shard.resident(key)?;
-        Some(self.answer(warrant, key, resident))
+        match read {
+            // The split may have been applied since the check, so every refusal of a key that is still held is tried again.
+            Err(Error::NotOwner) if self.is_splitting() || (self.owned_in().is_some() && !self.shard.has_lost(key)) => {
+                None
+            }
+            read => Some(read),
+        }
     }
 
     pub async fn read(&self, key: &EntityKey) -> Result<EntityState, Error> {
         if let Some(answer) = self.try_read(key) {
             return answer;
         }
-        let warrant = self.lease()?;
-        self.load(warrant, key).await
+        let warrant = self.warrant(Consistency::Linearizable, Duration::ZERO).await?;
+        self.read_under(warrant, key).await
     }
 
     /// Reads the state after a quorum has confirmed that this node leads.
     pub async fn read_strict(&self, key: &EntityKey) -> Result<EntityState, Error> {
         let warrant = self.quorum().await?;
-        match self.shard.resident(key) {
-            Some(resident) => self.answer(warrant, key, resident),
-            None => self.load(warrant, key).await,
-        }
+        self.read_under(warrant, key).await
     }
 
     /// Returns at most `limit` events after `after`, and how much of the shard's history they include. Never waits for more.
@@ -122,10 +133,10 @@ impl Reader {
         deadline: BootInstant,
     ) -> Result<EntityState, Error> {
         let warrant = self.warrant(consistency, Duration::ZERO).await?;
-        let past = self.shard.past(key, moment, deadline).await?;
+        let past = self.shard.past(key, moment, deadline).await;
         let seen = self.shard.seen();
-        self.check(warrant)?;
-        match past {
+        self.confirm_key(warrant, key).await?;
+        match past? {
             Past::State { version, json } => Ok(EntityState { version, state: json, seen }),
             Past::NotYet => Err(Error::NotFound),
             Past::Removed(version, time) => Err(Error::Removed { version, time }),
@@ -135,25 +146,55 @@ impl Reader {
         }
     }
 
-    /// The term in which this node owns the shard, if it holds the lease.
+    /// The term in which this node owns the shard, if it holds the lease and has no split in flight.
     pub fn owned_in(&self) -> Option<Term> {
-        self.group.term().filter(|term| self.group.holds_lease(*term))
+        self.group.term().filter(|term| !self.is_splitting() && self.group.holds_lease(*term))
     }
 
-    pub(crate) async fn load(&self, warrant: Warrant, key: &EntityKey) -> Result<EntityState, Error> {
-        let mut loaded = self.shard.load(vec![key.clone()]).await?;
-        let resident = loaded.remove(key).ok_or(Error::NotFound)?;
-        self.answer(warrant, key, resident)
+    /// Waits briefly while this node, as the owner, has proposed a split and not applied it.
+    pub async fn await_split(&self) {
+        if self.is_splitting() {
+            Box::pin(self.shard.seams().spawner.timeout(SPLIT_WAIT_MAX, self.split_settled())).await;
+        }
     }
 
-    pub(crate) fn answer(&self, warrant: Warrant, key: &EntityKey, resident: Resident) -> Result<EntityState, Error> {
+    async fn split_settled(&self) {
+        let (mut proposed, mut leading) = (self.shard.holding.watch_proposed(), self.group.leading());
+        while self.is_splitting() {
+            tokio::select! {
+                biased;
+                _ = proposed.changed() => {}
+                changed = leading.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    fn is_splitting(&self) -> bool {
+        self.shard.split_proposed_in().is_some_and(|term| self.group.term() == Some(term))
+            && !planted::is(Bug::ReadAfterProposingSplit)
+    }
+
+    pub(crate) async fn read_under(&self, warrant: Warrant, key: &EntityKey) -> Result<EntityState, Error> {
+        if self.shard.has_lost(key) {
+            return Err(Error::NotOwner);
+        }
+        let resident = match self.shard.resident(key) {
+            Some(resident) => Ok(Some(resident)),
+            None => self.shard.load(vec![key.clone()]).await.map(|mut loaded| loaded.remove(key)),
+        };
+        let state = match resident {
+            Ok(resident) => resident.map_or(Err(Error::NotFound), |resident| self.state_of(key, resident)),
+            Err(error) => Err(error.into()),
+        };
+        self.confirm_key(warrant, key).await.and(state)
+    }
+
+    fn state_of(&self, key: &EntityKey, resident: Resident) -> Result<EntityState, Error> {
         let seen = self.shard.seen();
         if resident.version == 0 {
-            self.check(warrant)?;
             return Err(Error::NotFound);
         }
         if resident.deleted {
-            self.check(warrant)?;
             return Err(Error::Deleted);
         }
         let state = match resident.json {
@@ -168,7 +209,6 @@ impl Reader {
                 json
             }
         };
-        self.check(warrant)?;
         Ok(EntityState { version: resident.version, state, seen })
     }
 
@@ -183,7 +223,29 @@ impl Reader {
         if self.group.confirm(term).await { Ok(Warrant::Quorum(term)) } else { Err(Error::Unconfirmed) }
     }
 
+    /// The check after a read of one entity. Waits for a proposed split, which fails it only if the entity has left.
+    pub(crate) async fn confirm_key(&self, warrant: Warrant, key: &EntityKey) -> Result<(), Error> {
+        if self.check_key(warrant, key).is_ok() {
+            return Ok(());
+        }
+        self.await_split().await;
+        self.check_key(warrant, key)
+    }
+
+    fn check_key(&self, warrant: Warrant, key: &EntityKey) -> Result<(), Error> {
+        // In this order, a split that is applied in between fails the second check.
+        self.check(warrant)?;
+        if self.shard.has_lost(key) { Err(Error::NotOwner) } else { Ok(()) }
+    }
+
+    /// Checks the warrant, and that no split is in flight. The caller checks the shard's part afterwards.
     pub(crate) fn check(&self, warrant: Warrant) -> Result<(), Error> {
+        // A term that ends in between hides its proposal, so the warrant is checked last.
+        if self.is_splitting() { Err(Error::NotOwner) } else { self.check_warrant(warrant) }
+    }
+
+    /// Checks only the warrant. That is enough before a read, and never after one.
+    pub(crate) fn check_warrant(&self, warrant: Warrant) -> Result<(), Error> {
         let holds = match warrant {
             Warrant::Lease(term) if planted::is(Bug::ReadWithoutLease) => self.group.term() == Some(term),
             Warrant::Lease(term) => self.group.holds_lease(term),

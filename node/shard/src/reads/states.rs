@@ -65,6 +65,6 @@ impl Wanted<'_> {
             None => reader.shard.past(key, Moment::Version(*version), until).await?,
         };
         // A replica that was replaced meanwhile may have another history under the same versions.
-        Ok(if reader.check(*warrant).is_ok() { past } else { Past::Late })
+        Ok(if reader.confirm_key(*warrant, key).await.is_ok() { past } else { Past::Late })
     }
 }

@@ -1,6 +1,9 @@
 //! The state machine of a shard: applies log entries with the same result on every replica. Pure: no clock, randomness, I/O or
 //! tasks. Time comes from the records, and the caller loads missing entities and keys first.
 
+mod hash;
+mod split;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -11,9 +14,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{
-    AgendaChange, Batch, EventBody, Keys, Outcome, Received, Record, Scope, is_tombstone, received_row,
-};
+use berth_node_storage::record::{AgendaChange, Batch, EventBody, Keys, Record, Scope, is_tombstone, received_row};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
     Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity,
@@ -21,14 +22,18 @@ use berth_node_storage::store::{
 };
 use berth_shared::ids::{LogId, ShardId, Term};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
 use crate::derived::Maintained;
-use crate::messaging::agenda::Agenda;
+use crate::messaging::agenda::{Agenda, is_foreign};
 use crate::state::entities::{Entities, Resident, Unsnapshotted};
 use crate::state::segments::Lookup;
 use crate::state::summary::fold_stored;
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
+use hash::mix;
+
+pub use hash::content_hash;
 
 /// The result of applying one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +47,8 @@ pub enum Verdict {
     WrongBase,
     /// It is a message, and another one was received since the one that it follows.
     OutOfOrder,
+    /// A split has given its entity to another shard.
+    WrongShard,
 }
 
 /// The result of applying one batch.
@@ -63,8 +70,10 @@ pub struct After {
 /// The replicated state of one shard, and its entities in memory.
 #[derive(Debug)]
 pub struct Machine {
-    shard: ShardId,
-    registry: Arc<Registry>,
+    pub(crate) shard: ShardId,
+    pub(crate) registry: Arc<Registry>,
+    /// The shard's part while its head names none.
+    first_part: Part,
     head: ShardHead,
     /// Content hashes after the last entries, so that replicas some entries apart can be compared.
     recent: VecDeque<HashMark>,
@@ -90,10 +99,31 @@ const HASH_MARK_INTERVAL: u64 = 1024;
 const RECENT_HASHES: usize = 32;
 
 impl Machine {
-    pub fn new(shard: ShardId, registry: Arc<Registry>, head: ShardHead, mut window: Window, agenda: Agenda) -> Self {
+    /// `founded` is the number of shards with which the cluster was founded.
+    pub fn new(
+        shard: ShardId,
+        founded: u16,
+        registry: Arc<Registry>,
+        head: ShardHead,
+        mut window: Window,
+        agenda: Agenda,
+    ) -> Self {
         window.extensions.clone_from(&agenda.extensions);
         let (recent, entities, expected) = (VecDeque::new(), Entities::default(), VecDeque::new());
-        Self { shard, registry, head, recent, window, entities, agenda, derived: Maintained::default(), expected }
+        // The system shard is no part of the cluster's keys, and holds all of its own.
+        let first_part = Part::first_of(founded, shard).unwrap_or(Part::of_hash(1, 1, 0));
+        Self {
+            shard,
+            registry,
+            first_part,
+            head,
+            recent,
+            window,
+            entities,
+            agenda,
+            derived: Maintained::default(),
+            expected,
+        }
     }
 
     pub fn recent_hashes(&self) -> impl Iterator<Item = HashMark> {
@@ -102,6 +132,15 @@ impl Machine {
 
     pub fn head(&self) -> &ShardHead {
         &self.head
+    }
+
+    pub fn part(&self) -> Part {
+        self.head.part.unwrap_or(self.first_part)
+    }
+
+    /// True if a split has given the entity to another shard.
+    pub fn has_lost(&self, key: &EntityKey) -> bool {
+        self.head.part.is_some_and(|part| !part.holds(key))
     }
 
     /// Restarts from an installed snapshot, and discards everything in memory.
@@ -128,7 +167,7 @@ impl Machine {
     pub fn missing(&self, batch: &Batch) -> Vec<EntityKey> {
         let mut missing: Vec<EntityKey> = Vec::new();
         for record in batch.records().iter().filter(|record| self.has_entity(record)) {
-            if self.entities.peek(&record.key).is_none() && !missing.contains(&record.key) {
+            if self.entities.peek(&record.key).is_none() && !missing.contains(&record.key) && !self.is_foreign(record) {
                 missing.push(record.key.clone());
             }
         }
@@ -137,7 +176,7 @@ impl Machine {
 
     /// The rows of idempotency keys that must be read before `batch` can be applied.
     pub fn lookup(&self, batch: &Batch) -> Lookup {
-        let keys = batch.records().iter().filter(|record| record.has_key());
+        let keys = batch.records().iter().filter(|record| record.has_key() && !self.is_foreign(record));
         self.window.segments.lookup(keys.map(|record| (&record.key, record.request.scope)), self.head.shard_time_micros)
     }
 
@@ -201,6 +240,9 @@ impl Machine {
             if let Some(agenda) = &record.agenda {
                 let received = agenda.received.map(|received| received_row(received.from, received.number));
                 for change in agenda.rows.iter().cloned().chain(received) {
+                    if self.head.part.is_some_and(|part| is_foreign(&change.key, part)) {
+                        continue;
+                    }
                     self.agenda.apply(&change);
                     rows.push(change);
                 }
@@ -249,9 +291,12 @@ impl Machine {
         if batch.decision_term() != log_id.term {
             return Verdict::WrongTerm;
         }
+        if self.is_foreign(record) {
+            return Verdict::WrongShard;
+        }
         match record.received() {
             Some(_) if planted::is(Bug::ReceiveTwice) => {}
-            Some(Received { from, previous, .. }) if self.agenda.received(from) != previous => {
+            Some(received) if !self.agenda.received().is_next(received, self.part().founded()) => {
                 return Verdict::OutOfOrder;
             }
             None if record.has_key() && is_known(&record.request.scope) => return Verdict::KnownKey,
@@ -265,10 +310,16 @@ impl Machine {
         if is_as_decided_on { Verdict::Applied } else { Verdict::WrongBase }
     }
 
+    /// System records concern the whole shard, wherever the key that they are stored under belongs.
+    fn is_foreign(&self, record: &Record) -> bool {
+        self.has_lost(&record.key) && record.system().is_none()
+    }
+
     /// False for a system record. If the program has a kind with the name that those are stored under, their version is checked
-    /// like any other, because replicas of release 0.1.0 do so and must reach the same result.
+    /// like any other, because replicas of release 0.1.0 do so and must reach the same result. A shard that has split has
+    /// no such replicas.
     fn has_entity(&self, record: &Record) -> bool {
-        record.system().is_none() || self.registry.get(record.key.kind()).is_some()
+        record.system().is_none() || (self.registry.get(record.key.kind()).is_some() && self.part().is_founding())
     }
 
     fn evolve(&mut self, record: &Record, known: Option<After>, tick: u64, changes: &mut Vec<EntityChange>) {
@@ -323,7 +374,9 @@ impl Machine {
     pub fn take_due_snapshots(&mut self, keys: Vec<EntityKey>, tick: u64) -> Option<Changes> {
         let mut entities = Vec::new();
         for key in keys {
-            let Some(mut resident) = self.entities.peek(&key).cloned() else { continue };
+            let Some(mut resident) = self.entities.peek(&key).filter(|_| !self.has_lost(&key)).cloned() else {
+                continue;
+            };
             let Some(snapshot) = snapshot_if_due(&self.registry, &key, &mut resident) else { continue };
             let (version, deleted) = (resident.version, resident.deleted);
             self.entities.put(key.clone(), resident, tick);
@@ -341,7 +394,7 @@ impl Machine {
 
     /// Lets the history of a resident begin with this event.
     pub fn begin_history(&mut self, key: &EntityKey, beginning: StoredEvent) -> Option<Changes> {
-        let Resident { version, deleted, .. } = *self.entities.peek(key)?;
+        let Resident { version, deleted, .. } = *self.entities.peek(key).filter(|_| !self.has_lost(key))?;
         let (events, snapshot, beginning) = (Vec::new(), None, Some(beginning));
         let change = EntityChange { key: key.clone(), version, deleted, events, snapshot, beginning };
         Some(self.changes(vec![change], Vec::new(), RowBounds::default()))
@@ -380,15 +433,16 @@ impl Machine {
     }
 
     fn advance(&mut self, log_id: LogId) {
-        self.head.applied = Some(log_id);
+        advance_head(&mut self.head, log_id);
+        self.note_hash();
+    }
+
+    fn note_hash(&mut self) {
         if self.recent.len() == RECENT_HASHES {
             self.recent.pop_front();
         }
-        self.recent.push_back(HashMark { index: log_id.index, content_hash: self.head.content_hash });
-        if log_id.index.is_multiple_of(HASH_MARK_INTERVAL) {
-            let mark = HashMark { index: log_id.index, content_hash: self.head.content_hash };
-            self.head.hash_marks.push(mark);
-        }
+        let content_hash = self.head.content_hash;
+        self.recent.extend(self.head.applied.map(|applied| HashMark { index: applied.index, content_hash }));
     }
 
     fn changes(&mut self, entities: Vec<EntityChange>, outcomes: Vec<OutcomeRow>, expired: RowBounds) -> Changes {
@@ -401,6 +455,13 @@ impl Machine {
             agenda: Vec::new(),
             rows: self.derived.take_rows(self.head.applied),
         }
+    }
+}
+
+fn advance_head(head: &mut ShardHead, log_id: LogId) {
+    head.applied = Some(log_id);
+    if log_id.index.is_multiple_of(HASH_MARK_INTERVAL) {
+        head.hash_marks.push(HashMark { index: log_id.index, content_hash: head.content_hash });
     }
 }
 
@@ -463,37 +524,4 @@ fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident
     resident.unsnapshotted = Unsnapshotted::default();
     let state_version = registry.get(key.kind())?.state_version();
     Some(Snapshot { version: resident.version, state: json, state_version })
-}
-
-/// Returns a record's part of its shard's content hash, over outcome and events (xxh3, 128 bits). The parts are summed, so
-/// their order does not matter.
-pub fn content_hash(record: &Record) -> u128 {
-    let key = record.key.hash64();
-    let Outcome { status, reply, .. } = &record.outcome;
-    let scope = u64::from_le_bytes(record.request.scope.0[..8].try_into().unwrap_or_default());
-    let mut sum = xxh3_128_with_seed(reply, mix(&[key, scope, record.base_version, *status as u64]));
-    if !record.metadata.is_empty() {
-        sum = sum
-            .wrapping_add(xxh3_128_with_seed(&record.metadata, mix(&[key, record.base_version, record.time_micros])));
-    }
-    for AgendaChange { key: row_key, row } in record.agenda.iter().flat_map(|agenda| &agenda.rows) {
-        let seed = mix(&[key, record.time_micros, xxhash_rust::xxh3::xxh3_64(row_key), u64::from(row.is_some())]);
-        sum = sum.wrapping_add(xxh3_128_with_seed(row.as_deref().unwrap_or_default(), seed));
-    }
-    for (position, event) in record.events.iter().enumerate() {
-        let version = record.base_version + 1 + position as u64;
-        let event_type = xxhash_rust::xxh3::xxh3_64(&event.event_type);
-        sum = sum.wrapping_add(xxh3_128_with_seed(&event.data, mix(&[key, version, record.time_micros, event_type])));
-    }
-    sum
-}
-
-/// Combines numbers into one seed; each step is the finalizer of SplitMix64 (Steele, Lea and Flood 2014).
-fn mix(numbers: &[u64]) -> u64 {
-    numbers.iter().fold(0x9e37_79b9_7f4a_7c15, |seed, number| {
-        let mut z = seed ^ number;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)).wrapping_add(0x9e37_79b9_7f4a_7c15)
-    })
 }

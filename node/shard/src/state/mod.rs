@@ -3,6 +3,7 @@
 pub mod entities;
 pub mod extensions;
 pub mod filter;
+pub mod halves;
 pub mod incarnation;
 pub mod machine;
 pub(crate) mod refold;

@@ -133,6 +133,11 @@ impl Residency {
         self.keys.load(Ordering::Relaxed) >= self.keys_bytes_max / KEY_BYTES
     }
 
+    /// True if this many more keys in memory would leave a quarter of their budget free.
+    pub(crate) fn has_room_for_keys(&self, keys: usize) -> bool {
+        keys == 0 || self.keys.load(Ordering::Relaxed) + keys <= self.keys_bytes_max / KEY_BYTES / 4 * 3
+    }
+
     pub(crate) fn keys_bytes_max(&self) -> usize {
         self.keys_bytes_max
     }

@@ -29,7 +29,7 @@ const BLANK_MAX: usize = 1024;
 /// Limit on the bytes of one read while segments are loaded.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Segments {
     /// By lane: the newest segment, which takes new keys, and whose filter is not stored yet.
     open: [Option<Open>; 2],
@@ -47,7 +47,7 @@ pub struct Segments {
     blank: HashSet<EntityKey>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Open {
     header: Segment,
     filter: Filter,
@@ -204,6 +204,11 @@ impl Segments {
             self.gaps.0 = self.gaps.0.saturating_add(micros);
             self.gaps.change()
         })
+    }
+
+    /// The segments of an upper half. They go on counting the other half's keys until those expire.
+    pub(crate) fn of_half(&self) -> Self {
+        Self { has_grown: true, ..self.clone() }
     }
 
     /// Returns whether filters may have grown since the last call.

@@ -51,6 +51,7 @@ impl Shard {
                 agenda = agenda::Agenda::default();
             }
             machine.reset(installed.publish(), window, agenda);
+            self.holding.set_part(machine.part());
             machine.derived.replace_by(derived);
             self.agenda_changed.notify_waiters();
             self.report(&machine);

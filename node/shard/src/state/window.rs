@@ -41,7 +41,7 @@ pub struct Window {
     pub segments: Segments,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Expiry {
     row: u64,
     scope: Scope,
@@ -87,6 +87,13 @@ impl Window {
     /// Looks a key up among those in memory.
     pub fn get(&self, scope: &Scope) -> Option<RowId> {
         self.rows.get(scope).copied()
+    }
+
+    /// The window of an upper half. Keys in memory do not name their entities, so it has them all. Those of the other half match
+    /// no request, and expire as usual.
+    pub(crate) fn of_half(&self) -> Self {
+        let Self { rows, lanes, extensions, segments } = self;
+        Self { rows: rows.clone(), lanes: lanes.clone(), extensions: extensions.clone(), segments: segments.of_half() }
     }
 
     /// Number of remembered keys.

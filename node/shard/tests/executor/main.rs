@@ -2,6 +2,7 @@
 //! they are applied, refused, lost, or applied later, and leadership and lease come and go.
 
 mod asking;
+mod mailing;
 #[expect(dead_code, reason = "the tests of replication use the rest")]
 mod scripted;
 
@@ -15,10 +16,13 @@ mod past;
 mod pauses;
 mod pipelining;
 mod polls;
+mod proposing;
 mod queries;
 mod reads;
 mod refusals;
 mod retries;
+mod split_messages;
+mod split_reads;
 mod terms;
 mod timers;
 mod unknown;

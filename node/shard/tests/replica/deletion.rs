@@ -92,7 +92,7 @@ async fn apply(shard: &Shard, entry: &Entry) -> Option<()> {
 
 fn open_shard(id: ShardId, store: &Store, seams: &Seams) -> Arc<Shard> {
     let registry = Arc::new(Registry::built_in());
-    Shard::open(id, registry, store.clone(), Residency::new(1 << 20), seams.clone()).unwrap()
+    Shard::open(id, 64, registry, store.clone(), Residency::new(1 << 20), seams.clone()).unwrap()
 }
 
 /// A shard that has applied `log` on a node of its own.

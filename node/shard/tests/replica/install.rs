@@ -102,7 +102,7 @@ fn open_shard(store: &Store, seams: &Seams) -> Arc<Shard> {
 }
 
 fn open_shard_with(kinds: Registry, store: &Store, seams: &Seams) -> Arc<Shard> {
-    Shard::open(SHARD, Arc::new(kinds), store.clone(), Residency::new(1 << 20), seams.clone()).unwrap()
+    Shard::open(SHARD, 64, Arc::new(kinds), store.clone(), Residency::new(1 << 20), seams.clone()).unwrap()
 }
 
 /// A shard that has applied `log`, alone on its node.
@@ -199,7 +199,7 @@ async fn nobody_reads_an_entity_of_before_a_snapshot_after_it() {
     let store = Store::open(&disk, flushed_journal(), config, seams.clone()).await.unwrap();
     let registry = Arc::new(Registry::built_in());
     // Nothing fits into the budget, so every read is a load.
-    let shard = Shard::open(SHARD, registry, store.clone(), Residency::new(0), seams.clone()).unwrap();
+    let shard = Shard::open(SHARD, 64, registry, store.clone(), Residency::new(0), seams.clone()).unwrap();
     let readers: Vec<_> = (0..3)
         .map(|_| {
             let shard = shard.clone();

@@ -48,7 +48,7 @@ impl Replica {
         let store = Store::open(&disk, journal, store::Config::default(), seams.clone()).await.unwrap();
         let residency = Residency::with_keys(1 << 20, keys_bytes_max);
         let shard =
-            Shard::open(SHARD, Arc::new(Registry::built_in()), store.clone(), residency.clone(), seams).unwrap();
+            Shard::open(SHARD, 64, Arc::new(Registry::built_in()), store.clone(), residency.clone(), seams).unwrap();
         Self { disk, store, shard, residency, keys_bytes_max }
     }
 

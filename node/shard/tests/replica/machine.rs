@@ -91,7 +91,7 @@ struct Replica {
 impl Replica {
     fn new(registry: &Arc<Registry>, restarts: bool) -> Self {
         let machine =
-            Machine::new(ShardId(0), registry.clone(), ShardHead::default(), Window::default(), Agenda::default());
+            Machine::new(ShardId(0), 64, registry.clone(), ShardHead::default(), Window::default(), Agenda::default());
         Self { machine, registry: registry.clone(), stored: BTreeMap::new(), restarts }
     }
 
@@ -313,7 +313,8 @@ fn metadata_of_a_command_is_kept_with_its_events() {
 #[test]
 fn an_incarnation_begins_with_its_batch_and_never_goes_back() {
     let registry = Arc::new(Registry::built_in());
-    let mut machine = Machine::new(ShardId(1), registry, ShardHead::default(), Window::default(), Agenda::default());
+    let mut machine =
+        Machine::new(ShardId(1), 64, registry, ShardHead::default(), Window::default(), Agenda::default());
     let mut apply = |index: u64, term: u64, batch: Batch| {
         let log_id = LogId { term, index };
         let (applied, changes) = machine.apply(log_id, &Arc::new(batch), HashSet::new(), 1);

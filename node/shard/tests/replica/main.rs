@@ -17,4 +17,5 @@ mod install;
 mod keys;
 mod machine;
 mod seeds;
+mod splitting;
 mod warming;

@@ -58,7 +58,7 @@ async fn replica(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Resid
         .await
         .unwrap();
     let residency = Residency::new(bytes_max);
-    let shard = Shard::open(SHARD, Arc::new(Registry::built_in()), store, residency.clone(), seams).unwrap();
+    let shard = Shard::open(SHARD, 64, Arc::new(Registry::built_in()), store, residency.clone(), seams).unwrap();
     (shard, residency)
 }
 

@@ -2,6 +2,8 @@
 //! each cost a cache miss. This is the bit-sliced layout of BitFunnel (Goodwin et al., SIGIR 2017). It needs no more memory than
 //! the filters, and is never stored. Pure.
 
+use std::sync::Arc;
+
 use super::{Filter, Probe};
 
 /// One word holds the same bit of this many filters.
@@ -12,9 +14,10 @@ const WORDS_PER_BLOCK: usize = 8;
 
 /// Bit `n` of the filter in column `c` is bit `n * filters + c` of the words. Each join adds a lowest bit to the columns, so a
 /// column is the filter's place with its bits reversed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Bank {
-    words: Vec<u64>,
+    /// Shared by clones, so that a split takes no longer with many keys.
+    words: Arc<Vec<u64>>,
     /// Invariant: this and `blocks` are powers of two.
     filters: usize,
     blocks: usize,
@@ -24,7 +27,7 @@ impl Bank {
     pub fn new(filter: &Filter) -> Self {
         let mut words = Vec::with_capacity(filter.blocks() * WORDS_PER_BLOCK);
         words.extend(filter.0.iter().flat_map(|block| block.0));
-        Self { words, filters: 1, blocks: filter.blocks() }
+        Self { words: Arc::new(words), filters: 1, blocks: filter.blocks() }
     }
 
     /// The number of filters.
@@ -63,10 +66,10 @@ impl Bank {
             return None;
         }
         let mut words = Vec::with_capacity(2 * self.words.len());
-        for (older, newer) in self.words.iter().zip(&newer.words) {
+        for (older, newer) in self.words.iter().zip(newer.words.iter()) {
             words.extend([0, 32].map(|shift| spread((older >> shift) as u32) | (spread((newer >> shift) as u32) << 1)));
         }
-        Some(Self { words, filters: 2 * self.filters, blocks: self.blocks })
+        Some(Self { words: Arc::new(words), filters: 2 * self.filters, blocks: self.blocks })
     }
 
     /// Returns the older and the newer half of the filters. `None` if there is only one.
@@ -74,7 +77,7 @@ impl Bank {
         let half = |shift: u32| {
             let word = |[low, high]: &[u64; 2]| gather(low >> shift) | (gather(high >> shift) << 32);
             let words = self.words.as_chunks().0.iter().map(word).collect();
-            Self { words, filters: self.filters / 2, blocks: self.blocks }
+            Self { words: Arc::new(words), filters: self.filters / 2, blocks: self.blocks }
         };
         (self.filters > 1).then(|| [0, 1].map(half))
     }
@@ -83,7 +86,7 @@ impl Bank {
     pub fn halve(&mut self) {
         if self.blocks > 1 {
             let (lower, upper) = self.words.split_at(self.words.len() / 2);
-            self.words = lower.iter().zip(upper).map(|(lower, upper)| lower | upper).collect();
+            self.words = Arc::new(lower.iter().zip(upper).map(|(lower, upper)| lower | upper).collect());
             self.blocks /= 2;
         }
     }
@@ -166,7 +169,7 @@ mod tests {
         let (one, two, full) = (joined(&filters(1)), joined(&filters(2)), joined(&filters(FILTERS_MAX)));
         assert!(one.join(&two).is_none() && one.join(&Bank::new(&Filter::new(2))).is_none());
         assert!(full.join(&full).is_none());
-        let large = Bank { words: vec![0; BYTES_MAX / 8], filters: 1, blocks: BYTES_MAX / 64 };
+        let large = Bank { words: Arc::new(vec![0; BYTES_MAX / 8]), filters: 1, blocks: BYTES_MAX / 64 };
         assert!(large.join(&large).is_none());
     }
 }

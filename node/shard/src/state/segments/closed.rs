@@ -8,7 +8,7 @@ use berth_node_storage::store::keys::Segment;
 use crate::state::filter::{Bank, Filter, Probe};
 
 /// Invariant: the banks have one filter for each header, in the same order, oldest first.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Closed {
     headers: VecDeque<Segment>,
     banks: VecDeque<Bank>,

@@ -4,6 +4,7 @@ mod building;
 mod interleaving;
 mod model;
 mod removing;
+mod splitting;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -93,7 +94,14 @@ async fn open_store(disk: &SimulatedDisk, seams: &Seams) -> Store {
     Store::open(disk, flushed, store::Config::default(), seams.clone()).await.unwrap()
 }
 
-fn open_shard(store: &Store, seams: &Seams, mut kinds: Registry, declared: Declared, bytes: usize) -> Arc<Shard> {
+fn open_shard(
+    id: ShardId,
+    store: &Store,
+    seams: &Seams,
+    mut kinds: Registry,
+    declared: Declared,
+    bytes: usize,
+) -> Arc<Shard> {
     for field in declared.indexes {
         kinds = kinds.add_index(KIND, vec![(*field).to_owned()], Vec::new()).unwrap();
     }
@@ -101,7 +109,7 @@ fn open_shard(store: &Store, seams: &Seams, mut kinds: Registry, declared: Decla
     let definitions =
         Definitions::new(&kinds, &Settings { feed_kinds, feed_keep: declared.keep, ..Settings::default() });
     let residency = Residency::new(bytes);
-    Shard::open_with(SHARD, Arc::new(kinds), definitions.unwrap(), store.clone(), residency, seams.clone()).unwrap()
+    Shard::open_with(id, 64, Arc::new(kinds), definitions.unwrap(), store.clone(), residency, seams.clone()).unwrap()
 }
 
 impl Log {
@@ -155,7 +163,7 @@ impl Replica {
     async fn with_memory(declared: Declared, resident_bytes_max: usize) -> Self {
         let (disk, seams) = (SimulatedDisk::new(), Seams::simulated(1));
         let store = open_store(&disk, &seams).await;
-        let shard = open_shard(&store, &seams, Registry::built_in(), declared, resident_bytes_max);
+        let shard = open_shard(SHARD, &store, &seams, Registry::built_in(), declared, resident_bytes_max);
         Self { disk, store, shard, seams, declared, resident_bytes_max, log: Log::default() }
     }
 
@@ -166,7 +174,7 @@ impl Replica {
 
     fn reopen_with(&mut self, kinds: Registry, declared: Declared) {
         self.shard.close_derived();
-        self.shard = open_shard(&self.store, &self.seams, kinds, declared, self.resident_bytes_max);
+        self.shard = open_shard(self.shard.id(), &self.store, &self.seams, kinds, declared, self.resident_bytes_max);
         self.declared = declared;
     }
 
@@ -222,6 +230,7 @@ impl Replica {
             ControlFlow::Continue(())
         };
         self.view().scan_feed(kind, 0, u64::MAX, &mut visit).unwrap();
+        rows.retain(|(_, id, ..)| !self.shard.has_lost(&EntityKey::new(kind, id).unwrap()));
         rows
     }
 
@@ -233,7 +242,9 @@ impl Replica {
     fn histories(&self) -> Vec<Fed> {
         let mut commands: BTreeMap<(u64, String), (Version, u32)> = BTreeMap::new();
         for id in self.log.counters.keys() {
-            for event in self.store.events(SHARD, &key(id), 0, usize::MAX, usize::MAX).unwrap().unwrap().events {
+            for event in
+                self.store.events(self.shard.id(), &key(id), 0, usize::MAX, usize::MAX).unwrap().unwrap().events
+            {
                 commands.entry((event.time_micros, id.clone())).or_insert((event.version, 0)).1 += 1;
             }
         }
@@ -253,6 +264,7 @@ impl Replica {
             ControlFlow::Continue(())
         };
         self.view().scan_index(hash, &[], None, Direction::Ascending, &mut visit).unwrap();
+        rows.retain(|(_, id, _)| !self.shard.has_lost(&key(id)));
         rows
     }
 
