@@ -48,7 +48,9 @@ async fn greatest_lag(reader: &Reader, seams: &Seams) -> Result<Duration, reader
     loop {
         let span = Span { kind: Consumer::KIND.to_owned(), prefix: String::new() };
         let wanted = Wanted { span, after, limit: AT_ONCE };
-        let part = listing::list(vec![reader.clone()], wanted, seams.clock.now() + INTERVAL).await?;
+        let part =
+            listing::list(vec![(reader.clone(), reader.shard.part().id())], wanted, seams.clock.now() + INTERVAL)
+                .await?;
         for key in part.entries.iter().filter_map(|entry| EntityKey::new(Consumer::KIND, &entry.id).ok()) {
             let json = match reader.read(&key).await {
                 Ok(read) => read.state,

@@ -30,7 +30,7 @@ impl Shard {
     /// disk. Then store, head, window and residents change at one moment, and running loads are repeated, so that nobody sees a
     /// mixture. Nothing may be applied until this has returned.
     pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
-        let states = staging.states().clone();
+        let (states, part) = (staging.states().clone(), staging.head().and_then(|head| head.part));
         let (installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
         let definitions = self.definitions.clone();
         let load = move || {
@@ -50,8 +50,8 @@ impl Shard {
             if planted::is(Bug::ForgetAgendaInSnapshots) {
                 agenda = agenda::Agenda::default();
             }
+            self.holding.set_part(part.unwrap_or(machine.part()));
             machine.reset(installed.publish(), window, agenda);
-            self.holding.set_part(machine.part());
             machine.derived.replace_by(derived);
             self.agenda_changed.notify_waiters();
             self.report(&machine);
