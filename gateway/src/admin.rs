@@ -1,18 +1,21 @@
-//! The admin port: liveness, readiness, metrics, and the cluster views built from the nodes' reports. Not for clients.
+//! The admin port: liveness, readiness, metrics, the cluster views built from the nodes' reports, and splits. Not for clients.
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State};
+use axum::body::Bytes;
+use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::{DefaultBodyLimit, Path, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use berth_shared::auth::{Guard, Role, Target};
+use axum::routing::{get, post};
+use berth_shared::auth::{AUDIT, About, Guard, Role, Target};
+use berth_shared::http_port::origin::Origins;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
+use berth_shared::split_view::{Refusal, SplitRequest};
 use berth_shared::telemetry::{self, Traceparent};
 use serde::Serialize;
 
@@ -20,6 +23,11 @@ use crate::nodes::Connections;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
 use crate::readiness::Readiness;
+
+/// The only path that changes something.
+const SPLIT: &str = "/v1/cluster/split";
+/// Limit on request bodies, far above the longest valid one.
+const BODY_BYTES_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct Admin {
@@ -44,13 +52,16 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
         .route("/v1/cluster/explain/{kind}/{id}", get(explain))
+        .route(SPLIT, post(split))
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(admin.clone(), check_caller))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(admin)
 }
 
-/// Requires a credential with the read role, except for liveness, readiness and, if configured, metrics.
+/// Requires a credential with the read role, except for liveness, readiness and, if configured, metrics. A split needs the
+/// admin role, and web pages of other origins may not ask for one.
 async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     if let Err(problem) = guard::check_framing(&parts) {
@@ -62,9 +73,20 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
     if matches!(path, "/livez" | "/readyz") || (path == "/metrics" && admin.metrics_open) {
         return next.run(Request::from_parts(parts, body)).await;
     }
+    let about = guard::about(&parts);
+    let role = if path == SPLIT && parts.method == Method::POST { Role::Admin } else { Role::Read };
+    if role == Role::Admin && Origins::new(&[]).refuse(&parts) {
+        admin.guard.note_foreign_page(&about);
+        let why = "web pages may not make changes through the admin port; nothing was done";
+        return admin.problem(Problem::out_of_scope(why.to_owned()), &parts.uri);
+    }
     let allowed = guard::authenticate(&admin.guard, &parts).await.and_then(|who| {
-        // All paths are read-only.
-        guard::authorize(&admin.guard, &who, Role::Read, Target::Everything, &guard::about(&parts))
+        guard::authorize(&admin.guard, &who, role, Target::Everything, &about)?;
+        if role == Role::Admin {
+            let About { method, path, from } = about;
+            tracing::info!(target: AUDIT, principal = &*who.name, method, path, from, "administrative request");
+        }
+        Ok(())
     });
     match allowed {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
@@ -106,6 +128,20 @@ async fn hashes(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
     json(&admin.connections.gather().await.hashes(shards))
 }
 
+async fn split(State(admin): State<Arc<Admin>>, uri: Uri, body: Result<Bytes, BytesRejection>) -> Response {
+    let result = match SplitRequest::parse(&body.unwrap_or_default()) {
+        Ok(request) => admin.connections.split(request).await,
+        Err(refusal) => Err(refusal),
+    };
+    match result {
+        Ok(view) => json(&view),
+        Err(Refusal::Invalid(why)) => admin.problem(Problem::invalid(why), &uri),
+        Err(Refusal::TooOld(why) | Refusal::Unavailable(why)) => {
+            admin.problem(Problem::new(Code::Unavailable, why), &uri)
+        }
+    }
+}
+
 /// Path parameters of `/v1/cluster/explain/{kind}/{id}`.
 type Named = Result<Path<(String, String)>, PathRejection>;
 
@@ -133,8 +169,11 @@ async fn unknown_path(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 }
 
 async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {
-    let mut response =
-        admin.problem(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD"), &uri);
+    let problem = match uri.path() {
+        SPLIT => Problem::method_not_allowed("POST", "shards are split with POST"),
+        _ => Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD"),
+    };
+    let mut response = admin.problem(problem, &uri);
     if method == Method::OPTIONS {
         *response.status_mut() = StatusCode::NO_CONTENT;
         response.headers_mut().remove(header::CONTENT_TYPE);

@@ -82,7 +82,7 @@ pub enum Error {
     )]
     OtherShardsArchived { url: String, archived: u16, founded: u16 },
     #[error(
-        "the cluster has {planned} shards, but another node has reported {reported}. Correct cluster.shards there, and start this \
+        "the cluster was founded with {planned} shards, but another node has reported {reported}. Correct cluster.shards there, and start this \
          node again"
     )]
     OtherShardsReported { planned: u16, reported: u16 },

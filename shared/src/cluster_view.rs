@@ -15,6 +15,7 @@ use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use crate::key::EntityKey;
 use crate::report::{LastMovement, Load, Member, Movement, NodeReport, NodeState, Placement, ReplicaReport, Sighting};
 use crate::shown;
+use crate::split_view::{Existing, SplitReport, SplitsView};
 pub use comparison::{Conflict, HashesView, ReplicaHash, ShardHashes};
 
 /// Reports of the nodes, from which all views are made.
@@ -27,6 +28,8 @@ pub struct Gathered {
     pub notices: Vec<String>,
     /// What nodes know about versions, each with its peer address.
     pub versions: Vec<(String, VersionReport)>,
+    /// What nodes know about splits. Older programs say nothing.
+    pub splits: Vec<SplitReport>,
 }
 
 /// `/v1/cluster`
@@ -40,6 +43,9 @@ pub struct ClusterView {
     /// The cluster version, if a node has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<VersionView>,
+    /// The number of shards and the progress of splits, if a node that supports them has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub splits: Option<SplitsView>,
     /// Sorted by id; members without a known id come last.
     pub members: Vec<MemberView>,
     /// The group that holds the plan, once some node has a replica of it.
@@ -80,7 +86,7 @@ pub struct MemberView {
 /// `/v1/cluster/shards`
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardsView {
-    /// All shards, in order.
+    /// All shards, in order. While shards split, their ids have gaps.
     pub shards: Vec<ShardView>,
 }
 
@@ -208,22 +214,25 @@ impl Gathered {
             cluster: self.reports.iter().map(|report| report.cluster).min(),
             plan_epoch: self.reports.iter().map(|report| report.plan_epoch).max().unwrap_or(0),
             version: VersionView::of(&self.versions),
+            splits: SplitsView::of(&self.splits),
             members: members.into_values().chain(unnamed).collect(),
             system: self.replicas().get(&SYSTEM).map(|replicas| group(replicas, self.planned().get(&SYSTEM).copied())),
             notices: self.notices.clone(),
         }
     }
 
-    /// Shards 0 to `shards`, exclusive.
-    pub fn shards(&self, shards: u16) -> ShardsView {
+    /// All shards of a cluster that was founded with `founded`.
+    pub fn shards(&self, founded: u16) -> ShardsView {
         let (replicas, planned) = (self.replicas(), self.planned());
-        ShardsView { shards: (0..shards).map(|shard| place(&replicas, &planned, ShardId(shard))).collect() }
+        let existing = Existing::of_reports(founded, &self.splits);
+        ShardsView { shards: existing.shards().map(|shard| place(&replicas, &planned, shard)).collect() }
     }
 
-    /// Shards 0 to `shards`, exclusive, and the system shard if any node has a replica of it.
-    pub fn hashes(&self, shards: u16) -> HashesView {
+    /// All shards, and the system shard if any node has a replica of it.
+    pub fn hashes(&self, founded: u16) -> HashesView {
         let (replicas, none) = (self.replicas(), Replicas::new());
-        let all = (0..shards).map(ShardId).chain(replicas.contains_key(&SYSTEM).then_some(SYSTEM));
+        let existing = Existing::of_reports(founded, &self.splits);
+        let all = existing.shards().chain(replicas.contains_key(&SYSTEM).then_some(SYSTEM));
         HashesView {
             shards: all.map(|shard| comparison::compare(shard, replicas.get(&shard).unwrap_or(&none))).collect(),
         }
@@ -234,11 +243,13 @@ impl Gathered {
         self.replicas().iter().filter_map(|(shard, replicas)| comparison::conflict(*shard, replicas)).collect()
     }
 
-    /// Explains the placement of `key` in a cluster of `shards` shards.
-    pub fn explain(&self, key: &EntityKey, shards: u16) -> ExplainView {
+    /// Explains the placement of `key` in a cluster that was founded with `founded` shards.
+    pub fn explain(&self, key: &EntityKey, founded: u16) -> ExplainView {
+        let part = Existing::of_reports(founded, &self.splits).of_hash(key.hash64());
+        let (shard, shards) = part.map_or((ShardId(0), founded), |part| (part.shard(), part.count()));
         let replicas = self.replicas();
-        let placed = place(&replicas, &self.planned(), key.shard(shards));
-        let of_owner = placed.group.owner.and_then(|owner| replicas.get(&key.shard(shards))?.get(&owner));
+        let placed = place(&replicas, &self.planned(), shard);
+        let of_owner = placed.group.owner.and_then(|owner| replicas.get(&shard)?.get(&owner));
         let queue = of_owner.map(|replica| replica.queued);
         ExplainView {
             kind: key.kind().to_owned(),
@@ -247,7 +258,7 @@ impl Gathered {
             addresses: placed.group.replicas.iter().map(|node| self.address(*node)).collect(),
             why: self.why(&placed, shards),
             queue,
-            last_move: replicas.get(&key.shard(shards)).and_then(last_move),
+            last_move: replicas.get(&shard).and_then(last_move),
             placed,
         }
     }
@@ -529,6 +540,7 @@ mod tests {
     fn a_member_that_does_not_answer_is_shown_as_such() {
         let gathered = Gathered {
             versions: Vec::new(),
+            splits: Vec::new(),
             reports: vec![report(2, vec![replica(u16::MAX, true, 4, 9)]), report(1, vec![])],
             silent: vec!["n3:1".to_owned(), "seed:1".to_owned()],
             notices: vec![],

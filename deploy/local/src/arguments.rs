@@ -10,7 +10,7 @@ use clap::{Parser, Subcommand};
 
 use crate::cluster::Options;
 use crate::settings::Settings;
-use crate::{archive, recover, secure, status};
+use crate::{archive, recover, secure, split, status};
 
 /// Levels of log lines by default.
 pub(crate) const LOG_FILTER: &str = "warn,openraft=error,openraft::core::heartbeat=off";
@@ -32,7 +32,8 @@ pub(crate) struct Arguments {
     /// Number of nodes, 1 to 64; fixed when the data folder is first used.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
-    /// Number of shards, 1 to 16384; fixed when the data folder is first used. By default, twice the number of nodes, and at least 6.
+    /// Number of shards when the data folder is first used, 1 to 16384; only `berth split` then adds more. By default, twice the
+    /// number of nodes and at least 6, and more as the data grows.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16_384))]
     pub(crate) shards: Option<u16>,
     /// Let web pages from this origin call the API, such as `http://localhost:3000`, or "*" for all. May be repeated.
@@ -67,6 +68,7 @@ pub(crate) struct Arguments {
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
     Status(status::Arguments),
+    Split(split::Arguments),
     Recover(recover::Arguments),
     Secure(secure::Arguments),
     Restore(archive::RestoreArguments),
@@ -126,6 +128,8 @@ mod tests {
             (&["--gateway-port", "65536"], &["--gateway-port", "0..=65535"]),
             (&["--data", "x", "--ephemeral"], &["--data", "--ephemeral"]),
             (&["status", "--address", "here"], &["--address", "here is not host:port"]),
+            (&["split"], &["--to"]),
+            (&["split", "--to", "12", "--wait"], &["--confirm"]),
             (&["recover"], &["--node"]),
             (&["secure", "dir", "--nodes", "a:1", "--gateways", "b"], &["--gateways", "addresses such as"]),
             (&["secure", "dir", "--nodes", "a:70000", "--gateways", "b:1"], &["--nodes", "from 1 to 65445"]),

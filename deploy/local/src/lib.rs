@@ -12,6 +12,7 @@ mod output;
 mod recover;
 mod secure;
 mod settings;
+mod split;
 mod staging;
 mod status;
 
@@ -73,6 +74,7 @@ fn run(arguments: &Arguments, kinds: Registry, indexes: Vec<IndexConfig>) -> any
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
+            Command::Split(arguments) => runtime.block_on(split::run(arguments)),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Restore(_) | Command::Verify(_) => {
@@ -143,7 +145,7 @@ async fn read_archive(command: &Command, kinds: Registry) -> anyhow::Result<()> 
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
         Command::Verify(arguments) => archive::verify(arguments, kinds, &seams).await,
-        Command::Status(_) | Command::Recover(_) | Command::Secure(_) => Ok(()),
+        Command::Status(_) | Command::Split(_) | Command::Recover(_) | Command::Secure(_) => Ok(()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Collects the reports of all nodes for the admin views.
+//! Collects the reports of all nodes for the admin views, and passes on requests for more shards.
 
 use std::time::Duration;
 
@@ -8,22 +8,29 @@ use berth_shared::message::{Request, Response};
 use berth_shared::peer::client::NotSent;
 use berth_shared::peer::{self, Client};
 use berth_shared::report::NodeReport;
+use berth_shared::split_view::{Answer, Ask, Refusal, SplitRequest, SplitView};
 use futures_util::future::join_all;
 
 use super::{Connections, Nodes};
 
 /// Time limit for the reports.
 const GATHER_TIME: Duration = Duration::from_secs(1);
+/// Time limit for the answer to a request for more shards.
+const SPLIT_TIME: Duration = Duration::from_secs(8);
 
 impl Connections {
     /// Asks every known node at once. Nodes that do not answer in time, or belong to another cluster, have no report.
     pub(crate) async fn gather(&self) -> Gathered {
         let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
         let asked = clients.iter().map(|client| async {
-            (client.address(), tokio::join!(self.report_of(client), self.notices_of(client), self.version_of(client)))
+            let (report, notices, version) = (self.report_of(client), self.notices_of(client), self.version_of(client));
+            (
+                client.address(),
+                tokio::join!(report, notices, version, self.ask_splits(client, Ask::Report, GATHER_TIME)),
+            )
         });
         let mut gathered = Gathered { notices: self.refusal.lock().iter().cloned().collect(), ..Gathered::default() };
-        for (address, (report, notices, version)) in join_all(asked).await {
+        for (address, (report, notices, version, splits)) in join_all(asked).await {
             let Some(report) = report else {
                 gathered.notices.extend(notices.into_iter().map(|notice| format!("{address}: {notice}")));
                 gathered.silent.push(address.to_owned());
@@ -33,6 +40,9 @@ impl Connections {
             if gathered.reports.iter().all(|known| known.node != report.node) {
                 gathered.notices.extend(notices.into_iter().map(|notice| format!("{}: {notice}", report.address)));
                 gathered.versions.extend(version.map(|version| (report.address.clone(), version)));
+                if let Some(Answer::Report(splits)) = splits {
+                    gathered.splits.push(splits);
+                }
             }
             gathered.reports.push(report);
         }
@@ -43,9 +53,38 @@ impl Connections {
         gathered
     }
 
-    /// The number of shards, once a node has reported it.
+    /// The number of shards with which the cluster was founded, once a node has reported it.
     pub(crate) fn shards(&self) -> Option<u16> {
         self.table().shards()
+    }
+
+    /// Passes a request for more shards to a node, which forwards it to the planner.
+    pub(crate) async fn split(&self, request: SplitRequest) -> Result<SplitView, Refusal> {
+        let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
+        let connected: Vec<&Client> = clients.iter().filter(|client| client.peer().is_some()).collect();
+        if connected.is_empty() {
+            return Err(Refusal::Unavailable("the gateway is connected to no node; try again".to_owned()));
+        }
+        let (able, older): (Vec<&Client>, Vec<&Client>) =
+            connected.into_iter().partition(|client| knows_splits(client));
+        // At random, so that a repeated request gets past a node that is cut off.
+        let Some(place) = self.seams.random.next_u64().checked_rem(able.len() as u64) else {
+            let older: Vec<String> = older.iter().map(|client| format!("node {}", client.address())).collect();
+            return Err(Refusal::too_old(&older));
+        };
+        match self.ask_splits(able[place as usize], Ask::Split { request, is_forwarded: false }, SPLIT_TIME).await {
+            Some(Answer::Split(result)) => result,
+            _ => {
+                Err(Refusal::Unavailable("the node has not answered. Repeat the request, which is harmless".to_owned()))
+            }
+        }
+    }
+
+    async fn ask_splits(&self, client: &Client, ask: Ask, time: Duration) -> Option<Answer> {
+        let request = peer::encode(&Request::Splits(ask)).ok().filter(|_| knows_splits(client))?;
+        let answer = client.call(request, self.seams.clock.now() + time).await.ok()?;
+        let Ok(Response::Splits(answer)) = peer::decode(&answer) else { return None };
+        Some(answer)
     }
 
     /// Notices of the node about itself, or the reason why the connection to it was refused.
@@ -80,4 +119,8 @@ impl Connections {
         let known = self.snapshot.load().cluster;
         known.is_none_or(|known| known == report.cluster).then_some(*report)
     }
+}
+
+fn knows_splits(client: &Client) -> bool {
+    client.peer().is_some_and(|peer| peer.versions.supported() >= ClusterVersion::SPLITS)
 }

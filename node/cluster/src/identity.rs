@@ -111,8 +111,8 @@ pub enum Error {
     Outdated { committed: ClusterVersion, supported: ClusterVersion },
     #[error(
         "the data directory belongs to {what} {stored}, but the configuration says {configured}: this is fixed when a \
-         cluster first starts. Put the setting back; cluster.shards can also be removed. Only a restore into a new cluster \
-         changes the number of shards or replicas"
+         cluster first starts. Put the setting back; cluster.shards can also be removed. For more shards, use `berth split`. \
+         Only a restore into a new cluster gives fewer shards, or another number of replicas"
     )]
     Changed { what: &'static str, stored: String, configured: String },
 }
@@ -251,7 +251,7 @@ impl Identity {
     pub fn check_settings(&self, shards: Option<u16>, replicas: u16) -> Result<(), Error> {
         let record = if self.cluster.is_some() { self.record() } else { self.accepted.as_ref() };
         if let Some((stored, configured)) = record.map(|record| record.shards).or(self.planned_shards).zip(shards) {
-            unchanged("a cluster whose number of shards is", &stored, &configured)?;
+            unchanged("a cluster whose founding number of shards is", &stored, &configured)?;
         }
         let Some(record) = record else { return Ok(()) };
         unchanged("a cluster whose number of replicas per shard is", &record.replicas, &replicas)
@@ -259,7 +259,7 @@ impl Identity {
 
     /// Refuses a configuration whose numbers of shards and replicas differ from the cluster's plan.
     pub fn check_plan(&self, planned: (u16, u16), configured: (u16, u16)) -> Result<(), Error> {
-        unchanged("a cluster whose number of shards is", &planned.0, &configured.0)?;
+        unchanged("a cluster whose founding number of shards is", &planned.0, &configured.0)?;
         unchanged("a cluster whose number of replicas per shard is", &planned.1, &configured.1)
     }
 }

@@ -33,10 +33,12 @@ impl Default for Plans {
 }
 
 impl Plans {
-    /// Offers a committed plan. Returns whether it is newer.
+    /// Offers a committed plan. Returns whether it is newer. One with fewer shards is not: it comes from a system shard that was
+    /// recovered without a doubling, and the planner doubles it again as soon as it hears of this node's plan.
     pub fn offer(&self, plan: Plan) -> bool {
         self.newest.send_if_modified(|known| {
-            let is_new = plan.epoch > known.as_ref().map_or(0, |known| known.epoch);
+            let (known_epoch, known_shards) = known.as_ref().map_or((0, 0), |known| (known.epoch, known.shards()));
+            let is_new = plan.epoch > known_epoch && plan.shards() >= known_shards;
             if is_new {
                 let (epoch, shards, members) = (plan.epoch, plan.shards(), plan.members().len());
                 tracing::info!(epoch, shards, members, "plan in force");
@@ -153,6 +155,7 @@ mod tests {
                 agenda_is_full: false,
                 is_stopping: false,
                 is_building: false,
+                splits: crate::membership::SplitGossip::default(),
                 led: vec![],
                 system: None,
             }),
@@ -213,6 +216,7 @@ mod tests {
         assert!(!plans.offer(Plan::default()) && !watch.has_changed().unwrap());
         assert!(plans.clone().offer(plan(7)) && watch.has_changed().unwrap());
         assert_eq!(plans.epoch(), 7);
+        assert!(plans.offer(plan(7).doubled_to(16).unwrap()) && !plans.offer(plan(9)), "the count never falls");
     }
 
     #[tokio::test(start_paused = true)]

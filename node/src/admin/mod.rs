@@ -1,5 +1,5 @@
-//! The admin port: liveness, readiness, metrics and cluster views; for operators also draining and the recovery of shards that
-//! lost their quorum. The only place in the node with HTTP statuses.
+//! The admin port: liveness, readiness, metrics and cluster views; for operators also draining, splits, and the recovery of
+//! shards that lost their quorum. The only place in the node with HTTP statuses.
 
 pub mod agenda;
 mod guard;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::rejection::PathRejection;
+use axum::body::Bytes;
+use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware;
@@ -23,6 +24,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
+use berth_shared::split_view::{Refusal, SplitRequest, SplitView};
 use berth_shared::telemetry::Gauge;
 use berth_shared::tls::PortTls;
 use futures_util::future::BoxFuture;
@@ -42,7 +44,10 @@ pub type Drain = Arc<dyn Fn() -> usize + Send + Sync>;
 /// Collects the reports of all nodes, this one included. It must bound its own time, for example by [`GATHER_MAX`].
 pub type Gather = Arc<dyn Fn() -> BoxFuture<'static, Gathered> + Send + Sync>;
 
-/// Returns the cluster's number of shards, once the node knows it.
+/// Passes a request for more shards to the planner. It must bound its own time.
+pub type Split = Arc<dyn Fn(SplitRequest) -> BoxFuture<'static, Result<SplitView, Refusal>> + Send + Sync>;
+
+/// Returns the cluster's founding number of shards, once the node knows it.
 pub type Shards = Arc<dyn Fn() -> Option<u16> + Send + Sync>;
 
 /// Time limit for the other nodes to send their reports.
@@ -55,6 +60,7 @@ pub struct Admin {
     pub metrics: Metrics,
     pub gather: Gather,
     pub drain: Drain,
+    pub split: Split,
     pub recovery: Arc<dyn recovery::Recovery>,
     pub agendas: Arc<dyn agenda::Agendas>,
     /// Authenticates and authorizes requests.
@@ -115,6 +121,7 @@ fn router(admin: Admin) -> Router {
         .route("/metrics", get(page))
         .route("/drain", post(drain))
         .route("/v1/cluster/drain", post(drain))
+        .route("/v1/cluster/split", post(split))
         .route("/v1/recovery", get(recovery::survey))
         .route("/v1/recovery/{shard}", post(recovery::recover))
         .route("/v1/agenda", get(agenda::survey))
@@ -142,6 +149,22 @@ async fn readyz(State(admin): State<Admin>, uri: Uri) -> Response {
 async fn drain(State(admin): State<Admin>) -> Response {
     let replicas = (admin.drain)();
     (StatusCode::ACCEPTED, self::json(json!({ "state": "leaving", "replicas": replicas }))).into_response()
+}
+
+async fn split(State(admin): State<Admin>, uri: Uri, body: Result<Bytes, BytesRejection>) -> Response {
+    let result = match SplitRequest::parse(&body.unwrap_or_default()) {
+        Ok(request) => (admin.split)(request).await,
+        Err(refusal) => Err(refusal),
+    };
+    match result {
+        Ok(view) => json(view),
+        Err(Refusal::Invalid(why)) => {
+            admin.problem((StatusCode::BAD_REQUEST, Code::InvalidRequest.as_str(), "Invalid request"), &why, &uri)
+        }
+        Err(Refusal::TooOld(why) | Refusal::Unavailable(why)) => {
+            admin.problem((StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Unavailable"), &why, &uri)
+        }
+    }
 }
 
 async fn page(State(admin): State<Admin>, uri: Uri) -> Response {
@@ -200,6 +223,7 @@ async fn wrong_method(State(admin): State<Admin>, uri: Uri) -> Response {
     let refusal = (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed");
     let (why, allowed) = match uri.path() {
         "/drain" | "/v1/cluster/drain" => ("a node is drained with POST", "POST"),
+        "/v1/cluster/split" => ("shards are split with POST", "POST"),
         path if path.starts_with("/v1/agenda/parked/") || path.starts_with("/v1/agenda/postponed/") => {
             ("the messages of a cause are dropped with DELETE", "DELETE")
         }

@@ -13,8 +13,9 @@ use tokio::sync::watch;
 
 use super::agendas;
 use super::context::NodeContext;
+use super::splits;
 use super::stages::Stage;
-use crate::cluster::membership::{GossipState, Members};
+use crate::cluster::membership::{GossipState, Members, SplitGossip};
 use crate::cluster::plan::Plan;
 use crate::config::{Config, SOFTWARE};
 use crate::health::messages;
@@ -88,6 +89,12 @@ pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         agenda_is_full: messages::is_full(&context.shard_table, &config.shard),
         is_stopping: context.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&context.shard_table) > 0,
+        splits: SplitGossip {
+            counts: splits::split_parts(context).into_iter().map(|part| (part.shard(), part.count())).collect(),
+            planned: context.plans.newest().filter(|plan| plan.is_doubled()).map(|plan| plan.shards()),
+            thresholds: None,
+            stored_bytes: None,
+        },
         led: context.owners.led(),
         system: context.shard_table.system().and_then(|system| system.group.term()),
         archive: context.archive_facts.lock().clone(),

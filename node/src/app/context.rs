@@ -15,6 +15,7 @@ use berth_shared::seam::network::Listener;
 use super::Error;
 use super::announce;
 use super::opening::Opened;
+use super::readiness::NewHalves;
 use super::stages::Node;
 use crate::cluster::bootstrap::Answerer;
 use crate::cluster::clock::NodeClock;
@@ -66,6 +67,7 @@ pub(crate) struct NodeContext {
     pub(crate) conflicts: Arc<Conflicts>,
     /// True once the node has all its replicas. It is false after every start, and again when a plan drops the node.
     pub(crate) is_integrated: AtomicBool,
+    pub(crate) new_halves: NewHalves,
     /// True if this node's disk is nearly full.
     pub(crate) disk_is_low: Arc<AtomicBool>,
     pub(crate) notices: Arc<Notices>,
@@ -174,6 +176,7 @@ impl Node {
         let conflicts = Arc::new(Conflicts::default());
         observe::conflicts(&self.metrics, &conflicts);
         observe::moves(&self.metrics, &moves);
+        observe::splits(&self.metrics, shards, &*gossip, &plans);
         let reporter = self.reporter(cluster, &owners, &shard_table, &plans, &moves, &gossip);
         let is_restoring = config.archive.restore.is_some() && identity.record().is_some() && !identity.founded;
         let clock = Arc::new(NodeClock::new(seams.clock.clone()));
@@ -221,6 +224,7 @@ impl Node {
         let stored_identity = Arc::new(StoredIdentity::new(&self.disk, identity.clone()));
         Ok(Arc::new(NodeContext {
             is_integrated: AtomicBool::new(false),
+            new_halves: NewHalves::new(shards, seams.clone()),
             disk_is_low,
             notices,
             clock,
@@ -337,6 +341,7 @@ impl Node {
             is_stopping: false,
             // Until the replicas are open and tell otherwise.
             is_building: !self.definitions.is_empty(),
+            splits: membership::SplitGossip::default(),
             led: Vec::new(),
             system: None,
             archive: self.archive_facts(identity),

@@ -14,6 +14,7 @@ mod hand_over;
 mod opening;
 mod readiness;
 mod shard_count;
+mod splits;
 mod stages;
 
 use std::sync::Arc;
@@ -25,10 +26,12 @@ use tokio_util::sync::CancellationToken;
 use berth_shared::auth::Guard;
 use berth_shared::cluster_view::Gathered;
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::part::Part;
 use berth_shared::recovery_view::{RecoveredView, RecoveryView};
 use berth_shared::report::{NodeReport, NodeState};
 use berth_shared::seam::Seams;
 use berth_shared::seam::network::Listener;
+use berth_shared::split_view;
 use berth_shared::telemetry::Tracing;
 use berth_shared::tls::PortTls;
 
@@ -154,6 +157,12 @@ impl Handle {
         self.stage.borrow().context().map(|context| context.owners.owned()).unwrap_or_default()
     }
 
+    /// The parts of this node's open replicas, without the system shard.
+    pub fn parts(&self) -> Vec<Part> {
+        let hosted = self.stage.borrow().context().map(|context| context.shard_table.all()).unwrap_or_default();
+        hosted.iter().map(|hosted| hosted.shard.part()).collect()
+    }
+
     /// Live bytes in the node's journal; 0 before it is open.
     pub fn journal_live_bytes(&self) -> u64 {
         self.stage.borrow().context().map_or(0, |context| context.journal.live_bytes())
@@ -241,10 +250,21 @@ fn shown(
         Box::pin(async move {
             match context {
                 Some(context) => {
-                    context.gatherer(&seams).gather(&context.notices, &context.versions, admin::GATHER_MAX).await
+                    let gatherer = context.gatherer(&seams);
+                    let mut gathered = gatherer.gather(&context.notices, &context.versions, admin::GATHER_MAX).await;
+                    gathered.splits.push(splits::report(&context));
+                    gathered
                 }
                 None => Gathered::default(),
             }
+        })
+    });
+    let (of, asking) = (stage.clone(), seams.clone());
+    let split: admin::Split = Arc::new(move |request| {
+        let (context, seams) = (of.borrow().context().cloned(), asking.clone());
+        Box::pin(async move {
+            let alone = || split_view::Refusal::Unavailable("the node has not found its cluster yet".to_owned());
+            splits::split(&*context.ok_or_else(alone)?, request, false, &seams).await
         })
     });
     let (of, asked) = (stage.clone(), drain.clone());
@@ -256,10 +276,10 @@ fn shown(
     let agendas = Arc::new(agendas::Agendas { stage: stage.clone(), seams: seams.clone() });
     let (of, configured) = (stage.clone(), config.cluster.shards);
     let shards: admin::Shards =
-        Arc::new(move || of.borrow().context().map(|context| context.shard_table.shards()).or(configured));
+        Arc::new(move || of.borrow().context().map(|context| context.shard_table.founded()).or(configured));
     let (metrics, seams) = (metrics.clone(), seams.clone());
     let metrics_open = config.admin_metrics_open;
-    Admin { ready, metrics, gather, drain, recovery, agendas, guard, metrics_open, shards, seams }
+    Admin { ready, metrics, gather, drain, split, recovery, agendas, guard, metrics_open, shards, seams }
 }
 
 /// The admin port's recovery operations. They work in every stage.

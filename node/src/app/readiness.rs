@@ -2,14 +2,15 @@
 //! ready again once it votes in all its planned groups and has caught up. A new one also waits until the whole cluster is settled.
 //! Both wait until their feed and indexes are complete.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::report::NodeState;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::context::NodeContext;
@@ -28,6 +29,31 @@ const SAY_INTERVAL: Duration = Duration::from_secs(10);
 const CONFIRMED_AFTER: Duration = Duration::from_secs(1);
 /// The same if it lacks replicas of shards without an owner. Nobody can send those, unless an owner is only being elected.
 const ORPHANED_AFTER: Duration = Duration::from_secs(10);
+/// Time that a new half has to start and find its owner.
+const HALF_STARTS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Remembers when this node first noticed each shard that a split has created, so that a split does not make it unready.
+#[derive(Debug)]
+pub(crate) struct NewHalves {
+    founded: u16,
+    /// Bounded by the number of shards.
+    noticed: Mutex<BTreeMap<ShardId, BootInstant>>,
+    seams: Seams,
+}
+
+impl NewHalves {
+    pub(crate) fn new(founded: u16, seams: Seams) -> Self {
+        Self { founded, noticed: Mutex::default(), seams }
+    }
+
+    fn is_starting(&self, shard: ShardId) -> bool {
+        if shard.0 < self.founded || shard == SYSTEM_SHARD {
+            return false;
+        }
+        let now = self.seams.clock.now();
+        now.since(*self.noticed.lock().entry(shard).or_insert(now)) < HALF_STARTS_WITHIN
+    }
+}
 
 /// True if every planned replica that has a vote serves. One that is still on its way here has no vote yet, and one that is
 /// planned elsewhere may have lost its vote without knowing. But a node that lacks a replica on which its group counts, as after a
@@ -36,11 +62,13 @@ pub(crate) fn serves(context: &NodeContext) -> bool {
     let (node, plan) = (context.identity.node, context.plans.newest());
     let is_planned =
         |shard: ShardId| plan.as_ref().is_none_or(|plan| plan.replicas_of(shard).any(|member| member.node == node));
+    let is_integrated = context.is_integrated.load(Ordering::Relaxed);
+    let is_needed = |shard: ShardId| !(context.new_halves.is_starting(shard) && is_integrated) && is_planned(shard);
     let serves = |hosted: &Arc<Replica>| {
-        hosted.group.is_serving() || !is_planned(hosted.shard.id()) || !hosted.group.status().voters.contains(&node)
+        !is_needed(hosted.shard.id()) || hosted.group.is_serving() || !hosted.group.status().voters.contains(&node)
     };
     let is_rebuilt = |shard| context.shard_table.any(shard).is_some_and(|hosted| hosted.group.is_serving());
-    !context.groups.is_any_missed(|shard| is_planned(shard) && !is_rebuilt(shard))
+    !context.groups.is_any_missed(|shard| is_needed(shard) && !is_rebuilt(shard))
         && context.shard_table.all().iter().chain(&context.shard_table.system()).all(serves)
 }
 
@@ -103,6 +131,9 @@ async fn until_integrated(context: &NodeContext, is_new: bool, seams: &Seams) {
 fn obstacle(context: &NodeContext, plan: &Plan, is_new: bool) -> Option<String> {
     let node = context.identity.node;
     let members = context.gossip.members().borrow().clone();
+    if context.shard_table.all().iter().any(|hosted| hosted.shard.part().count() > plan.shards()) {
+        return Some("the plan has fewer shards than exist".to_owned());
+    }
     let lacking = lacking(context, plan).into_iter().filter(|shard| is_new || has_owner(*shard, &members)).count();
     if lacking > 0 {
         return Some(format!("{lacking} replicas are not here yet"));
@@ -119,12 +150,14 @@ fn obstacle(context: &NodeContext, plan: &Plan, is_new: bool) -> Option<String> 
     if is_new { unsettled(node, plan, &members) } else { outdated(node, plan, &members) }
 }
 
-/// The planned shards in which this node has no vote.
+/// The planned shards in which this node has no vote. Halves of shards that have yet to split are not among them.
 fn lacking(context: &NodeContext, plan: &Plan) -> Vec<ShardId> {
     let node = context.identity.node;
     let is_voter =
         |shard: ShardId| context.shard_table.any(shard).is_some_and(|h| h.group.status().voters.contains(&node));
-    plan.hosted_by(node).into_iter().filter(|shard| !is_voter(*shard)).collect()
+    let existing = context.gossip.members().borrow().existing(plan.founded());
+    let exists = |shard: ShardId| shard == SYSTEM_SHARD || existing.part(shard).is_some();
+    plan.hosted_by(node).into_iter().filter(|shard| exists(*shard) && !is_voter(*shard)).collect()
 }
 
 fn has_owner(shard: ShardId, members: &Members) -> bool {
@@ -165,7 +198,7 @@ fn unsettled(node: NodeId, plan: &Plan, members: &Members) -> Option<String> {
         return Some(format!("{count} shards of the node at {} lack replicas", moving.facts.address));
     }
     let led: BTreeSet<ShardId> = live.iter().flat_map(|member| &member.facts.led).map(|(shard, _)| *shard).collect();
-    let lacking = usize::from(plan.shards()).saturating_sub(led.len());
+    let lacking = members.existing(plan.founded()).shards().filter(|shard| !led.contains(shard)).count();
     (lacking > 0).then(|| format!("{lacking} shards have no owner"))
 }
 
@@ -174,7 +207,6 @@ mod tests {
     use std::num::NonZeroU32;
 
     use berth_shared::report::{self, Edition, Load};
-    use berth_shared::seam::BootInstant;
 
     use super::*;
     use crate::cluster::membership::GossipState;
@@ -206,6 +238,7 @@ mod tests {
                 agenda_is_full: false,
                 is_stopping: false,
                 is_building: false,
+                splits: crate::cluster::membership::SplitGossip::default(),
                 led: led.collect(),
                 system: None,
             };
@@ -226,6 +259,21 @@ mod tests {
     fn a_new_node_is_ready_when_the_whole_cluster_is_settled() {
         assert_eq!(obstacle_of(1, |_, _| {}), "");
         assert_eq!(obstacle_of(4, |_, _| {}), "the plan does not name this node yet");
+    }
+
+    #[test]
+    fn a_new_node_waits_only_for_halves_that_exist() {
+        let doubled = plan().doubled_to(2 * SHARDS).unwrap();
+        let obstacle = |counts: &[(u16, u16)]| {
+            let follow = |member: &Member| {
+                let mut facts = GossipState { plan: doubled.epoch, ..GossipState::clone(&member.facts) };
+                facts.splits.counts = counts.iter().map(|(shard, count)| (ShardId(*shard), *count)).collect();
+                Member { facts: Arc::new(facts), ..member.clone() }
+            };
+            unsettled(NodeId(1), &doubled, &members(|_, _| {}).iter().map(follow).collect())
+        };
+        assert_eq!(obstacle(&[]), None, "no shard has split yet");
+        assert_eq!(obstacle(&[(1, 12)]).as_deref(), Some("1 shards have no owner"), "nobody leads shard 7");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Finds the cluster's number of shards before the node builds anything that depends on it. It never guesses, because a wrong
-//! number would route keys to the wrong shards.
+//! Finds the cluster's founding number of shards before the node builds anything that depends on it. It never guesses, because
+//! a wrong number would route keys to the wrong shards.
 //!
 //! Bootstrap usually knows the number. It does not if the node has no setting, joined after the founding, and has not stored a
 //! plan's number yet, which release 0.1.0 never does. The number then comes from the node's replica of the system shard, or
@@ -49,9 +49,9 @@ impl Node {
         Ok(shards)
     }
 
-    /// Refuses a plan with other numbers of shards or replicas than the node runs with, and stores the confirmed number of shards.
+    /// Refuses a plan with another founding number or other replicas than the node runs with, and stores the confirmed number.
     pub(super) async fn check_plan(&self, context: &Arc<NodeContext>, plan: &Plan) -> Result<(), Error> {
-        let (planned, used, config) = (plan.shards(), context.shard_table.shards(), &self.config.cluster);
+        let (planned, used, config) = (plan.founded(), context.shard_table.founded(), &self.config.cluster);
         if planned != used && config.shards.is_none() {
             return Err(Error::OtherShardsReported { planned, reported: used });
         }

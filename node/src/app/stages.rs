@@ -193,6 +193,7 @@ impl Node {
             self.mark(&context, Identity::accept_address).await?;
         }
         self.follow_cluster(&context);
+        context.replicas.follow_splits();
         self.take_up(&context).await?;
         let Some(()) = self.shutdown.run_until_cancelled(self.found(&context, &archives)).await.transpose()? else {
             return Ok(());
@@ -295,6 +296,7 @@ impl Node {
                 let notices = context.notices.clone();
                 Arc::new(move || notices.all())
             },
+            splits: super::splits::answerer(context, &self.seams),
             gossip: context.gossip.clone(),
             plans: context.plans.clone(),
             admit: Arc::new(move |shard, term, plan| {
@@ -416,8 +418,9 @@ impl Node {
         let older_copies = context.notices.of_older_copies(&seams);
         let disk = Arc::downgrade(&self.disk);
         self.while_running(journal_marks::watch(context.links(), older_copies.clone(), disk, seams.clone()));
+        let incarnations = context.incarnations.clone();
         self.while_running(
-            Reconciler { node, shard_table, plan, members, peers, moves, older_copies, metrics, seams }.run(),
+            Reconciler { node, shard_table, plan, members, peers, moves, older_copies, incarnations, metrics, seams }.run(),
         );
     }
 

@@ -1,11 +1,13 @@
-//! The section `[cluster]`: how nodes find each other, found a cluster, and move replicas.
+//! The section `[cluster]`: how nodes find each other, found a cluster, move replicas, and split shards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use berth_shared::config::{self, HumanDuration, Validate, allow, within};
+use berth_shared::config::{self, ByteSize, HumanDuration, Validate, allow, within};
 use berth_shared::seam::network::is_name;
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::membership::Thresholds;
 
 /// Limit on the seeds, and on the nodes that `expect` may ask for.
 const SEEDS_MAX: usize = 100;
@@ -19,9 +21,17 @@ pub struct ClusterConfig {
     pub seeds: Vec<String>,
     /// Fresh nodes needed to found a cluster. Default: all seeds. Required if a seed is a DNS name.
     pub expect: Option<u16>,
-    /// Number of shards, fixed when the cluster is founded. 1 to 16,384. Default: the number of the existing cluster or of the
+    /// Number of shards at the founding, whatever has split since. 1 to 16,384. Default: that of the existing cluster or of the
     /// restored archive, and otherwise two for each founder, at least six.
     pub shards: Option<u16>,
+    /// Whether the cluster doubles its shards by itself. Default: `manual` if `shards` is set, and otherwise `auto`.
+    pub split: Option<SplitMode>,
+    /// Number of shards that the cluster wants for each node but one. 1 to 64.
+    pub shards_per_node: u16,
+    /// Mean size of a shard above which the cluster wants more shards.
+    pub shard_size: ByteSize,
+    /// Time for which a healthy, unchanging cluster must want more shards before it splits.
+    pub split_after: HumanDuration,
     /// Replicas per shard, fixed when the cluster is founded: 1, 3 or 5. A smaller cluster has one on each node.
     pub replicas: u16,
     /// Time a node may be silent before its replicas are replaced.
@@ -39,6 +49,22 @@ pub struct ClusterConfig {
     pub init: Option<Vec<String>>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SplitMode {
+    Auto,
+    /// Only `berth split` doubles the shards.
+    Manual,
+}
+
+impl ClusterConfig {
+    /// The thresholds for automatic splits; `None` if they are switched off.
+    pub fn thresholds(&self) -> Option<Thresholds> {
+        let is_auto = self.split.map_or(self.shards.is_none(), |mode| mode == SplitMode::Auto);
+        is_auto.then_some(Thresholds { shards_per_node: self.shards_per_node, shard_bytes: self.shard_size.0 })
+    }
+}
+
 impl Default for ClusterConfig {
     fn default() -> Self {
         let replace_after = HumanDuration(Duration::from_secs(30));
@@ -49,6 +75,10 @@ impl Default for ClusterConfig {
             seeds: Vec::new(),
             expect: None,
             shards: None,
+            split: None,
+            shards_per_node: 2,
+            shard_size: ByteSize(4 << 30),
+            split_after: HumanDuration(Duration::from_secs(900)),
             replicas,
             replace_after,
             moves_per_node,
@@ -70,6 +100,9 @@ impl Validate for ClusterConfig {
         allow([1, 3, 5].contains(&self.replicas), "replicas", self.replicas, "1, 3 and 5")?;
         let seconds = |n| HumanDuration(Duration::from_secs(n));
         within("replace_after", self.replace_after, seconds(1)..=seconds(7 * 24 * 3600))?;
+        within("shards_per_node", self.shards_per_node, 1..=64)?;
+        within("shard_size", self.shard_size, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
+        within("split_after", self.split_after, seconds(1)..=seconds(7 * 24 * 3600))?;
         within("moves_per_node", self.moves_per_node, 1..=100)?;
         within("drain_deadline", self.drain_deadline, seconds(1)..=seconds(7 * 24 * 3600))?;
         within("successor_wait", self.successor_wait, seconds(0)..=seconds(7 * 24 * 3600))?;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::bootstrap::{self, Settings};
 pub use archive::{ArchiveConfig, Restore};
-pub use cluster::ClusterConfig;
+pub use cluster::{ClusterConfig, SplitMode};
 pub use derived::{FeedConfig, IndexConfig, QueryConfig};
 pub use shard::ShardConfig;
 pub use storage::{JournalConfig, StoreConfig};

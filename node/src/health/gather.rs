@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::cluster_view::Gathered;
 use berth_shared::ids::NodeId;
 use berth_shared::peer::{self, Class};
 use berth_shared::report::{Member, NodeReport};
 use berth_shared::seam::Seams;
+use berth_shared::split_view::{Answer, Ask, SplitReport};
 
 use super::notices::Notices;
 use crate::cluster::version::{self, NodeVersions};
@@ -25,7 +27,7 @@ pub(crate) struct Gatherer {
 
 impl Gatherer {
     /// Collects the reports of all nodes, and what they say of themselves. A node that does not answer within `time` is listed as
-    /// silent.
+    /// silent. The caller adds this node's report on splits.
     pub(crate) async fn gather(&self, notices: &Notices, versions: &NodeVersions, time: Duration) -> Gathered {
         let NodeReport { node: own, members, .. } = self.reporter.report();
         let said = members.iter().map(|member| async move {
@@ -42,9 +44,11 @@ impl Gatherer {
             };
             Some((member.address.clone(), report))
         });
-        let (gathered, said, versions) =
-            tokio::join!(self.gather_from(time, |_| true), join_all(said), join_all(versions));
-        Gathered { notices: said.concat(), versions: versions.into_iter().flatten().collect(), ..gathered }
+        let splits = members.iter().filter(|member| member.node != own).map(|member| self.ask_splits(time, member));
+        let (gathered, said, versions, splits) =
+            tokio::join!(self.gather_from(time, |_| true), join_all(said), join_all(versions), join_all(splits));
+        let (versions, splits) = (versions.into_iter().flatten().collect(), splits.into_iter().flatten().collect());
+        Gathered { notices: said.concat(), versions, splits, ..gathered }
     }
 
     /// Collects the reports of the nodes selected by `is_asked`, and of this node.
@@ -68,6 +72,14 @@ impl Gatherer {
         let Ok(payload) = peer::encode(&NodeRequest::Notices) else { return Vec::new() };
         let answer = self.peers.call(member.node, Class::Control, payload, self.seams.clock.now() + time).await;
         answer.ok().and_then(|answer| peer::decode(&answer).ok()).unwrap_or_default()
+    }
+
+    async fn ask_splits(&self, time: Duration, member: &Member) -> Option<SplitReport> {
+        self.peers.version(member.node).filter(|version| *version >= ClusterVersion::SPLITS)?;
+        let payload = peer::encode(&NodeRequest::Splits(Ask::Report)).ok()?;
+        let answer = self.peers.call(member.node, Class::Control, payload, self.seams.clock.now() + time).await.ok()?;
+        let Ok(Answer::Report(report)) = peer::decode(&answer) else { return None };
+        Some(report)
     }
 
     async fn ask(&self, time: Duration, member: &Member) -> Option<NodeReport> {

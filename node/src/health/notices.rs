@@ -101,7 +101,7 @@ impl Notices {
             (nodes > shards.into() && plan.names(node) && !(0..shards).any(owns)).then(|| {
                 format!(
                     "it owns no shard, because the cluster has more nodes ({nodes}) than shards ({shards}). To use all nodes for \
-                     writes, restore the archive into a cluster with a higher cluster.shards"
+                     writes, run `berth split`, or let cluster.split = \"auto\" do that"
                 )
             })
         }));

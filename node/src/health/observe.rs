@@ -10,6 +10,8 @@ use super::conflicts::Conflicts;
 use super::messages;
 use crate::archive::{Lag, Requests};
 use crate::cluster::clock::NodeClock;
+use crate::cluster::membership::Gossip;
+use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Moves;
 use crate::journal::Journal;
 use crate::maintenance::backfill;
@@ -41,8 +43,6 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
 
 pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<ShardTable>) {
     let page = &metrics.page;
-    let shards = f64::from(shard_table.shards());
-    page.observed_gauge("berth_node_cluster_shards", "Shards of the whole cluster.", &[], move || shards);
     let of = owners.clone();
     page.observed_gauge("berth_node_owned_shards", "Shards this node owns.", &[], move || of.owned().len() as f64);
     let of = owners.clone();
@@ -51,6 +51,19 @@ pub(crate) fn shards(metrics: &Metrics, owners: &Arc<Owners>, shard_table: &Arc<
     let of = shard_table.clone();
     let help = "Shards of which this node hosts a replica.";
     page.observed_gauge("berth_node_hosted_shards", help, &[], move || of.all().len() as f64);
+}
+
+pub(crate) fn splits(metrics: &Metrics, founded: u16, gossip: &dyn Gossip, plans: &Plans) {
+    let members = gossip.members();
+    let existing = move || {
+        let members = members.borrow().clone();
+        f64::from(members.existing(founded).number())
+    };
+    metrics.page.observed_gauge("berth_node_cluster_shards", "Shards of the whole cluster.", &[], existing);
+    let plans = plans.clone();
+    let planned = move || f64::from(plans.newest().map_or(founded, |plan| plan.shards()));
+    let help = "Shards of the whole cluster once all splits have ended.";
+    metrics.page.observed_gauge("berth_node_planned_shards", help, &[], planned);
 }
 
 pub(crate) fn derived(metrics: &Metrics, definitions: &Arc<Definitions>, shard_table: &Arc<ShardTable>) {

@@ -34,6 +34,10 @@ pub(crate) async fn run(
     let Ok(()) = links.plans.watch().wait_for(Option::is_some).await.map(drop) else { return };
     while versions.committed.get() < versions.supported {
         let Some(plan) = links.plans.newest() else { return };
+        if plan.is_doubled() && !versions.committed.allows(ClusterVersion::SPLITS) {
+            // The plan proves that version. An older gateway would miss the new shards, so it must be refused at once.
+            adopt(&identity, &versions, ClusterVersion::SPLITS, &seams).await;
+        }
         let system = links.shard_table.system();
         let leader = system.as_ref().filter(|system| system.group.term().is_some());
         let reports = ask_all(&links, &versions, &plan, leader.is_some(), &seams).await;

@@ -21,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::admin_port::{Access, Address, Pasted};
 use crate::output;
 use show::{Style, show};
+pub(crate) use waiting::split_reasons;
 
 /// Refresh interval of `--watch`.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
@@ -34,7 +35,7 @@ const HOME: &str = "\x1b[H";
 const CLEAR_LINE: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Shows members, shards per node, moves in progress, and what the cluster is waiting for.
+/// Shows members, shards per node, moves and splits in progress, and what the cluster is waiting for.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// The admin port of any gateway or node of the cluster.

@@ -7,6 +7,7 @@ use berth_shared::cluster_version::VersionView;
 use berth_shared::cluster_view::{GroupView, MemberView, MoveView};
 use berth_shared::ids::NodeId;
 use berth_shared::report::{Load, NodeState};
+use berth_shared::split_view::SplitsView;
 
 use super::waiting::{counted, waiting};
 use super::{Seen, is_placed};
@@ -61,6 +62,7 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
     let mut out = String::new();
     title(&mut out, seen, style);
     members(&mut out, seen, style);
+    splits(&mut out, seen, style);
     moves(&mut out, seen, style);
     let waited_for = waiting(seen);
     if waited_for.is_empty() {
@@ -190,7 +192,20 @@ fn bytes(count: u64) -> String {
     }
 }
 
-// ---- Moves
+// ---- Splits and moves
+
+fn splits(out: &mut String, seen: &Seen, style: Style) {
+    let Some(SplitsView { shards, planned, policy, .. }) = &seen.cluster.splits else { return };
+    if shards < planned {
+        let bar = style.bar((*shards).into(), (*planned).into());
+        line(out, &format!("{}   {bar}  {shards} of {planned} shards", style.paint(Colour::Bold, "Splitting")));
+        line(out, "");
+    } else if let Some(policy) = policy {
+        // Not among what the cluster waits for, because scripts wait for that list to be empty.
+        line(out, &format!("{}: {policy}.", style.paint(Colour::Bold, "Automatic split")));
+        line(out, "");
+    }
+}
 
 fn moves(out: &mut String, seen: &Seen, style: Style) {
     let placed: Vec<bool> = seen.shards.shards.iter().filter_map(|shard| is_placed(&shard.group)).collect();

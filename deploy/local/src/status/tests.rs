@@ -3,6 +3,7 @@
 use berth_shared::cluster_view::{MemberView, MoveView, PlannedView, ShardView};
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::report::{Load, NodeState};
+use berth_shared::split_view::{SplitsView, WaitingView};
 
 use super::*;
 
@@ -42,6 +43,7 @@ fn settled() -> Seen {
     let replicas = [[1, 2, 3], [2, 3, 1], [3, 1, 2]];
     let shards = (0..).zip(&replicas).map(|(shard, replicas)| ShardView { shard, group: group(replicas) }).collect();
     let cluster = ClusterView {
+        splits: None,
         version: None,
         cluster: Some(ClusterId(7)),
         plan_epoch: 8,
@@ -98,6 +100,25 @@ As planned  [####################]  3 of 3 shards
 The cluster waits for nothing.
 ";
     assert_eq!(show(&settled(), PLAIN), expected);
+}
+
+#[test]
+fn splits_are_shown_with_their_progress_and_reasons() {
+    let mut seen = settled();
+    let waiting = [0, 2].map(|shard| WaitingView { shard, reason: "the node at n3:7400 is away".to_owned() }).to_vec();
+    seen.cluster.splits = Some(SplitsView { founded: 3, shards: 4, planned: 6, waiting, policy: None });
+    let text = show(&seen, PLAIN);
+    assert!(text.contains("Splitting   [#############.......]  4 of 6 shards\n"), "{text}");
+    let waits = "  - 2 splits to reach 6 shards\n  - the split of shard 0, shard 2: the node at n3:7400 is away\n";
+    assert!(text.ends_with(waits), "{text}");
+
+    let policy = Some("5 nodes want more shards".to_owned());
+    seen.cluster.splits = Some(SplitsView { founded: 3, shards: 3, planned: 3, waiting: vec![], policy });
+    let text = show(&seen, PLAIN);
+    assert!(
+        text.contains("Automatic split: 5 nodes want more shards.") && text.contains("waits for nothing"),
+        "{text}"
+    );
 }
 
 #[test]

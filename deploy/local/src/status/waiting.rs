@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use berth_shared::cluster_view::{GroupView, MemberView};
 use berth_shared::ids::NodeId;
 use berth_shared::report::NodeState;
+use berth_shared::split_view::SplitsView;
 
 use super::show::brief;
 use super::{Seen, is_placed, quorum};
 
 /// Maximum number of names in a list; the rest are counted.
 const NAMED_MAX: usize = 5;
+/// Maximum number of reasons for waiting splits. `/v1/cluster` has all.
+const REASONS_MAX: usize = 10;
 
 /// Pending conditions, the most urgent first. Empty when the cluster is settled.
 pub(super) fn waiting(seen: &Seen) -> Vec<String> {
@@ -35,8 +38,26 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
     if !incomplete.is_empty() {
         found.push(format!("the missing copies of {}", list(&incomplete)));
     }
+    if let Some(splits) = seen.cluster.splits.as_ref().filter(|splits| splits.shards < splits.planned) {
+        found.push(format!(
+            "{} to reach {} shards",
+            counted((splits.planned - splits.shards).into(), "split"),
+            splits.planned
+        ));
+        found.extend(split_reasons(splits));
+    }
     found.extend(placement(seen));
     found
+}
+
+/// The reasons why shards cannot split now, each with the shards that it concerns.
+pub(crate) fn split_reasons(splits: &SplitsView) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for waiting in &splits.waiting {
+        by_reason.entry(&waiting.reason).or_default().push(format!("shard {}", waiting.shard));
+    }
+    let described = by_reason.iter().map(|(reason, shards)| format!("the split of {}: {reason}", list(shards)));
+    described.take(REASONS_MAX).collect()
 }
 
 /// Shards that are not on their planned nodes, or else moves that are still running.

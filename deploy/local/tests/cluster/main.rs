@@ -18,6 +18,8 @@ mod queries;
 mod released;
 mod restored_feed;
 mod secure;
+mod split_command;
+mod splits;
 mod telemetry;
 mod writers;
 

@@ -15,15 +15,17 @@ mod tests;
 mod transport;
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, NodeId, ShardId, Term};
+use berth_shared::part::{self, Part};
 use berth_shared::report::{self, Edition, Load, NodeState, Sighting};
 use berth_shared::seam::{BootInstant, Clock, Seams};
+use berth_shared::split_view::Existing;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -75,6 +77,27 @@ pub struct GossipState {
     /// The term in which the node leads the system shard, if it does.
     pub system: Option<Term>,
     pub archive: ArchiveGossip,
+    pub splits: SplitGossip,
+}
+
+/// What a node says about splits. Older programs say nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SplitGossip {
+    /// The node's replicas that a split has led to, each with its count; ascending.
+    pub counts: Vec<(ShardId, u16)>,
+    /// The number of shards in its newest plan, if that is a doubled one.
+    pub planned: Option<u16>,
+    /// When the node wants the cluster to split by itself; `None` for never.
+    pub thresholds: Option<Thresholds>,
+    /// Bytes of data in its store, rounded to two digits; `None` while that is not known.
+    pub stored_bytes: Option<u64>,
+}
+
+/// A node's settings for automatic splits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Thresholds {
+    pub shards_per_node: u16,
+    pub shard_bytes: u64,
 }
 
 /// What a node says about the archive. Nodes without one, and those of release 0.1.0, say nothing.
@@ -170,6 +193,21 @@ impl Members {
 
     pub fn get(&self, node: NodeId) -> Option<&Member> {
         self.list.get(&node)
+    }
+
+    /// The shards that are known to exist. Silent members count too, because no split is ever undone.
+    pub fn existing(&self, founded: u16) -> Existing {
+        let counts: BTreeSet<&(ShardId, u16)> = self.iter().flat_map(|member| &member.facts.splits.counts).collect();
+        Existing::new(founded, counts.into_iter().filter_map(|(shard, count)| Part::new(founded, *count, *shard)))
+    }
+
+    /// The highest number of shards that any member's plan or replicas have reached.
+    pub fn count_max(&self, founded: u16) -> u16 {
+        let of_member = |member: &Member| {
+            let SplitGossip { counts, planned, .. } = &member.facts.splits;
+            counts.iter().map(|(_, count)| *count).chain(*planned).max()
+        };
+        self.iter().filter_map(of_member).filter(|count| part::is_reachable(founded, *count)).fold(founded, u16::max)
     }
 
     /// Leaves out the nodes that have ended in good order and are not expected back, because the plan does not name them.

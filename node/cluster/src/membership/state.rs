@@ -17,6 +17,10 @@
 //! | `building` | `yes` while a feed or an index is being built there, else empty; missing in facts of earlier releases |
 //! | `system` | the term in which the node leads the system shard, or empty |
 //! | `archive.writes`, `archive.whole`, `archive.beginning` | `yes`, a time and a text, or empty: see [`ArchiveGossip`]; missing in release 0.1.0 |
+//! | `planned` | number of shards in its newest plan if that is a doubled one, else empty; missing in facts of earlier releases |
+//! | `split` | shards per node and bytes per shard, separated by a space, if the node wants automatic splits, else empty; missing in facts of earlier releases |
+//! | `stored` | bytes of data in its store, or empty; missing in facts of earlier releases |
+//! | `counts.N` | like `led.N`, for the node's replicas that a split has led to, with their counts; missing in facts of earlier releases |
 //! | `led.N` | the shards from 1024 × N to 1024 × N + 1023 that the node owns, with their terms |
 //!
 //! `led.N` is base64 without padding of a postcard list of pairs: the distance of the shard from the one after the previous
@@ -31,7 +35,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::report::{Load, NodeState};
 
-use super::{ArchiveGossip, GossipState};
+use super::{ArchiveGossip, GossipState, SplitGossip, Thresholds};
 
 /// Length limits for values from other nodes, in bytes.
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -47,6 +51,8 @@ const PARTS: u16 = 16;
 pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
     let Load { cpu_percent, resident_bytes, requests_per_second } = facts.load;
     let ArchiveGossip { writes, whole_micros, beginning } = &facts.archive;
+    let SplitGossip { counts, planned, thresholds, stored_bytes } = &facts.splits;
+    let thresholds = thresholds.map(|at| format!("{} {}", at.shards_per_node, at.shard_bytes));
     let mut texts = vec![
         ("address".to_owned(), facts.address.clone()),
         ("zone".to_owned(), facts.zone.clone().unwrap_or_default()),
@@ -64,14 +70,12 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("archive.writes".to_owned(), if *writes { "yes" } else { "" }.to_owned()),
         ("archive.whole".to_owned(), if *whole_micros > 0 { whole_micros.to_string() } else { String::new() }),
         ("archive.beginning".to_owned(), beginning.clone()),
+        ("planned".to_owned(), planned.map(|count| count.to_string()).unwrap_or_default()),
+        ("split".to_owned(), thresholds.unwrap_or_default()),
+        ("stored".to_owned(), stored_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
     ];
-    let mut parts: BTreeMap<u16, Vec<(ShardId, Term)>> = (0..PARTS).map(|part| (part, Vec::new())).collect();
-    for (shard, term) in &facts.led {
-        if let Some(part) = parts.get_mut(&(shard.0 / PART_SHARDS)) {
-            part.push((*shard, *term));
-        }
-    }
-    texts.extend(parts.into_iter().map(|(part, led)| (format!("led.{part}"), write_part(part, &led))));
+    texts.extend(write_parts("led", facts.led.iter().copied()));
+    texts.extend(write_parts("counts", counts.iter().map(|(shard, count)| (*shard, Term::from(*count)))));
     texts
 }
 
@@ -79,12 +83,8 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
 pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Option<GossipState> {
     let texts: BTreeMap<&str, &str> = texts.collect();
     let word = |name: &str| texts.get(name).copied().filter(|text| is_plain(text, WORD_BYTES_MAX));
-    let mut led = Vec::new();
-    for part in 0..PARTS {
-        if let Some(text) = texts.get(format!("led.{part}").as_str()) {
-            led.extend(read_part(part, text)?);
-        }
-    }
+    let count = |(shard, count): (ShardId, Term)| Some((shard, u16::try_from(count).ok()?));
+    let counts = read_parts("counts", &texts)?.into_iter().map(count).collect::<Option<_>>()?;
     let beginning = texts.get("archive.beginning").filter(|text| is_plain(text, BEGINNING_BYTES_MAX));
     Some(GossipState {
         address: texts.get("address").filter(|text| is_address(text))?.to_string(),
@@ -99,12 +99,18 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         agenda_is_full: word("agenda") == Some("full"),
         is_stopping: word("stopping") == Some("yes"),
         is_building: word("building") == Some("yes"),
-        led,
+        led: read_parts("led", &texts)?,
         system: Some(word("system")?).filter(|term| !term.is_empty()).map(str::parse).transpose().ok()?,
         archive: ArchiveGossip {
             writes: word("archive.writes") == Some("yes"),
             whole_micros: word("archive.whole").and_then(|micros| micros.parse().ok()).unwrap_or(0),
             beginning: beginning.copied().unwrap_or_default().to_owned(),
+        },
+        splits: SplitGossip {
+            counts,
+            planned: word("planned").and_then(|count| count.parse().ok()),
+            thresholds: word("split").and_then(read_thresholds),
+            stored_bytes: word("stored").and_then(|bytes| bytes.parse().ok()),
         },
     })
 }
@@ -126,6 +132,32 @@ fn read_load(text: &str) -> Option<Load> {
     let mut number = || numbers.next()?.parse::<u64>().ok();
     let (cpu_percent, resident_bytes, requests_per_second) = (u32::try_from(number()?).ok()?, number()?, number()?);
     numbers.next().is_none().then_some(Load { cpu_percent, resident_bytes, requests_per_second })
+}
+
+fn read_thresholds(text: &str) -> Option<Thresholds> {
+    let (shards_per_node, shard_bytes) = text.split_once(' ')?;
+    Some(Thresholds { shards_per_node: shards_per_node.parse().ok()?, shard_bytes: shard_bytes.parse().ok()? })
+}
+
+/// Encodes shards in ascending order, each with a number, as the facts `name.N`.
+fn write_parts(name: &str, shards: impl Iterator<Item = (ShardId, Term)>) -> Vec<(String, String)> {
+    let mut parts: BTreeMap<u16, Vec<(ShardId, Term)>> = (0..PARTS).map(|part| (part, Vec::new())).collect();
+    for (shard, number) in shards {
+        if let Some(part) = parts.get_mut(&(shard.0 / PART_SHARDS)) {
+            part.push((shard, number));
+        }
+    }
+    parts.into_iter().map(|(part, shards)| (format!("{name}.{part}"), write_part(part, &shards))).collect()
+}
+
+fn read_parts(name: &str, texts: &BTreeMap<&str, &str>) -> Option<Vec<(ShardId, Term)>> {
+    let mut shards = Vec::new();
+    for part in 0..PARTS {
+        if let Some(text) = texts.get(format!("{name}.{part}").as_str()) {
+            shards.extend(read_part(part, text)?);
+        }
+    }
+    Some(shards)
 }
 
 fn write_part(part: u16, led: &[(ShardId, Term)]) -> String {
@@ -199,6 +231,12 @@ mod tests {
             agenda_is_full: true,
             is_stopping: true,
             is_building: true,
+            splits: SplitGossip {
+                counts: vec![(ShardId(7), 12)],
+                planned: Some(24),
+                thresholds: Some(Thresholds { shards_per_node: 2, shard_bytes: 4096 }),
+                stored_bytes: Some(1200),
+            },
             led,
             system: None,
             archive: ArchiveGossip { writes: true, whole_micros: 15, beginning: "b".to_owned() },
@@ -230,8 +268,12 @@ mod tests {
             ("archive.writes", "yes"),
             ("archive.whole", "15"),
             ("archive.beginning", "b"),
+            ("planned", "24"),
+            ("split", "2 4096"),
+            ("stored", "1200"),
             ("led.0", "AwAGAAAHAQ"),
             ("led.1", "AQEC"),
+            ("counts.0", "AQcY"),
         ];
         assert_eq!(written.len(), expected.len());
         for ((name, text), expected) in written.into_iter().zip(expected) {
@@ -270,6 +312,7 @@ mod tests {
             ("load", "1 2"),
             ("load", "1 2 3 4"),
             ("load", "1 -2 3"),
+            ("counts.0", &write_part(0, &[(ShardId(7), 65_536)])),
             ("led.0", "!"),
             ("led.0", "AwAG"),
             ("led.0", "AQEC00"),

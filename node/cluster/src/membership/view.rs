@@ -114,6 +114,7 @@ mod tests {
             agenda_is_full: false,
             is_stopping: false,
             is_building: false,
+            splits: crate::membership::SplitGossip::default(),
             led: vec![],
             system: None,
         };

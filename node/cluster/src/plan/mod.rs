@@ -20,9 +20,10 @@ mod system;
 use std::num::NonZeroU32;
 
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::part;
 use berth_shared::report::Member;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use berth_node_shard::SYSTEM_SHARD;
 use berth_node_transport::hex_ids;
@@ -64,6 +65,20 @@ pub struct Plan {
     shards: Vec<Vec<u16>>,
     /// The replicas of the system shard, in the same form.
     system: Vec<u16>,
+    /// The number of shards at the cluster's founding. It is absent until the first doubling, so that older programs can read
+    /// all plans before that. It must stay the last field.
+    ///
+    /// Invariant: the number of rows is this times 2, 4, 8 and so on.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "trailing")]
+    #[schemars(with = "Option<u16>")]
+    founded: Option<u16>,
+}
+
+/// Reads a last field that may be absent. The peer protocol has no field names, so there the message just ends early. A plan
+/// must therefore be the last thing in a message.
+fn trailing<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
+    let has_names = deserializer.is_human_readable();
+    Option::deserialize(deserializer).or_else(|error| if has_names { Err(error) } else { Ok(None) })
 }
 
 /// Differences between two plans.
@@ -132,7 +147,23 @@ impl Plan {
         let system = row(system::place(&candidates, &before(&self.system), self.replicas.into()));
         let members: Vec<Member> = candidates.into_iter().map(|candidate| candidate.member).collect();
         let changes = (&members, &shards, &system) != (&self.members, &self.shards, &self.system);
-        changes.then(|| Self { epoch: self.epoch + 1, replicas: self.replicas, members, shards, system })
+        changes.then(|| Self { epoch: self.epoch + 1, members, shards, system, ..*self })
+    }
+
+    /// Makes the next plan, with `count` shards. Each new shard is placed like the one from which it splits off, and nothing
+    /// else changes. `None` unless doubling once or several times leads to `count`.
+    pub fn doubled_to(&self, count: u16) -> Option<Self> {
+        (count > self.shards() && part::is_reachable(self.shards(), count)).then(|| Self {
+            epoch: self.epoch + 1,
+            shards: self.shards.iter().cycle().take(count.into()).cloned().collect(),
+            founded: Some(self.founded()),
+            ..self.clone()
+        })
+    }
+
+    /// True if this plan may follow `before`: it is for the same founding, and has no fewer shards.
+    pub fn continues(&self, before: &Self) -> bool {
+        self.founded() == before.founded() && self.shards() >= before.shards()
     }
 
     /// Returns the candidates that fit into a plan, ascending by id, each node once.
@@ -174,7 +205,9 @@ impl Plan {
         };
         let is_table =
             self.members.is_sorted_by(|one, other| one.node < other.node) && self.members.len() <= MEMBERS_MAX;
-        self.epoch > 0 && is_table && self.shards.iter().chain([&self.system]).all(sound)
+        let is_doubled = |founded| founded < self.shards() && part::is_reachable(founded, self.shards());
+        let has_count = self.shards.len() <= part::SHARDS_MAX.into() && self.founded.is_none_or(is_doubled);
+        self.epoch > 0 && is_table && has_count && self.shards.iter().chain([&self.system]).all(sound)
     }
 
     /// True if `node` is one of the members.
@@ -187,7 +220,17 @@ impl Plan {
         usize::from(self.replicas) / 2 + 1
     }
 
-    /// Number of shards, without the system shard.
+    /// The number of shards at the cluster's founding, by which keys are hashed.
+    pub fn founded(&self) -> u16 {
+        self.founded.unwrap_or(self.shards())
+    }
+
+    /// True if the plan has more shards than the cluster was founded with.
+    pub fn is_doubled(&self) -> bool {
+        self.founded.is_some()
+    }
+
+    /// The wanted number of shards, without the system shard. It never falls. Until all have split, some do not exist yet.
     pub fn shards(&self) -> u16 {
         self.shards.len() as u16
     }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use berth_shared::peer;
 use berth_shared::seam::Random;
 use berth_shared::seam::random::SeededRandom;
 use proptest::prelude::*;
@@ -614,4 +615,41 @@ fn the_largest_plan_fits_into_an_entity_and_comes_back() {
     assert!(json.len() < 700_000 && json.len() < STATE_BYTES_MAX, "{} bytes", json.len());
     assert_eq!(serde_json::from_slice::<Plan>(&json).unwrap(), plan);
     check(&plan.next(&nodes).unwrap(), &nodes, 16_384, 5);
+}
+
+#[test]
+fn a_doubled_plan_places_each_half_like_its_parent() {
+    let mut nodes = candidates(5, 1);
+    let first = begin(&nodes, 6, 3);
+    let doubled = first.doubled_to(24).unwrap();
+    assert_eq!((doubled.epoch, doubled.founded(), doubled.shards()), (first.epoch + 1, 6, 24));
+    assert!(doubled.is_sound() && doubled.continues(&first) && !first.continues(&doubled));
+    assert!(shards_of(&doubled).all(|shard| nodes_of(&doubled, shard) == nodes_of(&first, ShardId(shard.0 % 6))));
+    assert_eq!(first.doubled_to(12).unwrap().doubled_to(24).unwrap().founded(), 6);
+    for count in [0, 3, 6, 9, 18, 24_576] {
+        assert_eq!(first.doubled_to(count), None, "{count}");
+    }
+    nodes.pop();
+    let next = doubled.next(&nodes).unwrap();
+    check(&next, &nodes, 24, 3);
+    assert_eq!(next.founded(), 6);
+    for founded in [0, 5, 8, 24, 48] {
+        assert!(!Plan { founded: Some(founded), ..doubled.clone() }.is_sound(), "{founded}");
+    }
+}
+
+/// Older programs must be able to read these, and their plans must stay readable.
+#[test]
+fn a_plan_keeps_its_formats_until_it_is_doubled() {
+    let member = Member { node: NodeId(1), address: "a:1".to_owned() };
+    let first = Plan::first(&[Candidate::from(member)], 1, 1);
+    let json = serde_json::to_value(&first).unwrap();
+    let fields: BTreeSet<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
+    assert_eq!(fields, BTreeSet::from(["epoch", "members", "replicas", "shards", "system"]));
+    let sent = peer::encode(&Some(&first)).unwrap();
+    assert!(sent.ends_with(b"a:1\x01\x01\x00\x01\x00"), "the system shard's row is last: {sent:?}");
+    for plan in [first.doubled_to(2).unwrap(), first] {
+        assert_eq!(serde_json::from_value::<Plan>(serde_json::to_value(&plan).unwrap()).unwrap(), plan);
+        assert_eq!(peer::decode::<Option<Plan>>(&peer::encode(&Some(&plan)).unwrap()).unwrap(), Some(plan));
+    }
 }

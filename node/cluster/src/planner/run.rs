@@ -12,6 +12,7 @@ use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::command::is_founding;
 use super::decide::{Concerns, Decider, Proposal, Seen};
 use crate::membership::Members;
 use crate::plan::{MEMBERS_MAX, Plan};
@@ -83,9 +84,12 @@ impl Planner {
                 Ok(Some(plan)) => {
                     let proposal = self.decide(&mut decider, &plan);
                     tell(&mut told, decider.concerns());
-                    if let Some(proposal) = proposal
-                        && let Err(error) = self.adopt(&mut decider, plan, proposal).await
-                    {
+                    let adopted = match (self.count_reached(&plan), proposal) {
+                        (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
+                        (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
+                        (None, None) => Ok(()),
+                    };
+                    if let Err(error) = adopted {
                         tracing::warn!("plan not adopted: {error}");
                         pause = RETRY_PAUSE;
                     }
@@ -109,12 +113,28 @@ impl Planner {
 
     async fn restore(&self, in_force: &Plan) {
         let Some(newest) = self.newest.borrow().clone() else { return };
+        // The recovered shard may have doubled its own plan meanwhile, and accepts none with fewer shards.
+        let newest = newest.doubled_to(in_force.shards()).map_or(newest, Arc::new);
         let (known, epoch) = (in_force.epoch, newest.epoch);
         // A follower may just have applied a plan before this leader. Then the command is refused.
         match system::restore(&newest, &self.mailbox, &self.registry, &self.seams).await {
             Ok(()) => tracing::warn!(known, epoch, "a plan that members follow is in force again"),
             Err(error) => tracing::debug!(known, epoch, "a plan that members follow is not put in force: {error}"),
         }
+    }
+
+    /// The number of shards that members have reached, if the plan has fewer. That happens after a restore, whose first plan has
+    /// the founding number, and when the system shard was recovered from a replica that lacked a doubling.
+    fn count_reached(&self, plan: &Plan) -> Option<u16> {
+        let members = self.members.borrow().clone();
+        Some(members.count_max(plan.founded())).filter(|count| *count > plan.shards() && !is_founding(plan, &members))
+    }
+
+    async fn double(&self, before: &Plan, count: u16, reason: &str) -> Result<(), system::Error> {
+        let Some(doubled) = before.doubled_to(count) else { return Ok(()) };
+        system::adopt(&doubled, reason, &self.mailbox, &self.registry, &self.seams).await?;
+        tracing::info!(epoch = doubled.epoch, from = before.shards(), to = count, "the plan has more shards: {reason}");
+        Ok(())
     }
 
     fn decide(&self, decider: &mut Decider, plan: &Plan) -> Option<Proposal> {

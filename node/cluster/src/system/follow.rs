@@ -74,7 +74,7 @@ pub async fn first_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
     read(&json).map(Some)
 }
 
-/// Returns the cluster's number of shards if `store` has a plan. No replica needs to be open. Blocks.
+/// Returns the cluster's founding number of shards if `store` has a plan. No replica needs to be open. Blocks.
 pub fn stored_shards(store: &Store) -> Result<Option<u16>, Error> {
     /// The data of any event of the plan's entity.
     #[derive(serde::Deserialize)]
@@ -84,7 +84,7 @@ pub fn stored_shards(store: &Store) -> Result<Option<u16>, Error> {
     let page = store.events(SYSTEM_SHARD, &plan_key()?, 0, 1, usize::MAX)?;
     let Some(stored) = page.and_then(|page| page.events.into_iter().next()) else { return Ok(None) };
     let data: Data = serde_json::from_slice(&stored.data).map_err(|error| Error::Unreadable(error.to_string()))?;
-    Ok(Some(data.plan.shards()))
+    Ok(Some(data.plan.founded()))
 }
 
 fn read(json: &[u8]) -> Result<Plan, Error> {

@@ -87,7 +87,7 @@ pub enum Refusal {
     NotNext { in_force: u64, given: u64 },
     #[error("the plan names members that it does not have")]
     Unsound,
-    #[error("the plan has other numbers of shards or replicas than the cluster")]
+    #[error("the plan has fewer shards than the one in force, or is for another cluster")]
     OtherCluster,
 }
 
@@ -153,7 +153,7 @@ fn check_later(state: &Plan, plan: &Plan) -> Result<(), Refusal> {
     if !plan.is_sound() {
         return Err(Refusal::Unsound);
     }
-    if (plan.shards(), plan.replicas) != (state.shards(), state.replicas) {
+    if !plan.continues(state) || plan.replicas != state.replicas {
         return Err(Refusal::OtherCluster);
     }
     Ok(())

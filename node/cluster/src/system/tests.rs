@@ -132,6 +132,10 @@ fn only_the_next_plan_of_the_same_cluster_is_adopted() {
         let other = Plan::first(&three, shards, replicas).next(&four).unwrap();
         assert_eq!(decide(&first, &other), Err(Refusal::OtherCluster));
     }
+    let doubled = first.doubled_to(128).unwrap();
+    assert_eq!(decide(&first, &doubled), Ok(()));
+    assert_eq!(restore(&doubled, &after), Err(Refusal::OtherCluster), "the count never falls");
+    assert_eq!(decide(&first, &Plan::first(&three, 128, 3).next(&four).unwrap()), Err(Refusal::OtherCluster));
     let unsound = serde_json::to_string(&next).unwrap().replacen("\"system\":[", "\"system\":[4,", 1);
     assert_eq!(decide(&first, &serde_json::from_str(&unsound).unwrap()), Err(Refusal::Unsound));
 }

@@ -1,5 +1,7 @@
 //! Tests of the planner in a simulated world, whose members join, leave, die and flap.
 
+mod cluster;
+mod command;
 mod deciding;
 mod flapping;
 mod running;

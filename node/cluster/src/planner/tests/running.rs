@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::{ClusterId, NodeId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::report::{self, Edition, Load, NodeState};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
@@ -43,6 +43,7 @@ impl Seen {
                 agenda_is_full: false,
                 is_stopping: false,
                 is_building: false,
+                splits: crate::membership::SplitGossip::default(),
                 led: vec![],
                 system: None,
             }),
@@ -121,6 +122,14 @@ async fn whoever_leads_has_the_next_plan_adopted_and_begins_anew_with_each_term(
     seen.set(&[1, 2, 3, 4], &[]);
     seconds(5).await;
     assert_eq!((plans.epoch(), planned()), (8, vec![1, 2, 3, 4]), "it goes on from there");
+
+    // The shard was also recovered without a doubling, of which only a replica on node 2 is left.
+    let mut members: Vec<Member> = seen.members.borrow().iter().cloned().collect();
+    Arc::make_mut(&mut members[1].facts).splits.counts = vec![(ShardId(40), 64)];
+    seen.members.send_replace(Arc::new(members.into_iter().collect()));
+    seconds(1).await;
+    let healed = plans.newest().unwrap();
+    assert_eq!((healed.founded(), healed.shards()), (16, 64));
     shutdown.cancel();
     assert!(planning.await.unwrap().is_none());
 }

@@ -136,6 +136,7 @@ impl World {
                 agenda_is_full: false,
                 is_stopping: false,
                 is_building: false,
+                splits: crate::membership::SplitGossip::default(),
                 led: vec![],
                 system: None,
             }),

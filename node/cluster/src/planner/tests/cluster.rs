@@ -1,0 +1,85 @@
+//! Test support: a settled cluster that was founded with six shards, as gossip shows it.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::report::{self, Edition, Load, NodeState};
+use berth_shared::seam::BootInstant;
+
+use crate::membership::{ArchiveGossip, GossipState, Member, Members, SplitGossip, Thresholds};
+use crate::plan::{Candidate, Plan};
+
+pub(super) const GIB: u64 = 1 << 30;
+
+#[derive(Clone, Debug)]
+pub(super) struct Cluster {
+    pub(super) plan: Plan,
+    pub(super) members: Vec<Member>,
+    /// Size of one copy of all data.
+    pub(super) data_bytes: u64,
+}
+
+impl Cluster {
+    pub(super) fn of(nodes: u64) -> Self {
+        let founders: Vec<Candidate> = (1..=nodes).map(candidate).collect();
+        let mut cluster = Self { plan: Plan::first(&founders, 6, 3), members: Vec::new(), data_bytes: 0 };
+        cluster.settle(1..=nodes);
+        cluster
+    }
+
+    /// Plans for these nodes, and completes all moves and splits.
+    pub(super) fn settle(&mut self, nodes: impl IntoIterator<Item = u64>) {
+        let candidates: Vec<Candidate> = nodes.into_iter().map(candidate).collect();
+        self.plan = self.plan.next(&candidates).unwrap_or_else(|| self.plan.clone());
+        self.members = self.plan.members().iter().map(|planned| self.member(planned)).collect();
+    }
+
+    pub(super) fn facts(&mut self, place: usize) -> &mut GossipState {
+        Arc::make_mut(&mut self.members[place].facts)
+    }
+
+    pub(super) fn silence(&mut self, place: usize) {
+        self.members[place].suspected = Some(BootInstant(1));
+    }
+
+    pub(super) fn gossip(&self) -> Members {
+        self.members.iter().cloned().collect()
+    }
+
+    fn member(&self, planned: &report::Member) -> Member {
+        let (plan, node) = (&self.plan, planned.node);
+        let hosted: BTreeSet<ShardId> = plan.hosted_by(node).into_iter().filter(|id| id.0 < plan.shards()).collect();
+        let led = hosted.iter().filter(|shard| plan.owner_of(**shard) == Some(planned));
+        let splits = SplitGossip {
+            counts: hosted.iter().filter(|_| plan.is_doubled()).map(|shard| (*shard, plan.shards())).collect(),
+            planned: plan.is_doubled().then(|| plan.shards()),
+            thresholds: Some(Thresholds { shards_per_node: 2, shard_bytes: 4 * GIB }),
+            stored_bytes: Some(self.data_bytes / u64::from(plan.shards()) * hosted.len() as u64),
+        };
+        let facts = GossipState {
+            address: planned.address.clone(),
+            zone: None,
+            state: NodeState::Ready,
+            plan: plan.epoch,
+            unsettled: 0,
+            weight: NonZeroU32::MIN,
+            version: "test/1".to_owned(),
+            load: Load::default(),
+            archive: ArchiveGossip::default(),
+            disk_is_low: false,
+            agenda_is_full: false,
+            is_stopping: false,
+            is_building: false,
+            led: led.map(|shard| (*shard, 1)).collect(),
+            system: None,
+            splits,
+        };
+        Member { node, facts: Arc::new(facts), edition: Edition::default(), suspected: None }
+    }
+}
+
+fn candidate(number: u64) -> Candidate {
+    Candidate::from(report::Member { node: NodeId(number), address: format!("n{number}:1") })
+}
