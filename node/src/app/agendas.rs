@@ -14,7 +14,7 @@ use super::context::NodeContext;
 use super::stages::Stage;
 use crate::admin::agenda::{self, AgendaView, CauseView, DroppedCause, Held, ParkedView};
 use crate::health::messages::{owned, totals, waiting};
-use crate::shard::messaging::agenda::{Agenda, Envelope, Rows, Tally, is_parked};
+use crate::shard::messaging::agenda::{Agenda, Envelope, Rows, Tally, entity_of, is_parked};
 use crate::shard::messaging::dropping::{Dropped, drop_messages};
 use crate::shard::table::{Replica, ShardTable};
 use crate::store;
@@ -87,11 +87,13 @@ impl agenda::Agendas for Agendas {
     }
 }
 
-/// The shard and the key of a parked message's id, if this node owns that shard.
+/// The shard and the key of a parked message's id, if this node owns that shard. An id from before a split names an ancestor.
 fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Replica>, Vec<u8>)> {
     let (shard, key) = id.split_once('-')?;
     let (shard, key) = (ShardId(shard.parse().ok()?), unhex(key).filter(|key| is_parked(key))?);
-    Some((owned(table).find(|hosted| hosted.shard.id() == shard)?, key))
+    let receiver = entity_of(&key)?;
+    let hosted = owned(table).find(|hosted| hosted.shard.holds(&receiver))?;
+    hosted.shard.part().lineage().any(|part| part.shard() == shard).then_some((hosted, key))
 }
 
 /// The number of messages of each cause, in the shards that this node owns.

@@ -49,7 +49,7 @@ pub(crate) fn waiting(table: &ShardTable, now_micros: u64) -> Vec<WaitingView> {
         waiting.extend(hosted.shard.machine().agenda.pending.iter().filter_map(|(to, pending)| {
             Some(WaitingView {
                 shard: hosted.shard.id().0,
-                to: to.0,
+                to: to.shard().0,
                 seconds: now_micros.saturating_sub(pending.since_micros()?) / 1_000_000,
                 messages: pending.messages(),
                 bytes: pending.bytes(),

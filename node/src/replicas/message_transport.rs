@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{NodeId, ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
@@ -17,7 +18,7 @@ use crate::cluster::plans::Plans;
 use crate::record::Delivery;
 use crate::service::deliveries;
 use crate::service::owners::Owners;
-use crate::shard::messaging::relay::{Arrived, MessageTransport};
+use crate::shard::messaging::relay::{Arrived, MessageTransport, Receipt};
 use crate::shard::table::ShardTable;
 use crate::transport::peers::Peers;
 use crate::transport::wire::NodeRequest;
@@ -37,14 +38,16 @@ pub(crate) struct PeerTransport {
 }
 
 impl MessageTransport for PeerTransport {
-    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
+    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Receipt>> {
         let transport = self.clone();
         Box::pin(async move {
-            let term = transport.shard_table.get(delivery.from)?.group.term();
-            let term = term.filter(|term| transport.incarnations.is_current(delivery.from, *term))?;
-            for node in transport.candidates(delivery.to) {
-                if let Some(last) = transport.deliver_to(node, term, &delivery).await {
-                    return Some(last);
+            let part_of = |id| Part::of_id(transport.shard_table.founded(), id);
+            let (from, to) = (part_of(delivery.from)?, part_of(delivery.to)?);
+            let term = transport.shard_table.get(from.shard())?.group.term();
+            let term = term.filter(|term| transport.incarnations.is_current(from, *term))?;
+            for node in transport.candidates(to.shard()) {
+                if let Some(receipt) = transport.deliver_to(node, to, term, delivery.clone()).await {
+                    return Some(receipt);
                 }
             }
             None
@@ -82,17 +85,21 @@ impl PeerTransport {
     }
 
     /// Delivers as the owner of the sending shard in `term`. A confirmation by an outlived owner counts as no answer.
-    async fn deliver_to(&self, node: NodeId, term: Term, delivery: &Delivery) -> Option<Arrived> {
-        let (to, delivery) = (delivery.to, delivery.clone());
-        let (receiver_term, arrived) = if node == self.owners.node() {
+    async fn deliver_to(&self, node: NodeId, to: Part, term: Term, delivery: Delivery) -> Option<Receipt> {
+        let version = self.peers.version(node);
+        let (receiver_term, receipt) = if node == self.owners.node() {
             deliveries::receive(&self.shard_table, &self.incarnations, term, delivery).await?
-        } else if self.peers.version(node) == Some(ClusterVersion::FIRST) {
+        } else if version == Some(ClusterVersion::FIRST) {
             let arrived = self.call(node, &NodeRequest::Deliver(delivery)).await?;
-            (deliveries::gossiped_term(&self.gossip.members().borrow(), node, to), arrived)
+            (deliveries::gossiped_term(&self.gossip.members().borrow(), node, to.shard()), Receipt::Arrived(arrived))
+        } else if version < Some(ClusterVersion::SPLITS) {
+            let (term, arrived): (Term, Arrived) =
+                self.call(node, &NodeRequest::DeliverInTerm { term, delivery }).await?;
+            (term, Receipt::Arrived(arrived))
         } else {
-            self.call(node, &NodeRequest::DeliverInTerm { term, delivery }).await?
+            self.call(node, &NodeRequest::DeliverToPart { term, delivery }).await?
         };
-        self.incarnations.is_current(to, receiver_term).then_some(arrived)
+        self.incarnations.is_current(to, receiver_term).then_some(receipt)
     }
 
     async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest<'_>) -> Option<T> {

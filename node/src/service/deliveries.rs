@@ -1,12 +1,13 @@
 //! Receives messages from other shards, behind the incarnation fence ([`crate::cluster::incarnations`]).
 
 use berth_shared::ids::{NodeId, ShardId, Term};
+use berth_shared::part::Part;
 
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::Members;
 use crate::record::Delivery;
 use crate::shard::messaging::receiving;
-use crate::shard::messaging::relay::Arrived;
+use crate::shard::messaging::relay::Receipt;
 use crate::shard::table::ShardTable;
 
 /// The term in which `node` says by gossip that it owns `shard`, or 0. It stands in for the term that nodes of release 0.1.0 do
@@ -23,10 +24,12 @@ pub async fn receive(
     incarnations: &Incarnations,
     sender_term: Term,
     delivery: Delivery,
-) -> Option<(Term, Arrived)> {
-    let hosted = shard_table.get(delivery.to)?;
+) -> Option<(Term, Receipt)> {
+    let part_of = |id| Part::of_id(shard_table.founded(), id);
+    let (from, to) = (part_of(delivery.from)?, part_of(delivery.to)?);
+    let hosted = shard_table.get(to.shard())?;
     let term = hosted.group.term()?;
-    if !incarnations.is_current(delivery.to, term) || !incarnations.is_current(delivery.from, sender_term) {
+    if !incarnations.is_current(hosted.shard.part(), term) || !incarnations.is_current(from, sender_term) {
         return None;
     }
     Some((term, receiving::receive(&hosted, delivery).await?))

@@ -2,8 +2,9 @@
 //! a timer is put off, so that neither holds up others.
 
 use berth_node_entity::Outcome;
-use berth_node_storage::record::{Agenda, AgendaChange, Received, Record, SystemRecord};
+use berth_node_storage::record::{Agenda, AgendaChange, MessageNumber, Received, Record, SystemRecord};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use bytes::Bytes;
@@ -22,10 +23,15 @@ const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
 pub(super) const OUT_OF_ORDER: &str = "the message does not follow the last one";
 
 impl Executor {
-    /// True if a message follows the last one decided from its shard. Others are refused, and are sent again if needed.
-    pub(super) fn is_next_message(&self, Received { from, previous, .. }: Received) -> bool {
-        let last = self.speculation.received(from).unwrap_or_else(|| self.shard.machine().agenda.received(from));
-        previous == last || planted::is(Bug::ReceiveTwice)
+    /// True if a message follows the last one decided from its part (rule M1). Others are refused, and are sent again if needed.
+    /// If a descendant's message that overtakes it is still in flight, the machine drops its record.
+    pub(super) fn is_next_message(&self, Received { from, previous, number }: Received) -> bool {
+        let machine = self.shard.machine();
+        let Some(from) = Part::of_id(machine.part().founded(), from) else { return false };
+        let applied = machine.agenda.received();
+        let ahead = from.lineage().filter_map(|part| self.speculation.received(part.id()));
+        let last = ahead.fold(applied.last(from), MessageNumber::max);
+        (previous == last && !applied.is_overtaken(from, number)) || planted::is(Bug::ReceiveTwice)
     }
 
     pub(super) fn decide_agenda(
@@ -46,7 +52,11 @@ impl Executor {
             InternalCommand::Postpone { envelope, received, at_micros } => {
                 Undecided::Rows(vec![agenda::postpone(envelope, *at_micros, received.number)])
             }
-            InternalCommand::ChangeRows { rows, .. } => Undecided::Rows(rows.clone()),
+            InternalCommand::ChangeRows { rows, .. } => {
+                // The relay may have read them before a split.
+                let part = self.shard.part();
+                Undecided::Rows(rows.iter().filter(|change| !agenda::is_foreign(&change.key, part)).cloned().collect())
+            }
             InternalCommand::Discard { .. } => Undecided::Discarded,
             InternalCommand::Receive { .. } | InternalCommand::Retry { .. } | InternalCommand::Timer { .. } => {
                 Undecided::Failed(Code::UnknownCommand, "this node cannot run the command")
@@ -125,6 +135,7 @@ impl Executor {
     /// The rows that remove a message and tell its sender.
     fn discarded(&self, queued: &Queued, time_micros: u64) -> Option<Vec<AgendaChange>> {
         let internal = queued.internal()?;
+        let part = self.shard.part();
         let told = internal.envelope().and_then(Envelope::receiver).and_then(|receiver| {
             let sending = Sending {
                 from: &receiver,
@@ -132,7 +143,7 @@ impl Executor {
                 incarnation: self.shard.machine().head().incarnation,
                 time_micros,
                 handled: internal.envelope(),
-                shards: self.config.shards,
+                part,
                 trace: queued.answer().sampled_trace(),
             };
             sending.answer(&Outcome::Rejected("failed".to_owned()))

@@ -53,19 +53,19 @@ impl Shard {
 
     /// Returns whether the front of this prefix's lane reaches further now.
     async fn extend_front(&self, prefix: &[u8]) -> Result<bool, store::Error> {
-        let (generation, wanted) = {
+        let (origin, wanted) = {
             let mut machine = self.machine();
-            (machine.head().generation, machine.agenda.front(prefix).and_then(|front| front.wanted()))
+            ((machine.head().generation, machine.part()), machine.agenda.front(prefix).and_then(|front| front.wanted()))
         };
         let Some(wanted) = wanted else { return Ok(false) };
         let page = self.stored_agenda(wanted.rows.clone(), EXTENSION_ROWS_MAX, EXTENSION_BYTES_MAX).await?;
         let mut machine = self.machine();
-        // A snapshot may have replaced the agenda meanwhile.
-        let is_same = machine.head().generation == generation;
+        // A snapshot or a split may have replaced the agenda meanwhile.
+        let is_same = (machine.head().generation, machine.part()) == origin;
         Ok(is_same && machine.agenda.front(prefix).is_some_and(|front| front.extend(&wanted, &page)))
     }
 
-    async fn stored_agenda(&self, rows: Rows, limit: usize, bytes_max: usize) -> Result<Page, store::Error> {
+    pub(super) async fn stored_agenda(&self, rows: Rows, limit: usize, bytes_max: usize) -> Result<Page, store::Error> {
         let (store, id) = (self.store.clone(), self.id);
         self.blocking(move || store.agenda_within(id, &rows.prefix, &rows.after, limit, bytes_max)).await
     }

@@ -10,3 +10,4 @@ pub mod mailbox;
 pub mod pending;
 pub mod receiving;
 pub mod relay;
+pub mod sent_rows;

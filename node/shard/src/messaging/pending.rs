@@ -1,4 +1,4 @@
-//! Counts the messages that wait for one shard, page by page, so that no row is read twice for it. Pure.
+//! Counts the messages that wait for one part, page by page, so that no row is read twice for it. Pure.
 
 use std::collections::VecDeque;
 

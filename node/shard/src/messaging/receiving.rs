@@ -1,15 +1,22 @@
 //! The receiving end of a delivery: passes its messages to the executor, and reports how far the shard has come.
 
 use berth_node_storage::record::{Delivery, Received};
+use berth_shared::part::Part;
 use futures_util::future::join_all;
 
-use crate::messaging::relay::Arrived;
+use crate::messaging::relay::{Arrived, Receipt};
 use crate::table::Replica;
 
 /// Gives messages from another shard to the entities of `hosted`. `None` if this node does not own it.
-pub async fn receive(hosted: &Replica, delivery: Delivery) -> Option<Arrived> {
-    let Delivery { from, mut after, messages, .. } = delivery;
+pub async fn receive(hosted: &Replica, delivery: Delivery) -> Option<Receipt> {
+    let Delivery { from, to, mut after, messages } = delivery;
     let term = hosted.group.term().filter(|term| hosted.group.holds_lease(*term))?;
+    let part = hosted.shard.part();
+    let sender = Part::of_id(part.founded(), from)?;
+    // A delivery to a descendant omits messages for this part, which would then count as received.
+    if part.id() != to {
+        return Some(Receipt::OtherPart(part));
+    }
     let mut under_way = Vec::with_capacity(messages.len());
     for (number, row) in messages {
         let received = Received { from, previous: after, number };
@@ -19,9 +26,14 @@ pub async fn receive(hosted: &Replica, delivery: Delivery) -> Option<Arrived> {
     }
     // An answer that never comes is one of an owner that was deposed.
     join_all(under_way).await;
-    let arrived = {
+    // Under one lock, because after a split the number says nothing about the entities that have left.
+    let receipt = {
         let machine = hosted.shard.machine();
-        Arrived { last: machine.agenda.received(from), time_micros: machine.head().shard_time_micros }
+        let (last, time_micros) = (machine.agenda.received().last(sender), machine.head().shard_time_micros);
+        match machine.part() {
+            now if now == part => Receipt::Arrived(Arrived { last, time_micros }),
+            now => Receipt::OtherPart(now),
+        }
     };
-    (hosted.group.term() == Some(term)).then_some(arrived)
+    (hosted.group.term() == Some(term)).then_some(receipt)
 }

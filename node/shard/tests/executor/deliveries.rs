@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use berth_node_entity::kinds::Counter;
 use berth_node_entity::{Message, Registry};
-use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay};
+use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay, Receipt};
 use berth_node_storage::record::Delivery;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::problem::Code;
@@ -28,7 +28,7 @@ struct Receiver {
 }
 
 impl MessageTransport for Receiver {
-    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>> {
+    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Receipt>> {
         let taken = match self.term.load(Ordering::Relaxed) {
             SILENT => return Box::pin(std::future::pending()),
             SLOW => delivery.messages.first(),
@@ -37,12 +37,12 @@ impl MessageTransport for Receiver {
         let (last, spawner) = (taken.map_or(delivery.after, |(number, _)| *number), self.seams.spawner);
         Box::pin(async move {
             spawner.sleep(Duration::from_millis(10)).await;
-            Some(Arrived { last, time_micros: 0 })
+            Some(Receipt::Arrived(Arrived { last, time_micros: 0 }))
         })
     }
 
-    fn term(&self, _: ShardId) -> Option<Term> {
-        Some(self.term.load(Ordering::Relaxed))
+    fn term(&self, shard: ShardId) -> Option<Term> {
+        (shard == ShardId(0)).then(|| self.term.load(Ordering::Relaxed))
     }
 }
 
@@ -75,7 +75,8 @@ async fn a_new_owner_ends_the_wait_for_the_old_one() {
     let (stage, receiver) = stage(SILENT).await;
     stage.run(Ask::add("a", "{}")).await;
     pass(&stage, Duration::from_secs(2)).await;
-    assert_eq!(stage.shard.machine().agenda.pending[&ShardId(0)].messages(), 1000);
+    let part = stage.shard.part();
+    assert_eq!(stage.shard.machine().agenda.pending[&part].messages(), 1000);
     receiver.term.store(FAST, Ordering::Relaxed);
     pass(&stage, Duration::from_millis(300)).await;
     assert!(stage.shard.machine().agenda.pending.is_empty());

@@ -9,8 +9,8 @@ use berth_node_shard::messaging::agenda::{self, Envelope, Rows, number_of, read_
 use berth_node_shard::messaging::mailbox::{Done, InternalMailbox};
 use berth_node_shard::messaging::relay::OutboxRelay;
 use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
+use berth_shared::part::{Part, PartId};
 
 use bytes::Bytes;
 use serde_json::json;
@@ -19,7 +19,7 @@ use crate::scripted::{Answered, Ask, Options, Stage, TERM};
 use crate::timers::{Nowhere, pass};
 
 /// Another shard, whose messages arrive here.
-const OTHER: ShardId = ShardId(5);
+const OTHER: PartId = PartId(5);
 
 async fn stage() -> Stage {
     stage_with(Registry::shipped()).await
@@ -36,7 +36,7 @@ fn start() -> Ask<'static> {
 
 /// What the shard's entities have sent and nobody has received yet.
 async fn sent(stage: &Stage) -> Vec<(MessageNumber, Envelope)> {
-    let rows = stage.shard.agenda(Rows::sent_from(ShardId(0)), 100).await.unwrap();
+    let rows = stage.shard.agenda(Rows::sent_from(PartId(0)), 100).await.unwrap();
     // Seeking begins after the shard's own prefix, which every row has.
     rows.iter().map(|(key, row)| (read_sent(key).unwrap().1, Envelope::read(row).unwrap())).collect()
 }
@@ -54,7 +54,7 @@ fn receive(stage: &Stage, previous: u128, number: u128, row: &[u8]) -> Done {
 }
 
 fn last_received(stage: &Stage) -> u128 {
-    stage.shard.machine().agenda.received(OTHER).0
+    stage.shard.machine().agenda.received().last(Part::of_id(1, OTHER).unwrap()).0
 }
 
 #[tokio::test(start_paused = true)]
@@ -404,7 +404,7 @@ async fn a_loop_that_no_node_remembers_ends_after_a_million_hops() {
 async fn deliver_all(stage: &Stage) {
     let mut last = MessageNumber::default();
     loop {
-        let rows = stage.shard.agenda(Rows::sent_to(ShardId(0), last), 256).await.unwrap();
+        let rows = stage.shard.agenda(Rows::sent_to(PartId(0), last), 256).await.unwrap();
         if rows.is_empty() {
             return;
         }

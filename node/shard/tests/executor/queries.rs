@@ -12,6 +12,7 @@ use berth_node_shard::reads::query::{self, Error, Plan, Query};
 use berth_node_storage::store::Span;
 use berth_shared::ids::ShardId;
 use berth_shared::message::{Consistency, ReadPosition};
+use berth_shared::part::PartId;
 use berth_shared::query::{
     Aggregates, Condition, Definition, GROUPS_MAX, Match, Number, Operator, Page, Paging, Selection, Totals, Value,
 };
@@ -33,7 +34,7 @@ fn declaring(registry: Registry, indexes: &[Definition]) -> Registry {
 
 async fn shard(number: u16, indexes: &[Definition]) -> Stage {
     let registry = declaring(Registry::built_in(), indexes);
-    Stage::leading_with(Options { shard: ShardId(number), registry, ..Options::default() }).await
+    Stage::leading_with(Options { shard: ShardId(number), founded: 64, registry, ..Options::default() }).await
 }
 
 /// The same shard after a restart with another program.
@@ -72,12 +73,12 @@ fn condition(field: &str, operator: Operator, value: Json) -> Condition {
 
 fn selection(conditions: &[Condition]) -> Selection {
     let (kind, conditions, [prefix, traceparent]) = ("document".to_owned(), conditions.to_vec(), Default::default());
-    Selection { shards: Vec::new(), kind, index: index(), conditions, prefix, traceparent }
+    Selection { parts: Vec::new(), kind, index: index(), conditions, prefix, traceparent }
 }
 
 fn select_at(stages: &[Stage], selection: &Selection, consistency: Consistency) -> Query {
     let plan = Plan::new(&stages[0].reader.registry, selection).unwrap();
-    let shards = stages.iter().map(|stage| (stage.reader.clone(), consistency)).collect();
+    let shards = stages.iter().map(|stage| (stage.reader.clone(), stage.shard.part().id(), consistency)).collect();
     Query { plan, shards, patience: TIME / 4, until: stages[0].seams.clock.now() + TIME }
 }
 
@@ -212,7 +213,7 @@ async fn a_shard_without_its_lease_is_named_and_adds_nothing() {
         lose();
         let totals = select(&stages, &[]).totals(Aggregates::default(), 100).await.unwrap();
         assert_eq!(count(&totals), others.len() as u64);
-        assert_eq!([page.coverage.not_owned, totals.coverage.not_owned], [[ShardId(0)], [ShardId(0)]]);
+        assert_eq!([page.coverage.not_owned, totals.coverage.not_owned], [[PartId(0)], [PartId(0)]]);
     }
 }
 
@@ -225,9 +226,9 @@ async fn each_consistency_has_the_rules_of_a_single_read() {
     stage.group.lose_lease();
     assert_eq!(read(Consistency::Strict).await.entities.len(), 1);
     stage.group.lose_quorum();
-    assert_eq!(read(Consistency::Strict).await.coverage.not_owned, [ShardId(0)]);
+    assert_eq!(read(Consistency::Strict).await.coverage.not_owned, [PartId(0)]);
     stage.step_down().await;
-    assert_eq!(read(Consistency::Stale).await.coverage.not_owned, [ShardId(0)], "the replica may lack old data");
+    assert_eq!(read(Consistency::Stale).await.coverage.not_owned, [PartId(0)], "the replica may lack old data");
     stage.group.say_staleness(Some(Staleness { at: Some(stage.seams.clock.now()) }));
     stage.seams.spawner.sleep(TIME).await;
     let stale = read(Consistency::Stale).await;
@@ -235,7 +236,7 @@ async fn each_consistency_has_the_rules_of_a_single_read() {
     let seen = stage.shard.seen();
     assert_eq!(read(Consistency::Session { at_least: Some(seen) }).await.entities.len(), 1);
     let ahead = Some(ReadPosition { index: seen.index + 1, ..seen });
-    assert_eq!(read(Consistency::Session { at_least: ahead }).await.coverage.not_owned, [ShardId(0)]);
+    assert_eq!(read(Consistency::Session { at_least: ahead }).await.coverage.not_owned, [PartId(0)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,7 +263,7 @@ async fn an_index_answers_only_once_it_is_complete() {
         assert!(matches!(select(&stages, &[]).totals(Aggregates::default(), 9).await, Err(Error::Building { .. })));
         stage.step_down().await;
         let stale = select_at(&stages, &selection(&[]), Consistency::Stale).page(first(10)).await.unwrap();
-        assert_eq!(stale.coverage.not_owned, [ShardId(0)], "a replica leaves it to the owner");
+        assert_eq!(stale.coverage.not_owned, [PartId(0)], "a replica leaves it to the owner");
         stage.group.say_leading(Some(TERM));
         stage.shard.backfill(2).await.unwrap();
         steps += 1;
@@ -324,7 +325,8 @@ async fn totals_are_bounded_in_groups_and_bytes() {
 async fn listed_states(stage: &Stage, after: &str) -> (Vec<String>, Vec<Option<String>>, Option<String>) {
     let span = Span { kind: "document".to_owned(), prefix: String::new() };
     let (wanted, until) = (Wanted { span, after: after.to_owned(), limit: 10 }, stage.seams.clock.now() + TIME);
-    let (part, states) = listing::list_with_states(vec![stage.reader.clone()], wanted, until).await.unwrap();
+    let (part, states) =
+        listing::list_with_states(vec![(stage.reader.clone(), PartId(0))], wanted, until).await.unwrap();
     (part.entries.into_iter().map(|entry| entry.id).collect(), states, part.more_after)
 }
 

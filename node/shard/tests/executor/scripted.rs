@@ -23,8 +23,9 @@ use berth_node_shard::metrics::Batches;
 use berth_node_shard::reads::reader::{self, Reader};
 use berth_node_shard::state::machine::{Applied, Verdict};
 use berth_node_shard::state::residency::Residency;
+use berth_node_shard::table::Replica;
 use berth_node_storage::disk::SimulatedDisk;
-use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope};
+use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope, Split};
 use berth_node_storage::store::{self, Store};
 use berth_shared::idempotency_key;
 use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
@@ -58,6 +59,7 @@ struct GroupState {
     /// How many more checks the lease passes before it moves to another term, or to none.
     passes: Option<(usize, Option<Term>)>,
     held: VecDeque<Held>,
+    observed: Option<Observed>,
 }
 
 /// A proposal without a result so far. Dropping it drops its callback: the outcome is unknown.
@@ -98,6 +100,11 @@ impl ScriptedGroup {
     /// Sets the group's view of itself.
     pub(crate) fn say_status(&self, status: Status) {
         self.state.lock().status = status;
+    }
+
+    /// Sets the leader's view of the group. Only followers that have the whole log can be reached.
+    pub(crate) fn say_observed(&self, observed: Observed) {
+        self.state.lock().observed = Some(observed);
     }
 
     /// Sets how stale the replica is; `None` if it must not answer reads.
@@ -153,7 +160,7 @@ impl Group for ScriptedGroup {
     }
 
     fn observe(&self) -> Option<Observed> {
-        None
+        self.term().and(self.state.lock().observed.clone())
     }
 
     fn change(&self, _term: Term, _change: Change) -> BoxFuture<'_, Result<(), ChangeError>> {
@@ -164,8 +171,11 @@ impl Group for ScriptedGroup {
         Box::pin(std::future::ready(None))
     }
 
-    fn reach(&self, _term: Term, _node: NodeId) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(false))
+    fn reach(&self, _term: Term, node: NodeId) -> BoxFuture<'_, bool> {
+        match self.observe().and_then(|observed| observed.behind(node)) {
+            Some(1..) => Box::pin(std::future::pending()),
+            behind => Box::pin(std::future::ready(behind.is_some())),
+        }
     }
 
     fn is_serving(&self) -> bool {
@@ -228,6 +238,8 @@ pub(crate) struct Options {
     pub(crate) keys_bytes_max: usize,
     pub(crate) registry: Registry,
     pub(crate) shard: ShardId,
+    /// The number of shards with which the cluster was founded.
+    pub(crate) founded: u16,
     /// The store of an earlier stage, for a restart.
     pub(crate) store: Option<Store>,
 }
@@ -236,7 +248,15 @@ impl Default for Options {
     fn default() -> Self {
         let executor = executor::Config::standalone(4096, 100_000);
         let (registry, shard) = (Registry::built_in(), ShardId(0));
-        Self { executor, resident_bytes_max: 256 << 20, keys_bytes_max: usize::MAX, registry, shard, store: None }
+        Self {
+            executor,
+            resident_bytes_max: 256 << 20,
+            keys_bytes_max: usize::MAX,
+            registry,
+            shard,
+            founded: 1,
+            store: None,
+        }
     }
 }
 
@@ -266,18 +286,29 @@ impl Stage {
         let definitions = Definitions::new(&registry, &Settings::default()).unwrap();
         let shard = Shard::open_with(
             options.shard,
+            options.founded,
             registry.clone(),
             definitions,
             store.clone(),
             residency.clone(),
             seams.clone(),
         );
-        let shard = shard.unwrap();
+        Self::around(shard.unwrap(), options.executor, store, residency, seams)
+    }
+
+    fn around(
+        shard: Arc<Shard>,
+        config: executor::Config,
+        store: Store,
+        residency: Arc<Residency>,
+        seams: Seams,
+    ) -> Self {
+        let registry = shard.registry().clone();
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
         let batch_records = Batches::new(&metrics);
-        let chains = options.executor.chains.clone();
-        let executor = Executor::start(options.executor, shard.clone(), group.clone(), batch_records, seams.clone());
+        let chains = config.chains.clone();
+        let executor = Executor::start(config, shard.clone(), group.clone(), batch_records, seams.clone());
         let executor::Handle { mailbox, internal, pause } = executor;
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry: registry.clone() };
         let (last_index, last_request) = (AtomicU64::new(shard.seen().index), AtomicU64::new(0));
@@ -312,6 +343,32 @@ impl Stage {
         self.shard.apply_blank(self.next_log_id(term)).await.unwrap();
         self.group.say_leading(Some(term));
         self.settle().await;
+    }
+
+    /// Splits a shard that this node leads, and returns the upper half, which nobody leads yet. Proposals in flight are applied
+    /// first. Commands that are not decided yet stay in the lower half's queue.
+    pub(crate) async fn split(&self) -> Self {
+        let (paused, ()) = tokio::join!(self.pause.begin(), self.apply_all());
+        let term = self.group.term().expect("this node leads the shard");
+        let split = Split::doubling(self.shard.part(), self.shard.time_micros() + 1).unwrap();
+        let kept = vec![(split.create[0], store::Membership::default())];
+        let batch = Arc::new(Batch::of_split(term, split));
+        let (_, mut uppers) = self.shard.apply_split(self.next_log_id(term), &batch, kept).await.unwrap();
+        drop(paused);
+        let (store, residency, seams) = (self.store.clone(), self.residency.clone(), self.seams.clone());
+        Self::around(uppers.remove(0), Options::default().executor, store, residency, seams)
+    }
+
+    /// The shard as a node's table has it.
+    pub(crate) fn replica(&self) -> Replica {
+        Replica {
+            shard: self.shard.clone(),
+            group: self.group.clone(),
+            reader: self.reader.clone(),
+            mailbox: self.mailbox.clone(),
+            internal: self.internal(),
+            pause: self.pause.clone(),
+        }
     }
 
     pub(crate) async fn step_down(&self) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_node_entity::{Context, Decision, Due, Entity, Message, Registry, Timestamp};
 use berth_node_shard::executor;
 use berth_node_shard::messaging::agenda::{self, Rows};
-use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay};
+use berth_node_shard::messaging::relay::{Arrived, MessageTransport, OutboxRelay, Receipt};
 use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};
 use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ShardId, Term};
@@ -96,8 +96,8 @@ impl MessageTransport for Nowhere {
         None
     }
 
-    fn deliver(&self, _: Delivery) -> BoxFuture<'static, Option<Arrived>> {
-        Box::pin(async { Some(Arrived { last: MessageNumber::default(), time_micros: 0 }) })
+    fn deliver(&self, _: Delivery) -> BoxFuture<'static, Option<Receipt>> {
+        Box::pin(async { Some(Receipt::Arrived(Arrived { last: MessageNumber::default(), time_micros: 0 })) })
     }
 }
 

@@ -4,13 +4,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use berth_shared::ids::ShardId;
+use berth_shared::key::hash_of;
+use berth_shared::part::PartId;
 
-/// Messages of one shard to the entities of another one, in their order.
+/// Messages of one part to the entities of another one, in their order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
-    pub from: ShardId,
-    pub to: ShardId,
+    pub from: PartId,
+    pub to: PartId,
     /// The message before the first of these.
     pub after: MessageNumber,
     pub messages: Vec<(MessageNumber, Vec<u8>)>,
@@ -41,11 +42,11 @@ pub struct Agenda {
     pub rows: Vec<AgendaChange>,
 }
 
-/// The record is applied only if `previous` is the last message that its shard has received from the other one. So each message
-/// has one effect, and they arrive in order.
+/// The record is applied only if `previous` is the last message that its shard has received from the sending part (rule M1). So
+/// each message has one effect, and they arrive in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Received {
-    pub from: ShardId,
+    pub from: PartId,
     pub previous: MessageNumber,
     pub number: MessageNumber,
 }
@@ -53,11 +54,43 @@ pub struct Received {
 /// First byte of the keys under which a shard keeps how far the messages of others have come. Other rows have higher ones.
 pub const RECEIVED_LANE: u8 = 1;
 
+/// The lane of parked messages. The receiving entity follows the lane in their keys.
+pub const PARKED_LANE: u8 = 2;
+/// The lane of messages to deliver. At a split, each row goes with its sending entity.
+pub const SENT_LANE: u8 = 3;
+/// The lane of timers and postponed messages. A time (8) and the entity follow the lane in their keys.
+pub const DUE_LANE: u8 = 4;
+/// The lane of erasures whose messages are still to be dropped. Its keys begin like those of [`DUE_LANE`].
+pub const ERASED_LANE: u8 = 5;
+
 /// Rows in lanes up to this one are also kept in memory.
 pub const MEMORY_LANE_MAX: u8 = 2;
 
-/// The row that says how far the messages of a shard have come.
-pub fn received_row(from: ShardId, number: MessageNumber) -> AgendaChange {
+/// True for the lanes whose keys name an entity. The halves of a split share their rows. All other lanes but [`SENT_LANE`] are
+/// copied.
+pub fn is_shared_lane(lane: u8) -> bool {
+    matches!(lane, PARKED_LANE | DUE_LANE | ERASED_LANE)
+}
+
+/// The entity that a key of a [shared lane](is_shared_lane) names, as `kind/id`.
+pub fn agenda_entity(key: &[u8]) -> Option<&[u8]> {
+    let rest = match *key.first()? {
+        DUE_LANE | ERASED_LANE => key.get(9..)?,
+        PARKED_LANE => key.get(1..)?,
+        _ => return None,
+    };
+    Some(&rest[..rest.iter().position(|byte| *byte == 0)?])
+}
+
+/// The hash of the [entity](agenda_entity) that a key names.
+pub fn agenda_entity_hash(key: &[u8]) -> Option<u64> {
+    let entity = agenda_entity(key)?;
+    let slash = entity.iter().position(|byte| *byte == b'/')?;
+    Some(hash_of(&entity[..slash], &entity[slash + 1..]))
+}
+
+/// The row that says how far the messages of a part have come.
+pub fn received_row(from: PartId, number: MessageNumber) -> AgendaChange {
     let [high, low] = from.0.to_be_bytes();
     AgendaChange {
         key: Bytes::copy_from_slice(&[RECEIVED_LANE, high, low]),
@@ -66,10 +99,10 @@ pub fn received_row(from: ShardId, number: MessageNumber) -> AgendaChange {
 }
 
 /// Reads such a row; `None` if it is another one.
-pub fn read_received(key: &[u8], row: &[u8]) -> Option<(ShardId, MessageNumber)> {
+pub fn read_received(key: &[u8], row: &[u8]) -> Option<(PartId, MessageNumber)> {
     let &[RECEIVED_LANE, high, low] = key else { return None };
     let number = row.try_into().map(u128::from_be_bytes).ok()?;
-    Some((ShardId(u16::from_be_bytes([high, low])), MessageNumber(number)))
+    Some((PartId(u16::from_be_bytes([high, low])), MessageNumber(number)))
 }
 
 /// A row that is written, or removed if `row` is `None`.

@@ -7,6 +7,7 @@ use berth_node::record::{Delivery, MessageNumber};
 use berth_node::transport::wire::NodeRequest;
 use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::key::EntityKey;
+use berth_shared::part::PartId;
 use berth_shared::peer::{self, Class, Client, Identity, Role, Versions};
 use serde_json::json;
 
@@ -36,7 +37,7 @@ async fn deliver(cluster: &Cluster, term: Option<Term>) -> bool {
     let envelope = json!({"from": "topic/a", "version": 1, "place": 0, "to": "counter/p", "command": "add", "body": {}, "left": 0});
     let messages = vec![(MessageNumber::new(0, 1, 1), envelope.to_string().into_bytes())];
     let delivery =
-        Delivery { from: ShardId(0), to: shard_of("counter", "p"), after: MessageNumber::default(), messages };
+        Delivery { from: PartId(0), to: PartId(shard_of("counter", "p").0), after: MessageNumber::default(), messages };
     let request = match term {
         Some(term) => NodeRequest::DeliverInTerm { term, delivery },
         None => NodeRequest::Deliver(delivery),

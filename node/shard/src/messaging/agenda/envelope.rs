@@ -62,6 +62,10 @@ impl Envelope {
         key_of(&self.to)
     }
 
+    pub fn sender(&self) -> Option<EntityKey> {
+        key_of(&self.from)
+    }
+
     /// The number of messages from the chain's first one to this one.
     pub fn depth(&self) -> u32 {
         match self.hops {

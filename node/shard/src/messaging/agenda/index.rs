@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 
-use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE, read_received};
-use berth_shared::ids::ShardId;
+use berth_node_storage::record::{AgendaChange, RECEIVED_LANE, read_received};
+use berth_shared::part::{Part, PartId};
 
-use super::keys::{DUE, ERASED, PARKED, SENT, read_due, read_sent};
+use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, read_due, read_sent};
+use super::received::ReceivedNumbers;
 use super::tally::Tally;
 use crate::messaging::head_cache::HeadCache;
 use crate::messaging::pending::Pending;
@@ -23,7 +24,7 @@ const POSTPONED_BYTES_MIN: usize = 1024;
 /// The part of the agenda that a replica keeps in memory.
 #[derive(Debug, Default)]
 pub struct Agenda {
-    received: HashMap<ShardId, MessageNumber>,
+    received: ReceivedNumbers,
     /// As stored. The window works with a copy.
     pub(crate) extensions: Extensions,
     parked_keys: BTreeSet<Bytes>,
@@ -34,14 +35,14 @@ pub struct Agenda {
     removed_while_counting: Option<HashSet<Bytes>>,
     /// The first rows of the lanes that the relay works off, by lane.
     fronts: BTreeMap<u8, HeadCache>,
-    /// Shards to which something was sent since the relay looked.
-    sent_to: BTreeSet<ShardId>,
+    /// Parts under which a message was filed since the relay looked.
+    sent_to: BTreeSet<PartId>,
     /// The earliest time of the rows that were added to the due lane since the relay looked.
     pub(crate) new_due_micros: Option<u64>,
     /// True if an entity was erased since the relay looked.
     pub(crate) has_new_erasure: bool,
-    /// Messages that wait for each shard, as the relay has counted them. Empty unless this node is the owner.
-    pub pending: BTreeMap<ShardId, Pending>,
+    /// Messages that wait for each part, as the relay has counted them. Empty unless this node is the owner.
+    pub pending: BTreeMap<Part, Pending>,
     /// True while any node holds more messages than `shard.agenda_max`.
     pub is_congested: bool,
 }
@@ -54,7 +55,11 @@ impl Agenda {
         }
         match (key.first(), row) {
             (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
-            (Some(&RECEIVED_LANE), Some(row)) => self.received.extend(read_received(key, row)),
+            (Some(&RECEIVED_LANE), Some(row)) => {
+                if let Some((from, number)) = read_received(key, row) {
+                    self.received.insert(from, number);
+                }
+            }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
                 self.parked_keys.insert(Bytes::copy_from_slice(key));
@@ -64,7 +69,7 @@ impl Agenda {
                 self.parked_keys.remove(key);
                 self.parked.remove(key);
             }
-            (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(shard, _)| shard)),
+            (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(part, _)| part)),
             (Some(&DUE), None) => {
                 self.postponed.iter_mut().for_each(|postponed| postponed.remove(key));
                 self.removed_while_counting
@@ -80,15 +85,29 @@ impl Agenda {
         }
     }
 
+    /// The agenda of a descendant of this shard's part. It has none of the counts that only an owner keeps, so nothing here
+    /// depends on the number of timers and postponed messages.
+    pub fn of_half(&self, half: Part) -> Self {
+        let parked_keys: BTreeSet<Bytes> =
+            self.parked_keys.iter().filter(|key| !is_foreign(key, half)).cloned().collect();
+        Self {
+            received: self.received.clone(),
+            extensions: self.extensions.clone(),
+            parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
+            parked_keys,
+            is_congested: self.is_congested,
+            ..Self::default()
+        }
+    }
+
     /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.
     pub(crate) fn front(&mut self, key: &[u8]) -> Option<&mut HeadCache> {
         let lane = *key.first().filter(|lane| [SENT, DUE].contains(lane))?;
         Some(self.fronts.entry(lane).or_insert_with(|| HeadCache::new(lane)))
     }
 
-    /// The last message received from `shard`.
-    pub fn received(&self, shard: ShardId) -> MessageNumber {
-        self.received.get(&shard).copied().unwrap_or_default()
+    pub fn received(&self) -> &ReceivedNumbers {
+        &self.received
     }
 
     /// Keys of parked messages that begin with `prefix`, in order.
@@ -145,10 +164,18 @@ impl Agenda {
     /// True if these rows send a message for which there is no room.
     pub fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
         let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
-        sent.any(|(to, _)| self.is_congested || self.pending.get(&to).is_some_and(Pending::is_full))
+        let overlaps = |lane: PartId, to: Part| Part::of_id(to.founded(), lane).is_some_and(|lane| lane.overlaps(to));
+        sent.any(|(lane, _)| {
+            self.is_congested || self.pending.iter().any(|(to, pending)| pending.is_full() && overlaps(lane, *to))
+        })
     }
 
-    pub fn take_sent_to(&mut self) -> BTreeSet<ShardId> {
+    /// The parts that [`Self::take_sent_to`] would return.
+    pub(crate) fn sent_to(&self) -> &BTreeSet<PartId> {
+        &self.sent_to
+    }
+
+    pub fn take_sent_to(&mut self) -> BTreeSet<PartId> {
         std::mem::take(&mut self.sent_to)
     }
 }
@@ -163,6 +190,8 @@ impl FromIterator<AgendaChange> for Agenda {
 
 #[cfg(test)]
 mod tests {
+    use berth_node_storage::record::MessageNumber;
+
     use super::*;
     use crate::messaging::agenda::{Envelope, postpone};
 

@@ -2,32 +2,31 @@
 //!
 //! | lane | key | row |
 //! | --- | --- | --- |
-//! | 1 received | shard (2) | number of the last message received from it (16) |
+//! | 1 received | sending part (2) | number of the last message received from it (16) |
 //! | | nothing | [Extensions](crate::state::extensions) of idempotency keys |
 //! | 2 parked | receiver, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that the receiver could not handle |
-//! | 3 sent | shard of the receiver (2), number (16) | an [`Envelope`] to deliver |
+//! | 3 sent | part of the receiver at the sender's count (2), number (16) | an [`Envelope`] to deliver |
 //! | 4 due | time (8), entity, a zero byte, sender, a zero byte, number (16) | an [`Envelope`] that waits for its time |
 //! | | time (8), entity, a zero byte | empty, for a timer |
 //! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
 //! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
 //!
-//! Numbers are big-endian, so that rows are in order.
+//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4 and 5 stay with the entity that their
+//! key names first, those of lane 3 go with their sender, and both halves get all others.
 
 use bytes::Bytes;
 
-use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE};
-use berth_shared::ids::ShardId;
+use berth_node_storage::record::{AgendaChange, MessageNumber, RECEIVED_LANE, agenda_entity, agenda_entity_hash};
+pub(super) use berth_node_storage::record::{
+    DUE_LANE as DUE, ERASED_LANE as ERASED, PARKED_LANE as PARKED, SENT_LANE as SENT,
+};
 use berth_shared::key::EntityKey;
+use berth_shared::part::{Part, PartId};
 
 use super::envelope::{Envelope, key_of};
 
-pub(super) const PARKED: u8 = 2;
-pub(super) const SENT: u8 = 3;
-pub(super) const DUE: u8 = 4;
-pub(super) const ERASED: u8 = 5;
-
-pub(super) fn sent_key(shard: ShardId, number: MessageNumber) -> Bytes {
-    [&[SENT][..], &shard.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
+pub(super) fn sent_key(part: PartId, number: MessageNumber) -> Bytes {
+    [&[SENT][..], &part.0.to_be_bytes(), &number.0.to_be_bytes()].concat().into()
 }
 
 /// Rows of a lane, as [`berth_node_storage::store::Store::agenda`] reads them: a prefix, and the key after which they begin.
@@ -38,15 +37,15 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Messages to the entities of `shard`, after this number.
-    pub fn sent_to(shard: ShardId, after: MessageNumber) -> Self {
-        let prefix = [&[SENT][..], &shard.0.to_be_bytes()].concat();
-        Self { after: sent_key(shard, after).to_vec(), prefix }
+    /// Messages that are filed under `part`, after this number.
+    pub fn sent_to(part: PartId, after: MessageNumber) -> Self {
+        let prefix = [&[SENT][..], &part.0.to_be_bytes()].concat();
+        Self { after: sent_key(part, after).to_vec(), prefix }
     }
 
-    /// Messages to the entities of `shard`, and of later ones.
-    pub fn sent_from(shard: ShardId) -> Self {
-        Self { prefix: vec![SENT], after: [&[SENT][..], &shard.0.to_be_bytes()].concat() }
+    /// Messages that are filed under `part` or a later one.
+    pub fn sent_from(part: PartId) -> Self {
+        Self { prefix: vec![SENT], after: [&[SENT][..], &part.0.to_be_bytes()].concat() }
     }
 
     /// Everything that is due, the earliest first.
@@ -69,12 +68,13 @@ impl Rows {
     }
 }
 
-/// The receiver's shard and the number of a message that is sent.
-pub fn read_sent(key: &[u8]) -> Option<(ShardId, MessageNumber)> {
+/// The part under which a message to deliver is filed, and its number. The part contains the receiver, whose shard may have
+/// split since, or may not have reached that part yet.
+pub fn read_sent(key: &[u8]) -> Option<(PartId, MessageNumber)> {
     let (lane, rest) = key.split_first()?;
-    let (shard, number) = rest.split_first_chunk()?;
+    let (part, number) = rest.split_first_chunk()?;
     let number = number.try_into().map(u128::from_be_bytes).ok()?;
-    (*lane == SENT).then_some((ShardId(u16::from_be_bytes(*shard)), MessageNumber(number)))
+    (*lane == SENT).then_some((PartId(u16::from_be_bytes(*part)), MessageNumber(number)))
 }
 
 /// True for the key of a parked message.
@@ -88,20 +88,19 @@ pub fn read_due(key: &[u8]) -> Option<u64> {
     (*lane == DUE).then_some(u64::from_be_bytes(*rest.first_chunk()?))
 }
 
-/// Key of the row that says how far the messages of `shard` have come.
-pub fn received_key(shard: ShardId) -> Vec<u8> {
-    [&[RECEIVED_LANE][..], &shard.0.to_be_bytes()].concat()
+/// Key of the row that says how far the messages of `part` have come.
+pub fn received_key(part: PartId) -> Vec<u8> {
+    [&[RECEIVED_LANE][..], &part.0.to_be_bytes()].concat()
 }
 
 /// The entity to which something is due, for which it is set aside, or that was erased.
 pub fn entity_of(key: &[u8]) -> Option<EntityKey> {
-    let rest = match *key.first()? {
-        DUE | ERASED => key.get(9..)?,
-        PARKED => key.get(1..)?,
-        _ => return None,
-    };
-    let end = rest.iter().position(|byte| *byte == 0)?;
-    key_of(std::str::from_utf8(&rest[..end]).ok()?)
+    key_of(std::str::from_utf8(agenda_entity(key)?).ok()?)
+}
+
+/// True if the key names an entity outside `part`. Such a row belongs to another half of a split.
+pub fn is_foreign(key: &[u8], part: Part) -> bool {
+    agenda_entity_hash(key).is_some_and(|hash| !part.contains(hash))
 }
 
 /// The number of a parked or postponed message.
@@ -161,15 +160,16 @@ mod tests {
     fn keys_have_the_order_in_which_their_rows_are_worked_off() {
         let (envelope, number) = (Envelope::read(ENVELOPE.as_bytes()).unwrap(), MessageNumber::new(1, 77, 2));
         let account = envelope.receiver().unwrap();
-        assert_eq!(&sent_key(ShardId(7), number)[..], b"\x03\x00\x07\0\0\0\x01\0\0\0\0\0\0\0\x4d\0\0\0\x02");
-        assert_eq!(read_sent(&sent_key(ShardId(7), number)), Some((ShardId(7), number)));
-        assert!(sent_key(ShardId(7), MessageNumber::new(0, u64::MAX, 9)) < sent_key(ShardId(7), number));
+        assert_eq!(&sent_key(PartId(7), number)[..], b"\x03\x00\x07\0\0\0\x01\0\0\0\0\0\0\0\x4d\0\0\0\x02");
+        assert_eq!(read_sent(&sent_key(PartId(7), number)), Some((PartId(7), number)));
+        assert!(sent_key(PartId(7), MessageNumber::new(0, u64::MAX, 9)) < sent_key(PartId(7), number));
         let (timer, postponed, parked) = (timer(9, &account), postpone(&envelope, 9, number), park(&envelope, number));
         assert_eq!(&timer[..], b"\x04\0\0\0\0\0\0\0\x09account/a\0");
         assert_eq!(&erasure(9, &account).key[..], b"\x05\0\0\0\0\0\0\0\x09account/a\0");
         assert_eq!(read_erasure(&erasure(9, &account).key), Some((account.clone(), 9)));
         for key in [&timer, &postponed.key, &parked.key] {
             assert_eq!(entity_of(key), Some(account.clone()));
+            assert!(Part::all(3, 12).all(|part| is_foreign(key, part) != part.holds(&account)));
         }
         assert_eq!((read_due(&timer), read_due(&postponed.key), read_due(&parked.key)), (Some(9), Some(9), None));
         assert!(postponed.key < super::timer(10, &account));

@@ -3,14 +3,17 @@
 mod envelope;
 mod index;
 mod keys;
+mod received;
 mod sending;
 mod tally;
 
 pub use envelope::Envelope;
 pub use index::Agenda;
 pub use keys::{
-    Rows, entity_of, erasure, is_parked, number_of, park, parked_between, postpone, put_off, read_due, read_erasure,
-    read_sent, received_key, timer,
+    Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,
+    read_erasure, read_sent, received_key, timer,
 };
+pub use received::ReceivedNumbers;
+pub(crate) use received::overlapping;
 pub use sending::Sending;
 pub use tally::Tally;

@@ -6,6 +6,7 @@ use berth_node_entity::{Message, Outcome, Timestamp};
 use berth_node_storage::record::{AgendaChange, MessageNumber};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::telemetry::Traceparent;
 
 use super::envelope::Envelope;
@@ -22,8 +23,8 @@ pub struct Sending<'a> {
     pub time_micros: u64,
     /// The message that is being handled. Without one, a chain begins.
     pub handled: Option<&'a Envelope>,
-    /// Number of shards in the cluster.
-    pub shards: u16,
+    /// The part of the sender's shard. Rows are filed at its count, which most other shards have too.
+    pub part: Part,
     pub trace: Option<Traceparent>,
 }
 
@@ -93,8 +94,8 @@ impl Sending<'_> {
 
     /// `place` is that among all that the record sends.
     fn row(&self, envelope: &Envelope, place: u32) -> Option<AgendaChange> {
-        let shard = envelope.receiver()?.shard(self.shards);
+        let to = Part::of_hash(self.part.founded(), self.part.count(), envelope.receiver()?.hash64());
         let number = MessageNumber::new(self.incarnation, self.time_micros, place);
-        Some(AgendaChange { key: sent_key(shard, number), row: Some(envelope.write()) })
+        Some(AgendaChange { key: sent_key(to.id(), number), row: Some(envelope.write()) })
     }
 }

@@ -43,6 +43,18 @@ impl Tally {
         self.rows.insert(xxh3_64(key), (bytes, cause));
     }
 
+    /// The tally of those rows that have one of these keys.
+    pub(super) fn of_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Self {
+        let mut tally = Self::default();
+        for (hash, (bytes, cause)) in keys.filter_map(|key| self.rows.get_key_value(&xxh3_64(key))) {
+            if tally.rows.insert(*hash, (*bytes, cause.clone())).is_none() {
+                *tally.causes.entry(cause.clone()).or_default() += 1;
+                tally.bytes += bytes;
+            }
+        }
+        tally
+    }
+
     pub(super) fn remove(&mut self, key: &[u8]) {
         let Some((bytes, cause)) = self.rows.remove(&xxh3_64(key)) else { return };
         self.bytes -= bytes;

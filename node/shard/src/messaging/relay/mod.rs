@@ -5,6 +5,8 @@ mod bugs;
 mod delivering;
 mod due;
 mod erasing;
+mod outbox;
+mod receivers;
 mod retrying;
 
 use std::fmt;
@@ -13,6 +15,7 @@ use std::time::Duration;
 
 use berth_node_storage::record::{Delivery, MessageNumber};
 use berth_shared::ids::{ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -38,12 +41,29 @@ pub struct Arrived {
     pub time_micros: u64,
 }
 
+/// An owner's answer to a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Receipt {
+    Arrived(Arrived),
+    /// The shard is not the part that the delivery names, but this one.
+    OtherPart(Part),
+}
+
+impl Receipt {
+    pub fn arrived(self) -> Option<Arrived> {
+        match self {
+            Self::Arrived(arrived) => Some(arrived),
+            Self::OtherPart(_) => None,
+        }
+    }
+}
+
 /// Takes deliveries to the owners of other shards.
 pub trait MessageTransport: Send + Sync + fmt::Debug {
     /// `None` if the owner of the receiving shard did not answer.
-    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Arrived>>;
+    fn deliver(&self, delivery: Delivery) -> BoxFuture<'static, Option<Receipt>>;
 
-    /// The latest term in which the shard is known to have an owner.
+    /// The latest term in which the shard is known to have an owner. `None` for a shard that no split has created yet.
     fn term(&self, shard: ShardId) -> Option<Term>;
 }
 
@@ -56,15 +76,16 @@ pub struct OutboxRelay {
 }
 
 impl OutboxRelay {
-    /// Runs until the group ends.
+    /// Runs until the group ends. It starts anew after a split, because the rows that it has read may have left the shard.
     pub async fn run(self, group: Arc<dyn Group>) {
-        let mut leading = group.leading();
+        let (mut leading, mut parts) = (group.leading(), self.shard.watch_part());
         loop {
             let leads = leading.borrow_and_update().is_some();
+            let part = *parts.borrow_and_update();
             self.shard.machine().agenda.set_owned(leads);
             let work = async {
                 tokio::join!(
-                    self.relay_all(),
+                    self.relay_all(part),
                     self.call_all(),
                     self.retry_all(),
                     self.erase_all(),
@@ -74,6 +95,7 @@ impl OutboxRelay {
             tokio::select! {
                 biased;
                 changed = leading.changed() => if changed.is_err() { return },
+                changed = parts.changed() => if changed.is_err() { return },
                 _ = work, if leads => {}
             }
         }
