@@ -85,7 +85,7 @@ class Load:
         fresh, deadline = [*self.entities, *self.hot], time.monotonic() + seconds
         while True:
             await self.in_parallel([lambda e=entity: self.begin(e) for entity in fresh])
-            missing = set(range(self.cluster.shape.shards)) - set(self.counters_of())
+            missing = set(range(self.cluster.shards)) - set(self.counters_of())
             if not missing:
                 return
             self.cluster.check_alive()

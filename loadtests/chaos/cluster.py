@@ -29,7 +29,8 @@ class Shape:
     programs: str
     nodes: int = 3
     gateways: int = 2
-    shards: int = 64
+    shards: int = 64  # at the founding
+    sets_shards: bool = True  # if false, `shards` is what the nodes should choose, and they may split by themselves
     replicas: int = 3  # replication factor; a smaller cluster has as many replicas as nodes
     proxied: bool = False  # whether nodes are reached through proxies of the harness, which can drop messages
     disk_mib: int = 0  # size of a file system for each node; 0: a plain folder
@@ -49,7 +50,7 @@ def cluster_settings(shape, peers):
         "BERTH_CLUSTER__SEEDS": ",".join(peers),
         "BERTH_CLUSTER__EXPECT": str(len(peers)),
         "BERTH_CLUSTER__REPLICAS": str(shape.replicas),
-        "BERTH_CLUSTER__SHARDS": str(shape.shards),
+        **({"BERTH_CLUSTER__SHARDS": str(shape.shards)} if shape.sets_shards else {}),
     }
 
 
@@ -178,6 +179,7 @@ class Cluster:
         """`place` is a separate directory for data and logs."""
         self.shape, self.network, self.place = shape, network, place
         os.makedirs(place, exist_ok=True)
+        self.shards = shape.shards  # a scenario raises it after a split
         numbers = range(1, shape.nodes + 1)
         # The initial nodes.
         self.peers = [self.peer(number) for number in numbers]
@@ -317,7 +319,7 @@ class Cluster:
 
     async def answers(self, seconds=START_SECONDS_MAX):
         """Waits until every gateway can read entities of, in all likelihood, every shard. A 404 comes from the owner too."""
-        names = [f"probe-{number}" for number in range(6 * self.shape.shards)]
+        names = [f"probe-{number}" for number in range(6 * self.shards)]
         for gateway in self.gateways:
             pool, waiting = wire.Pool(*gateway.public), list(names)
 
@@ -379,7 +381,7 @@ class Cluster:
     async def every_shard_owned(self, of=None, seconds=START_SECONDS_MAX):
         async def ask():
             owners = await self.owners(of)
-            missing = [shard for shard in range(self.shape.shards) if owners.get(shard) is None]
+            missing = [shard for shard in range(self.shards) if owners.get(shard) is None]
             if missing:
                 raise Stuck(f"no owner of {len(missing)} shards, such as {missing[:5]}")
             return owners

@@ -9,6 +9,8 @@ import os
 import sqlite3
 import sys
 import time
+from collections.abc import Coroutine
+from typing import Any
 
 from chaos import clients, feed_checks, feed_reader, wire
 from chaos.cluster import Process, Stuck
@@ -70,12 +72,15 @@ class Round:
         }
         self.readers = [reader for readers in self.teams.values() for reader in readers]
         self.cells = trial.new_row(**{"reader kills": 0, "queries": 0})
+        self.accounts = list(self.transfers.accounts)  # all that exist in the cluster
+        self.failed_queries: list[str] = []
 
-    async def run(self) -> None:
+    async def run(self, rate: float) -> None:
+        """`rate` is in transfers per second."""
         for reader in self.readers:
             reader.start()
-        await self.transfers.start(self.trial.options.rate)
-        beside = [asyncio.create_task(self.keep_killing_readers()), asyncio.create_task(self.keep_querying())]
+        await self.transfers.start(rate)
+        beside = [asyncio.create_task(work) for work in self.beside()]
         try:
             await self.make_faults()
             await self.transfers.verify()
@@ -87,6 +92,10 @@ class Round:
             if isinstance(end, Exception):
                 raise end
         await self.verify()
+
+    def beside(self) -> list[Coroutine[Any, Any, None]]:
+        """The work that runs until the last transfer has ended."""
+        return [self.keep_killing_readers(), self.keep_querying()]
 
     async def make_faults(self) -> None:
         faults = [kill, kill, wipe, move, kill_gateway]
@@ -111,12 +120,15 @@ class Round:
             await asyncio.sleep(QUERY_PAUSE_SECONDS)
             try:
                 answer = await self.pool().request("GET", RANKING)
-            except OSError:
+            except OSError as error:
+                self.failed_queries.append(repr(error))
                 continue
             if answer.status == 200:
-                self.trial.violations += feed_checks.check_ranking(answer.document()["entities"], self.transfers.accounts)
+                self.trial.violations += feed_checks.check_ranking(answer.document()["entities"], self.accounts)
                 self.cells["queries"] += 1
-            elif answer.status not in (429, 503):
+            elif answer.status in (429, 503):
+                self.failed_queries.append(f"{answer.status} {answer.raw[:300]!r}")
+            else:
                 self.trial.add("answer", f"GET {RANKING}: {answer.status} {answer.raw[:300]!r}")
 
     async def verify(self) -> None:
@@ -127,15 +139,18 @@ class Round:
             delivered[reader] = reader.events()
             reader.kill()
         histories = await self.histories()
-        for team, readers in self.teams.items():
-            for check, text in feed_checks.check_feed([event for reader in readers for event in delivered[reader]], histories):
-                trial.add(check, f"{team} feed, {text}")
+        self.check_feeds(delivered, histories)
         trial.violations += feed_checks.check_totals(await feed_checks.document(self.pool(), TOTALS), histories)
         trial.violations += feed_checks.check_rows((await feed_checks.document(self.pool(), RANKING))["entities"], histories)
         self.cells |= {"transfers": len(self.transfers.made), "events": sum(map(len, histories.values()))}
         if not self.cells["queries"]:
             trial.add("too-few", "no query was answered during the faults")
         await trial.until_hashes_agree()
+
+    def check_feeds(self, delivered: dict[Reader, list[Event]], histories: Histories) -> None:
+        for team, readers in self.teams.items():
+            for check, text in feed_checks.check_feed([event for reader in readers for event in delivered[reader]], histories):
+                self.trial.add(check, f"{team} feed, {text}")
 
     async def histories(self) -> Histories:
         found: Histories = {}
@@ -170,7 +185,7 @@ async def feed(options: argparse.Namespace, network: type[Loopback]) -> int:
     for number in range(1, options.repeat + 1):
         async with elastic_trial(options, network, f"feed-{number}", node_settings=settings, lists_anew=True) as trial, trial:
             with contextlib.closing(Round(trial)) as one:
-                await one.run()
+                await one.run(options.rate)
         report.last_row(trial, **trial.row)
         if report.is_over():
             break

@@ -19,6 +19,8 @@ create table if not exists position (one integer primary key, cursor text, caugh
 insert or ignore into position values (1, null, 0);
 """
 RETRY_SECONDS = 0.1
+# Begins the line that is printed for a request that is repeated.
+REPEATED = "repeated: "
 
 
 def read_page(gateways: list[str], path: str) -> dict[str, Any] | None:
@@ -28,11 +30,13 @@ def read_page(gateways: list[str], path: str) -> dict[str, Any] | None:
         connection.request("GET", path)
         response = connection.getresponse()
         body = response.read()
-    except (OSError, http.client.HTTPException):
+    except (OSError, http.client.HTTPException) as error:
+        print(f"{REPEATED}{error!r}", flush=True)
         return None
     finally:
         connection.close()
     if response.status in (429, 503):
+        print(f"{REPEATED}{response.status} {body!r}", flush=True)
         return None
     if response.status != 200:
         sys.exit(f"GET {path}: {response.status} {body!r}")

@@ -278,16 +278,31 @@ def check_growth(earlier, later):
     return violations
 
 
-def check_clusters(operations):
-    """All responses come from one cluster, and the shard of an entity never changes."""
+def check_clusters(operations, founded=None):
+    """All responses come from one cluster, and the shard of an entity never changes. If a cluster has split since its founding
+    with `founded` shards, an entity may have moved to a descendant of its shard."""
     violations, shards = [], {}
     clusters = sorted({operation.cluster for operation in operations if operation.cluster})
     if len(clusters) > 1:
         violations.append(Violation("clusters", f"answers came from {len(clusters)} clusters: {', '.join(clusters)}"))
     for operation in operations:
-        if operation.shard is not None and shards.setdefault(operation.entity, operation.shard) != operation.shard:
-            violations.append(Violation("shards", f"{operation}: of shard {operation.shard}, before {shards[operation.entity]}"))
+        if operation.shard is None:
+            continue
+        before = shards.setdefault(operation.entity, operation.shard)
+        older, newer = sorted((before, operation.shard))
+        if older == newer or (founded and descends_from(newer, older, founded)):
+            shards[operation.entity] = newer
+        else:
+            violations.append(Violation("shards", f"{operation}: of shard {operation.shard}, before {before}"))
     return violations
+
+
+def descends_from(shard: int, ancestor: int, founded: int) -> bool:
+    """Whether splits of `ancestor` lead to `shard`. Shard s of n splits into s and s + n."""
+    count = founded
+    while count <= ancestor:
+        count *= 2
+    return shard % count == ancestor
 
 
 class Hashes:

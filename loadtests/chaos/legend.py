@@ -49,6 +49,10 @@ columns of feed:
   events                  events in all histories, each of which both the whole and the partitioned feed must deliver
   reader kills, queries   readers that were killed and restarted; queries that were answered and checked during the faults
 
+columns of split and grow:
+  split s, kills          time from the request until all shards had split; owners that were killed at a proposed split
+  took s                  time from the first new node until the cluster had settled, with all its splits
+
 columns of catalogue:
   fault s                 duration of the fault
   taken s, again s        time until every shard accepted a write: from the start of the fault; from its end
@@ -69,7 +73,8 @@ violations:
   executed-again, changed-outcome, retried-lost, retried-refused
                           a retry with an idempotency key did not keep the first outcome
   rewritten               a part of a log changed after it was read
-  clusters, shards        responses came from two clusters; an entity changed its shard
+  clusters, shards        responses came from two clusters; an entity changed its shard other than by a split
+  split                   the policy planned more or fewer shards than it should
   hashes                  replicas have different content at the same index
   money, pending          the transfers do not explain a balance; a transfer did not finish
   feed-missing, feed-twice, feed-order, feed-altered, feed-foreign

@@ -24,7 +24,7 @@ import sys
 # Imports this package from its parent folder: with this folder on the path, its modules could shadow the standard library.
 sys.path[0] = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-from chaos import archive, bootstraps, campaign, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, restarts, returning, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
+from chaos import archive, bootstraps, campaign, elastic, failover, feed, feed_checks, flap, handoffs, isolation, kill9, large, large_join, legend, live, message_failover, message_rate, messages, recover, restarts, returning, splits, steps, strangers, timers, wipes  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.cluster import ROOT, START_SECONDS_MAX, Shape  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.network import Loopback, Namespaces  # noqa: E402  pylint: disable=wrong-import-position
 from chaos.places import empty_folder  # noqa: E402  pylint: disable=wrong-import-position
@@ -54,6 +54,9 @@ SCENARIOS = {
     "message-rate": (message_rate.message_rate, 3, False),
     "message-failover": (message_failover.message_failover, 50, False),
     "feed": (feed.feed, 5, False),
+    "split": (splits.split, 3, False),
+    "split-kill": (splits.split, 5, False),
+    "grow": (splits.grow, 5, False),
     "timers": (timers.timers, 1, False),
     "timers-outage": (timers.timers, 1, False),
     "large": (large.large, 1, False),
@@ -62,11 +65,11 @@ SCENARIOS = {
     "catalogue": (campaign.run, 1, True),
 }
 # Defaults, and the scenarios with other ones.
-RATE, RATE_OF = 300, dict.fromkeys(("scale", "rolling", "wipe", "hand-offs", "steps", "flap"), 550)
-RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000) | {"feed": 100}
+RATE, RATE_OF = 300, dict.fromkeys(("scale", "rolling", "wipe", "hand-offs", "steps", "flap", "split", "split-kill"), 550)
+RATE_OF |= dict.fromkeys(("timers", "timers-outage"), 1000) | {"feed": 100, "grow": 50}
 NODES, NODES_OF = 3, {"flap": 4}
 GATEWAYS, GATEWAYS_OF = 2, {"catalogue": 3}
-SHARDS, SHARDS_OF = 64, {"catalogue": 16}
+SHARDS, SHARDS_OF = 64, {"catalogue": 16, "split": 6, "split-kill": 6}
 
 
 def arguments():
@@ -76,9 +79,9 @@ def arguments():
     parser.add_argument("--programs", default=os.path.join(ROOT, "target", "release"), help="where the programs lie")
     parser.add_argument("--nodes", type=int, help=f"that the cluster begins with; {NODES}, and 4 in flap; returning has its own")
     parser.add_argument("--gateways", type=int, help=f"{GATEWAYS}, and 3 in catalogue")
-    parser.add_argument("--shards", type=int, help=f"{SHARDS}, and 16 in catalogue")
+    parser.add_argument("--shards", type=int, help=f"at the founding; {SHARDS}, 16 in catalogue, and 6 in split; grow has its own")
     parser.add_argument("--replicas", type=int, default=3)
-    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change, 1000 in timers, 100 transfers in feed")
+    parser.add_argument("--rate", type=float, help=f"requests per second, over all clients; {RATE}, 550 where members change and in split, 50 in grow, 1000 in timers, 100 transfers in feed")
     parser.add_argument("--strict", type=float, default=0.3, help="the share of reads that are strict")
     parser.add_argument("--seconds", type=float, default=4, help="of load before the failure, at most")
     parser.add_argument("--away", type=float, default=10, help="seconds that a node misses in catch-up, and the storage in archive")
@@ -96,6 +99,9 @@ def arguments():
     parser.add_argument("--probers", type=int, default=4, help="hand-offs: clients that write every 5 ms, at once")
     parser.add_argument("--pause-p99", type=float, default=50, help="bound of milliseconds without a success in a hand-off")
     parser.add_argument("--pause-max", type=float, default=250, help="bound of milliseconds without a success in a hand-off")
+    parser.add_argument("--to", type=int, default=24, help="split: the number of shards at the end")
+    parser.add_argument("--transfers", type=float, default=200, help="split: transfers per second, besides the requests")
+    parser.add_argument("--split-after", type=int, default=3, help="grow: cluster.split_after, in seconds")
     parser.add_argument("--streams", type=int, default=2000, help="live histories on one gateway in live")
     parser.add_argument("--cut", type=float, default=30, help="seconds that messages are left out in flap")
     parser.add_argument("--timers", type=int, help="reminders; 100,000 in timers, and 10,000 in timers-outage")

@@ -429,6 +429,12 @@ class Across(unittest.TestCase):
         second.cluster, second.shard = "1", 4
         self.assertEqual([v.check for v in histories.check_clusters([first, second])], ["shards"])
 
+    def test_a_split_moves_an_entity_only_to_a_descendant_of_its_shard(self):
+        for shards, checks in ([3, 9, 3, 21], []), ([3, 15], []), ([3, 4], ["shards"]), ([3, 9, 15], ["shards"]):
+            operations = [Operation(COUNTER, cluster="1", shard=shard) for shard in shards]
+            self.assertEqual([v.check for v in histories.check_clusters(operations, founded=6)], checks, shards)
+            self.assertNotEqual(histories.check_clusters(operations), [], "without a split")
+
     @staticmethod
     def hashes(*shards):
         def shard(number, agree, compared, pairs):

@@ -58,6 +58,7 @@ class Caller:
     def __init__(self, trial: Trial, name: str) -> None:
         self.pools = [wire.Pool(*gateway.public) for gateway in trial.cluster.gateways]
         self.chance = random.Random(f"{trial.options.seed}-{trial.name}-{name}")
+        self.repeated: list[str] = []  # each attempt that had no outcome
 
     async def post(self, path: str, body: object = None, seconds: float = ANSWER_SECONDS_MAX) -> wire.Answer:
         return await self.request("POST", path, body, seconds)
@@ -80,6 +81,7 @@ class Caller:
                 why, may_pass = repr(error), True
             if not may_pass or time.monotonic() > deadline:
                 raise Stuck(f"{method} {path}: {why}")
+            self.repeated.append(f"{method} {path}: {why}")
             await asyncio.sleep(RETRY_SECONDS)
 
     async def open_account(self, account: str) -> wire.Answer:

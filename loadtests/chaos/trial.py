@@ -153,7 +153,7 @@ class Trial:
         """Waits until `replicas` replicas of every shard agree on everything that any of them had applied at the beginning.
         Returns the seconds. Under load the replicas report at different times, so the shards may agree one after the other."""
         replicas, begin = replicas or min(self.cluster.shape.copies, len(self.cluster.nodes)), time.monotonic()
-        least, missing = None, set(range(self.cluster.shape.shards))
+        least, missing = None, set(range(self.cluster.shards))
 
         async def ask():
             nonlocal least
@@ -179,7 +179,8 @@ class Trial:
         await self.stop_watching()
         logs = await load.logs()
         found, tally = await asyncio.to_thread(histories.check, load.operations, logs, load.retries)
-        self.violations += found + histories.check_clusters(load.operations)
+        founded = self.cluster.shape.shards
+        self.violations += found + histories.check_clusters(load.operations, founded if self.cluster.shards > founded else None)
         self.violations += histories.check_growth(self.earlier, logs)
         self.earlier.update(logs)
         await self.compare_feed(load, logs)
