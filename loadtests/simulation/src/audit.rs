@@ -6,10 +6,11 @@
 //!
 //! 1. The journal has all entries between its first and its last one.
 //! 2. The journal is purged no further than the store has applied.
-//! 3. The journal has what the store has applied, unless that came with a snapshot.
+//! 3. The journal has what the store has applied, unless that came with a snapshot or from the parent of a split.
 //! 4. An entry that either file has once shown as committed stays in one of them, until the replica is deleted.
 //!
-//! The run also checks that what an owner has applied was durable on a majority, by [`Audit::has_held`].
+//! The run also checks that what an owner has applied was durable on a majority, by [`Audit::has_held`], and that it stays
+//! there through splits, by [`Audit::reach`].
 
 mod journal;
 mod store;
@@ -18,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_node::disk::{Operation, SimulatedDisk};
 use berth_shared::ids::{LogId, LogIndex, ShardId};
+use berth_shared::part::Part;
 
+use crate::majority::Births;
 use journal::{Journal, Log};
 use store::Head;
 
@@ -70,6 +73,24 @@ impl Audit {
         self.reached.get(&shard).is_some_and(|reached| *reached >= index)
     }
 
+    /// The index up to which a start on this disk would have the keys of `part`. The replica of an ancestor counts only as long
+    /// as its checkpoint has not passed the split, because then the node can still create the half.
+    pub fn reach(&self, part: Part, births: &Births) -> LogIndex {
+        let (shard, log) = (part.shard(), self.journal.logs.get(&part.shard()));
+        if log.is_some_and(|log| log.is_deleted) {
+            return 0;
+        }
+        let last = log.and_then(|log| log.entries.last_key_value()).map_or(0, |(index, _)| *index);
+        let stored = self.heads.get(&shard).and_then(|head| head.applied).map(|applied| applied.index);
+        let parent = Part::first_of(part.founded(), shard).and_then(Part::parent);
+        let (None, Some(parent)) = (stored, parent) else { return last.max(stored.unwrap_or(0)) };
+        if self.heads.get(&parent.shard()).and_then(|head| head.count).is_some_and(|count| count > parent.count()) {
+            return 0;
+        }
+        // The parent's later entries belong to the lower half.
+        self.reach(parent, births).min(births.get(&shard).copied().unwrap_or(LogIndex::MAX))
+    }
+
     fn check(&mut self) -> Result<(), String> {
         let shards = self.journal.logs.keys().chain(self.heads.keys()).chain(self.committed.keys());
         let empty = Log::default();
@@ -94,7 +115,7 @@ impl Audit {
 
 /// `committed` is the newest entry that the disk has held as committed before.
 fn check_shard(log: &Log, head: Head, committed: Option<LogId>) -> Result<(), String> {
-    let Head { applied, installed } = head;
+    let Head { applied, installed, .. } = head;
     let Log { purged, indexes, .. } = log;
     let is_stored = |entry: LogId| applied.is_some_and(|applied| applied.index >= entry.index);
     if !log.is_whole() {
@@ -130,7 +151,7 @@ mod tests {
     }
 
     fn head(index: LogIndex) -> Head {
-        Head { applied: id(index), installed: None }
+        Head { applied: id(index), ..Head::default() }
     }
 
     #[test]
@@ -144,6 +165,20 @@ mod tests {
         let mut holed = log(5..10);
         holed.entries.remove(&7);
         assert!(check_shard(&holed, head(4), None).unwrap_err().contains("lacks"));
+    }
+
+    #[test]
+    fn a_parent_counts_for_its_half_until_it_has_passed_the_split() {
+        let (lower, upper) = (ShardId(0), Part::new(1, 2, ShardId(1)).unwrap());
+        let mut audit = Audit::default();
+        audit.journal.logs.insert(lower, log(0..10));
+        audit.heads.insert(lower, head(3));
+        assert_eq!(audit.reach(upper, &Births::new()), 9);
+        assert_eq!(audit.reach(upper, &[(upper.shard(), 6)].into()), 6);
+        audit.heads.insert(lower, Head { count: Some(2), ..head(8) });
+        assert_eq!(audit.reach(upper, &Births::new()), 0);
+        audit.heads.insert(upper.shard(), Head { count: Some(2), ..head(6) });
+        assert_eq!(audit.reach(upper, &Births::new()), 6);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 
 use crate::network::{ADMIN_PORT, HTTP_PORT};
+use crate::plan::Configure;
 use crate::relay::Relay;
 use crate::ticket;
 
@@ -49,6 +50,11 @@ pub fn admin_address(number: usize) -> String {
     format!("{}:{ADMIN_PORT}", node_name(number))
 }
 
+/// Address of a gateway for operators.
+pub fn gateway_admin_address(number: usize) -> String {
+    format!("{}:{ADMIN_PORT}", gateway_name(number))
+}
+
 /// Node settings that differ between runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -63,6 +69,7 @@ pub struct Settings {
     pub pace: Option<Pace>,
     /// True if it keeps the feed of all kinds, and the indexes of those two.
     pub declares: bool,
+    pub configure: Option<Configure>,
 }
 
 /// The pace of background work, which must fit into the seconds of a run.
@@ -102,6 +109,9 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
             config.indexes.extend(ticket::INDEXES.map(index));
         }
     }
+    if let Some(configure) = settings.configure {
+        (configure.call)(number, &mut config);
+    }
     config
 }
 
@@ -124,7 +134,7 @@ pub async fn start_node(
 pub async fn start_gateway(number: usize, seams: Seams) -> anyhow::Result<berth_gateway::Handle> {
     let config = berth_gateway::Config {
         listen: gateway_address(number),
-        admin_listen: format!("{}:{ADMIN_PORT}", gateway_name(number)),
+        admin_listen: gateway_admin_address(number),
         nodes: (0..NODES).map(peer_address).collect(),
         ..berth_gateway::Config::default()
     };

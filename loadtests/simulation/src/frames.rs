@@ -1,4 +1,4 @@
-//! Splits the traffic between pods into frames, so that a frame can be delivered twice. Knows only where messages of the peer
+//! Splits the traffic between pods into frames, so that a frame can be delivered twice, late or never. Knows only where messages of the peer
 //! protocol (`shared/src/peer`) begin and end. Pure.
 
 use std::collections::VecDeque;
@@ -21,19 +21,23 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Adds received bytes. Asks `repeats` for each frame whether to duplicate it; greetings are never duplicated.
-    pub fn take(&mut self, arrived: &[u8], mut repeats: impl FnMut() -> bool) {
+    /// Adds received bytes. Asks `copies` for each frame how often it arrives now; a greeting always arrives once.
+    pub fn take(&mut self, arrived: &[u8], mut copies: impl FnMut(&[u8]) -> usize) {
         self.begun.extend_from_slice(arrived);
         let mut passed = 0;
         while let Some((length, is_frame)) = message(&self.begun[passed..]) {
             let message = &self.begun[passed..passed + length];
-            self.whole.extend(message);
-            if is_frame && repeats() {
+            for _ in 0..if is_frame { copies(message) } else { 1 } {
                 self.whole.extend(message);
             }
             passed += length;
         }
         self.begun.drain(..passed);
+    }
+
+    /// Adds a frame that was withheld.
+    pub fn release(&mut self, frame: &[u8]) {
+        self.whole.extend(frame);
     }
 
     /// Moves bytes of complete messages into `buffer`, as far as they fit. Returns false if there are none.
@@ -71,7 +75,7 @@ mod tests {
     fn passed(pieces: impl IntoIterator<Item = Vec<u8>>, mut repeats: impl FnMut() -> bool) -> Vec<u8> {
         let (mut frames, mut all) = (Frames::default(), Vec::new());
         for piece in pieces {
-            frames.take(&piece, &mut repeats);
+            frames.take(&piece, |_| 1 + usize::from(repeats()));
             let mut space = [0; 3];
             loop {
                 let mut buffer = ReadBuf::new(&mut space);

@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::report::NodeReport;
 use serde_json::{Value, json};
 
@@ -165,6 +166,30 @@ pub struct History {
     /// Timers that were set one after the other, in runs with such spans.
     pub probes: Vec<Probe>,
     pub derived: derived::Derived,
+    /// When the clients began, since the start.
+    pub begun: Duration,
+    pub splits: Splits,
+}
+
+/// The parts of the open replicas, by node.
+pub type Parts = BTreeMap<NodeId, Vec<Part>>;
+
+/// The highest numbers of shards that an operator has asked for, and that the cluster has accepted. Both begin with the number at
+/// the founding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Splits {
+    pub asked: u16,
+    pub accepted: u16,
+}
+
+impl Splits {
+    pub fn ask(&mut self, to: u16) {
+        self.asked = self.asked.max(to);
+    }
+
+    pub fn accept(&mut self, to: u16) {
+        self.accepted = self.accepted.max(to);
+    }
 }
 
 /// A span in which the cluster must work again after a step of wall clocks.
@@ -206,7 +231,7 @@ pub struct Observed {
     pub clusters: BTreeSet<ClusterId>,
     /// Highest epoch of a plan that a node knew.
     pub plan_epoch: u64,
-    /// Number of shards of the cluster.
+    /// Number of shards of the cluster at the end.
     pub shards: u16,
     pub departures: Vec<Departure>,
     /// Steps of shard moves, each as first seen.
@@ -237,6 +262,8 @@ pub struct Changes {
     pub left: u64,
     /// Nodes that lost their disk and returned with a new identity, or that ended over a full disk or during their start.
     pub replaced: u64,
+    /// Doublings of the shards.
+    pub doubled: u64,
     pub absences: Vec<Absence>,
 }
 
@@ -273,6 +300,8 @@ pub struct Group {
 pub struct Applied {
     pub node: NodeId,
     pub shard: ShardId,
+    /// A recovered shard uses indexes again.
+    pub incarnation: u32,
     pub index: LogIndex,
     pub content_hash: u128,
 }

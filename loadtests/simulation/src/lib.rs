@@ -37,6 +37,10 @@
 //! [`ticket`]s, readers follow the feed with stored cursors, and members share it in a consumer group. All of them must see
 //! exactly what was written, and at the end every replica's indexes equal the states.
 //!
+//! **Splits.** Most plans double the shards once or twice, and aim faults at the steps of the splits ([`plan::Trigger`]). Every
+//! accepted doubling must complete, every key has one shard, and no replica is opened under another ([`check::splits`]). At every
+//! sample, each acknowledged write is on a [`majority`] of the disks of its shard's voters.
+//!
 //! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
 //! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
 //!
@@ -49,6 +53,8 @@ pub mod client;
 pub mod cluster;
 pub mod frames;
 pub mod history;
+pub mod logging;
+pub mod majority;
 pub mod network;
 pub mod observer;
 pub mod plan;

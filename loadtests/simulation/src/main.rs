@@ -1,5 +1,6 @@
 //! `berth-simulate` runs seeds and prints the result of each. Fails if a promise is broken, or if two runs of a seed differ.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -8,18 +9,17 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
+use berth_shared::planted::Bug;
 use berth_shared::seam::Seams;
-use berth_simulation::plan::{Flaw, Plan};
-use berth_simulation::planted::{Case, Controls};
+use berth_simulation::plan::{self, Flaw, Plan};
+use berth_simulation::planted::{Case, Controls, Directed};
 use berth_simulation::run::Report;
 use berth_simulation::summary::Summary;
-use berth_simulation::{command, planted, simulate_plan};
+use berth_simulation::{command, logging, planted, simulate_plan};
 use clap::Parser;
 use parking_lot::Mutex;
 use serde_json::json;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::prelude::*;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -28,7 +28,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Range of seeds, from..to, without `to`.
-    #[arg(long, value_parser = parse_seeds, required_unless_present = "planted")]
+    #[arg(long, value_parser = parse_range, required_unless_present = "planted")]
     seeds: Option<Range<u64>>,
     /// Runs every seed twice and compares the traces.
     #[arg(long)]
@@ -36,6 +36,24 @@ struct Arguments {
     /// Only starts the clusters, and checks that each forms exactly one.
     #[arg(long)]
     only_begin: bool,
+    /// Runs the directed plan of this name with each seed, instead of the seed's own plan.
+    #[arg(long, value_name = "NAME", value_parser = parse_plan, conflicts_with_all = ["planted", "no_splits"])]
+    plan: Option<Directed>,
+    /// Leaves the doublings out of the plans of the seeds.
+    #[arg(long, conflicts_with = "planted")]
+    no_splits: bool,
+    /// Changes a number that a directed plan reads with `knob`.
+    #[arg(long, value_name = "NAME=NUMBER", value_parser = parse_knob, value_delimiter = ',')]
+    set: Vec<(String, u64)>,
+    /// Prints each plan with its numbered actions, and runs nothing.
+    #[arg(long, conflicts_with = "planted")]
+    print_plan: bool,
+    /// Leaves out the actions with these numbers, to find those that a failure needs.
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',', conflicts_with = "planted")]
+    without: Vec<usize>,
+    /// Plants a bug, with which a run should fail.
+    #[arg(long, value_name = "NAME", value_parser = parse_bug, conflicts_with = "planted")]
+    bug: Option<Bug>,
     /// Plants a flaw, with which a run should fail.
     #[arg(long)]
     flaw: Option<Flaw>,
@@ -55,6 +73,12 @@ struct Arguments {
     /// Prints what the hosts log, such as `berth_node=debug,openraft=info`. Meant for one seed.
     #[arg(long, value_name = "FILTER")]
     log: Option<Targets>,
+    /// Restricts the log to this range of simulated milliseconds since the start, from..to.
+    #[arg(long, value_name = "RANGE", value_parser = parse_range, requires = "log")]
+    log_millis: Option<Range<u64>>,
+    /// Restricts the log to these hosts, such as `node-1,gateway-1`.
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', requires = "log")]
+    log_hosts: Vec<String>,
 }
 
 /// Defects to plant.
@@ -72,8 +96,24 @@ fn parse_cases(text: &str) -> Result<Cases, String> {
     Ok(Cases(all.into_iter().filter(|case| wanted.contains(&case.defect.name())).collect()))
 }
 
-fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text.split_once("..").ok_or("seeds are written from..to")?;
+fn parse_plan(text: &str) -> Result<Directed, String> {
+    let plans = planted::directed_plans();
+    let names: Vec<&str> = plans.keys().copied().collect();
+    plans.get(text).copied().ok_or_else(|| format!("{text:?} is unknown; give one of {}", names.join(", ")))
+}
+
+fn parse_bug(text: &str) -> Result<Bug, String> {
+    let bug = Bug::ALL.into_iter().find(|bug| bug.name() == text);
+    bug.ok_or_else(|| format!("{text:?} is unknown; give one of {}", Bug::ALL.map(Bug::name).join(", ")))
+}
+
+fn parse_knob(text: &str) -> Result<(String, u64), String> {
+    let (name, number) = text.split_once('=').ok_or("a knob is written name=number")?;
+    Ok((name.to_owned(), number.parse().map_err(|error| format!("{number:?}: {error}"))?))
+}
+
+fn parse_range(text: &str) -> Result<Range<u64>, String> {
+    let (from, to) = text.split_once("..").ok_or("a range is written from..to")?;
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     Ok(number(from)?..number(to)?)
 }
@@ -88,18 +128,18 @@ fn main() -> ExitCode {
         eprintln!("{}: {FOREIGN}", path.display());
         return ExitCode::FAILURE;
     }
-    if let Some(filter) = arguments.log.clone() {
-        let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
-        let simulated_time: fn(&mut Writer<'_>) -> std::fmt::Result =
-            |line| write!(line, "{:.3}", turmoil::sim_elapsed().unwrap_or_default().as_secs_f64());
-        // Turmoil's span names the host.
-        let filter = filter.with_target("turmoil", tracing::Level::INFO);
-        tracing_subscriber::registry().with(lines.with_timer(simulated_time)).with(filter).init();
+    if let Some(targets) = arguments.log.clone() {
+        logging::start(targets, arguments.log_millis.clone().unwrap_or(0..u64::MAX), arguments.log_hosts.clone());
     }
+    plan::set_knobs(arguments.set.iter().cloned().collect());
     if let Some(Cases(cases)) = &arguments.planted {
         return prove(cases, &arguments);
     }
     let seeds = arguments.seeds.clone().expect("it is required without --planted");
+    if arguments.print_plan {
+        seeds.for_each(|seed| print_plan(plan_of(seed, &arguments)));
+        return ExitCode::SUCCESS;
+    }
     let clock = Seams::system().clock;
     let (begun, next) = (clock.now(), AtomicU64::new(seeds.start));
     let summary = Mutex::new(Summary::default());
@@ -179,7 +219,9 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
         report = Err("two runs differ".to_owned());
     }
     if !report.as_ref().is_ok_and(|report| report.violations.is_empty()) {
-        lines.push(format!("again: {}", command(seed)));
+        let plan = arguments.plan.map(|plan| format!(" --plan {}", plan.name)).unwrap_or_default();
+        let no_splits = if arguments.no_splits { " --no-splits" } else { "" };
+        lines.push(format!("again: {}{plan}{no_splits}", command(seed)));
     }
     // The lock keeps the lines of a seed together.
     let mut summary = summary.lock();
@@ -187,9 +229,33 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
     summary.add(seed, &report);
 }
 
+fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
+    let mut plan = match arguments.plan {
+        Some(directed) => directed.of_seed(seed),
+        None if arguments.no_splits => Plan::without_splits(seed),
+        None => Plan::new(seed),
+    };
+    let numbered = std::mem::take(&mut plan.actions).into_iter().enumerate();
+    let actions = numbered.filter(|(number, _)| !arguments.without.contains(number)).map(|(_, it)| it).collect();
+    Plan {
+        actions,
+        only_begins: plan.only_begins || arguments.only_begin,
+        flaw: arguments.flaw,
+        bug: arguments.bug,
+        ..plan
+    }
+}
+
+fn print_plan(mut plan: Plan) {
+    let actions = std::mem::take(&mut plan.actions);
+    println!("{plan:?}");
+    for (number, scheduled) in actions.iter().enumerate() {
+        println!("{number:>4} {:>8.3?} {:?}", scheduled.at, scheduled.action);
+    }
+}
+
 fn run_once(seed: u64, time: u32, arguments: &Arguments) -> Result<Report, String> {
-    let plan = Plan { only_begins: arguments.only_begin, flaw: arguments.flaw, ..Plan::new(seed) };
-    let report = simulate_plan(plan, arguments.traces.is_some())?;
+    let report = simulate_plan(plan_of(seed, arguments), arguments.traces.is_some())?;
     if let Some(directory) = &arguments.traces {
         write(&directory.join(format!("{seed}.{time}")), &report.lines.join("\n"));
     }
@@ -202,13 +268,14 @@ fn described(seed: u64, report: &Result<Report, String>) -> Vec<String> {
         Err(error) => return vec![format!("seed {seed}: {error}")],
     };
     let mut lines = vec![format!(
-        "seed {seed}: trace {:032x} of {} events, {} of {} requests succeeded in {:.1} s simulated, {} plans, {} violations",
+        "seed {seed}: trace {:032x} of {} events, {} of {} requests succeeded in {:.1} s simulated, {} plans, {} shards, {} violations",
         report.trace_hash,
         report.trace_events,
         report.successes(),
         report.history.operations.len(),
         report.simulated.as_secs_f64(),
         report.history.observed.plan_epoch,
+        report.history.observed.shards,
         report.violations.len()
     )];
     let derived = &report.history.derived;
@@ -218,7 +285,14 @@ fn described(seed: u64, report: &Result<Report, String>) -> Vec<String> {
             (pages.map(|page| page.items.len()).sum::<usize>(), derived.queries.len() + derived.totals.len());
         let _ = write!(lines[0], "; checked {events} feed events, {answers} queries, {} syncs", derived.syncs.len());
     }
-    lines.extend(report.violations.iter().take(10).map(|violation| format!("  {violation}")));
+    // A few of each promise, because one fault can break a promise a thousand times.
+    let mut shown = BTreeMap::new();
+    for violation in &report.violations {
+        let count = shown.entry(violation.promise).and_modify(|count| *count += 1).or_insert(1);
+        if *count <= 3 {
+            lines.push(format!("  {violation}"));
+        }
+    }
     lines
 }
 

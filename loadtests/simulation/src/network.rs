@@ -1,13 +1,14 @@
-//! Implements the network seam with turmoil. Streams record in the trace what arrives, deliver some frames twice if the host's
-//! network does so, and fall silent when their process has ended.
+//! Implements the network seam with turmoil. Streams record in the trace what arrives, deliver some frames twice, late or
+//! never if the host's network does so, and fall silent when their process has ended.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use berth_shared::seam::Network;
 use berth_shared::seam::network::{Listener, Stream};
+use berth_shared::seam::{Network, Spawner};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -41,10 +42,11 @@ impl HostNetwork {
         let ports = [stream.local_addr()?.port(), stream.peer_addr()?.port()];
         let is_http = ports.contains(&HTTP_PORT) || ports.contains(&ADMIN_PORT);
         let from = stream.peer_addr()?.to_string();
+        let sender = turmoil::reverse_lookup(stream.peer_addr()?.ip()).unwrap_or_default();
         let socket: Socket = Arc::new(Mutex::new(Some(stream)));
         self.host.keep_socket(&socket);
         let frames = (!is_http).then(Frames::default);
-        Ok(Box::new(Noted { host: self.host.clone(), socket, from, frames }))
+        Ok(Box::new(Noted { host: self.host.clone(), socket, from, sender, frames, withheld: Mutex::default() }))
     }
 }
 
@@ -89,6 +91,15 @@ struct Noted {
     from: String,
     /// `None` for HTTP.
     frames: Option<Frames>,
+    /// The host at the other end.
+    sender: String,
+    withheld: Mutex<Vec<Withheld>>,
+}
+
+/// A frame that arrives when its delay has passed.
+struct Withheld {
+    frame: Vec<u8>,
+    delay: BoxFuture<'static, ()>,
 }
 
 impl Noted {
@@ -109,6 +120,7 @@ impl Noted {
     ) -> Poll<io::Result<()>> {
         let mut space = [0; CHUNK_BYTES];
         loop {
+            self.release(context, frames);
             if frames.give(buffer) {
                 return Poll::Ready(Ok(()));
             }
@@ -121,7 +133,26 @@ impl Noted {
             if !matches!(read, Poll::Ready(Ok(()))) || arrived.is_empty() {
                 return read;
             }
-            frames.take(arrived, || self.host.repeats_frame());
+            frames.take(arrived, |frame| self.copies(frame));
+        }
+    }
+
+    /// Decides how often a frame arrives now, and keeps it if it is to arrive later.
+    fn copies(&self, frame: &[u8]) -> usize {
+        match self.host.filter_for(&self.sender, frame) {
+            None => return 1 + usize::from(self.host.repeats_frame()),
+            Some((filter, _)) if filter.is_lost => {}
+            Some((_, left)) => self.withheld.lock().push(Withheld { frame: frame.to_vec(), delay: delay(left) }),
+        }
+        0
+    }
+
+    /// Passes on the withheld frames that are due, in their order.
+    fn release(&self, context: &mut Context<'_>, frames: &mut Frames) {
+        let mut withheld = self.withheld.lock();
+        while !self.host.is_mute() && withheld.first_mut().is_some_and(|it| it.delay.as_mut().poll(context).is_ready())
+        {
+            frames.release(&withheld.remove(0).frame);
         }
     }
 
@@ -129,6 +160,17 @@ impl Noted {
         let from = &self.from;
         self.host.note(format_args!("gets {length} from {from}, ok {is_ok}"), arrived);
     }
+}
+
+/// Ends `length` after this call, however late it is first polled.
+fn delay(length: Duration) -> BoxFuture<'static, ()> {
+    let until = turmoil::sim_elapsed().unwrap_or_default() + length;
+    Box::pin(async move {
+        let left = until.saturating_sub(turmoil::sim_elapsed().unwrap_or_default());
+        if !left.is_zero() {
+            Spawner::Inline.sleep(left).await;
+        }
+    })
 }
 
 impl AsyncRead for Noted {

@@ -40,7 +40,13 @@ impl Observer {
                 self.takes_step(key, replica);
                 if self.applied.insert(key, replica.applied) != Some(replica.applied) {
                     let (index, content_hash) = (replica.applied, replica.content_hash);
-                    let applied = Applied { node: report.node, shard: replica.shard, index, content_hash };
+                    let applied = Applied {
+                        node: report.node,
+                        shard: replica.shard,
+                        incarnation: replica.incarnation,
+                        index,
+                        content_hash,
+                    };
                     trace.note(now, "observer", format_args!("{applied:?}"), &[]);
                     self.observed.applied.push(applied);
                 }

@@ -6,13 +6,17 @@ mod clocks;
 pub mod derived;
 pub mod directed;
 mod elastic;
+mod filter;
+mod hooks;
 mod links;
 mod recovery;
 mod returning;
 mod small_disks;
+mod splits;
 mod strikes;
 #[cfg(test)]
 mod tests;
+mod trigger;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,8 +29,12 @@ use crate::client::Style;
 use crate::cluster::{NODES, SHARDS, gateway_name, node_name};
 use crate::history::Resumed;
 pub use action::{Action, Ambush, Cut, DiskFault, FOLLOWERS, How, OWNER, Part, Scheduled, Stop};
+pub use filter::{Filter, Traffic};
+pub use hooks::{Configure, Hook, Script, knob, set_knobs};
 pub use recovery::Loss;
+pub use splits::EarlySplit;
 pub use strikes::Strike;
+pub use trigger::{ANOTHER, IT, Moment, Trigger};
 
 /// How long things break.
 const FAULTS_LAST: Duration = Duration::from_secs(12);
@@ -42,6 +50,8 @@ const RESERVE_BYTES: u64 = 512 << 20;
 const SETTLING: Duration = Duration::from_secs(5);
 const QUIET: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Makes the random numbers for splits independent of those for the rest of a plan.
+const SPLITS_STREAM: u64 = 0x5711_75ed_0000_0000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
@@ -63,6 +73,7 @@ pub struct Plan {
     pub machines: Vec<Machine>,
     /// How long a node may be silent before others take over what it had.
     pub replace_after: Duration,
+    /// The number of shards at the founding.
     pub shards: u16,
     /// Size that the journal of a node may take before the logs in it are cut short.
     pub journal_bytes: u64,
@@ -73,6 +84,9 @@ pub struct Plan {
     pub reserve_bytes: u64,
     /// A loss and recovery of all shards before the clients begin.
     pub loss: Option<Loss>,
+    /// A doubling before that loss.
+    pub early_split: Option<EarlySplit>,
+    pub configure: Option<Configure>,
     /// Spans after steps of wall clocks, since the clients began.
     pub resumed: Vec<Resumed>,
     /// Actions while the cluster forms, since the start; in order of time.
@@ -128,6 +142,15 @@ pub struct Machine {
 impl Plan {
     /// The plan of a seed. Its last digit selects the overlapping faults, so that any six seeds in a row have some.
     pub fn new(seed: u64) -> Self {
+        let mut plan = Self::without_splits(seed);
+        // After steps of clocks, service must resume in a limited time, which other faults would use up.
+        splits::draw(&mut Draw(SeededRandom::new(seed ^ SPLITS_STREAM)), &mut plan, seed % 10 != 4);
+        plan.actions.sort_by_key(|scheduled| scheduled.at);
+        plan
+    }
+
+    /// The plan of a seed in which the number of shards stays the same.
+    pub fn without_splits(seed: u64) -> Self {
         let (mut plan, mut draw) = (Self::basic(seed), Draw(SeededRandom::new(!seed)));
         match seed % 10 {
             3 | 7 => strikes::draw(&mut draw, &mut plan),
@@ -196,6 +219,8 @@ impl Plan {
             vacuum_interval: None,
             reserve_bytes: RESERVE_BYTES,
             loss: None,
+            early_split: None,
+            configure: None,
             resumed: Vec::new(),
             beginnings,
             actions,

@@ -2,6 +2,7 @@
 //! environment, has a directed plan and a promise that it must break there. Without the defect, the same run must be clean.
 
 mod plans;
+mod splits;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -70,6 +71,12 @@ pub fn cases() -> Vec<Case> {
     Bug::ALL.into_iter().map(of_bug).chain(flaws).collect()
 }
 
+/// All directed plans, each once.
+pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
+    let plans = cases().into_iter().map(|case| case.plan).chain([splits::plain()]);
+    plans.map(|plan| (plan.name, plan)).collect()
+}
+
 /// Has no wildcard, so that a bug without a plan does not compile.
 fn of_bug(bug: Bug) -> Case {
     let (plan, promise) = match bug {
@@ -103,6 +110,20 @@ fn of_bug(bug: Bug) -> Case {
         Bug::IncompleteIndexAnswers => (plan!(queries_during_backfills), queried::CURRENT),
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
+        Bug::ReadAfterProposingSplit => splits::machine::read_after_proposing_split(),
+        Bug::HalfForgetsKeys => splits::machine::half_forgets_keys(),
+        Bug::HalfTimeBelowParent => splits::machine::half_time_below_parent(),
+        Bug::StartHalfBeforeCheckpoint => splits::raft::start_half_before_checkpoint(),
+        Bug::SnapshotDuringHold => splits::raft::snapshot_during_hold(),
+        Bug::NeverOpenMissedHalf => splits::raft::never_open_missed_half(),
+        Bug::OpenCoveredHalf => splits::raft::open_covered_half(),
+        Bug::DeletionClearsSharedRows => splits::store::deletion_clears_shared_rows(),
+        Bug::IgnoreUnknownShardInToken => splits::reads::ignore_unknown_shard_in_token(),
+        Bug::ListingAcceptsSplitPart => splits::reads::listing_accepts_split_part(),
+        Bug::DeliverLanesInTurn => splits::messages::deliver_lanes_in_turn(),
+        Bug::AcceptLateParentDelivery => splits::messages::accept_late_parent_delivery(),
+        Bug::PruneAncestorBase => splits::archive::prune_ancestor_base(),
+        Bug::RecoveryRecreatesLivingHalf => splits::recovery::recovery_recreates_living_half(),
     };
     Case { defect: Defect::Bug(bug), plan, promise }
 }
@@ -115,6 +136,12 @@ fn of_flaw(flaw: Flaw) -> Vec<Case> {
             vec![case(plan!(deposed_owner), "single writer"), case(plan!(deposed_owner), "linearizable")]
         }
         Flaw::LeavesAtOnce => vec![case(plan!(followers_leave), "drained"), case(plan!(followers_leave), "liveness")],
+    }
+}
+
+impl Directed {
+    pub fn of_seed(self, seed: u64) -> Plan {
+        (self.of_seed)(seed)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
 //! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
-//! `recovery` plays a lost quorum, `derived` switches feeds and indexes, and `directing` has what only directed plans use.
+//! `recovery` plays a lost quorum, `derived` switches feeds and indexes, `splits` follows splits, `scripts` runs
+//! the clients that actions start, and `directing` has what only directed plans use.
 
 mod derived;
 mod directing;
@@ -9,6 +10,8 @@ mod elastic;
 mod faults;
 mod processes;
 mod recovery;
+mod scripts;
+mod splits;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +31,7 @@ use turmoil::Sim;
 use crate::check;
 use crate::client::Client;
 use crate::cluster::{self, CLIENTS};
-use crate::history::{Absence, Changes, Departure, History, Outcome, Resumed, Violation};
+use crate::history::{Absence, Changes, Departure, History, Outcome, Parts, Resumed, Splits, Violation};
 use crate::observer::Observer;
 use crate::plan::{Action, Ambush, Cut, Ending, Plan, Scheduled, Stop};
 use crate::situation::Situation;
@@ -89,7 +92,8 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut departures = std::mem::take(&mut run.returned);
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
-    history.observed.shards = plan.shards;
+    history.observed.shards = check::splits::count(&run.parts, history.splits);
+    history.observed.changes.doubled = (history.observed.shards / plan.shards).max(1).ilog2().into();
     let (faults, situations) = (run.faults, run.situations.take());
     // Dropped before the world, which the destructors of its processes use.
     drop(run.sim);
@@ -97,6 +101,7 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     let mut violations = if run.has_event_logs { check::all(&history) } else { check::beginning(&history) };
     violations.extend(ended.err());
     violations.extend(on_disks);
+    violations.extend(run.scripts.violations());
     Report {
         seed: plan.seed,
         trace_hash: trace.hash(),
@@ -110,6 +115,28 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     }
 }
 
+fn host_names(plan: &Plan) -> Vec<String> {
+    let gateways = (0..plan.gateways).map(cluster::gateway_name);
+    let mut names: Vec<String> = (0..plan.machines.len()).map(cluster::node_name).chain(gateways).collect();
+    names.push(CLIENTS.to_owned());
+    names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
+    names.extend(plan.derived.iter().map(|_| derived::INSPECTOR.to_owned()));
+    names.extend([scripts::HOST, recovery::SPLITTER].map(str::to_owned));
+    names
+}
+
+fn network(plan: &Plan) -> Sim<'static> {
+    turmoil::Builder::new()
+        .rng_seed(plan.seed)
+        .simulation_duration(Duration::from_secs(3600))
+        .tick_duration(TICK)
+        .min_message_latency(TICK)
+        .max_message_latency(plan.latency_max)
+        .tcp_capacity(4096)
+        .enable_random_order()
+        .build()
+}
+
 type Slots<T> = Rc<RefCell<Vec<T>>>;
 
 struct Run<'a> {
@@ -120,10 +147,12 @@ struct Run<'a> {
     disks: Slots<SimulatedDisk>,
     /// By node, like the disks.
     watches: Vec<Arc<Watch>>,
+    /// Earlier contents of the disks, by node.
+    copies: BTreeMap<usize, SimulatedDisk>,
     /// Capacities of the small disks, by node.
     capacities: BTreeMap<usize, u64>,
-    /// The first entry that an owner has applied before a majority had it on disk.
-    applied_early: Option<Violation>,
+    /// The first violation of each promise that is checked on every sample.
+    broken: Vec<Violation>,
     /// True from the loss of all quorums on.
     has_lost_history: bool,
     /// Recovered shards that a former member has owned again.
@@ -154,6 +183,12 @@ struct Run<'a> {
     soon: Vec<Scheduled>,
     /// Latest reports of the running nodes.
     reports: Vec<NodeReport>,
+    /// The parts of their replicas.
+    parts: Parts,
+    splitting: splits::Splitting,
+    scripts: scripts::Scripts,
+    /// When the faults end, since the start.
+    heal_at: Duration,
     /// Number of stops, from which the random effects of a power cut derive.
     power_cuts: u64,
     /// Nodes whose disks return errors.
@@ -177,23 +212,10 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(plan: &'a Plan, trace: Arc<Trace>) -> Self {
-        let gateways = (0..plan.gateways).map(cluster::gateway_name);
-        let nodes = plan.machines.len();
-        let mut names: Vec<String> = (0..nodes).map(cluster::node_name).chain(gateways).collect();
-        names.push(CLIENTS.to_owned());
-        names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
-        names.extend(plan.derived.iter().map(|_| derived::INSPECTOR.to_owned()));
+        let (names, nodes) = (host_names(plan), plan.machines.len());
         let world = Arc::new(World::new(&names, plan.seed, trace).with(plan.bug));
         let entered = simulation::enter(Rc::new(crate::world::Entrance(world.clone())));
-        let sim = turmoil::Builder::new()
-            .rng_seed(plan.seed)
-            .simulation_duration(Duration::from_secs(3600))
-            .tick_duration(TICK)
-            .min_message_latency(TICK)
-            .max_message_latency(plan.latency_max)
-            .tcp_capacity(4096)
-            .enable_random_order()
-            .build();
+        let sim = network(plan);
         let watches = world.hosts()[..nodes].iter().map(|host| Watch::new(host.clone(), plan.reserve_bytes)).collect();
         let is_on = plan.derived.as_ref().is_some_and(|derived| derived.is_on_at_first);
         let mut run = Self {
@@ -203,8 +225,9 @@ impl<'a> Run<'a> {
             history: Arc::default(),
             disks: Rc::new(RefCell::new((0..nodes).map(|_| SimulatedDisk::new()).collect())),
             watches,
+            copies: BTreeMap::new(),
             capacities: BTreeMap::new(),
-            applied_early: None,
+            broken: Vec::new(),
             has_lost_history: false,
             outlived_owners: BTreeSet::new(),
             nodes: Rc::new(RefCell::new((0..nodes).map(|_| None).collect())),
@@ -223,6 +246,10 @@ impl<'a> Run<'a> {
             returned: Vec::new(),
             soon: Vec::new(),
             reports: Vec::new(),
+            parts: Parts::new(),
+            splitting: splits::Splitting::default(),
+            scripts: scripts::Scripts::default(),
+            heal_at: READY_MAX,
             power_cuts: 0,
             failing: Rc::default(),
             rotten: Rc::default(),
@@ -236,6 +263,9 @@ impl<'a> Run<'a> {
             observer: Observer::default(),
             _entered: entered,
         };
+        // Settings of a plan's own may let the cluster double by itself.
+        let asked = if plan.configure.is_some() { u16::MAX } else { plan.shards };
+        run.history.lock().splits = Splits { asked, accepted: plan.shards };
         // Registers every name before a host can look it up.
         for name in &names {
             run.sim.lookup(name.as_str());
@@ -252,6 +282,7 @@ impl<'a> Run<'a> {
         let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
         let end = healed + quiet.as_nanos() as u64;
         self.history.lock().healed = healed;
+        self.history.lock().begun = begun;
         let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
         self.history.lock().resumed = self.plan.resumed.iter().map(since_start).collect();
         let probes_timers = !self.plan.resumed.is_empty();
@@ -321,6 +352,7 @@ impl<'a> Run<'a> {
         self.add_clients(begun);
         let mut actions = plan.actions.iter().peekable();
         let heal_at = begun + self.plan.heal_at;
+        self.heal_at = heal_at;
         let mut is_healed = false;
         let Ending { settling, quiet, timeout } = plan.ending;
         let end = heal_at + settling + quiet + 2 * timeout;
@@ -331,6 +363,7 @@ impl<'a> Run<'a> {
             {
                 self.act(action)?;
             }
+            self.perform_aimed()?;
             if !is_healed && self.steps.is_multiple_of(STEPS_PER_LOOK) {
                 self.follow_up()?;
             }
@@ -380,6 +413,8 @@ impl<'a> Run<'a> {
     fn step(&mut self) -> Result<bool, Violation> {
         let finished = self.sim.step().map_err(|error| Violation::new("processes run", error.to_string()))?;
         self.steps += 1;
+        crate::logging::set_time(self.sim.elapsed());
+        self.note_split_steps();
         if self.steps.is_multiple_of(STEPS_PER_LOOK) {
             self.look();
             if let Some(split) = self.observer.split() {
@@ -394,16 +429,22 @@ impl<'a> Run<'a> {
         let nodes = self.nodes.borrow();
         let running = nodes.iter().enumerate().filter_map(|(number, node)| Some((number, node.as_ref()?)));
         let mut reports = Vec::new();
+        self.parts.clear();
         for (number, node) in running {
             let report = self.world.look_into(&cluster::node_name(number), now, || node.report());
             if report.as_ref().is_some_and(|report| report.state == NodeState::Ready) {
                 self.watches[number].note_ready();
+            }
+            if let Some(report) = &report {
+                self.parts.insert(report.node, node.parts());
+                self.splitting.disks.insert(report.node, number);
             }
             reports.extend(report);
         }
         drop(nodes);
         let current = self.has_lost_history.then(|| self.without_outlived(&reports));
         self.observer.look(now, current.as_ref().unwrap_or(&reports), &self.world.trace);
+        self.check_splits(current.as_ref().unwrap_or(&reports));
         self.reports = reports;
         self.check_majorities();
         self.note_departures();
@@ -456,7 +497,16 @@ impl<'a> Run<'a> {
         *self.faults.entry(fault.to_owned()).or_default() += 1;
     }
 
+    /// Keeps a violation, unless its promise is broken already. The run goes on.
+    fn note_broken(&mut self, violation: Violation) {
+        if self.broken.iter().all(|known| known.promise != violation.promise) {
+            tracing::error!("{violation}");
+            self.broken.push(violation);
+        }
+    }
+
     fn note(&self, what: &str) {
+        tracing::info!("{what}");
         self.world.trace.note(self.now(), "simulation", format_args!("{what}"), &[]);
     }
 }

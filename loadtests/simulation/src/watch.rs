@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use berth_node::disk::{Disk, Operation, SimulatedDisk, Watcher};
 use berth_shared::ids::{LogIndex, ShardId};
+use berth_shared::part::Part;
 use berth_shared::seam::simulation::Phase;
 use parking_lot::Mutex;
 
 use crate::audit::Audit;
 use crate::history::Violation;
+use crate::majority::Births;
 use crate::plan::{Stop, Strike};
 use crate::world::Host;
 
@@ -17,12 +19,13 @@ pub const DURABLE: &str = "durable at every write";
 const RESERVE: &str = "a vacuum leaves the reserve";
 /// Prefix of the files that a vacuum writes.
 const VACUUM_PREFIX: &str = "next.";
-const PHASES: [(Phase, &str); 5] = [
+const PHASES: [(Phase, &str); 6] = [
     (Phase::Start, "a start"),
     (Phase::Compaction, "a compaction"),
     (Phase::Vacuum, "a vacuum"),
     (Phase::Installation, "the installation of a snapshot"),
     (Phase::Recovery, "a recovery"),
+    (Phase::Split, "a split"),
 ];
 
 /// The watcher of a node's disks, over all of its processes.
@@ -99,6 +102,12 @@ impl Watch {
     pub fn may_have_held(&self, shard: ShardId, index: LogIndex) -> bool {
         let state = self.state.lock();
         state.was_rotten || state.violation.is_some() || state.audit.has_held(shard, index)
+    }
+
+    /// See [`Audit::reach`]. `None` if that cannot be told.
+    pub fn reach(&self, part: Part, births: &Births) -> Option<LogIndex> {
+        let state = self.state.lock();
+        (!state.is_rotten && state.violation.is_none()).then(|| state.audit.reach(part, births))
     }
 
     /// True if the first violation on this disk is of `promise`.

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use berth_shared::part::Part;
 use berth_shared::planted::Bug;
 use berth_shared::seam::clock::{BootInstant, Clock};
 use berth_shared::seam::random::SeededRandom;
-use berth_shared::seam::simulation::{self, Pauses, Phase};
+use berth_shared::seam::simulation::{self, Pauses, Phase, SplitStep};
 use berth_shared::seam::{Random, Seams, Spawner};
 use parking_lot::Mutex;
 use tokio::runtime;
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 use turmoil::net::TcpStream;
 
 use crate::network::{HostNetwork, Socket};
+use crate::plan::Filter;
 use crate::trace::Trace;
 
 /// Start of all wall clocks, 2026-01-01.
@@ -25,6 +27,8 @@ const WALL_START_MICROS: u64 = 1_767_225_600_000_000;
 const BOOT_START_NANOS: u64 = 1_000_000_000_000;
 /// Time by which a phase outlasts its task, whose last writes are only queued when it ends.
 const PHASE_TAIL: Duration = Duration::from_millis(10);
+/// Time for which a host is in [`Phase::Split`] after a step of a split.
+const SPLIT_STEP_LASTS: Duration = Duration::from_millis(30);
 
 /// All hosts of a run.
 #[derive(Debug)]
@@ -37,6 +41,16 @@ pub struct World {
     looked_into: Mutex<Option<Arc<Host>>>,
     /// Bug in every process.
     planted: Option<Bug>,
+    /// Steps of splits that the run has not yet reacted to.
+    reached: Mutex<Vec<Reached>>,
+}
+
+/// A step that a host has reached in the split of `part`.
+#[derive(Clone, Debug)]
+pub struct Reached {
+    pub host: String,
+    pub step: SplitStep,
+    pub part: Part,
 }
 
 /// A machine with its name on the network, clock and disk latency.
@@ -50,6 +64,8 @@ pub struct Host {
     disk_pause_max: Mutex<Duration>,
     /// Percentage of frames from other pods that arrive twice.
     repeats_percent: AtomicU64,
+    /// Filters for arriving frames, with the times at which they end.
+    filters: Mutex<Vec<(Filter, Duration)>>,
     /// Time before which its clients begin no request.
     paused_until: Mutex<Duration>,
     /// Set when its process has ended, whose traffic the network then drops.
@@ -85,7 +101,14 @@ impl World {
             Arc::new(Host::new(name.clone(), seed, trace.clone()))
         };
         let hosts = names.iter().enumerate().map(host).collect();
-        Self { trace, hosts, runtimes: Mutex::default(), looked_into: Mutex::default(), planted: None }
+        Self {
+            trace,
+            hosts,
+            runtimes: Mutex::default(),
+            looked_into: Mutex::default(),
+            planted: None,
+            reached: Mutex::default(),
+        }
     }
 
     /// Plants `bug` in all processes.
@@ -120,6 +143,11 @@ impl World {
         let seen = look();
         *self.looked_into.lock() = None;
         seen
+    }
+
+    /// Takes the steps of splits that were reached since the last call.
+    pub fn take_reached(&self) -> Vec<Reached> {
+        std::mem::take(&mut self.reached.lock())
     }
 
     /// The host whose task is running, or that is being inspected.
@@ -163,6 +191,14 @@ impl simulation::World for Entrance {
         host.phases.lock().entry(phase).or_default().0 += 1;
         Some(Box::new(InPhase(host, phase)))
     }
+
+    fn reach(&self, step: SplitStep, part: Part) {
+        let Some(host) = self.0.running().filter(|host| !host.is_mute()) else { return };
+        tracing::info!("{} reaches {step:?} in the split of {part}", host.name);
+        host.note(format_args!("reaches {step:?} in the split of {part}"), &[]);
+        host.phases.lock().entry(Phase::Split).or_default().1 = host.elapsed() + SPLIT_STEP_LASTS;
+        self.0.reached.lock().push(Reached { host: host.name.clone(), step, part });
+    }
 }
 
 impl Drop for InPhase {
@@ -185,6 +221,7 @@ impl Host {
             newest_nanos: AtomicU64::new(0),
             disk_pause_max: Mutex::default(),
             repeats_percent: AtomicU64::new(0),
+            filters: Mutex::default(),
             paused_until: Mutex::default(),
             is_mute: AtomicBool::new(false),
             sockets: Mutex::default(),
@@ -255,6 +292,19 @@ impl Host {
     pub fn repeats_frame(&self) -> bool {
         let percent = self.repeats_percent.load(Ordering::Relaxed);
         percent > 0 && self.random.next_u64() % 100 < percent
+    }
+
+    /// Applies `filter` to arriving frames until the run is this old.
+    pub fn filter_until(&self, filter: Filter, until: Duration) {
+        self.filters.lock().push((filter, until));
+    }
+
+    /// The filter that stops a frame from `sender`, if one does, and the time for which it still lasts.
+    pub fn filter_for(&self, sender: &str, frame: &[u8]) -> Option<(Filter, Duration)> {
+        let mut filters = self.filters.lock();
+        filters.retain(|(_, until)| self.elapsed() < *until);
+        let (filter, until) = filters.iter().find(|(filter, _)| filter.stops(sender, frame))?;
+        Some((filter.clone(), until.saturating_sub(self.elapsed())))
     }
 
     /// Keeps the clients on this host from beginning requests until the run is this old.

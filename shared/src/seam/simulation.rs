@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::clock::BootInstant;
+use crate::part::Part;
 use crate::planted::Bug;
 
 /// The simulated world, as the running process sees it. A simulation runs one of its processes at a time.
@@ -29,6 +30,9 @@ pub trait World: fmt::Debug {
 
     /// Notes that the running process is in `phase` until the result is dropped.
     fn begin(&self, phase: Phase) -> Option<Box<dyn Send>>;
+
+    /// Notes that the running process has reached a step of a split.
+    fn reach(&self, _step: SplitStep, _part: Part) {}
 }
 
 /// Work of a node that a simulation interrupts on purpose.
@@ -44,6 +48,29 @@ pub enum Phase {
     Installation,
     /// An operator recovers a shard without its quorum.
     Recovery,
+    /// The moments after any [`SplitStep`].
+    Split,
+}
+
+/// A moment of a split, at which a simulation aims faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SplitStep {
+    /// A voter begins to prepare (S1).
+    Prepare,
+    /// The owner has paused its executor (S2).
+    Pause,
+    /// The owner proposes the entry (S3).
+    Propose,
+    /// A replica has applied the entry (S4).
+    Apply,
+    /// The journal has the new replica, and the checkpoint begins (S5).
+    Checkpoint,
+    /// The new replica's group starts (S5), and the hold goes on (S6).
+    Start,
+    /// The hold ends (S6).
+    Release,
+    /// A node opens a blank replica for a split that it has missed (S7).
+    OpenMissed,
 }
 
 /// Simulated time around blocking work, which takes none itself.
@@ -79,6 +106,14 @@ pub fn current() -> Option<Rc<dyn World>> {
 #[must_use]
 pub fn during(phase: Phase) -> Option<Box<dyn Send>> {
     current()?.begin(phase)
+}
+
+/// Tells the simulation, if there is one, that the process has reached `step`. `part` is the part that splits, or for
+/// [`SplitStep::OpenMissed`] the parent of the missed half.
+pub fn reach(step: SplitStep, part: Part) {
+    if let Some(world) = current() {
+        world.reach(step, part);
+    }
 }
 
 impl Drop for Entered {

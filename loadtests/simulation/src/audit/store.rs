@@ -13,14 +13,17 @@ use parking_lot::Mutex;
 use redb::{ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError};
 
 pub(super) const FILE: &str = "store.redb";
+const LAYOUT_WITH_PART: u8 = 3;
 const SHARDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("shards");
 
 /// The position of a shard in the last checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
     pub(super) applied: Option<LogId>,
-    /// The last entry of the snapshot that its content started with.
+    /// The last entry of the snapshot that its content started with, or the split that created it.
     pub(super) installed: Option<LogId>,
+    /// The count of its part, once it has split or if a split has created it.
+    pub(super) count: Option<u16>,
 }
 
 /// The synced bytes of the store's file, under the writes of the engine that reads them.
@@ -57,8 +60,7 @@ fn read(disk: &SimulatedDisk) -> anyhow::Result<BTreeMap<ShardId, Head>> {
 
 fn head(mut row: &[u8]) -> anyhow::Result<Head> {
     let skip = |row: &mut &[u8], bytes: usize| row.split_off(..bytes).map(drop).context("a head is too short");
-    // Layout version and checksum.
-    skip(&mut row, 1 + 4)?;
+    let (layout, _checksum) = (row.try_get_u8()?, row.try_get_u32_le()?);
     let applied = log_id(&mut row)?;
     log_id(&mut row)?;
     let membership_bytes = row.try_get_u32_le()? as usize;
@@ -66,7 +68,10 @@ fn head(mut row: &[u8]) -> anyhow::Result<Head> {
     skip(&mut row, membership_bytes + 8 + 16 + 4 + 4)?;
     let hash_marks = usize::from(row.try_get_u8()?);
     skip(&mut row, hash_marks * (8 + 16))?;
-    Ok(Head { applied, installed: log_id(&mut row)? })
+    let installed = log_id(&mut row)?;
+    // A part begins with the number of shards at the founding.
+    let count = if layout >= LAYOUT_WITH_PART { Some((row.try_get_u16_le()?, row.try_get_u16_le()?).1) } else { None };
+    Ok(Head { applied, installed, count })
 }
 
 fn log_id(row: &mut &[u8]) -> anyhow::Result<Option<LogId>> {

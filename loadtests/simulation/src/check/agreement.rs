@@ -9,7 +9,7 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut first: BTreeMap<_, &Applied> = BTreeMap::new();
     for applied in &history.observed.applied {
-        let known = first.entry((applied.shard, applied.index)).or_insert(applied);
+        let known = first.entry((applied.shard, applied.incarnation, applied.index)).or_insert(applied);
         if known.content_hash != applied.content_hash {
             violations.push(Violation::new("replicas agree", format!("{known:?} and {applied:?}")));
         }
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     fn applied(node: u64, index: u64, content_hash: u128) -> Applied {
-        Applied { node: NodeId(node), shard: ShardId(0), index, content_hash }
+        Applied { node: NodeId(node), shard: ShardId(0), incarnation: 0, index, content_hash }
     }
 
     fn check_all(applied: &[Applied]) -> usize {

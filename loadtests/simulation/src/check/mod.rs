@@ -21,10 +21,11 @@ pub(crate) mod queried;
 mod removed;
 mod resumed;
 #[cfg(test)]
-mod samples;
+pub(crate) mod samples;
 mod searched;
 mod session;
 mod single_writer;
+pub mod splits;
 
 pub use complete::incomplete;
 pub use placed::unplaced;

@@ -1,4 +1,4 @@
-//! A new plan is made only when a node joins, leaves, is replaced or returns. A flapping node causes none.
+//! A new plan is made only when a node joins, leaves, is replaced or returns, or when the shards double. A flapping node causes none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,8 @@ fn explained(changes: &Changes) -> u64 {
     }
     let given_up: u64 = by_host.into_values().map(|absences| long(absences, changes.replace_after)).sum();
     // Two plans each: a silent node is replaced and may return; a node that loses its disk is replaced and joins as another.
-    1 + changes.joined + changes.left + 2 * changes.replaced + 2 * given_up
+    // A doubling also doubles the differences between the nodes, which a second plan evens out.
+    1 + 2 * changes.doubled + changes.joined + changes.left + 2 * changes.replaced + 2 * given_up
 }
 
 /// Counts the absences after which the cluster may have replaced the host. Short returns do not end an absence.

@@ -112,7 +112,7 @@ pub(super) fn account_history(
 }
 
 /// Reports of three nodes. The first owns two shards and the system shard.
-pub(super) fn reports() -> Vec<NodeReport> {
+pub(crate) fn reports() -> Vec<NodeReport> {
     let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let replica = |node: NodeId, shard: ShardId| {
         let owner = nodes[if shard == SYSTEM_SHARD { 0 } else { usize::from(shard.0) % 3 }];

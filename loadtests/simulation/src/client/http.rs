@@ -20,23 +20,24 @@ pub(super) struct Connection {
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
+/// A response.
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) status: u16,
-    pub(super) replayed: bool,
+pub struct Answer {
+    pub status: u16,
+    pub replayed: bool,
     /// From the entity tag.
-    pub(super) version: Option<u64>,
+    pub version: Option<u64>,
     /// Session token.
-    pub(super) token: Option<String>,
+    pub token: Option<String>,
     body: Bytes,
 }
 
 impl Answer {
-    pub(super) fn json(&self) -> Option<Value> {
+    pub fn json(&self) -> Option<Value> {
         serde_json::from_slice(&self.body).ok()
     }
 
-    pub(super) fn text(&self) -> Cow<'_, str> {
+    pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.body)
     }
 }

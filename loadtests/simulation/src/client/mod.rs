@@ -7,6 +7,7 @@ mod derived;
 mod http;
 mod probe;
 mod recovery;
+mod script;
 mod transfers;
 mod workload;
 
@@ -20,7 +21,8 @@ use parking_lot::Mutex;
 use crate::history::{Call, Consistency, Entity, Event, History, Kind, Listing, Operation, Outcome, Write};
 use crate::world::Host;
 use answer::outcome;
-use http::{Answer, Connection};
+pub use http::Answer;
+use http::Connection;
 pub use workload::{Style, entities};
 
 /// Time that a client waits beyond the deadline, for a response in flight.
@@ -292,7 +294,14 @@ impl Client {
         self.send("POST", &format!("{}/{command}", path(entity)), &headers, &arguments.to_string()).await
     }
 
-    async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Result<Answer, String> {
+    /// Sends one request with the session token, and records nothing. Fails if no response arrives in time.
+    pub async fn send(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Result<Answer, String> {
         let wait = format!("wait={}", self.style.deadline.as_secs());
         let mut all = vec![("content-type", "application/json"), ("prefer", wait.as_str())];
         all.extend(self.token.as_deref().map(|token| ("berth-session", token)));

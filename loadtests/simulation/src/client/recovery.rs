@@ -28,14 +28,25 @@ impl Client {
     /// Recovers every shard that the node at this client's address offers, until the node is ready. It may end meanwhile.
     pub async fn recover_all(&mut self) {
         while !self.send("GET", "/readyz", &[], "").await.is_ok_and(|answer| answer.status == 200) {
-            let survey = self.send("GET", "/v1/recovery", &[], "").await.ok().and_then(|answer| answer.json());
-            for lost in survey.iter().filter_map(|survey| survey["shards"].as_array()).flatten() {
-                let (Some(shard), Some(confirm)) = (lost["shard"].as_str(), lost["confirm"].as_str()) else { continue };
-                let body = json!({ "confirm": confirm }).to_string();
-                let answer = self.send("POST", &format!("/v1/recovery/{shard}"), &[], &body).await;
-                self.host.note(format_args!("recovers shard {shard}: {:?}", answer.map(|answer| answer.status)), &[]);
-            }
+            self.recover_offered().await;
             self.seams.spawner.sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Recovers the shards that the node at this client's address offers now.
+    pub async fn recover_offered(&mut self) {
+        let survey = self.send("GET", "/v1/recovery", &[], "").await.ok().and_then(|answer| answer.json());
+        let offered = survey.and_then(|survey| survey["shards"].as_array().cloned());
+        for lost in offered.unwrap_or_default() {
+            tracing::info!("{} offers {lost}", self.connections[self.current].address());
+            let (Some(shard), Some(confirm)) = (lost["shard"].as_str(), lost["confirm"].as_str()) else { continue };
+            let body = json!({ "confirm": confirm }).to_string();
+            let answer = self.send("POST", &format!("/v1/recovery/{shard}"), &[], &body).await;
+            tracing::info!(
+                "recovers shard {shard}: {:?}",
+                answer.as_ref().map(|answer| (answer.status, answer.text()))
+            );
+            self.host.note(format_args!("recovers shard {shard}: {:?}", answer.map(|answer| answer.status)), &[]);
         }
     }
 }

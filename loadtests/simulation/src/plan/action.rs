@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::Strike;
+use berth_shared::ids::ShardId;
+
+use super::{Filter, Script, Strike, Trigger};
 use crate::situation::Situation;
 
 /// Stands in actions for the node that owned the first shard at the last [`Action::AssignRoles`].
@@ -102,6 +104,8 @@ pub enum Action {
     },
     /// Determines the nodes that [`OWNER`] and [`FOLLOWERS`] stand for. They stay the same if the shard has no owner.
     AssignRoles,
+    /// The same by another shard than the first.
+    AssignRolesOf(ShardId),
     /// The clients of the shared entities begin no request for this long.
     PauseClients {
         lasts: Duration,
@@ -111,6 +115,32 @@ pub enum Action {
         situation: Situation,
         then: Vec<Scheduled>,
     },
+    /// An operator asks for this number of shards, until the cluster accepts. The run must then end with that many.
+    Split {
+        to: u16,
+    },
+    /// Schedules actions, with times since the moment at which the trigger fires.
+    On {
+        trigger: Trigger,
+        then: Vec<Scheduled>,
+    },
+    /// Cuts the links from a node to the other nodes, as far as they work.
+    Isolate {
+        host: String,
+        how: How,
+        lasts: Duration,
+    },
+    Withhold(Filter),
+    /// Keeps a copy of a node's disk, as a kill would leave it.
+    CopyDisk {
+        host: String,
+    },
+    /// Kills a node, and puts that copy in the place of its disk.
+    RestoreDisk {
+        host: String,
+    },
+    /// Starts a client. The run does not end before it.
+    Script(Script),
 }
 
 /// As soon as a shard is at this step of a move, the process of one that takes part ends a moment later, and comes back. Where it
@@ -198,11 +228,21 @@ impl Action {
             | Self::SetWallClock { host, .. }
             | Self::Strike { host, .. }
             | Self::Declare { host, .. }
+            | Self::Isolate { host, .. }
+            | Self::CopyDisk { host }
+            | Self::RestoreDisk { host }
             | Self::LimitDisk { host, .. } => vec![host],
+            Self::On { trigger, .. } => trigger.host.iter_mut().collect(),
+            Self::Withhold(Filter { to, from, .. }) => std::iter::once(to).chain(from).collect(),
             Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) => vec![from, to],
-            Self::Lose { .. } | Self::Ambush(_) | Self::AssignRoles | Self::PauseClients { .. } | Self::When { .. } => {
-                Vec::new()
-            }
+            Self::Split { .. }
+            | Self::Script(_)
+            | Self::AssignRolesOf(_)
+            | Self::Lose { .. }
+            | Self::Ambush(_)
+            | Self::AssignRoles
+            | Self::PauseClients { .. }
+            | Self::When { .. } => Vec::new(),
         }
     }
 
@@ -228,7 +268,16 @@ impl Action {
             Self::Return { .. } => "returns",
             Self::Leave { .. } => "leaves",
             Self::LimitDisk { .. } => "small disks",
+            Self::Split { .. } => "requests to split",
+            Self::RestoreDisk { .. } => "disks replaced by an older copy",
+            Self::Isolate { .. } => "nodes isolated",
+            Self::Withhold(Filter { is_lost: true, .. }) => "spans of lost frames of one kind",
+            Self::Withhold(Filter { is_lost: false, .. }) => "spans of late frames of one kind",
             Self::Start { .. }
+            | Self::On { .. }
+            | Self::CopyDisk { .. }
+            | Self::Script(_)
+            | Self::AssignRolesOf(_)
             | Self::Strike { .. }
             | Self::Declare { .. }
             | Self::Mend(_)
@@ -241,5 +290,11 @@ impl Action {
             | Self::When { .. }
             | Self::Ambush(_) => return None,
         })
+    }
+}
+
+impl From<Filter> for Action {
+    fn from(filter: Filter) -> Self {
+        Self::Withhold(filter)
     }
 }

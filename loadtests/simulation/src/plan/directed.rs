@@ -5,7 +5,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Action, Cut, Ending, How, Machine, Plan, Scheduled, Stop};
+pub use super::knob;
+use super::{Action, Cut, Ending, Filter, How, Machine, Plan, Scheduled, Stop, Traffic, Trigger};
 use crate::client::Style;
 use crate::cluster::NODES;
 
@@ -43,6 +44,8 @@ impl Plan {
             vacuum_interval: None,
             reserve_bytes: super::RESERVE_BYTES,
             loss: None,
+            early_split: None,
+            configure: None,
             resumed: Vec::new(),
             beginnings: Vec::new(),
             actions: Vec::new(),
@@ -56,9 +59,9 @@ impl Plan {
     }
 
     /// Adds an action, after those that have the same time.
-    pub fn at(&mut self, at: u64, action: Action) {
+    pub fn at(&mut self, at: u64, action: impl Into<Action>) {
         let place = self.actions.partition_point(|scheduled| scheduled.at <= millis(at));
-        self.actions.insert(place, Scheduled { at: millis(at), action });
+        self.actions.insert(place, after(at, action));
     }
 
     /// Cuts the links from each of `from` to each of `to` for a span of time.
@@ -75,6 +78,16 @@ impl Plan {
         self.at(span.end, Action::Start { host: host.to_owned() });
     }
 
+    /// Has an operator ask for `to` shards.
+    pub fn split(&mut self, at: u64, to: u16) {
+        self.at(at, Action::Split { to });
+    }
+
+    /// Arms a trigger. The times of `then` count from the moment at which it fires.
+    pub fn on(&mut self, at: u64, trigger: Trigger, then: impl IntoIterator<Item = Scheduled>) {
+        self.at(at, Action::On { trigger, then: then.into_iter().collect() });
+    }
+
     /// Pauses the clients of the shared entities for a span of time.
     pub fn pause_clients(&mut self, span: Range<u64>) {
         self.at(span.start, Action::PauseClients { lasts: millis(span.end - span.start) });
@@ -85,4 +98,19 @@ impl Plan {
 pub fn cuts(from: &[&str], to: &[&str], how: How) -> Vec<Cut> {
     let cut = |from: &str, to: &str| Cut { from: from.to_owned(), to: to.to_owned(), how };
     from.iter().flat_map(|from| to.iter().map(move |to| cut(from, to))).collect()
+}
+
+/// An action that follows a trigger or a situation.
+pub fn after(delay: u64, action: impl Into<Action>) -> Scheduled {
+    Scheduled { at: millis(delay), action: action.into() }
+}
+
+/// Delays the frames that arrive at `to` until `lasts` has passed.
+pub fn withhold(to: &str, traffic: Traffic, lasts: u64) -> Filter {
+    Filter { to: to.to_owned(), from: None, traffic, lasts: millis(lasts), is_lost: false }
+}
+
+/// Drops the frames that arrive at `to` until `lasts` has passed.
+pub fn lose(to: &str, traffic: Traffic, lasts: u64) -> Filter {
+    Filter { is_lost: true, ..withhold(to, traffic, lasts) }
 }

@@ -71,6 +71,7 @@ fn strike(draw: &mut Draw, phase: Phase) -> Strike {
         Phase::Compaction | Phase::Installation => (10, 100),
         Phase::Vacuum => (30, 200),
         Phase::Recovery => (8, 16),
+        Phase::Split => (6, 40),
     };
     let counts_barriers_only = draw.chance(50);
     let spared = draw.below(if counts_barriers_only { barriers } else { operations });

@@ -33,7 +33,7 @@ fn what_is_cut_is_mended_and_only_one_thing_at_a_time_is_wrong_with_a_link() {
 #[test]
 fn every_kind_of_fault_is_drawn() {
     let actions: Vec<String> =
-        (0..50).flat_map(|seed| Plan::new(seed).actions).map(|scheduled| format!("{:?}", scheduled.action)).collect();
+        (0..100).flat_map(|seed| Plan::new(seed).actions).map(|scheduled| format!("{:?}", scheduled.action)).collect();
     for part in [
         "Kill",
         "PowerCut",
@@ -67,7 +67,36 @@ fn every_kind_of_fault_is_drawn() {
         "LimitDisk",
         "is_on: true",
         "is_on: false",
+        "Split { to: 8 }",
+        "Step(Prepare)",
+        "Step(Pause)",
+        "Step(Propose)",
+        "Step(Apply)",
+        "Step(Checkpoint)",
+        "Step(Start)",
+        "Elected",
+        "Isolate",
+        "RestoreDisk",
+        "phase: Split",
+        "traffic: Raft",
+        "traffic: Pushes",
     ] {
         assert!(actions.iter().any(|action| action.contains(part)), "{part}");
     }
+}
+
+#[test]
+fn most_plans_split_and_keep_their_other_faults() {
+    let mut splitting = 0;
+    for seed in 0..100 {
+        let mut plan = Plan::new(seed);
+        let is_split = |scheduled: &Scheduled| matches!(scheduled.action, Action::Split { .. });
+        splitting += usize::from(plan.early_split.is_some() || plan.actions.iter().any(is_split));
+        if plan.actions.iter().any(|scheduled| matches!(scheduled.action, Action::CopyDisk { .. })) {
+            continue;
+        }
+        plan.actions.retain(|scheduled| !is_split(scheduled) && !matches!(scheduled.action, Action::On { .. }));
+        assert_eq!(plan.actions, Plan::without_splits(seed).actions, "seed {seed}");
+    }
+    assert!((70..100).contains(&splitting), "{splitting}");
 }

@@ -31,10 +31,10 @@ impl Run<'_> {
         if self.plan.derived.is_none() {
             return Ok(());
         }
-        let (reports, shards) = (self.reports.clone(), self.plan.shards);
+        let (reports, parts) = (self.reports.clone(), self.parts.clone());
         self.run_client(INSPECTOR, cluster::gateway_address(0), async move |client| {
             for report in &reports {
-                client.inspect(report, shards, timeout / 4).await;
+                client.inspect(report, &parts[&report.node], timeout / 4).await;
             }
         })?;
         self.come_to_rest(timeout)

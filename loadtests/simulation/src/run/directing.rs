@@ -10,7 +10,6 @@ use crate::check;
 use crate::history::History;
 use crate::plan::{Action, FOLLOWERS, OWNER, Scheduled};
 use crate::situation::Situation;
-use crate::watch::DURABLE;
 
 /// Steps between two checks whether the run may stop early.
 const STEPS_PER_CHECK: u64 = 250;
@@ -21,9 +20,9 @@ pub(super) fn roles(hosts: impl Iterator<Item = String>) -> BTreeMap<&'static st
 }
 
 impl Run<'_> {
-    pub(super) fn assign_roles(&mut self) {
+    pub(super) fn assign_roles(&mut self, shard: ShardId) {
         let owned = self.reports.iter().find_map(|report| {
-            let replica = report.replicas.iter().find(|replica| replica.shard == ShardId(0) && replica.owns)?;
+            let replica = report.replicas.iter().find(|replica| replica.shard == shard && replica.owns)?;
             Some((report.node, &replica.voters))
         });
         let Some((owner, voters)) = owned else { return };
@@ -68,6 +67,6 @@ impl Run<'_> {
         let violations = check::beginning(&History { observed, ..History::default() });
         violations.iter().any(|violation| violation.promise == promise)
             || self.watches.iter().any(|watch| watch.has_seen_broken(promise))
-            || (promise == DURABLE && self.applied_early.is_some())
+            || self.broken.iter().chain(&self.scripts.violations()).any(|violation| violation.promise == promise)
     }
 }

@@ -12,10 +12,28 @@ impl Run<'_> {
     /// Sets the disk of a node's next process. `how` is the way in which the last one ended.
     pub(super) fn put_disk(&mut self, number: usize, disk: SimulatedDisk, how: Stop) {
         self.failing.borrow_mut().remove(&number);
+        if how == Stop::Wipe {
+            self.splitting.disks.retain(|_, disk| *disk != number);
+        }
         disk.set_faults(Faults { sync_lies: self.plan.flaw == Some(Flaw::DisksForget), ..Faults::default() });
         disk.set_capacity(self.capacities.get(&number).copied());
         self.watches[number].attach(&disk, how);
         self.disks.borrow_mut()[number] = disk;
+    }
+
+    pub(super) fn copy_disk(&mut self, name: &str) {
+        let Some(number) = self.node_number(name) else { return };
+        self.copies.insert(number, self.disks.borrow()[number].process_killed());
+    }
+
+    pub(super) fn restore_disk(&mut self, name: &str) -> Result<(), Violation> {
+        let Some((number, copy)) = self.node_number(name).and_then(|number| self.copies.remove_entry(&number)) else {
+            return Ok(());
+        };
+        self.stop(name, Stop::Kill)?;
+        // The checks excuse what the disk had, as if it were wiped.
+        self.put_disk(number, copy, Stop::Wipe);
+        Ok(())
     }
 
     pub(super) fn limit_disk(&mut self, name: &str, room_bytes: u64) {
@@ -49,16 +67,16 @@ impl Run<'_> {
     /// Checks that what an owner has applied was durable on as many disks as a majority of its voters has.
     pub(super) fn check_majorities(&mut self) {
         let replicas = self.reports.iter().flat_map(|report| &report.replicas);
-        for replica in replicas.filter(|replica| replica.owns && !replica.is_joint) {
+        let early = replicas.filter(|replica| replica.owns && !replica.is_joint).find_map(|replica| {
             let (shard, index, voters) = (replica.shard, replica.applied, replica.voters.len());
             let disks = self.watches.iter().filter(|watch| watch.may_have_held(shard, index)).count();
-            if disks <= voters / 2 && self.applied_early.is_none() {
-                let now = self.sim.elapsed();
-                let what = format!(
-                    "at {now:.3?}, entry {index} of shard {shard} is applied, and on {disks} of {voters} disks"
-                );
-                self.applied_early = Some(Violation::new(DURABLE, what));
-            }
+            let now = self.sim.elapsed();
+            (disks <= voters / 2).then(|| {
+                format!("at {now:.3?}, entry {index} of shard {shard} is applied, and on {disks} of {voters} disks")
+            })
+        });
+        if let Some(what) = early {
+            self.note_broken(Violation::new(DURABLE, what));
         }
     }
 
@@ -70,7 +88,7 @@ impl Run<'_> {
             faults.iter().for_each(|fault| self.count(fault));
             violations.extend(violation);
         }
-        violations.extend(self.applied_early.take());
+        violations.append(&mut self.broken);
         violations
     }
 }

@@ -220,7 +220,9 @@ impl Run<'_> {
     }
 
     fn unrested(&self) -> Vec<Violation> {
-        let mut wrong = crate::check::unplaced(&self.reports, self.plan.shards);
+        let splits = self.history.lock().splits;
+        let mut wrong = Vec::from_iter(crate::check::splits::unfinished(&self.parts, splits));
+        wrong.extend(crate::check::unplaced(&self.reports, crate::check::splits::count(&self.parts, splits)));
         wrong.extend(crate::check::incomplete(&self.reports));
         wrong
     }
@@ -230,7 +232,7 @@ impl Run<'_> {
         let until = self.sim.elapsed() + patience;
         loop {
             let have_left = self.leaving.borrow().len() == self.departures.borrow().len();
-            if have_left && self.unrested().is_empty() {
+            if have_left && self.scripts.running() == 0 && self.unrested().is_empty() {
                 self.note("everything is where it should be");
                 return Ok(());
             }
@@ -242,7 +244,14 @@ impl Run<'_> {
                         tracing::info!(node = ?report.node, %shard, owns, ?voters, ?learners, "not at rest");
                     }
                 }
-                let what = format!("of the nodes {staying:?} not all leave, or shards are elsewhere: {wrong:?}");
+                let splits = self.history.lock().splits;
+                if let Some(violation) = crate::check::splits::unfinished(&self.parts, splits) {
+                    self.note_broken(violation);
+                }
+                let what = match self.scripts.running() {
+                    0 => format!("of the nodes {staying:?} not all leave, or shards are elsewhere: {wrong:?}"),
+                    running => format!("{running} scripts or requests to split do not end; besides, {wrong:?}"),
+                };
                 return Err(Violation::new("comes to rest", what));
             }
             for _ in 0..STEPS_PER_CHECK {

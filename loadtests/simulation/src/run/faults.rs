@@ -3,6 +3,7 @@
 use std::io;
 
 use berth_node::disk::Faults;
+use berth_shared::ids::ShardId;
 
 use super::Run;
 use crate::cluster;
@@ -53,11 +54,22 @@ impl Run<'_> {
             }
             Action::LimitDisk { host, room_bytes } => self.limit_disk(host, *room_bytes),
             Action::Declare { host, is_on } => self.declare(host, *is_on)?,
-            Action::AssignRoles => self.assign_roles(),
+            Action::AssignRoles => self.assign_roles(ShardId(0)),
+            Action::AssignRolesOf(shard) => self.assign_roles(*shard),
             Action::PauseClients { lasts } => {
                 self.world.host(cluster::CLIENTS).pause_until(self.sim.elapsed() + *lasts);
             }
             Action::When { situation, then } => self.awaited.push((*situation, then.clone())),
+            Action::Split { to } => self.split(*to),
+            Action::On { trigger, then } => self.splitting.armed.push((trigger.clone(), then.clone())),
+            Action::Isolate { host, how, lasts } => self.isolate(host, *how, *lasts),
+            Action::Withhold(filter) => {
+                let until = self.heal_at.min(self.sim.elapsed() + filter.lasts);
+                self.world.host(&filter.to).filter_until(filter.clone(), until);
+            }
+            Action::CopyDisk { host } => self.copy_disk(host),
+            Action::RestoreDisk { host } => self.restore_disk(host)?,
+            Action::Script(script) => self.start_script(Box::new(script.call)),
         }
         Ok(())
     }
@@ -72,6 +84,7 @@ impl Run<'_> {
         (self.ambushes, self.replacing, self.soon) = (Vec::new(), Vec::new(), Vec::new());
         self.returning.clear();
         self.awaited.clear();
+        (self.splitting.armed, self.splitting.aimed) = (Vec::new(), Vec::new());
         self.watches.iter().for_each(|watch| watch.disarm());
         self.enlarge_disks()?;
         for number in 0..self.plan.machines.len() {
@@ -132,10 +145,11 @@ impl Run<'_> {
         self.count(&format!("{fault}{circumstances}"));
     }
 
-    fn cut(&mut self, cut: &Cut) {
+    pub(super) fn cut(&mut self, cut: &Cut) {
         if !self.is_there(&cut.from) || !self.is_there(&cut.to) {
             return;
         }
+        self.make_way_for(cut);
         let (from, to) = (cut.from.as_str(), cut.to.as_str());
         match cut.how {
             How::Both => self.sim.partition(from, to),
@@ -146,7 +160,7 @@ impl Run<'_> {
         self.cuts.push(cut.clone());
     }
 
-    fn mend(&mut self, cut: &Cut) {
+    pub(super) fn mend(&mut self, cut: &Cut) {
         if !self.cuts.contains(cut) {
             return;
         }

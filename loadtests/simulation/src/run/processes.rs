@@ -108,6 +108,7 @@ impl Run<'_> {
             reserve_bytes,
             pace,
             declares: false,
+            configure: self.plan.configure,
         }
     }
 
@@ -197,7 +198,7 @@ impl Run<'_> {
         }
     }
 
-    fn unbroken_neighbours(&self, name: &str) -> Vec<String> {
+    pub(super) fn unbroken_neighbours(&self, name: &str) -> Vec<String> {
         let is_cut = |other: &str| {
             let between = |cut: &Cut| (cut.from == name && cut.to == other) || (cut.from == other && cut.to == name);
             self.cuts.iter().any(between)

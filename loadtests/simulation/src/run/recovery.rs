@@ -11,10 +11,13 @@ use crate::check;
 use crate::client::Client;
 use crate::cluster::{self, NODES, node_name};
 use crate::history::{Changes, History, Violation};
-use crate::plan::{Action, Loss};
+use crate::majority::Majority;
+use crate::plan::{Action, EarlySplit, Loss};
 
 /// Hosts of the clients that open accounts, make the lost history, and recover. Turmoil runs one client per host.
 pub(super) const HOSTS: [&str; 3] = ["opener", "sender", "operator"];
+/// Host of the operator who doubles the shards before the loss.
+pub(super) const SPLITTER: &str = "splitter";
 /// Time limit for each of these clients.
 const CLIENT_MAX: Duration = Duration::from_secs(60);
 /// Time limit for the new cluster to come to rest, and then for its nodes to get ready.
@@ -43,6 +46,7 @@ impl Run<'_> {
             }
             self.step()?;
         }
+        self.split_early()?;
         self.act(&Action::Stop { host: survivor.clone(), how })?;
         self.run_client(sender, gateway, async move |mut client| {
             if has_feed {
@@ -77,10 +81,36 @@ impl Run<'_> {
         reports
     }
 
+    /// Doubles the shards, if the plan says so, and returns when the survivor is to end.
+    fn split_early(&mut self) -> Result<(), Violation> {
+        let (Some(early), to) = (self.plan.early_split, 2 * self.plan.shards) else { return Ok(()) };
+        self.run_client(SPLITTER, cluster::admin_address(0), async move |mut client| {
+            // A refusal shows below.
+            let _ = client.split(to, NODES, CLIENT_MAX / 2).await;
+        })?;
+        if self.history.lock().splits.accepted < to {
+            return Err(Violation::new(check::splits::COMPLETES, "a healthy cluster refuses to split"));
+        }
+        let lasts = match early {
+            EarlySplit::Complete => self.come_to_rest(RESTING_MAX).map(|()| SYNCING)?,
+            EarlySplit::Interrupted(lasts) => {
+                // The recovery may lose the plan that has the doubling.
+                self.history.lock().splits.accepted = self.plan.shards;
+                self.count("recoveries in the middle of a doubling");
+                lasts
+            }
+        };
+        let until = self.sim.elapsed() + lasts;
+        while self.sim.elapsed() < until {
+            self.step()?;
+        }
+        Ok(())
+    }
+
     /// Checks and forgets the observations so far, because the recovered shards use the same indexes again.
     fn end_lost_history(&mut self) -> Result<(), Violation> {
         let observed = std::mem::take(&mut self.observer).finish(Vec::new(), Changes::default(), Vec::new());
-        self.has_lost_history = true;
+        (self.has_lost_history, self.splitting.majority) = (true, Majority::default());
         check::beginning(&History { observed, ..History::default() }).into_iter().next().map_or(Ok(()), Err)
     }
 

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use berth_simulation::plan::directed::{MACHINE, cuts, millis};
-use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Scheduled, Stop};
+use berth_simulation::plan::directed::{MACHINE, after, cuts, millis};
+use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Stop};
 use berth_simulation::simulate_plan;
 use berth_simulation::situation::Situation;
 
@@ -19,10 +19,6 @@ fn assert_survives(situation: Situation, plan: impl Fn(u64) -> Plan) {
         report.situations.contains(&situation)
     });
     assert!(is_reached, "no seed reaches {situation:?}");
-}
-
-fn after(delay: u64, action: Action) -> Scheduled {
-    Scheduled { at: millis(delay), action }
 }
 
 /// It must not conclude that it hosts nothing, and end while its groups count on it.

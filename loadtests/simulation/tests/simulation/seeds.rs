@@ -32,7 +32,9 @@ fn a_few_seeds_keep_all_promises() {
 /// The stores are due for a vacuum while the disks are down to their reserve.
 #[test]
 fn small_disks_keep_their_reserve() {
-    assert!(run(19).faults.contains_key("small disks filled to their reserve"));
+    let report = simulate_plan(Plan::without_splits(19), false).unwrap();
+    assert_eq!(report.violations, []);
+    assert!(report.faults.contains_key("small disks filled to their reserve"));
 }
 
 /// Nodes start at different times, and one may restart meanwhile.

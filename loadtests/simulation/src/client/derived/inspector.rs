@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Request, Response};
+use berth_shared::part::Part;
 use berth_shared::peer::{self, Class, Identity, Role, Versions};
 use berth_shared::query::{self, Definition, Match, Paging, Selection};
 use berth_shared::report::NodeReport;
@@ -15,10 +15,8 @@ use crate::history::derived::{ReplicaIndex, Row};
 use crate::ticket::{self, GAUGE, INDEXES, PLACES, TICKET};
 
 impl Client {
-    /// Records all indexes of a node in a cluster of `shards`. A replica that has just moved gets `timeout` to build them.
-    pub async fn inspect(&self, node: &NodeReport, shards: u16, timeout: Duration) {
-        let hosted: Vec<ShardId> =
-            node.replicas.iter().map(|replica| replica.shard).filter(|shard| shard.0 < shards).collect();
+    /// Records all indexes of a node that hosts these parts. A replica that has just moved gets `timeout` to build them.
+    pub async fn inspect(&self, node: &NodeReport, hosted: &[Part], timeout: Duration) {
         if hosted.is_empty() {
             return;
         }
@@ -36,7 +34,7 @@ impl Client {
         let deadline = self.host.elapsed() + timeout;
         for (kind, (on, with)) in [TICKET, GAUGE].into_iter().flat_map(|kind| INDEXES.map(|index| (kind, index))) {
             let selection = Selection {
-                shards: hosted.iter().map(|shard| (*shard, Consistency::Stale)).collect(),
+                parts: hosted.iter().map(|part| (part.id(), Consistency::Stale)).collect(),
                 kind: kind.to_owned(),
                 index: Definition::new(on, with),
                 conditions: Vec::new(),
@@ -48,7 +46,8 @@ impl Client {
                 self.seams.spawner.sleep(RETRY_PAUSE).await;
                 rows = self.rows(&peer, &selection).await;
             }
-            let is_hosted = |id: &String| EntityKey::new(kind, id).is_ok_and(|key| hosted.contains(&key.shard(shards)));
+            let is_hosted =
+                |id: &String| EntityKey::new(kind, id).is_ok_and(|key| hosted.iter().any(|part| part.holds(&key)));
             let (name, hosted) = (
                 format!("{}, {kind} on {on:?}", node.address),
                 (0..PLACES).map(ticket::id).filter(is_hosted).collect(),

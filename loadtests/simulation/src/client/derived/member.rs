@@ -29,7 +29,7 @@ impl Client {
     pub(super) async fn consume_until(&mut self, member: Member, end: u64) {
         let begun = self.host.elapsed_nanos();
         let after = |time: Duration| end.min(begun + time.as_nanos() as u64);
-        self.sleep_until(after(member.joins_at)).await;
+        self.sleep_until_nanos(after(member.joins_at)).await;
         let (mut held, mut freeze) = (Vec::new(), member.freeze);
         while self.host.elapsed_nanos() < end {
             if let Some(assigned) = self.sync(&held).await {
@@ -43,7 +43,7 @@ impl Client {
                 }
             }
             if let Some((_, until)) = freeze.take_if(|(from, _)| self.host.elapsed_nanos() >= after(*from)) {
-                self.sleep_until(after(until)).await;
+                self.sleep_until_nanos(after(until)).await;
             }
         }
     }

@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Sleeps until the run is `time` nanoseconds old.
-    async fn sleep_until(&self, time: u64) {
+    async fn sleep_until_nanos(&self, time: u64) {
         self.seams.spawner.sleep(Duration::from_nanos(time.saturating_sub(self.host.elapsed_nanos()))).await;
     }
 }

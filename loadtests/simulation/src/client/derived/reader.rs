@@ -17,7 +17,7 @@ impl Client {
     /// Continues a reading at the pace of its reader, until the run is `end` nanoseconds old.
     pub(super) async fn follow_until(&mut self, number: usize, end: u64) {
         let reader = self.history.lock().derived.readings[number].reader;
-        self.sleep_until(end.min(self.host.elapsed_nanos() + reader.begins_at.as_nanos() as u64)).await;
+        self.sleep_until_nanos(end.min(self.host.elapsed_nanos() + reader.begins_at.as_nanos() as u64)).await;
         let mut is_caught_up = false;
         for partition in (0..reader.partitions).cycle() {
             if self.host.elapsed_nanos() >= end {
