@@ -1,7 +1,9 @@
-//! Routes requests: key → shard → owner, by the known shard map. Pure.
+//! Routes requests: key → shard → owner, by the known shard map. A key goes to the last shard on its path that is known to
+//! exist, and a node that has split that shard names the next one. Pure.
 
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
+use berth_shared::part::{Part, SHARDS_MAX};
 use berth_shared::shard_map::{ShardMap, ShardOwner};
 
 /// Snapshot of the shard map, shared by all requests and replaced as a whole.
@@ -9,40 +11,55 @@ use berth_shared::shard_map::{ShardMap, ShardOwner};
 pub(crate) struct Table {
     /// `None` until a node has reported the number of shards.
     map: Option<ShardMap>,
+    /// At some time, every known shard had a known owner.
+    was_complete: bool,
 }
 
-/// Invalid number of shards. The number is fixed when a cluster is created, so the node belongs to another cluster.
+/// Invalid founding number of shards. It is fixed when a cluster is created, so the node belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("a node reports {said} shards, but the cluster has {known}")]
+    #[error("a node's cluster was founded with {said} shards, but this one with {known}")]
     OtherShards { known: u16, said: u16 },
-    #[error("a node reports a cluster without shards")]
-    NoShards,
+    #[error("a node reports {0} shards, but a cluster has from 1 to {SHARDS_MAX}")]
+    Impossible(u16),
 }
 
 impl Table {
     /// The shard of `key` and its owner, as far as they are known.
     pub(crate) fn place(&self, key: &EntityKey) -> Option<(ShardId, Option<&ShardOwner>)> {
-        let map = self.map.as_ref()?;
-        let shard = key.shard(map.shards());
-        Some((shard, map.owner(shard)))
+        let shard = self.part_of(key)?.shard();
+        Some((shard, self.owner(shard)))
     }
 
-    /// Merges the owners that a node reports, and returns the shards that have changed.
-    pub(crate) fn learn(&mut self, shards: u16, owners: Vec<ShardOwner>) -> Result<Vec<ShardId>, Error> {
-        if shards == 0 {
-            return Err(Error::NoShards);
+    /// The last part on the path of `key` that is known to exist.
+    pub(crate) fn part_of(&self, key: &EntityKey) -> Option<Part> {
+        Some(self.map.as_ref()?.part_of(key.hash64()))
+    }
+
+    /// Merges the owners that a node reports, and returns the shards whose owners have changed.
+    pub(crate) fn learn(&mut self, founded: u16, owners: Vec<ShardOwner>) -> Result<Vec<ShardId>, Error> {
+        if !(1..=SHARDS_MAX).contains(&founded) {
+            return Err(Error::Impossible(founded));
         }
-        let map = self.map.get_or_insert_with(|| ShardMap::new(shards));
-        if map.shards() != shards {
-            return Err(Error::OtherShards { known: map.shards(), said: shards });
+        let map = self.map.get_or_insert_with(|| ShardMap::new(founded));
+        if map.founded() != founded {
+            return Err(Error::OtherShards { known: map.founded(), said: founded });
         }
-        Ok(owners.into_iter().filter_map(|owner| Some(owner.shard).filter(|_| map.learn(owner))).collect())
+        let news = owners.into_iter().filter_map(|owner| Some(owner.shard).filter(|_| map.learn(owner))).collect();
+        self.was_complete = self.was_complete || map.is_complete();
+        Ok(news)
     }
 
     /// Merges one owner, and returns whether it is news.
     pub(crate) fn learn_owner(&mut self, owner: ShardOwner) -> bool {
-        self.map.as_mut().is_some_and(|map| map.learn(owner))
+        self.shards().is_some_and(|founded| self.learn(founded, vec![owner]).is_ok_and(|news| !news.is_empty()))
+    }
+
+    /// Takes in that a shard exists, which may have no owner yet.
+    pub(crate) fn learn_shard(&mut self, shard: ShardId) {
+        if let Some(map) = &mut self.map {
+            map.learn_shard(shard);
+        }
     }
 
     /// The owner of a shard, if it is known.
@@ -55,14 +72,24 @@ impl Table {
         self.owner(owner.shard).is_some_and(|known| (known.term, known.index) >= (owner.term, owner.index))
     }
 
-    /// The number of shards, once a node has reported it.
+    /// The number of shards with which the cluster was founded, once a node has reported it.
     pub(crate) fn shards(&self) -> Option<u16> {
-        self.map.as_ref().map(ShardMap::shards)
+        self.map.as_ref().map(ShardMap::founded)
     }
 
-    /// Returns whether every shard has a known owner.
+    pub(crate) fn map(&self) -> Option<&ShardMap> {
+        self.map.as_ref()
+    }
+
+    /// The number of shards that are known to exist. It rises with every split.
+    pub(crate) fn known(&self) -> u16 {
+        self.map.as_ref().map_or(0, ShardMap::known)
+    }
+
+    /// Returns whether every shard has a known owner, or had one before a split. Otherwise all gateways would stop being ready
+    /// while a new shard elects its first owner.
     pub(crate) fn is_complete(&self) -> bool {
-        self.map.as_ref().is_some_and(ShardMap::is_complete)
+        self.was_complete
     }
 
     pub(crate) fn owners(&self) -> impl Iterator<Item = &ShardOwner> {
@@ -115,9 +142,34 @@ mod tests {
         let mut table = Table::default();
         assert_eq!(table.learn(2, vec![owner(0, 1, 1), owner(1, 1, 1)]), Ok(vec![ShardId(0), ShardId(1)]));
         assert_eq!(table.learn(4, vec![owner(0, 2, 9)]), Err(Error::OtherShards { known: 2, said: 4 }));
-        assert_eq!(table.learn(0, vec![]), Err(Error::NoShards));
+        for founded in [0, SHARDS_MAX + 1] {
+            assert_eq!(Table::default().learn(founded, vec![]), Err(Error::Impossible(founded)));
+        }
         assert!(table.is_complete());
         assert!(table.owners().all(|owner| owner.node == NodeId(1)));
+    }
+
+    #[test]
+    fn a_key_follows_the_splits_that_are_known() {
+        let (mut table, key) = (Table::default(), EntityKey::new("cart", "alice").unwrap());
+        table.learn(64, vec![owner(19, 1, 1), owner(83, 2, 1)]).unwrap();
+        assert_eq!(table.place(&key), Some((ShardId(19), Some(&owner(19, 1, 1)))));
+        table.learn_shard(ShardId(147));
+        assert_eq!(table.place(&key), Some((ShardId(147), None)));
+        assert!(table.learn_owner(owner(147, 3, 1)));
+        assert_eq!(table.place(&key), Some((ShardId(147), Some(&owner(147, 3, 1)))));
+    }
+
+    #[test]
+    fn a_shard_without_an_owner_delays_readiness_but_never_ends_it() {
+        let mut table = Table::default();
+        table.learn(1, vec![owner(0, 1, 1), owner(3, 1, 1)]).unwrap();
+        assert!(!table.is_complete(), "shard 3 has come from shard 1");
+        table.learn_owner(owner(1, 1, 1));
+        assert!(table.is_complete());
+        table.learn_shard(ShardId(2));
+        table.learn_owner(owner(1, 2, 2));
+        assert!(table.is_complete());
     }
 
     #[test]

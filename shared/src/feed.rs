@@ -2,7 +2,7 @@
 //! Pure. The messages exist since cluster version 10, and a change of any type here is a change of the wire.
 //!
 //! Every event has a time that increases within its shard, and every shard is a range of key hashes. A reader's place is
-//! therefore a time for each range of hashes, which names no replica and no shard, and survives failovers and moves.
+//! therefore a time for each range of hashes, which names no replica and no shard, and survives failovers, moves and splits.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ pub enum View {
 /// owner has applied to it.
 pub type Horizons = BTreeMap<String, u64>;
 
-/// A part of one shard, and the reader's place in it.
+/// Some hashes of one shard, and the reader's place in them. If any has left the shard in a split, the result is [`Part::NotOwner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
     pub shard: ShardId,
@@ -107,7 +107,7 @@ pub struct Answer<'a> {
     pub parts: Vec<Part<'a>>,
     /// The horizons that were applied to any of the parts.
     pub horizons: Horizons,
-    /// Owners of the shards that this node does not own, as far as it knows them.
+    /// Owners of the shards that have the ranges which this node does not own, as far as it knows them.
     pub owners: Vec<ShardOwner>,
 }
 
@@ -176,12 +176,22 @@ impl Selection {
 impl Hashes {
     pub const ALL: Self = Self { first: 0, last: u64::MAX };
 
-    /// Number `index`, from 0, of `count` equal parts of all hashes. For a shard, these are the hashes that
-    /// [`crate::key::shard_of_hash`] maps to it. `index` must be below `count`.
+    /// Number `index`, from 0, of `count` equal parts of all hashes. Splits do not number shards in
+    /// this order, so see [`Self::of`] for the hashes of a shard. `index` must be below `count`.
     pub fn part(index: u16, count: u16) -> Self {
         debug_assert!(index < count);
         let start = |index: u128| (index << 64).div_ceil(u128::from(count));
         Self { first: start(index.into()) as u64, last: (start(u128::from(index) + 1) - 1) as u64 }
+    }
+
+    pub fn of(part: crate::part::Part) -> Self {
+        let (first, last) = part.hashes().into_inner();
+        Self { first, last }
+    }
+
+    /// True if all of `other` is among these.
+    pub fn covers(self, other: Self) -> bool {
+        self.intersection(other) == Some(other)
     }
 
     pub fn contains(self, hash: u64) -> bool {

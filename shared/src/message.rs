@@ -2,6 +2,8 @@
 //! frame, without copying.
 //!
 //! A change of any type here is a change of the wire: it needs a new [`crate::cluster_version::ClusterVersion`].
+//!
+//! A field `shards` is the number of shards with which the cluster was founded. Shards beyond it come from splits.
 #![allow(clippy::ref_option_ref, reason = "in the code that serde derives")]
 
 use serde::{Deserialize, Serialize};
@@ -11,11 +13,13 @@ pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
 use crate::cluster_version::VersionReport;
 use crate::feed;
 use crate::ids::{LogIndex, RequestId, ShardId, Version};
+use crate::part::PartId;
 use crate::problem::Code;
 use crate::query;
 use crate::report::{Member, NodeReport};
 use crate::shard_map::ShardOwner;
 use crate::shard_set::ShardSet;
+use crate::split_view;
 
 /// A request of a gateway to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +67,8 @@ pub enum Request<'a> {
     Query(query::Request),
     /// Like [`Request::List`]; answered with [`Response::ListedStates`]. Since version 10.
     ListStates(List<'a>),
+    /// Answered with [`Response::Splits`]. Since version 11.
+    Splits(split_view::Ask),
 }
 
 /// Selects one of an entity's past states.
@@ -74,10 +80,10 @@ pub enum Moment {
     Time(u64),
 }
 
-/// Lists the first entities of `shards`, in the byte order of their ids.
+/// Lists the first entities of `parts`, in the byte order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct List<'a> {
-    pub shards: Vec<ShardId>,
+    pub parts: Vec<PartId>,
     pub kind: &'a str,
     /// Prefix of the ids.
     pub prefix: &'a str,
@@ -187,7 +193,8 @@ pub enum Response<'a> {
         owners: Vec<ShardOwner>,
     },
     Refused(Refusal<'a>),
-    /// Not applied, because this node does not own the shard or its replica may not answer. Has the owner, if this node knows it.
+    /// Not applied, because this node does not own the shard, its replica may not answer, or the key has left the shard in a split.
+    /// Has the owner of the key's present shard, if this node knows it.
     WrongOwner {
         owner: Option<ShardOwner>,
     },
@@ -214,19 +221,20 @@ pub enum Response<'a> {
     Feed(feed::Answer<'a>),
     Query(query::Answer),
     ListedStates(query::ListedStates<'a>),
+    Splits(split_view::Answer),
 }
 
 /// Response to [`List`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed<'a> {
-    /// Entities of the requested shards without `not_owned`, ascending by id.
+    /// Entities of the requested parts without `not_owned`, ascending by id.
     #[serde(borrow)]
     pub entities: Vec<ListedEntity<'a>>,
     /// Set if there may be more entities, all of them after this id. None up to it is missing; it need not be in the list.
     pub more_after: Option<&'a str>,
-    /// Requested shards that this node does not own, ascending. The list has none of their entities.
-    pub not_owned: Vec<ShardId>,
-    /// Owners of those shards, as far as this node knows them.
+    /// Requested parts that this node does not own or has split, ascending. The list has none of their entities.
+    pub not_owned: Vec<PartId>,
+    /// Owners of the shards that have the keys of those parts, as far as this node knows them.
     pub owners: Vec<ShardOwner>,
     /// For each other shard, how much of its history the list may include.
     pub seen: Vec<(ShardId, ReadPosition)>,

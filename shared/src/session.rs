@@ -16,8 +16,12 @@
 //! an index is bounded.
 //!
 //! A token of a client that has seen more shards than a token may list is *overflowed*: it lists the lowest ones, and any other shard may
-//! have been seen. Such a shard is read at its owner, which is always up to date. It stays unlisted, because a later read may have seen
-//! less of it (at a stale replica) than what was left out. With up to [`ENTRIES_MAX`] shards in a cluster this never happens.
+//! have been seen. An unlisted shard stays unlisted, because a later read may have seen less of it (at a stale replica) than what was left
+//! out. Reads with such a token go to the owner, which is always up to date. With up to [`ENTRIES_MAX`] shards in a cluster this
+//! never happens.
+//!
+//! Tokens need no translation when a shard splits. The lower half continues the shard's log, and every readable replica of the
+//! upper half has all writes from before the split.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +31,8 @@ use bytes::{Buf, BufMut};
 
 use crate::ids::{ClusterId, ShardId};
 use crate::message::ReadPosition;
+use crate::part::Part;
+use crate::planted::{self, Bug};
 
 /// Maximum number of shards that a token lists. It then has 2420 characters, well within what proxies allow a header.
 pub const ENTRIES_MAX: usize = 128;
@@ -103,6 +109,18 @@ impl Token {
         self.cluster
     }
 
+    /// The requirement on a read of `part`, which may have split without the reader's knowledge. If the client may have seen a
+    /// shard that came from it, a replica from before that split would miss writes, so the owner must answer.
+    pub fn requirement_of_part(&self, part: Part) -> Requirement {
+        let has_split_off = |shard: ShardId| shard != part.shard() && shard.0 % part.count() == part.shard().0;
+        let may_have_split = self.overflowed || self.entries.iter().any(|(shard, _)| has_split_off(*shard));
+        if may_have_split && !planted::is(Bug::IgnoreUnknownShardInToken) {
+            return Requirement::Owner;
+        }
+        self.requirement(part.shard())
+    }
+
+    /// What the token says about one shard, regardless of splits.
     pub fn requirement(&self, shard: ShardId) -> Requirement {
         match self.entries.binary_search_by_key(&shard, |entry| entry.0) {
             Ok(place) => Requirement::AtLeast(self.entries[place].1),
@@ -280,6 +298,25 @@ mod tests {
         let text = full.encode();
         assert_eq!(Token::decode(&text).as_ref(), Ok(&full));
         assert!(text.len() <= TEXT_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_part_is_read_at_its_owner_if_the_client_may_have_seen_it_split() {
+        let part = |count, shard| Part::new(6, count, ShardId(shard)).unwrap();
+        let token = token([(1, seen(1, 10)), (2, seen(1, 20)), (19, seen(1, 30))]);
+        for (count, shard, expected) in [
+            (6, 1, Requirement::Owner),
+            (12, 7, Requirement::Owner),
+            (12, 1, Requirement::AtLeast(seen(1, 10))),
+            (24, 7, Requirement::Nothing),
+            (24, 19, Requirement::AtLeast(seen(1, 30))),
+            (6, 2, Requirement::AtLeast(seen(1, 20))),
+            (12, 8, Requirement::Nothing),
+        ] {
+            assert_eq!(token.requirement_of_part(part(count, shard)), expected, "shard {shard} of {count}");
+        }
+        let overflowed = Token { overflowed: true, ..token };
+        assert_eq!(overflowed.requirement_of_part(part(6, 2)), Requirement::Owner, "shard 8 may have been left out");
     }
 
     #[test]

@@ -21,10 +21,9 @@ impl ShardSet {
         self.0[place] |= bit(shard);
     }
 
-    /// True if all shards in it are below `shards`, the number of shards in a cluster.
-    pub fn fits(&self, shards: u16) -> bool {
-        (usize::from(shards)..self.0.len() * 8)
-            .all(|shard| u16::try_from(shard).is_ok_and(|n| !self.contains(ShardId(n))))
+    /// Its shards, ascending.
+    pub fn iter(&self) -> impl Iterator<Item = ShardId> {
+        (0..=u16::MAX).take(self.0.len() * 8).map(ShardId).filter(|shard| self.contains(*shard))
     }
 }
 
@@ -56,10 +55,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_has_what_was_put_in(shards in proptest::collection::btree_set(0_u16..200, 0..40), count in 1_u16..220) {
+        fn it_has_what_was_put_in(shards in proptest::collection::btree_set(0_u16..200, 0..40)) {
             let set: ShardSet = shards.iter().copied().map(ShardId).collect();
             let listed: BTreeSet<u16> = (0..u16::MAX).filter(|n| set.contains(ShardId(*n))).collect();
-            prop_assert_eq!(set.fits(count), shards.iter().all(|n| *n < count));
+            prop_assert!(set.iter().map(|shard| shard.0).eq(listed.iter().copied()));
             prop_assert_eq!(listed, shards);
         }
     }

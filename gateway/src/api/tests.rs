@@ -23,6 +23,7 @@ use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::message::{
     Consistency, Event, Execute, Executed, KeyOrigin, Listed, Precondition, ReadPosition, Refusal, Request as Question,
 };
+use berth_shared::part::PartId;
 use berth_shared::peer;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::session::{Requirement, Token};

@@ -98,13 +98,13 @@ impl<N: Nodes> Forward<N> {
         }
     }
 
-    /// Asks every owner once, and then the new owners of shards that have moved.
+    /// Asks every owner once, and then the new owners of shards that have moved or split.
     async fn page(&self, listing: Listing<'_>, deadline: BootInstant) -> Result<Page, Failure> {
         let Listing { kind, prefix, after, limit, state_bytes_max, traceparent } = listing;
         let wants_states = state_bytes_max.is_some();
-        let encode = |shards: &[Wanted]| {
-            let shards = shards.iter().map(|(shard, _)| *shard).collect();
-            let list = List { shards, kind, prefix, after, limit: limit as u32, traceparent };
+        let encode = |parts: &[Wanted]| {
+            let parts = parts.iter().map(|(part, _)| part.id()).collect();
+            let list = List { parts, kind, prefix, after, limit: limit as u32, traceparent };
             peer::encode(&if wants_states { Request::ListStates(list) } else { Request::List(list) }).ok()
         };
         let mut pages = Vec::new();
@@ -143,7 +143,7 @@ fn interpret(listed: Listed<'_>, states: Vec<Option<Bytes>>, after: &str) -> Opt
     let entities = entities.map(|(entity, state)| Entry { id: entity.id.to_owned(), version: entity.version, state });
     let page =
         Page { entities: entities.collect(), more_after: listed.more_after.map(str::to_owned), seen: listed.seen };
-    is_sound.then_some((page, Missing { shards: listed.not_owned, owners: listed.owners }))
+    is_sound.then_some((page, Missing { parts: listed.not_owned, owners: listed.owners }))
 }
 
 /// Merges pages up to the id that all of them cover, and cuts the result at the limits on entities and on bytes of states.

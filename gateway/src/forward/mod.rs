@@ -34,7 +34,7 @@ use crate::metrics::{CallResult, Metrics};
 use crate::nodes::{CallError, Nodes};
 use crate::router::Table;
 use latency::AttemptTraits;
-use target::{Target, Time, at_owner_too, busy, is_at_replica, of_attempt};
+use target::{Demand, Target, Time, at_owner_too, busy, is_at_replica};
 use verdict::{Attempt, AttemptHistory, Operation, Verdict};
 
 /// Upper bound of the first pause between two attempts. It doubles with each further pause.
@@ -216,8 +216,9 @@ impl<N: Nodes> Forward<N> {
         time: Duration,
     ) -> Result<Reply, Code> {
         let (kind, id) = (key.kind(), key.id());
+        let mut demand = Demand::new(consistency);
         let encode = |shard, attempt| {
-            let consistency = of_attempt(consistency, attempt);
+            let consistency = demand.of_attempt(shard, attempt);
             peer::encode(&Request::Read { shard, kind, id, consistency, traceparent }).ok()
         };
         let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
@@ -251,8 +252,9 @@ impl<N: Nodes> Forward<N> {
         let (kind, id) = (key.kind(), key.id());
         let Page { after, limit, bytes_max, consistency, wait, is_live } = page;
         let wait_until = self.now() + wait;
+        let mut demand = Demand::new(consistency);
         let encode = |shard, attempt| {
-            let consistency = of_attempt(consistency, attempt);
+            let consistency = demand.of_attempt(shard, attempt);
             // All attempts share one wait.
             let wait_millis = wait_until.since(self.now()).as_millis() as u32;
             let request =
@@ -312,7 +314,8 @@ impl<N: Nodes> Forward<N> {
             }
             let table = self.nodes.table();
             let owner = owner(&table, target);
-            let moved = owner.is_some_and(|owner| Some(&owner.address) != asked.as_ref());
+            // After a split, the key's new shard often has the same owner.
+            let moved = owner.is_some_and(|owner| owner.shard != shard || Some(&owner.address) != asked.as_ref());
             let verdict = history.judge(attempt, moved);
             // A request that a node may still be working on keeps its permit, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.

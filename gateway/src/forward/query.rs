@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
 use berth_shared::message::{Consistency, ReadPosition, Request, Response};
+use berth_shared::part::Part;
 use berth_shared::peer;
 use berth_shared::problem::Code;
 use berth_shared::query::{
@@ -28,7 +29,7 @@ pub(crate) struct Rows<'a> {
     pub(crate) kind: &'a str,
     pub(crate) index: &'a Definition,
     pub(crate) conditions: &'a [Condition],
-    pub(crate) consistency: &'a (dyn Fn(ShardId) -> Consistency + Sync),
+    pub(crate) consistency: &'a (dyn Fn(Part) -> Consistency + Sync),
     pub(crate) traceparent: &'a str,
     pub(crate) deadline: BootInstant,
 }
@@ -52,9 +53,9 @@ pub(crate) struct Sources {
 }
 
 impl Rows<'_> {
-    fn selection(&self, shards: &[Wanted]) -> Selection {
+    fn selection(&self, parts: &[Wanted]) -> Selection {
         Selection {
-            shards: shards.to_vec(),
+            parts: parts.iter().map(|(part, consistency)| (part.id(), *consistency)).collect(),
             kind: self.kind.to_owned(),
             index: self.index.clone(),
             conditions: self.conditions.to_vec(),
@@ -76,15 +77,15 @@ impl Sources {
         }
         self.seen.extend(coverage.seen);
         self.unreadable = self.unreadable.saturating_add(coverage.unreadable);
-        Missing { shards: coverage.not_owned, owners: coverage.owners }
+        Missing { parts: coverage.not_owned, owners: coverage.owners }
     }
 }
 
 impl<N: Nodes> Forward<N> {
     /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`.
     pub(crate) async fn query(&self, rows: Rows<'_>, paging: &Paging) -> Result<(Page, Sources), Failure> {
-        let encode = |shards: &[Wanted]| {
-            let request = query::Request::Page { selection: rows.selection(shards), paging: paging.clone() };
+        let encode = |parts: &[Wanted]| {
+            let request = query::Request::Page { selection: rows.selection(parts), paging: paging.clone() };
             peer::encode(&Request::Query(request)).ok()
         };
         let mut pauses = 0;
@@ -143,8 +144,8 @@ impl<N: Nodes> Forward<N> {
         rows: Rows<'_>,
         aggregates: &Aggregates,
     ) -> Result<(Vec<Group>, Sources), Failure> {
-        let encode = |shards: &[Wanted]| {
-            let request = query::Request::Totals { selection: rows.selection(shards), aggregates: aggregates.clone() };
+        let encode = |parts: &[Wanted]| {
+            let request = query::Request::Totals { selection: rows.selection(parts), aggregates: aggregates.clone() };
             peer::encode(&Request::Query(request)).ok()
         };
         let (mut groups, mut sources) = (BTreeMap::new(), Sources::new());

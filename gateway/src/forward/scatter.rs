@@ -1,16 +1,18 @@
 //! Sends a request that concerns all shards, as listings, queries and totals do. Each node is asked once for all its shards, and
 //! shards that it did not answer for are requested elsewhere until the deadline. It does not know what is asked.
+//!
+//! Shards are named as parts, so an answer covers an exact set of keys. A part that has split is replaced by its halves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::ShardId;
 use berth_shared::message::{Consistency, Response};
+use berth_shared::part::{Part, PartId};
 use berth_shared::peer;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
-use berth_shared::shard_map::ShardOwner;
+use berth_shared::shard_map::{ShardMap, ShardOwner};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::SemaphorePermit;
@@ -19,7 +21,6 @@ use super::target::{is_at_replica, of_attempt};
 use super::verdict::Attempt;
 use super::{ATTEMPT_TIME_MIN, Forward, call_result, pause};
 use crate::nodes::{CallError, Nodes};
-use crate::router::Table;
 
 /// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. Excess ones are
 /// refused rather than queued: while queued they would hold permits for requests in flight, which they must not use up.
@@ -42,7 +43,7 @@ pub(crate) enum Failure {
 
 /// A request to all shards.
 pub(super) struct Scatter<'a> {
-    pub(super) consistency: &'a (dyn Fn(ShardId) -> Consistency + Sync),
+    pub(super) consistency: &'a (dyn Fn(Part) -> Consistency + Sync),
     /// Encodes the request for some of the shards.
     pub(super) encode: &'a (dyn Fn(&[Wanted]) -> Option<Bytes> + Sync),
     /// The version that a node needs to decode the request.
@@ -52,24 +53,24 @@ pub(super) struct Scatter<'a> {
     pub(super) deadline: BootInstant,
 }
 
-/// A shard, and the consistency at which it is read.
-pub(super) type Wanted = (ShardId, Consistency);
+/// A part, and the consistency at which it is read.
+pub(super) type Wanted = (Part, Consistency);
 
 /// Takes the result from a response, and returns what the response lacks. Takes nothing and returns `None` if the response does
 /// not fit the request. It also gets the frame from which the response borrows.
 pub(super) type Gather<'a> = &'a mut (dyn FnMut(Response<'_>, &Bytes) -> Option<Missing> + Send);
 
-/// The requested shards that a node has not answered for, and their owners as far as it knows them.
+/// The requested parts that a node has not answered for, and the owners of their keys as far as it knows them.
 #[derive(Debug)]
 pub(super) struct Missing {
-    pub(super) shards: Vec<ShardId>,
+    pub(super) parts: Vec<PartId>,
     pub(super) owners: Vec<ShardOwner>,
 }
 
-/// The part of a round that goes to one node.
+/// The share of a round that goes to one node.
 #[derive(Debug, Default)]
 struct Share {
-    shards: Vec<Wanted>,
+    parts: Vec<Wanted>,
     /// The node is asked as a replica for some of the shards, so their owners may still succeed where it fails.
     is_replica: bool,
 }
@@ -95,25 +96,27 @@ impl<N: Nodes> Forward<N> {
         self.repetitions.acquire().await.ok()
     }
 
-    /// Asks until every shard is included in exactly one response that `gather` has taken. Shards that any replica may answer for
+    /// Asks until every key is included in exactly one response that `gather` has taken. Shards that any replica may answer for
     /// alternate between a replica and the owner, as single reads do.
     pub(super) async fn scatter(&self, request: Scatter<'_>, gather: Gather<'_>) -> Result<(), Failure> {
-        let mut open: Option<BTreeSet<ShardId>> = None;
+        let mut open: Option<BTreeSet<Part>> = None;
         let (mut attempt, mut pauses, mut round) = (0, 0, Round::default());
         let replacements = self.nodes.replacements();
         let mut start = None;
         while request.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
             let table = self.nodes.table();
-            if open.is_none() {
-                open = table.shards().map(|shards| (0..shards).map(ShardId).collect());
-            }
-            let Some(open) = &mut open else {
+            let Some(map) = table.map() else {
                 self.nodes.report_stale_map();
                 self.rest(&mut pauses, request.deadline).await;
                 continue;
             };
+            let parts = match open.take() {
+                Some(open) => open.into_iter().flat_map(|part| map.parts_within(part)).collect(),
+                None => map.parts(),
+            };
+            let open = open.insert(parts.into_iter().collect());
             attempt += 1;
-            let shares = self.divide(&request, open, &table, attempt, &mut start);
+            let shares = self.divide(&request, open, map, attempt, &mut start);
             let asked = shares.iter().map(|(address, share)| self.ask_share(&request, address, share));
             let results = join_all(asked).await;
             // The parts may be of two clusters, with different numbers of shards.
@@ -133,7 +136,7 @@ impl<N: Nodes> Forward<N> {
                 continue;
             }
             // New owners that nodes have named are asked without a pause, but only once. If shards move faster, it backs off.
-            if round.is_elsewhere && pauses == 0 && self.knows_owners(open, &table) {
+            if round.is_elsewhere && pauses == 0 && self.has_news(open, map) {
                 pauses += 1;
             } else {
                 self.nodes.report_stale_map();
@@ -143,19 +146,19 @@ impl<N: Nodes> Forward<N> {
         Err(Failure::GivenUp(if round.is_crowded { Code::Overloaded } else { Code::Unavailable }))
     }
 
-    /// Assigns the `open` shards to nodes, by address. A shard without a known owner or replica waits for a later round. `start` is
+    /// Assigns the `open` parts to nodes, by address. A part without a known owner or replica waits for a later round. `start` is
     /// the random number that spreads requests over the replicas, once one was needed.
     fn divide(
         &self,
         request: &Scatter<'_>,
-        open: &BTreeSet<ShardId>,
-        table: &Table,
+        open: &BTreeSet<Part>,
+        map: &ShardMap,
         attempt: u32,
         start: &mut Option<u64>,
     ) -> BTreeMap<String, Share> {
         let mut shares: BTreeMap<String, Share> = BTreeMap::new();
-        for &shard in open {
-            let consistency = of_attempt((request.consistency)(shard), attempt);
+        for &part in open {
+            let (shard, consistency) = (part.shard(), of_attempt((request.consistency)(part), attempt));
             let replica = match consistency {
                 Consistency::Session { .. } | Consistency::Stale if is_at_replica(attempt) => {
                     let start = *start.get_or_insert_with(|| self.seams.random.next_u64());
@@ -164,9 +167,9 @@ impl<N: Nodes> Forward<N> {
                 _ => None,
             };
             let is_replica = replica.is_some();
-            let Some(address) = replica.or_else(|| Some(table.owner(shard)?.address.clone())) else { continue };
+            let Some(address) = replica.or_else(|| Some(map.owner(shard)?.address.clone())) else { continue };
             let share = shares.entry(address).or_default();
-            share.shards.push((shard, consistency));
+            share.parts.push((part, consistency));
             share.is_replica |= is_replica;
         }
         shares
@@ -181,7 +184,7 @@ impl<N: Nodes> Forward<N> {
                 Some(_) => {}
             }
         }
-        let Some(payload) = (request.encode)(&share.shards) else { return Some(Err(CallError::NotExecuted)) };
+        let Some(payload) = (request.encode)(&share.parts) else { return Some(Err(CallError::NotExecuted)) };
         let now = self.now();
         // The owners are asked in the time that a replica leaves.
         let left = request.deadline.since(now) / if share.is_replica { 2 } else { 1 };
@@ -189,13 +192,13 @@ impl<N: Nodes> Forward<N> {
         Some(self.nodes.call(address, payload, until, self.leaves(address, share)).await)
     }
 
-    /// Passes a node's result to `gather`, and removes the shards that it covers from `open`.
+    /// Passes a node's result to `gather`, and removes the parts that it covers from `open`.
     fn take_in(
         &self,
         share: &Share,
         result: Option<Result<Bytes, CallError>>,
         gather: Gather<'_>,
-        open: &mut BTreeSet<ShardId>,
+        open: &mut BTreeSet<Part>,
         round: &mut Round,
     ) -> Result<(), Failure> {
         round.has_asked_replicas |= share.is_replica;
@@ -215,12 +218,12 @@ impl<N: Nodes> Forward<N> {
                 }
                 response => match response.ok().and_then(|response| gather(response, &frame)) {
                     None => Attempt::MaybeExecuted,
-                    Some(Missing { shards, owners }) => {
+                    Some(Missing { parts, owners }) => {
                         owners.into_iter().for_each(|owner| self.nodes.learn(owner));
-                        round.is_elsewhere |= !shards.is_empty();
-                        let missing: BTreeSet<_> = shards.into_iter().collect();
-                        for (shard, _) in share.shards.iter().filter(|(shard, _)| !missing.contains(shard)) {
-                            open.remove(shard);
+                        round.is_elsewhere |= !parts.is_empty();
+                        let missing: BTreeSet<_> = parts.into_iter().collect();
+                        for (part, _) in share.parts.iter().filter(|(part, _)| !missing.contains(&part.id())) {
+                            open.remove(part);
                         }
                         Attempt::Answered
                     }
@@ -232,10 +235,12 @@ impl<N: Nodes> Forward<N> {
         failure.filter(|_| !share.is_replica).map_or(Ok(()), Err)
     }
 
-    /// Returns whether each of these shards has a known owner that differs from `before`.
-    fn knows_owners(&self, shards: &BTreeSet<ShardId>, before: &Table) -> bool {
-        let now = self.nodes.table();
-        shards.iter().all(|shard| now.owner(*shard).is_some_and(|owner| Some(owner) != before.owner(*shard)))
+    /// Returns whether each of these parts is known to have split, or has a known owner that differs from `before`.
+    fn has_news(&self, parts: &BTreeSet<Part>, before: &ShardMap) -> bool {
+        let table = self.nodes.table();
+        let Some(now) = table.map() else { return false };
+        let has_moved = |shard| now.owner(shard).is_some_and(|owner| Some(owner) != before.owner(shard));
+        parts.iter().all(|part| now.has_split(*part) || has_moved(part.shard()))
     }
 
     /// Backs off, at most until `deadline`.
@@ -253,7 +258,11 @@ impl<N: Nodes> Forward<N> {
         self.seams.spawner.sleep(SILENCE_MAX).await;
         loop {
             let table = self.nodes.table();
-            if share.shards.iter().any(|(shard, _)| table.owner(*shard).is_none_or(|owner| owner.address != address)) {
+            if share
+                .parts
+                .iter()
+                .any(|(part, _)| table.owner(part.shard()).is_none_or(|owner| owner.address != address))
+            {
                 return;
             }
             self.seams.spawner.sleep(LOOK_INTERVAL).await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::Consistency;
 use berth_shared::problem::Code;
@@ -33,6 +34,30 @@ pub(super) struct Time {
     pub(super) wait_until: Option<BootInstant>,
     /// Counts towards the limits on requests in flight at nodes. The latency of other requests says nothing about load.
     pub(super) takes_permit: bool,
+}
+
+/// The consistency of a read of one entity, over all its attempts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demand {
+    consistency: Consistency,
+    /// The shard of the first attempt, to which the position of a session refers.
+    shard: Option<ShardId>,
+}
+
+impl Demand {
+    pub(super) fn new(consistency: Consistency) -> Self {
+        Self { consistency, shard: None }
+    }
+
+    /// The consistency that an attempt asks of `shard`. If the key has left its shard meanwhile, the session's position says nothing
+    /// about the new one, whose replicas all have what the client has seen before the split.
+    pub(super) fn of_attempt(&mut self, shard: ShardId, attempt: u32) -> Consistency {
+        let has_left = *self.shard.get_or_insert(shard) != shard;
+        match of_attempt(self.consistency, attempt) {
+            Consistency::Session { .. } if has_left => Consistency::Session { at_least: None },
+            other => other,
+        }
+    }
 }
 
 impl<'a> Target<'a> {

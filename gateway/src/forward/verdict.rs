@@ -68,7 +68,7 @@ impl AttemptHistory {
         Self { operation, unsettled: false, waited: false, crowded_out: false, redirected: 0 }
     }
 
-    /// Decides what follows from an attempt. `moved`: the known owner is another node than the one that was asked, if any was.
+    /// Decides what follows from an attempt. `moved`: the key's known owner is another node or shard than the one that was asked.
     pub(crate) fn judge(&mut self, attempt: Attempt, moved: bool) -> Verdict {
         self.crowded_out = matches!(attempt, Attempt::NodeBusy | Attempt::Refused { code: Code::Overloaded, .. });
         let verdict = match attempt {

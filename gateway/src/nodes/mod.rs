@@ -4,6 +4,7 @@
 mod inquiry;
 mod members;
 mod polls;
+mod pushes;
 mod replicas;
 mod reports;
 mod seeds;
@@ -20,7 +21,6 @@ use arc_swap::ArcSwap;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::key::EntityKey;
-use berth_shared::message::Push;
 use berth_shared::peer::{self, Class, Client, Identity, Pushed, Role};
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::seeds::Seeds;
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use crate::metrics::Metrics;
-use crate::router::{self, Table};
+use crate::router::Table;
 use inquiry::Inquiry;
 use members::Members;
 use polls::Polls;
@@ -152,7 +152,7 @@ struct Snapshot {
     replicas: Arc<Replicas>,
     cluster: Option<ClusterId>,
     /// Notifications of new owners per shard, so that a change wakes only the requests that wait for that shard. Created once the
-    /// number of shards is known, which changes only with the cluster.
+    /// number of shards is known. A split replaces them, and wakes all requests to look up their shards again.
     news: Option<Arc<[Notify]>>,
     succession: Arc<Succession>,
 }
@@ -172,15 +172,6 @@ enum Change {
     Other,
     /// The owners of these shards, and possibly more.
     Owners(Vec<ShardId>),
-}
-
-/// Reason to ignore a node's message.
-#[derive(Debug, thiserror::Error)]
-enum Refused {
-    #[error("it belongs to cluster {said}, but this gateway serves {known}")]
-    OtherCluster { known: ClusterId, said: ClusterId },
-    #[error(transparent)]
-    Map(#[from] router::Error),
 }
 
 /// Maximum number of queued pushes of all nodes. Excess ones are dropped, and nodes repeat them.
@@ -209,7 +200,7 @@ impl Connections {
             metrics,
         });
         connections.change(|_| Change::Other);
-        seams.spawner.spawn(listen(Arc::downgrade(&connections), pushed));
+        seams.spawner.spawn(pushes::listen(Arc::downgrade(&connections), pushed));
         seams.spawner.spawn(seeds::follow(Arc::downgrade(&connections), changes));
         seams.spawner.spawn(watch::watch(Arc::downgrade(&connections), seams.clone()));
         if connections.config.installation.is_some() {
@@ -227,26 +218,27 @@ impl Connections {
     fn change(&self, change: impl FnOnce(&mut Snapshot) -> Change) {
         let _changing = self.changing.lock();
         let mut snapshot = Snapshot::clone(&self.snapshot.load());
-        let news_before = snapshot.news.clone();
+        let (news_before, known_before) = (snapshot.news.clone(), snapshot.table.known());
         let moved = match change(&mut snapshot) {
             Change::Nothing => return,
             Change::Other => Vec::new(),
             Change::Owners(shards) => shards,
         };
         self.connect(&mut snapshot);
-        if let (None, Some(shards)) = (&snapshot.news, snapshot.table.shards()) {
-            snapshot.news = Some((0..shards).map(|_| Notify::new()).collect());
+        let has_other_shards = snapshot.table.known() != known_before;
+        if has_other_shards {
+            snapshot.news = snapshot.table.map().map(|map| (0..map.count()).map(|_| Notify::new()).collect());
         }
         let news = snapshot.news.clone();
         self.snapshot.store(Arc::new(snapshot));
         self.mapped.send_if_modified(|mapped| std::mem::replace(mapped, news.is_some()) != news.is_some());
-        match (news, news_before) {
-            (Some(news), _) => {
+        match news_before {
+            // A shard has split, or the cluster was replaced.
+            Some(before) if has_other_shards => before.iter().for_each(Notify::notify_waiters),
+            Some(news) => {
                 moved.iter().filter_map(|shard| news.get(usize::from(shard.0))).for_each(Notify::notify_waiters);
             }
-            // The cluster was replaced.
-            (None, Some(before)) => before.iter().for_each(Notify::notify_waiters),
-            (None, None) => {}
+            None => {}
         }
         self.judge_routable();
     }
@@ -305,84 +297,6 @@ impl Connections {
             credential: self.config.credential.clone(),
             versions: peer::Versions::default(),
         }
-    }
-
-    /// Processes a push.
-    fn take_in(&self, pushed: &Pushed) {
-        match peer::decode(&pushed.payload) {
-            Ok(Push::Owners { shards, owners }) => self.take_in_owners(&pushed.from, shards, owners),
-            Ok(Push::Members { members }) => {
-                self.change_as_told(&pushed.from, |snapshot| {
-                    let is_connected =
-                        |address: &str| snapshot.clients.get(address).is_some_and(|client| client.peer().is_some());
-                    let mut known = Members::clone(&snapshot.members);
-                    if !known.hear(&pushed.from, members, is_connected) {
-                        return Ok(Change::Nothing);
-                    }
-                    snapshot.members = Arc::new(known);
-                    Ok(Change::Other)
-                });
-            }
-            Ok(Push::Replicas { shards, readable, zone }) => {
-                let is_near = zone.is_some() && zone == self.config.zone;
-                self.change_as_told(&pushed.from, |snapshot| {
-                    let mut known = Replicas::clone(&snapshot.replicas);
-                    let is_known = |address: &str| snapshot.clients.contains_key(address);
-                    // With another number of shards, the whole message is meaningless.
-                    if snapshot.table.shards() != Some(shards)
-                        || !readable.fits(shards)
-                        || !known.hear(&pushed.from, readable, is_near, is_known)
-                    {
-                        return Ok(Change::Nothing);
-                    }
-                    snapshot.replicas = Arc::new(known);
-                    Ok(Change::Other)
-                });
-            }
-            Err(_) => {
-                self.metrics.map_refusals.increment();
-                tracing::error!(node = %pushed.from, "a node sent an unknown message");
-            }
-        }
-    }
-
-    /// Learns the owners that the node at `from` has named.
-    fn take_in_owners(&self, from: &str, shards: u16, owners: Vec<ShardOwner>) {
-        self.change_as_told(from, |snapshot| {
-            let first = snapshot.table.shards().is_none();
-            let news = Arc::make_mut(&mut snapshot.table).learn(shards, owners)?;
-            if news.is_empty() && !first {
-                return Ok(Change::Nothing);
-            }
-            self.metrics.map_changes.increment();
-            Ok(Change::Owners(news))
-        });
-    }
-
-    /// Applies a change that a message of the node at `from` asks for, unless the node belongs to another cluster.
-    fn change_as_told(&self, from: &str, change: impl FnOnce(&mut Snapshot) -> Result<Change, Refused>) {
-        self.change(|snapshot| {
-            let said = snapshot.clients.get(from).and_then(Client::peer).and_then(|peer| peer.cluster);
-            let said = said.filter(|cluster| cluster.is_founded());
-            let changed = match (snapshot.cluster, said) {
-                (Some(known), Some(said)) if known != said => Err(Refused::OtherCluster { known, said }),
-                // The connection has ended since, so the message may be from the former cluster.
-                (_, None) if snapshot.succession.count > 0 => Ok(Change::Nothing),
-                _ => change(snapshot),
-            };
-            match changed {
-                Err(error) => {
-                    self.metrics.map_refusals.increment();
-                    tracing::error!(node = %from, "ignoring a node: {error}");
-                    Change::Nothing
-                }
-                Ok(Change::Nothing) if snapshot.cluster.is_some() || said.is_none() => Change::Nothing,
-                Ok(changed) => {
-                    snapshot.cluster = snapshot.cluster.or(said);
-                    if matches!(changed, Change::Nothing) { Change::Other } else { changed }
-                }
-            }
-        });
     }
 }
 
@@ -503,12 +417,5 @@ fn failed(address: &str, error: &peer::CallError) -> CallError {
         peer::CallError::Overloaded => CallError::Busy,
         error if error.may_have_been_executed() => CallError::MaybeExecuted,
         _ => CallError::NotExecuted,
-    }
-}
-
-async fn listen(connections: Weak<Connections>, mut pushed: mpsc::Receiver<Pushed>) {
-    while let Some(pushed) = pushed.recv().await {
-        let Some(connections) = connections.upgrade() else { return };
-        connections.take_in(&pushed);
     }
 }

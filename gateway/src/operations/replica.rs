@@ -1,8 +1,8 @@
 //! Reads that any replica may answer: requested staleness, and the staleness reported in responses.
 
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Response as Reply};
+use berth_shared::part::Part;
 use berth_shared::peer;
 use berth_shared::session::Requirement;
 use http::HeaderValue;
@@ -43,16 +43,16 @@ impl<N: Nodes> Operations<N> {
         if !matches!(wanted, Consistency::Session { .. }) {
             return wanted;
         }
-        let shard = self.forward.nodes().table().place(key).map(|(shard, _)| shard);
-        shard.map_or(Consistency::Linearizable, |shard| self.consistency_of_shard(shard, wanted, session))
+        let part = self.forward.nodes().table().part_of(key);
+        part.map_or(Consistency::Linearizable, |part| self.consistency_of_part(part, wanted, session))
     }
 
-    /// Likewise, for a read of one shard.
-    pub(super) fn consistency_of_shard(&self, shard: ShardId, wanted: Consistency, session: &Session) -> Consistency {
+    /// Likewise, for a read of a whole part.
+    pub(super) fn consistency_of_part(&self, part: Part, wanted: Consistency, session: &Session) -> Consistency {
         if !matches!(wanted, Consistency::Session { .. }) {
             return wanted;
         }
-        match session.requirement(self.forward.nodes().cluster(), shard) {
+        match session.requirement(self.forward.nodes().cluster(), part) {
             Requirement::Nothing => Consistency::Session { at_least: None },
             Requirement::AtLeast(seen) => Consistency::Session { at_least: Some(seen) },
             Requirement::Owner => Consistency::Linearizable,

@@ -2,6 +2,7 @@
 
 use berth_shared::ids::{ClusterId, ShardId};
 use berth_shared::message::ReadPosition;
+use berth_shared::part::Part;
 use berth_shared::session::{self, Requirement, Token};
 use http::HeaderValue;
 
@@ -31,11 +32,11 @@ impl Session {
         }
     }
 
-    /// The requirement of the session on a read of `shard`. `cluster` is that of this gateway, if it is known.
-    pub(crate) fn requirement(&self, cluster: Option<ClusterId>, shard: ShardId) -> Requirement {
+    /// The requirement of the session on a read of `part`. `cluster` is that of this gateway, if it is known.
+    pub(crate) fn requirement(&self, cluster: Option<ClusterId>, part: Part) -> Requirement {
         match &self.0 {
             None => Requirement::Nothing,
-            Some(token) if Some(token.cluster()) == cluster => token.requirement(shard),
+            Some(token) if Some(token.cluster()) == cluster => token.requirement_of_part(part),
             // The token is of another cluster, or may be, so only the owner can satisfy it.
             Some(_) => Requirement::Owner,
         }

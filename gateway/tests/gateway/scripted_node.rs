@@ -249,7 +249,7 @@ impl ScriptedNode {
         self.push_to_all(&Push::Replicas { shards: SHARDS, readable, zone: zone.map(str::to_owned) });
     }
 
-    fn push_to_all(&self, push: &Push) {
+    pub(crate) fn push_to_all(&self, push: &Push) {
         let payload = peer::encode(push).unwrap();
         for pushes in self.handler.pushes.lock().iter().filter(|pushes| !pushes.is_closed()) {
             assert!(pushes.send(payload.clone()));
@@ -413,6 +413,7 @@ fn answer(incoming: Incoming) {
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
+        Request::Splits(_) => return,
         Request::Report | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
     };

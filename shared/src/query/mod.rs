@@ -27,6 +27,7 @@ pub use totals::{Aggregates, Group, Sum};
 
 use crate::ids::{ShardId, Version};
 use crate::message::{Consistency, Listed, ReadPosition};
+use crate::part::PartId;
 use crate::shard_map::ShardOwner;
 
 /// Limit on the conditions of a query.
@@ -75,8 +76,8 @@ pub struct CatalogIndex {
 /// Selects rows of an index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
-    /// Each shard has a consistency of its own, because a session token has a position for each.
-    pub shards: Vec<(ShardId, Consistency)>,
+    /// Each part has a consistency of its own, because a session token has a position for each shard.
+    pub parts: Vec<(PartId, Consistency)>,
     pub kind: String,
     /// The node uses any index that [covers](Definition::covers) this one, and answers with these fields only.
     pub index: Definition,
@@ -129,12 +130,13 @@ pub struct Totals {
     pub coverage: Coverage,
 }
 
-/// Says which of the requested shards an answer includes.
+/// Says which of the requested parts an answer includes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// Shards for which this node may not answer at the requested consistency, ascending. The answer has nothing of them.
-    pub not_owned: Vec<ShardId>,
-    /// Owners of those shards, as far as this node knows them.
+    /// Parts for which this node may not answer at the requested consistency, or which its replica is not (or no longer),
+    /// ascending. The answer has nothing of them.
+    pub not_owned: Vec<PartId>,
+    /// Owners of the shards that have the keys of those parts, as far as this node knows them.
     pub owners: Vec<ShardOwner>,
     /// For each other shard, how much of its history the answer may include.
     pub seen: Vec<(ShardId, ReadPosition)>,

@@ -45,11 +45,11 @@ impl World {
 
     /// The response of the node at `address`.
     fn list(&self, address: &str, list: &List<'_>) -> Result<Bytes, CallError> {
-        let mine = |shard: &ShardId| self.owner(shard.0).address == address;
-        let (owned, not_owned): (Vec<ShardId>, Vec<ShardId>) = list.shards.iter().partition(|shard| mine(shard));
+        let mine = |shard: &PartId| self.owner(shard.0).address == address;
+        let (owned, not_owned): (Vec<PartId>, Vec<PartId>) = list.parts.iter().partition(|shard| mine(shard));
         let is_asked = |id: &str| {
             let shard = EntityKey::new(list.kind, id).unwrap().shard(64);
-            id.starts_with(list.prefix) && id > list.after && owned.contains(&shard)
+            id.starts_with(list.prefix) && id > list.after && owned.contains(&PartId(shard.0))
         };
         let mut found = self.entities.iter().filter(|(id, _)| is_asked(id));
         let count = self.answer_max.min(list.limit as usize);
@@ -59,7 +59,7 @@ impl World {
         let owners = not_owned.iter().map(|shard| self.owner(shard.0)).collect();
         let seen = owned
             .iter()
-            .map(|shard| (*shard, ReadPosition { incarnation: 1, index: u64::from(shard.0) + 100 }))
+            .map(|shard| (ShardId(shard.0), ReadPosition { incarnation: 1, index: u64::from(shard.0) + 100 }))
             .collect();
         reply(&Reply::Listed(Listed { entities, more_after, not_owned, owners, seen }))
     }
@@ -125,8 +125,8 @@ async fn a_page_is_merged_from_all_nodes_each_of_which_is_asked_once() {
             api.operations.forward.nodes().question(n, |address, question| {
                 let Question::List(list) = question else { panic!("{question:?}") };
                 assert_eq!((list.kind, list.prefix, list.after, list.limit), ("counter", "", "", 2));
-                assert!(list.shards.iter().all(|shard| world.lock().owner(shard.0).address == address));
-                list.shards.len()
+                assert!(list.parts.iter().all(|shard| world.lock().owner(shard.0).address == address));
+                list.parts.len()
             })
         })
         .sum();
@@ -200,7 +200,7 @@ async fn a_shard_that_moves_during_the_request_is_asked_for_at_its_next_owner_wi
     assert_eq!((api.operations.seams.clock.now(), api.operations.forward.nodes().asked()), (started, 4));
     api.operations.forward.nodes().question(4, |address, question| {
         let Question::List(list) = question else { panic!("{question:?}") };
-        assert_eq!((address, list.shards.len()), ("node-3:1", 21));
+        assert_eq!((address, list.parts.len()), ("node-3:1", 21));
     });
 }
 

@@ -19,8 +19,10 @@ use std::time::Duration;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::feed::{self, Read, Selection, View};
 use berth_shared::ids::ClusterId;
+use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
+use berth_shared::shard_map::ShardMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::SemaphorePermit;
@@ -94,6 +96,8 @@ pub(crate) struct Reading<N> {
     calls: Vec<Call>,
     /// [`Nodes::replacements`] when the tracks were laid out.
     replacements: u64,
+    /// The number of known shards at that time.
+    shards: u16,
 }
 
 /// When a track is asked for next.
@@ -125,7 +129,7 @@ impl<N: Nodes> Reading<N> {
     pub(crate) fn new(forward: Arc<Forward<N>>, wanted: Wanted, start: Start) -> Self {
         let (progress, replacements) = (Progress::new(start), forward.nodes.replacements());
         let turns = vec![Turn::default(); progress.tracks.len()];
-        Self { forward, wanted, progress, turns, calls: Vec::new(), replacements }
+        Self { forward, wanted, progress, turns, calls: Vec::new(), replacements, shards: 0 }
     }
 
     /// Reads the next page, and stops waiting early once `ending` is cancelled. If the future is dropped, the reading must be
@@ -192,14 +196,14 @@ impl<N: Nodes> Reading<N> {
         }
     }
 
-    /// Lays the tracks out for the cluster's shards, at first and after the gateway has switched to a restored cluster.
+    /// Lays the tracks out for the cluster's shards: at first, after a split, and after the gateway has switched to a restored cluster.
     fn follow_cluster(&mut self) {
-        let replacements = self.forward.nodes.replacements();
-        let shards = self.forward.nodes.table().shards().unwrap_or(self.progress.shards);
-        let is_other = (shards, replacements) != (self.progress.shards, self.replacements);
+        let (replacements, table) = (self.forward.nodes.replacements(), self.forward.nodes.table());
+        let is_other = (table.known(), replacements) != (self.shards, self.replacements);
         if is_other {
-            self.progress.lay_out(shards);
-            self.replacements = replacements;
+            (self.shards, self.replacements) = (table.known(), replacements);
+            // Without a map, no track has an owner until the next layout.
+            self.progress.lay_out(&table.map().map_or_else(|| Part::all(1, 1).collect(), ShardMap::parts));
         }
         if self.progress.join_neighbours() || is_other {
             // The tracks have other numbers now.

@@ -4,8 +4,9 @@
 
 use berth_shared::feed::{self, Hashes, Horizons, Position, Range, View};
 use berth_shared::ids::{ShardId, Version};
-use berth_shared::key::{EntityKey, shard_of_hash};
+use berth_shared::key::EntityKey;
 use berth_shared::message::Event;
+use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
 
@@ -22,10 +23,9 @@ pub(crate) enum Start {
 /// The ranges of one reader.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
-    /// Invariant: ascending and without gaps, and each lies within one of `shards` shards.
+    /// Invariant: ascending and without gaps, and each lies within its shard as it was known at the last layout.
     pub(super) tracks: Vec<Track>,
     pub(super) horizons: Horizons,
-    pub(super) shards: u16,
 }
 
 /// One range, and what its owner last said about it.
@@ -119,20 +119,21 @@ impl Progress {
                 (ranges.into_iter().map(|(hashes, position)| track(hashes, Some(position))).collect(), horizons)
             }
         };
-        Self { tracks, horizons, shards: 1 }
+        Self { tracks, horizons }
     }
 
-    /// Cuts the ranges at the borders of `shards` shards, and forgets what owners have said.
-    pub(super) fn lay_out(&mut self, shards: u16) {
-        let parts = |Track { range, .. }: Track| {
-            let [first, last] = [range.hashes.first, range.hashes.last].map(|hash| shard_of_hash(hash, shards).0);
-            (first..=last).filter_map(move |shard| {
-                let hashes = range.hashes.intersection(Hashes::part(shard, shards))?;
-                Some(Track { range: Range { shard: ShardId(shard), hashes, ..range }, status: Status::Unknown })
+    /// Cuts the ranges at the borders of `parts`, which are ascending by hash and cover all hashes, and forgets what owners have
+    /// said. Both halves of a split continue their parent's time, so the pieces of a range keep its position.
+    pub(super) fn lay_out(&mut self, parts: &[Part]) {
+        let shards: Vec<_> = parts.iter().map(|part| (part.shard(), Hashes::of(*part))).collect();
+        let pieces = |Track { range, .. }: Track| {
+            let first = shards.partition_point(|(_, hashes)| hashes.last < range.hashes.first);
+            shards[first..].iter().map_while(move |&(shard, hashes)| {
+                let hashes = range.hashes.intersection(hashes)?;
+                Some(Track { range: Range { shard, hashes, ..range }, status: Status::Unknown })
             })
         };
-        self.tracks = std::mem::take(&mut self.tracks).into_iter().flat_map(parts).collect();
-        self.shards = shards;
+        self.tracks = std::mem::take(&mut self.tracks).into_iter().flat_map(pieces).collect();
     }
 
     /// Joins neighbours that are alike and in the same shard, and returns whether there were any. After a restore into fewer
@@ -325,10 +326,18 @@ mod tests {
 
     use berth_shared::feed::Origin;
     use berth_shared::ids::ClusterId;
+    use berth_shared::shard_map::ShardMap;
     use proptest::prelude::*;
 
     use super::super::cursor::Filter;
     use super::*;
+
+    /// The parts of a cluster that was founded with `founded` shards, and has split until `newest` exists.
+    fn parts(founded: u16, newest: u16) -> Vec<Part> {
+        let mut map = ShardMap::new(founded);
+        map.learn_shard(ShardId(newest));
+        map.parts()
+    }
 
     /// The commands of a cluster: an entity, the time since the previous command, and a number of events.
     fn history(commands: &[(u8, u64, u64)]) -> Vec<FeedEvent> {
@@ -375,7 +384,7 @@ mod tests {
         #[test]
         fn pages_have_every_event_once_and_in_the_order_of_its_entity(
             commands in prop::collection::vec((0..12_u8, 0..3_u64, 1..4_u64), 0..40),
-            pages in prop::collection::vec((1..9_u16, 1..8_usize, prop::bool::weighted(0.1)), 1..20),
+            pages in prop::collection::vec((1..9_u16, 0..16_u16, 1..8_usize, prop::bool::weighted(0.1)), 1..20),
             offered in prop::collection::vec(0..4_usize, 30),
         ) {
             let (history, filter) = (history(&commands), Filter::new(&BTreeSet::new(), "", View::Events));
@@ -384,10 +393,10 @@ mod tests {
             let mut received = Vec::new();
             for _ in 0..2000 {
                 let Some((index, count, text)) = readers.pop() else { break };
-                let (shards, limit, doubles) = *pages.next().unwrap();
+                let (founded, newest, limit, doubles) = *pages.next().unwrap();
                 let cursor = Cursor::decode(&text, filter).unwrap().narrowed(Hashes::part(index, count)).unwrap();
                 let (mut progress, mut draft) = (Progress::new(Start::At(cursor)), Draft::new(limit));
-                progress.lay_out(shards);
+                progress.lay_out(&parts(founded, newest));
                 progress.join_neighbours();
                 let outcomes = progress.tracks.iter().map(|track| owner(&history, track.range, offered.next().unwrap()));
                 progress.merge(outcomes.enumerate().collect(), View::Events, &mut draft).unwrap();
@@ -426,10 +435,20 @@ mod tests {
     #[test]
     fn ranges_with_the_same_position_become_one_per_shard() {
         let mut progress = Progress::new(Start::At(Cursor::after(Hashes::ALL, 7)));
-        [100, 3].into_iter().for_each(|shards| progress.lay_out(shards));
+        [100, 3].into_iter().for_each(|founded| progress.lay_out(&parts(founded, 0)));
         assert!(progress.join_neighbours());
         let hashes: Vec<_> = progress.tracks.iter().map(|track| track.range.hashes).collect();
         assert_eq!(hashes, [0, 1, 2].map(|shard| Hashes::part(shard, 3)));
+    }
+
+    #[test]
+    fn the_halves_of_a_range_go_to_their_shards_in_the_order_of_hashes() {
+        let mut progress = Progress::new(Start::At(Cursor::after(Hashes::ALL, 7)));
+        [0, 6].into_iter().for_each(|newest| progress.lay_out(&parts(2, newest)));
+        let laid_out = progress.tracks.iter().map(|track| (track.range.shard.0, track.range.hashes));
+        let expected = [(0, 0, 4), (2, 2, 8), (6, 3, 8), (1, 1, 2)];
+        assert!(laid_out.eq(expected.map(|(shard, index, count)| (shard, Hashes::part(index, count)))), "{progress:?}");
+        assert_eq!(progress.cursor(), Some(Cursor::after(Hashes::ALL, 7)));
     }
 
     #[test]

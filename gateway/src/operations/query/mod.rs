@@ -180,7 +180,7 @@ impl<N: Nodes> Operations<N> {
         deadline: BootInstant,
     ) -> Result<Answer<R::Content>, Failure> {
         let (kind, traceparent) = (question.kind, caller.traceparent);
-        let consistency = |shard| self.consistency_of_shard(shard, question.consistency, caller.session);
+        let consistency = |part| self.consistency_of_part(part, question.consistency, caller.session);
         let mut reason = None;
         for &index in &plan.indexes {
             let rows =

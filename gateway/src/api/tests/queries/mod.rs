@@ -147,7 +147,7 @@ async fn a_session_sets_the_position_of_each_shard_that_it_has_seen() {
     assert!(next(&answer).unwrap().contains("consistency=session"));
     let (node, selection) = world.lock().asked.pop().unwrap();
     let levels = [Consistency::Session { at_least: None }, Consistency::Session { at_least: Some(SEEN) }];
-    assert_eq!((node, [selection.shards[4].1, selection.shards[5].1]), (2, levels));
+    assert_eq!((node, [selection.parts[4].1, selection.parts[5].1]), (2, levels));
     let token = Token::decode(answer.header("berth-session").unwrap()).unwrap();
     assert_eq!(token.requirement(ShardId(63)), Requirement::AtLeast(SEEN));
 }

@@ -101,13 +101,14 @@ impl World {
     /// The node's rows within the range of the conditions, ascending. A replica lags by as many milliseconds as its number.
     fn rows(&self, node: u64, selection: &Selection) -> (Vec<Match>, Coverage) {
         let mut coverage = Coverage { lag_micros: Some(node * 1000), ..Coverage::default() };
-        for &(shard, consistency) in &selection.shards {
+        for &(part, consistency) in &selection.parts {
+            let shard = ShardId(part.0);
             if self.owner(shard).node.0 == node
                 || matches!(consistency, Consistency::Stale | Consistency::Session { .. })
             {
                 coverage.seen.push((shard, SEEN));
             } else {
-                coverage.not_owned.push(shard);
+                coverage.not_owned.push(part);
                 coverage.owners.push(self.owner(shard));
             }
         }
