@@ -2,32 +2,40 @@
 
 use std::sync::Arc;
 
+use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, Event, Refusal, Response};
 use berth_shared::peer::{self, Reply};
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Clock};
 
 use super::owners::Owners;
-use super::{elsewhere, refuse, send};
+use super::{refuse, send};
 use crate::record::metadata;
 use crate::shard::reads::polling::Polled;
 use crate::shard::reads::reader::{EntityState, Error, Reader};
+use crate::shard::table::Replica;
 
 /// Sends the result of one read.
 pub(super) struct Answering {
     pub(super) reader: Reader,
-    pub(super) owners: Arc<Owners>,
+    owners: Arc<Owners>,
+    /// The hash of the entity's key, by which a request is sent on after a split.
+    hash: u64,
     /// Set for a stale read.
-    pub(super) lag: Option<Lag>,
+    lag: Option<Lag>,
 }
 
 /// The staleness of a response, if it is known.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lag {
+struct Lag {
     micros: Option<u64>,
 }
 
 impl Answering {
+    pub(super) fn new(hosted: &Replica, key: &EntityKey, owners: &Arc<Owners>) -> Self {
+        Self { reader: hosted.reader.clone(), owners: owners.clone(), hash: key.hash64(), lag: None }
+    }
+
     /// Reports the staleness of a stale read, whose data is at least as new as `fresh_at`.
     pub(super) fn with_lag(self, consistency: Consistency, fresh_at: Option<BootInstant>, clock: &dyn Clock) -> Self {
         let now = clock.now();
@@ -68,7 +76,7 @@ impl Answering {
         let shard = self.reader.shard.id();
         let code = match error {
             Error::NotOwner | Error::Behind => {
-                return send(reply, &Response::WrongOwner { owner: elsewhere(&self.owners, shard) });
+                return send(reply, &Response::WrongOwner { owner: self.owners.redirect(shard, self.hash) });
             }
             Error::Unconfirmed | Error::Late => Code::Unavailable,
             Error::NotFound | Error::Removed { .. } => Code::NotFound,

@@ -1,16 +1,16 @@
 //! Answers gateways that read the change feed in many shards, and names the owners of the shards that this node does not own.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_shared::feed::{self, Answer, Body, Hashes, Range, Read, Selection};
 use berth_shared::message::Response;
+use berth_shared::part;
 use berth_shared::peer::Reply;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
 
 use super::owners::Owners;
-use super::{Service, elsewhere, refuse, send};
+use super::{OTHER_SHARDS, Service, refuse, send};
 use crate::record::metadata::{self, Fields};
 use crate::shard::derived::Definitions;
 use crate::shard::reads::feed::{Entry, Part, Request, Status, Wanted};
@@ -18,16 +18,8 @@ use crate::shard::reads::feed::{Entry, Part, Request, Status, Wanted};
 impl Service {
     pub(super) fn feed(&self, read: Read<'_>, deadline: BootInstant, reply: Reply) {
         let Read { cluster, selection, view, horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
-        let shards = self.shard_table.shards();
-        let fits = |Range { shard, hashes, .. }: &Range| {
-            shard.0 < shards && Hashes::part(shard.0, shards).intersection(*hashes) == Some(*hashes)
-        };
-        if !ranges.iter().all(fits) {
-            return refuse(
-                reply,
-                Code::InvalidRequest,
-                "the gateway and this node disagree about the number of shards",
-            );
+        if !ranges.iter().all(|range| latest_part(&self.owners, range).is_some()) {
+            return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
         }
         let readers: Vec<_> =
             ranges.iter().map(|range| self.shard_table.get(range.shard).map(|hosted| hosted.reader.clone())).collect();
@@ -94,6 +86,13 @@ impl Service {
     }
 }
 
+/// The last part of the range's shard that has all its hashes; `None` if the shard never had them all.
+fn latest_part(owners: &Owners, range: &Range) -> Option<part::Part> {
+    let first = part::Part::first_of(owners.shards(), range.shard);
+    let parts = std::iter::successors(first, |part| part.halves().map(|[lower, _]| lower));
+    parts.take_while(|part| Hashes::of(*part).covers(range.hashes)).last()
+}
+
 /// The texts that the answer for one part borrows.
 struct Texts<'a> {
     /// By entry.
@@ -105,11 +104,10 @@ fn answer(owners: &Owners, ranges: &[Range], request: Request, reply: Reply) {
     let Request { parts, horizons, .. } = request;
     let texts: Vec<_> = parts.iter().map(Texts::of).collect();
     let lost = parts.iter().zip(ranges).filter(|(part, _)| part.status == Status::NotOwner);
-    let lost: BTreeSet<_> = lost.map(|(_, range)| range.shard).collect();
     let answer = Answer {
         parts: parts.iter().zip(&texts).map(|(part, texts)| convert(part, texts)).collect(),
         horizons,
-        owners: lost.into_iter().filter_map(|shard| elsewhere(owners, shard)).collect(),
+        owners: owners.redirect_parts(lost.filter_map(|(_, range)| latest_part(owners, range))),
     };
     send(reply, &Response::Feed(answer));
 }

@@ -1,10 +1,10 @@
-//! Answers listing requests of gateways over many shards, and names the shards that this node does not own.
+//! Answers listing requests of gateways over many shards, and names the parts that this node does not own or has split.
 
 use std::sync::Arc;
 
-use berth_shared::ids::ShardId;
 use berth_shared::key;
 use berth_shared::message::{List, Listed, ListedEntity, Response};
+use berth_shared::part::PartId;
 use berth_shared::peer::Reply;
 use berth_shared::problem::Code;
 use berth_shared::query::ListedStates;
@@ -12,7 +12,7 @@ use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
 use super::owners::Owners;
-use super::{Service, elsewhere, refuse, send};
+use super::{OTHER_SHARDS, Service, redirect, refuse, send};
 use crate::shard::reads::listing::{self, Part, Wanted};
 use crate::store::Span;
 
@@ -21,14 +21,9 @@ const LIMIT_MAX: u32 = 1000;
 
 impl Service {
     pub(super) fn list(&self, list: &List<'_>, wants_state: bool, deadline: BootInstant, reply: Reply) {
-        let shards = self.shard_table.shards();
-        if list.shards.len() > usize::from(shards) || list.shards.iter().any(|shard| shard.0 >= shards) {
-            return refuse(
-                reply,
-                Code::InvalidRequest,
-                "the gateway and this node disagree about the number of shards",
-            );
-        }
+        let Some(mut asked) = self.parts(list.parts.iter().copied()) else {
+            return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
+        };
         if let Err(error) = key::check_prefix(list.prefix).and_then(|()| key::check_prefix(list.after)) {
             return refuse(reply, Code::InvalidRequest, &error.to_string());
         }
@@ -36,14 +31,13 @@ impl Service {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
-        let mut asked = list.shards.clone();
         asked.sort_unstable();
         asked.dedup();
         let (mut readers, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
-        for shard in asked {
-            match self.shard_table.get(shard) {
-                Some(hosted) => readers.push(hosted.reader.clone()),
-                None => not_hosted.push(shard),
+        for part in asked {
+            match self.shard_table.get(part.shard()) {
+                Some(hosted) => readers.push((hosted.reader.clone(), part.id())),
+                None => not_hosted.push(part.id()),
             }
         }
         let wanted = Wanted {
@@ -78,7 +72,7 @@ fn answer(
     owners: &Arc<Owners>,
     part: Part,
     states: Option<Vec<Option<String>>>,
-    not_hosted: Vec<ShardId>,
+    not_hosted: Vec<PartId>,
     reply: Reply,
 ) {
     let Part { entries, more_after, mut not_owned, seen } = part;
@@ -87,7 +81,7 @@ fn answer(
     let listed = Listed {
         entities: entries.iter().map(|entry| ListedEntity { id: &entry.id, version: entry.version }).collect(),
         more_after: more_after.as_deref(),
-        owners: not_owned.iter().filter_map(|shard| elsewhere(owners, *shard)).collect(),
+        owners: redirect(owners, &not_owned),
         not_owned,
         seen,
     };

@@ -20,10 +20,12 @@ use berth_shared::idempotency_key;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{self, Consistency, Execute, Precondition, Refusal, Request, Response};
+use berth_shared::part::{Part, PartId, SHARDS_MAX};
 use berth_shared::peer::{self, Class, Handler, Identity, Incoming, PushSender, Reply, Role};
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::shard_map::ShardOwner;
+use berth_shared::split_view;
 use berth_shared::telemetry::{self, RequestSpan, TraceContext, Tracing};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -64,6 +66,8 @@ const PRINCIPAL_BYTES_MAX: usize = 8 * 1024;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Limit on the time for which a lagging replica may delay a read.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
+/// The refusal of a request that names a shard or part which cannot have its keys.
+const OTHER_SHARDS: &str = "the gateway and this node disagree about the number of shards";
 
 pub struct Service {
     pub seams: Seams,
@@ -91,6 +95,7 @@ pub struct Service {
     pub admit: Admit,
     /// Reports replicas of this node to nodes that want to recover a shard.
     pub holdings: Holdings,
+    pub splits: Splits,
     /// Limits concurrent long polls.
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
@@ -107,6 +112,9 @@ pub type Notices = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// Reports this node's replicas of the given shards.
 pub type Holdings = Arc<dyn Fn(Vec<ShardId>) -> BoxFuture<'static, Vec<Holding>> + Send + Sync>;
+
+/// Reports the progress of splits, or passes an operator's request for more shards to the planner.
+pub type Splits = Arc<dyn Fn(split_view::Ask) -> BoxFuture<'static, split_view::Answer> + Send + Sync>;
 
 /// Opens a replica of the shard, if the plan assigns it to this node.
 pub type Admit = Arc<dyn Fn(ShardId, Term, Option<Arc<Plan>>) -> BoxFuture<'static, Admission> + Send + Sync>;
@@ -159,6 +167,10 @@ impl Handler for Service {
             Ok(Request::Query(request)) => self.query(request, deadline, reply),
             Ok(Request::Feed(read)) => {
                 self.span("feed", read.traceparent).in_scope(|| self.feed(read, deadline, reply));
+            }
+            Ok(Request::Splits(ask)) => {
+                let answer = (self.splits)(ask);
+                self.seams.spawner.spawn(async move { send(reply, &Response::Splits(answer.await)) });
             }
             Ok(Request::Kinds) => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
             Ok(Request::Report) => send(reply, &Response::Report(Box::new(self.reporter.report()))),
@@ -251,6 +263,7 @@ impl Service {
         // Only a key that may have been sent before can be known in its other spelling.
         let other_scope = (execute.attempt > 1)
             .then(|| Scope::new(execute.principal, &key, &idempotency_key::other_spelling(execute.idempotency_key)));
+        let answer = self.answer(execute, key.hash64(), (room, permit), reply);
         let command = Command {
             internal: None,
             key,
@@ -264,7 +277,7 @@ impl Service {
             attempt: execute.attempt,
             wants_state: execute.wants_state,
             deadline,
-            answer: self.answer(execute.shard, execute.traceparent, (room, permit), reply),
+            answer,
         };
         match hosted.mailbox.try_send(command) {
             Ok(()) => self.metrics.commands.increment(),
@@ -278,15 +291,16 @@ impl Service {
 
     /// Creates the channel for a command's answer, with a span of its own if traces are exported. The resources in `taken` are
     /// released with the answer, or when the command is dropped.
-    fn answer(&self, shard: ShardId, traceparent: &str, taken: (Room, EntityPermit), reply: Reply) -> Answer {
+    fn answer(&self, execute: &Execute<'_>, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
+        let &Execute { shard, traceparent, .. } = execute;
         let traced = self.tracing.exports().then(|| self.trace("execute", traceparent));
         let (span, trace) = traced.map_or((Span::none(), None), |traced| (traced.span, Some(traced.traceparent)));
         let owners = self.owners.clone();
         let answer = Answer::new(move |response| {
             span.in_scope(|| match response {
-                // The executor knows only that this node is not the owner.
+                // The executor knows only that the key does not belong here.
                 Response::WrongOwner { owner: None } => {
-                    send(reply, &Response::WrongOwner { owner: elsewhere(&owners, shard) });
+                    send(reply, &Response::WrongOwner { owner: owners.redirect(shard, hash) });
                 }
                 response => send(reply, &response),
             });
@@ -321,7 +335,7 @@ impl Service {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
-        let answering = Answering { reader: hosted.reader.clone(), owners: self.owners.clone(), lag: None };
+        let answering = Answering::new(&hosted, &key, &self.owners);
         if consistency == Consistency::Linearizable
             && let Some(answer) = hosted.reader.try_read(&key)
         {
@@ -363,7 +377,7 @@ impl Service {
                 Err(_) => return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls"),
             },
         };
-        let answering = Answering { reader: hosted.reader.clone(), owners: self.owners.clone(), lag: None };
+        let answering = Answering::new(&hosted, &key, &self.owners);
         let clock = self.seams.clock.clone();
         let read = async move {
             let begun_at = if poll.consistency == Consistency::Stale { answering.reader.fresh_at() } else { None };
@@ -389,23 +403,27 @@ impl Service {
         spawner.spawn(async move { spawner.timeout(left, read).await }.in_current_span());
     }
 
-    /// Returns the entity's key and shard, if the request is valid and this node hosts the shard.
+    /// Returns the entity's key and shard, if the request is valid, this node hosts the shard, and the key is in it. Readers and
+    /// the executor check that again, because the shard may split meanwhile.
     fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Replica>)> {
         let key = EntityKey::new(kind, id).ok()?;
-        if key.shard(self.shard_table.shards()) != shard {
-            return None;
-        }
-        self.shard_table.get(shard).map(|hosted| (key, hosted))
+        self.shard_table.get(shard).filter(|hosted| hosted.shard.holds(&key)).map(|hosted| (key, hosted))
     }
 
     fn refuse_unlocated(&self, shard: ShardId, kind: &str, id: &str, reply: Reply) {
+        let has_held =
+            |key: &EntityKey| Part::first_of(self.owners.shards(), shard).is_some_and(|part| part.holds(key));
         match EntityKey::new(kind, id) {
             Err(error) => refuse(reply, Code::InvalidRequest, &error.to_string()),
-            Ok(key) if key.shard(self.shard_table.shards()) != shard => {
-                refuse(reply, Code::InvalidRequest, "the gateway and this node disagree about the number of shards");
-            }
-            Ok(_) => send(reply, &Response::WrongOwner { owner: self.owners.owner(shard) }),
+            Ok(key) if !has_held(&key) => refuse(reply, Code::InvalidRequest, OTHER_SHARDS),
+            Ok(key) => send(reply, &Response::WrongOwner { owner: self.owners.redirect(shard, key.hash64()) }),
         }
+    }
+
+    /// Decodes the parts of a request. Returns `None` if no cluster like this one can have them.
+    fn parts(&self, ids: impl ExactSizeIterator<Item = PartId>) -> Option<Vec<Part>> {
+        let is_bounded = ids.len() <= SHARDS_MAX.into();
+        is_bounded.then(|| ids.map(|id| Part::of_id(self.owners.shards(), id)).collect())?
     }
 }
 
@@ -414,10 +432,9 @@ fn encode_precondition(precondition: &Precondition) -> Bytes {
     peer::encode(precondition).unwrap_or_default()
 }
 
-/// The owner to which a refused request should go. Never this node, which may own the shard without a valid lease at the
-/// moment.
-fn elsewhere(owners: &Owners, shard: ShardId) -> Option<ShardOwner> {
-    owners.owner(shard).filter(|owner| owner.node != owners.node())
+/// The owners to which the requests for these parts should go, after this node has not answered for them.
+fn redirect(owners: &Owners, parts: &[PartId]) -> Vec<ShardOwner> {
+    owners.redirect_parts(parts.iter().filter_map(|id| Part::of_id(owners.shards(), *id)))
 }
 
 fn refuse(reply: Reply, code: Code, detail: &str) {

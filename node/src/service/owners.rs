@@ -1,7 +1,7 @@
 //! Informs gateways about shard owners: pushes this node's own shards on connect and on every change, answers who leads the
 //! other shards that it has replicas of, and lists the nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::message::Push;
+use berth_shared::part::Part;
 use berth_shared::peer::{self, PushSender};
 use berth_shared::report::Member;
 use berth_shared::seam::Seams;
@@ -30,6 +31,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Owners {
     node: NodeId,
     address: String,
+    /// The number of shards with which the cluster was founded.
     shards: u16,
     /// This node's zone, if it is configured.
     zone: Option<String>,
@@ -190,6 +192,7 @@ impl Owners {
         self.node
     }
 
+    /// The number of shards with which the cluster was founded.
     pub fn shards(&self) -> u16 {
         self.shards
     }
@@ -200,6 +203,30 @@ impl Owners {
         let state = self.state.lock();
         let group = state.groups.get(&shard)?;
         self.named_by(&state, shard, &**group)
+    }
+
+    /// Returns the owner to which a request for `hash` should go, after `asked` has refused it here: that of the last shard on the
+    /// hash's path that has a replica here. It is never this node as the owner of `asked`, which may lack a valid lease at the moment.
+    pub fn redirect(&self, asked: ShardId, hash: u64) -> Option<ShardOwner> {
+        let state = self.state.lock();
+        let hosted = Part::path(self.shards, hash).filter_map(|part| state.groups.get_key_value(&part.shard()));
+        let (shard, group) = hosted.last()?;
+        self.named_by(&state, *shard, &**group).filter(|owner| (owner.shard, owner.node) != (asked, self.node))
+    }
+
+    /// Likewise for whole parts: returns the known owners of their shards, and of the shards that have split off from them.
+    pub fn redirect_parts(&self, asked: impl IntoIterator<Item = Part>) -> Vec<ShardOwner> {
+        let asked: BTreeSet<Part> = asked.into_iter().collect();
+        if asked.is_empty() {
+            return Vec::new();
+        }
+        let shards: BTreeSet<ShardId> = asked.iter().map(|part| part.shard()).collect();
+        let mut owners = self.known();
+        owners.retain(|owner| {
+            let mut lineage = Part::first_of(self.shards, owner.shard).into_iter().flat_map(Part::lineage).skip(1);
+            lineage.any(|part| asked.contains(&part)) || (shards.contains(&owner.shard) && owner.node != self.node)
+        });
+        owners
     }
 
     /// Returns the known owner of every shard with a replica here.

@@ -54,7 +54,7 @@ impl Service {
             }
             _ => None,
         };
-        let answering = Answering { reader: hosted.reader.clone(), owners: self.owners.clone(), lag: None };
+        let answering = Answering::new(&hosted, &key, &self.owners);
         let read = async move {
             if let Some(passed) = passed {
                 match passed.await {

@@ -1,8 +1,10 @@
 //! Answers the queries and totals of gateways over many shards, and describes this node's indexes to them.
 
-use berth_shared::ids::ShardId;
+use std::collections::BTreeMap;
+
 use berth_shared::key;
 use berth_shared::message::Response;
+use berth_shared::part::PartId;
 use berth_shared::peer::Reply;
 use berth_shared::problem::Code;
 use berth_shared::query::{Answer, Catalog, Coverage, Request, Selection};
@@ -10,7 +12,7 @@ use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
 use super::owners::Owners;
-use super::{Service, elsewhere, refuse, send};
+use super::{OTHER_SHARDS, Service, redirect, refuse, send};
 use crate::shard::reads::query::{self, Error, Plan, Query};
 
 impl Service {
@@ -43,7 +45,7 @@ impl Service {
                 let read = async move {
                     let (query, not_hosted) = prepared?;
                     let first = query.shards.first();
-                    let rows_max = first.map_or(0, |(reader, _)| reader.shard.definitions().query_rows_max());
+                    let rows_max = first.map_or(0, |(reader, ..)| reader.shard.definitions().query_rows_max());
                     let mut totals = query.totals(aggregates, rows_max).await?;
                     complete(&mut totals.coverage, not_hosted, &owners);
                     Ok(Answer::Totals(totals))
@@ -58,36 +60,31 @@ impl Service {
         let Some(indexes) = self.registry.indexes(kind).cloned() else {
             return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })));
         };
-        let hosted = (0..self.shard_table.shards()).filter_map(|shard| self.shard_table.get(ShardId(shard)));
-        let readers = hosted.map(|hosted| hosted.reader.clone()).collect();
+        let readers = self.shard_table.all().iter().map(|hosted| hosted.reader.clone()).collect();
         self.spawn_until(deadline, async move {
             let indexes = query::catalog(indexes, readers).await.map_err(Error::from);
             answer(reply, indexes.map(|indexes| Answer::Catalog(Catalog { schema, indexes })));
         });
     }
 
-    /// Checks a selection. Returns its query, which gives up at `until`, and the shards that have no replica here.
+    /// Checks a selection. Returns its query, which gives up at `until`, and the parts whose shards have no replica here.
     fn prepare(
         &self,
         selection: &Selection,
         until: BootInstant,
         deadline: BootInstant,
-    ) -> Result<(Query, Vec<ShardId>), Error> {
-        let shards = self.shard_table.shards();
-        if selection.shards.len() > usize::from(shards) || selection.shards.iter().any(|(shard, _)| shard.0 >= shards) {
-            return Err(Error::Invalid("the gateway and this node disagree about the number of shards".to_owned()));
-        }
+    ) -> Result<(Query, Vec<PartId>), Error> {
+        let parts = self.parts(selection.parts.iter().map(|(part, _)| *part));
+        let parts = parts.ok_or_else(|| Error::Invalid(OTHER_SHARDS.to_owned()))?;
         key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
         let plan = Plan::new(&self.registry, selection)?;
         self.metrics.reads.increment();
-        let mut asked = selection.shards.clone();
-        asked.sort_by_key(|(shard, _)| *shard);
-        asked.dedup_by_key(|(shard, _)| *shard);
+        let asked: BTreeMap<_, _> = parts.into_iter().zip(&selection.parts).collect();
         let (mut hosted, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
-        for (shard, consistency) in asked {
-            match self.shard_table.get(shard) {
-                Some(replica) => hosted.push((replica.reader.clone(), consistency)),
-                None => not_hosted.push(shard),
+        for (part, &(id, consistency)) in asked {
+            match self.shard_table.get(part.shard()) {
+                Some(replica) => hosted.push((replica.reader.clone(), id, consistency)),
+                None => not_hosted.push(id),
             }
         }
         // Half of a single read's patience, so that one slow shard leaves time to read the others.
@@ -95,11 +92,11 @@ impl Service {
     }
 }
 
-/// Adds the shards without a replica here, and names the owners of all that are not covered.
-fn complete(coverage: &mut Coverage, not_hosted: Vec<ShardId>, owners: &Owners) {
+/// Adds the parts without a replica here, and names the owners of all that are not covered.
+fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners) {
     coverage.not_owned.extend(not_hosted);
     coverage.not_owned.sort_unstable();
-    coverage.owners = coverage.not_owned.iter().filter_map(|shard| elsewhere(owners, *shard)).collect();
+    coverage.owners = redirect(owners, &coverage.not_owned);
 }
 
 fn answer(reply: Reply, result: Result<Answer, Error>) {

@@ -19,6 +19,7 @@ use berth_shared::config::ByteSize;
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Consistency, List, Moment, Precondition, Request, Response};
+use berth_shared::part::PartId;
 use berth_shared::peer::{CallError, NotSent, security};
 use berth_shared::problem::Code;
 use berth_shared::seam::Seams;
@@ -80,8 +81,8 @@ async fn a_retry_returns_the_first_outcome_and_changes_nothing_also_after_a_rest
 
 /// Lists counters in all shards of the node.
 async fn listed(caller: &Caller, prefix: &str, limit: u32) -> (Vec<(String, u64)>, Option<String>) {
-    let shards = (0..64).map(ShardId).collect();
-    let list = List { shards, kind: "counter", prefix, after: "", limit, traceparent: "" };
+    let parts = (0..64).map(PartId).collect();
+    let list = List { parts, kind: "counter", prefix, after: "", limit, traceparent: "" };
     let answer = caller.request(&Request::List(list)).await.unwrap();
     let Response::Listed(listed) = decode(&answer) else { panic!("{:?}", decode(&answer)) };
     assert_eq!((listed.not_owned.len(), listed.owners.len()), (0, 0));
@@ -151,13 +152,13 @@ async fn a_listing_that_no_gateway_asks_for_is_refused() {
     let node = start(config(), Arc::new(SimulatedDisk::new()), &seams).await;
     let caller = Caller::new(&seams, 64);
     let long = "x".repeat(513);
-    let list = |shards: &[u16], kind, prefix| {
-        let shards = shards.iter().copied().map(ShardId).collect();
-        Request::List(List { shards, kind, prefix, after: "", limit: u32::MAX, traceparent: "" })
+    let list = |parts: &[u16], kind, prefix| {
+        let parts = parts.iter().copied().map(PartId).collect();
+        Request::List(List { parts, kind, prefix, after: "", limit: u32::MAX, traceparent: "" })
     };
     for (request, code) in [
-        (list(&[64], "counter", ""), Code::InvalidRequest),
-        (list(&[0; 65], "counter", ""), Code::InvalidRequest),
+        (list(&[u16::MAX], "counter", ""), Code::InvalidRequest),
+        (list(&vec![0; 16_385], "counter", ""), Code::InvalidRequest),
         (list(&[0], "counter", "\n"), Code::InvalidRequest),
         (list(&[0], "counter", &long), Code::InvalidRequest),
         (list(&[0], "boat", ""), Code::UnknownKind),

@@ -14,7 +14,7 @@ use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store::{self, Store};
 use berth_shared::feed::Origin;
 use berth_shared::ids::{ClusterId, ShardId};
-use berth_shared::key::hashes_of_shard;
+use berth_shared::part::Part;
 
 const LANE: u8 = 6;
 
@@ -85,14 +85,14 @@ fn prefix_of(origin: Origin) -> Vec<u8> {
 }
 
 impl Break {
-    /// The break of one whole shard among `shards`.
-    pub fn of_shard(origin: Origin, shard: ShardId, shards: u16, time_micros: u64) -> Self {
-        Self { origin, hashes: hashes_of_shard(shard, shards), time_micros }
+    /// The break of all entities of `part`.
+    pub fn of_part(origin: Origin, part: Part, time_micros: u64) -> Self {
+        Self { origin, hashes: part.hashes(), time_micros }
     }
 
-    /// True if the break concerns entities of `shard`, among `shards`.
-    pub fn concerns(&self, shard: ShardId, shards: u16) -> bool {
-        let hashes = hashes_of_shard(shard, shards);
+    /// True if the break concerns entities of `part`.
+    pub fn concerns_part(&self, part: Part) -> bool {
+        let hashes = part.hashes();
         self.hashes.start() <= hashes.end() && hashes.start() <= self.hashes.end()
     }
 

@@ -7,6 +7,8 @@ use berth_node_storage::store::{self, Span};
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::message::ReadPosition;
+use berth_shared::part::PartId;
+use berth_shared::planted::{self, Bug};
 use berth_shared::query::PAGE_BYTES_MAX;
 use berth_shared::seam::BootInstant;
 
@@ -45,21 +47,21 @@ pub struct Part {
     pub entries: Vec<Entry>,
     /// There may be more after this id, and none is missing up to it.
     pub more_after: Option<String>,
-    /// Shards that are not listed, because this node does not own them, or did not throughout the listing.
-    pub not_owned: Vec<ShardId>,
+    /// Parts that are not listed, because this node did not own them throughout the listing, or has split them.
+    pub not_owned: Vec<PartId>,
     /// For each of the other shards, how much of its history the page may include.
     pub seen: Vec<(ShardId, ReadPosition)>,
 }
 
-/// Lists the entities of the shards that this node owns, until `until` at most. It includes everything applied before the call,
-/// and may include changes made meanwhile.
-pub async fn list(readers: Vec<Reader>, wanted: Wanted, until: BootInstant) -> Result<Part, store::Error> {
+/// Lists the entities of the parts that this node owns, until `until` at most. It includes everything applied before the call,
+/// and may include changes made meanwhile. Each part comes with the reader of its shard.
+pub async fn list(readers: Vec<(Reader, PartId)>, wanted: Wanted, until: BootInstant) -> Result<Part, store::Error> {
     Ok(list_owned(readers, wanted, until).await?.0)
 }
 
 /// Like [`list`], and also returns each entity's state as JSON, or `None` if it cannot be read. The states may cut the page short.
 pub async fn list_with_states(
-    readers: Vec<Reader>,
+    readers: Vec<(Reader, PartId)>,
     wanted: Wanted,
     until: BootInstant,
 ) -> Result<(Part, Vec<Option<String>>), store::Error> {
@@ -67,7 +69,7 @@ pub async fn list_with_states(
     let (mut part, owned) = list_owned(readers, wanted, until).await?;
     let wanted = part.entries.iter().map(|entry| {
         let damaged = |_| store::Error::damaged("entities", entry.id.as_bytes(), store::RowError::Field("an id"));
-        let (key, (reader, term)) = (EntityKey::new(&kind, &entry.id).map_err(damaged)?, &owned[entry.source]);
+        let (key, (reader, _, term)) = (EntityKey::new(&kind, &entry.id).map_err(damaged)?, &owned[entry.source]);
         Ok(states::Wanted { reader, warrant: Warrant::Lease(*term), key, version: entry.version })
     });
     let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
@@ -82,22 +84,22 @@ pub async fn list_with_states(
 
 /// Returns the page, and the shards to which the sources of its entries refer.
 async fn list_owned(
-    readers: Vec<Reader>,
+    readers: Vec<(Reader, PartId)>,
     wanted: Wanted,
     until: BootInstant,
-) -> Result<(Part, Vec<(Reader, Term)>), store::Error> {
+) -> Result<(Part, Vec<(Reader, PartId, Term)>), store::Error> {
     let mut not_owned = Vec::new();
-    let mut owned: Vec<(Reader, Term)> = Vec::with_capacity(readers.len());
-    for reader in readers {
-        match reader.owned_in() {
-            Some(term) => owned.push((reader, term)),
-            None => not_owned.push(reader.shard.id),
+    let mut owned = Vec::with_capacity(readers.len());
+    for (reader, part) in readers {
+        match owned_in(&reader, part) {
+            Some(term) => owned.push((reader, part, term)),
+            None => not_owned.push(part),
         }
     }
-    let Some((first, _)) = owned.first() else { return Ok((Part { not_owned, ..Part::default() }, owned)) };
+    let Some((first, ..)) = owned.first() else { return Ok((Part { not_owned, ..Part::default() }, owned)) };
     let shard = first.shard.clone();
     let clock = &shard.seams.clock;
-    let mut state = State::new(owned.iter().map(|(reader, _)| reader.shard.id).collect(), wanted);
+    let mut state = State::new(owned.iter().map(|(reader, ..)| reader.shard.id).collect(), wanted);
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.listings.acquire()).await;
     while turn.is_some() && !state.is_done() && clock.now() < until {
         let store = shard.store.clone();
@@ -105,15 +107,22 @@ async fn list_owned(
     }
     let (mut entries, more_after) = state.merge.finish();
     // Taken after the reads, because they may include what was applied meanwhile.
-    let seen: Vec<ReadPosition> = owned.iter().map(|(reader, _)| reader.shard.seen()).collect();
-    // As with a read of one entity, the result counts only if no other node can have led meanwhile.
-    let still_owned: Vec<bool> = owned.iter().map(|(reader, term)| reader.owned_in() == Some(*term)).collect();
+    let seen: Vec<ReadPosition> = owned.iter().map(|(reader, ..)| reader.shard.seen()).collect();
+    // As with a read of one entity, the result counts only if no other node can have led meanwhile. After a split,
+    // the later reads have skipped the upper half.
+    let still_owned: Vec<bool> =
+        owned.iter().map(|(reader, part, term)| owned_in(reader, *part) == Some(*term)).collect();
     entries.retain(|entry| still_owned[entry.source]);
     let lost = owned.iter().zip(&still_owned).filter(|(_, owned)| !**owned);
-    not_owned.extend(lost.map(|((reader, _), _)| reader.shard.id));
+    not_owned.extend(lost.map(|((_, part, _), _)| *part));
     let seen = owned.iter().zip(seen).zip(&still_owned).filter(|(_, owned)| **owned);
-    let seen = seen.map(|(((reader, _), seen), _)| (reader.shard.id, seen)).collect();
+    let seen = seen.map(|(((reader, ..), seen), _)| (reader.shard.id, seen)).collect();
     Ok((Part { entries, more_after, not_owned, seen }, owned))
+}
+
+/// The term in which this node owns the shard, if it holds the lease and the shard is exactly `part`.
+fn owned_in(reader: &Reader, part: PartId) -> Option<Term> {
+    reader.owned_in().filter(|_| reader.shard.part().id() == part || planted::is(Bug::ListingAcceptsSplitPart))
 }
 
 /// A listing in progress.

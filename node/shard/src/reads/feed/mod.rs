@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use berth_node_storage::store::{self, StoredEvent};
 use berth_shared::feed::{self, Hashes, Horizons, Origin, Position, Selection, View};
-use berth_shared::ids::ClusterId;
+use berth_shared::ids::{ClusterId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::Notify;
@@ -92,6 +92,12 @@ impl Part {
         Self { reader, hashes, position, entries: Vec::new(), status: Status::Unread }
     }
 
+    /// The term in which this node owns the shard, if it holds the lease and none of the hashes has left the shard.
+    fn owned_in(&self) -> Option<Term> {
+        let reader = self.reader.as_ref()?;
+        reader.owned_in().filter(|_| Hashes::of(reader.shard.part()).covers(self.hashes))
+    }
+
     /// Completes the part from memory if the shard has nothing after its position.
     fn settle(&mut self, reader: &Reader, cluster: ClusterId) {
         let machine = reader.shard.machine();
@@ -149,8 +155,7 @@ impl Request {
     /// Reads every part once, as far as the limits allow.
     async fn pass(&mut self) -> Result<(), store::Error> {
         let until = self.seams.clock.now() + READ_TIME;
-        let owned_in = |part: &Part| part.reader.as_ref().and_then(Reader::owned_in);
-        let terms: Vec<_> = self.parts.iter().map(owned_in).collect();
+        let terms: Vec<_> = self.parts.iter().map(Part::owned_in).collect();
         for (part, term) in self.parts.iter_mut().zip(&terms) {
             part.status = Status::Unread;
             match part.reader.clone().filter(|_| term.is_some()) {
@@ -159,9 +164,10 @@ impl Request {
             }
         }
         self.scan_parts(until).await?;
-        // As with a read of one entity, the result counts only if no other node can have led meanwhile (rule R1).
+        // As with a read of one entity, the result counts only if no other node can have led meanwhile (rule R1). After a
+        // split, the time of the lower half says nothing about the events of the upper half.
         for (part, term) in self.parts.iter_mut().zip(terms) {
-            if owned_in(part) != term {
+            if part.owned_in() != term {
                 part.status = Status::NotOwner;
             }
         }
@@ -184,6 +190,10 @@ impl Request {
             let mut scanned = reader.shard.blocking(move || scan.run(&viewer.view()?)).await?;
             self.horizons = scanned.horizons;
             left.spend(scanned.spent);
+            if let Status::Building { kind, .. } = &scanned.status {
+                // If only the other half of a split has entities of the kind, nothing else starts its feed here.
+                reader.shard.note_kind(kind);
+            }
             // Events that were read before an obstacle are delivered. The next request meets it again.
             let is_read = matches!(scanned.status, Status::Behind | Status::CaughtUp);
             if is_read || part.status == Status::Unread {

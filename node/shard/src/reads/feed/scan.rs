@@ -31,7 +31,7 @@ const STATE_COST: usize = 16;
 pub(super) struct Budget {
     pub(super) events: usize,
     pub(super) bytes: usize,
-    /// Work, in feed rows. Rows that are not selected count too.
+    /// Work, in feed rows. Rows that are not selected count too, as do those of the other half after a split.
     pub(super) rows: usize,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Each shard is read in one consistent view, so an entity that moves within an index meanwhile counts once. As with the read of
 //! one entity, the right to answer is checked before and after (rules R1 and R4). There is no common view of several shards.
+//! A shard answers only while it is exactly the part that was asked for, so that a split neither hides nor repeats an entity.
 
 mod page;
 mod scan;
@@ -15,6 +16,7 @@ use futures_util::future::{BoxFuture, join_all};
 use berth_node_entity::indexes::Indexes;
 use berth_node_storage::store;
 use berth_shared::message::{Consistency, ReadPosition};
+use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 use berth_shared::query::{Aggregates, CatalogIndex, Coverage, GROUPS_MAX, Page, Paging, Totals};
 use berth_shared::seam::{BootInstant, Clock};
@@ -32,7 +34,8 @@ const SHARDS_AT_ONCE: usize = 128;
 #[derive(Debug)]
 pub struct Query {
     pub plan: Plan,
-    pub shards: Vec<(Reader, Consistency)>,
+    /// The requested parts, each with the reader of its shard.
+    pub shards: Vec<(Reader, PartId, Consistency)>,
     /// How long a replica may take to catch up with a session token, or an owner to be confirmed by a quorum.
     pub patience: Duration,
     /// The query gives up at this time.
@@ -80,7 +83,11 @@ impl Query {
 
     /// Obtains the right to answer for each shard. Those without it are noted as not covered.
     async fn admit(&self, covered: &mut Covered) -> Vec<Source> {
-        let warrants = self.shards.iter().map(|(reader, consistency)| async move {
+        let warrants = self.shards.iter().map(|(reader, part, consistency)| async move {
+            // A replica that has yet to split into the part may still do so while it catches up with a session.
+            if reader.shard.part().id() > *part {
+                return None;
+            }
             let fresh_at = (*consistency == Consistency::Stale).then(|| reader.fresh_at());
             let warrant = match consistency {
                 // The usual case needs no timer.
@@ -91,13 +98,14 @@ impl Query {
                 }
             };
             let freshness = fresh_at.map_or(Freshness::NotAsked, Freshness::from);
-            Some(Source { reader: reader.clone(), warrant: warrant?, freshness })
+            Some(Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness })
+                .filter(Source::is_same_part)
         });
         let mut sources = Vec::with_capacity(self.shards.len());
-        for ((reader, _), source) in self.shards.iter().zip(join_all(warrants).await) {
+        for ((_, part, _), source) in self.shards.iter().zip(join_all(warrants).await) {
             match source {
                 Some(source) => sources.push(source),
-                None => covered.coverage.not_owned.push(reader.shard.id),
+                None => covered.coverage.not_owned.push(*part),
             }
         }
         sources
@@ -130,8 +138,15 @@ pub async fn catalog(indexes: Arc<Indexes>, mut readers: Vec<Reader>) -> Result<
 #[derive(Clone, Debug)]
 struct Source {
     reader: Reader,
+    part: PartId,
     warrant: Warrant,
     freshness: Freshness,
+}
+
+impl Source {
+    fn is_same_part(&self) -> bool {
+        self.reader.shard.part().id() == self.part
+    }
 }
 
 /// The staleness of stale reads. Of several, the greatest describes them all.
@@ -173,8 +188,8 @@ impl Covered {
         // A replica that is still building leaves the shard to its owner.
         let is_left_to_owner = matches!((&found, source.warrant), (Err(Error::Building { .. }), Warrant::Replica))
             && source.reader.owned_in().is_none();
-        if is_left_to_owner || source.reader.check(source.warrant).is_err() {
-            self.coverage.not_owned.push(shard);
+        if is_left_to_owner || source.reader.check(source.warrant).is_err() || !source.is_same_part() {
+            self.coverage.not_owned.push(source.part);
             return Ok(None);
         }
         let ((found, unreadable), head) = (found?, view.head());

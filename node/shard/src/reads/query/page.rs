@@ -11,13 +11,15 @@ use berth_shared::key::EntityKey;
 use berth_shared::query::row::Row;
 use berth_shared::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Paging};
 
-use super::scan::{self, Plan, Scan};
+use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
 use crate::reads::states::{self, Wanted};
 
 /// Limit on the rows read for one page. Rows that do not match count too.
 const ROWS_MAX: usize = 64 * 1024;
+/// This many rows of other shards count as one, so that a page reaches about as far after a few splits as it did before.
+const FOREIGN_ROWS_PER_ROW: usize = 16;
 /// Each shard may read this many rows, so that a page makes progress however many shards there are.
 const SHARD_ROWS_MIN: usize = 16;
 
@@ -139,19 +141,22 @@ impl Search {
     fn read_shard(&mut self, view: &View, scan: &Scan, source: usize) -> Result<Part, store::Error> {
         let (from, to) = self.range(scan);
         let rows_max = (self.rows_left / self.shards_left).max(SHARD_ROWS_MIN);
-        let (mut found, mut rows, mut end) = (Vec::new(), 0, None);
-        scan.visit(view, (&from, &to), self.direction, |key, value, matching| {
-            rows += 1;
-            if matching.is_some() {
+        let (mut found, mut own, mut foreign, mut end) = (Vec::new(), 0, 0, None);
+        scan.visit(view, (&from, &to), self.direction, |key, value, visited| {
+            match visited {
+                Visited::Foreign => foreign += 1,
+                Visited::Match(_) | Visited::Mismatch => own += 1,
+            }
+            if matches!(visited, Visited::Match(_)) {
                 found.push(Found { row: Row { key: key.to_vec(), value: value.to_vec() }, source, hash: scan.hash });
             }
-            if rows < rows_max && found.len() <= self.limit {
+            if own + foreign / FOREIGN_ROWS_PER_ROW < rows_max && found.len() <= self.limit {
                 return ControlFlow::Continue(());
             }
             end = Some(key.to_vec());
             ControlFlow::Break(())
         })?;
-        self.rows_left = self.rows_left.saturating_sub(rows);
+        self.rows_left = self.rows_left.saturating_sub(own + foreign / FOREIGN_ROWS_PER_ROW);
         Ok((found, end))
     }
 

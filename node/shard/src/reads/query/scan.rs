@@ -1,4 +1,5 @@
-//! Prepares a selection for this node's indexes, and visits the rows that it selects in a view.
+//! Prepares a selection for this node's indexes, and visits the rows that it selects in a view. After a split, the
+//! view may also have the rows of the other half.
 
 use std::ops::ControlFlow;
 
@@ -36,11 +37,21 @@ pub(super) struct Scan {
     pub(super) places: Vec<usize>,
     on: usize,
     with: usize,
+    kind: String,
     prefix: String,
 }
 
+/// What a scan has found in a row.
+#[derive(Clone, Copy)]
+pub(super) enum Visited<'a> {
+    Match(&'a Parts<'a>),
+    Mismatch,
+    /// The row belongs to another shard, which shares its rows with this one since a split.
+    Foreign,
+}
+
 impl Plan {
-    /// It ignores the selection's shards.
+    /// It ignores the selection's parts.
     pub fn new(registry: &Registry, selection: &Selection) -> Result<Self, Error> {
         let Selection { kind, index, conditions, prefix, .. } = selection;
         index.check().map_err(|error| Error::Invalid(format!("the index cannot be used: {error}")))?;
@@ -72,8 +83,9 @@ impl Plan {
             &mut |key, _| {
                 let id = String::from_utf8_lossy(&key[1..]);
                 let tenant = query::tenant(&id).map_or_else(Value::null, Value::text);
-                count +=
-                    u64::from(id.starts_with(&self.prefix) && self.tenant_conditions.iter().all(|c| c.holds(&tenant)));
+                let is_selected =
+                    id.starts_with(&self.prefix) && self.tenant_conditions.iter().all(|c| c.holds(&tenant));
+                count += u64::from(is_selected && view.store().holds(self.kind.as_bytes(), &key[1..]));
                 visited += 1;
                 if visited < UNREADABLE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             },
@@ -91,18 +103,18 @@ impl Scan {
             places: selection.index.fields().filter_map(|field| stored.position(field)).collect(),
             on: stored.on.len(),
             with: stored.with.len(),
+            kind: selection.kind.clone(),
             prefix: selection.prefix.clone(),
         })
     }
 
-    /// Visits all rows with keys in `from..to`, until `visit` breaks. It gets each row's key and value, and its parts if it matches.
-    /// Blocks.
+    /// Visits all rows with keys in `from..to`, until `visit` breaks. It gets each row's key and value. Blocks.
     pub(super) fn visit(
         &self,
         view: &View,
         (from, to): (&[u8], &[u8]),
         direction: Direction,
-        mut visit: impl FnMut(&[u8], &[u8], Option<&Parts<'_>>) -> ControlFlow<()>,
+        mut visit: impl FnMut(&[u8], &[u8], Visited<'_>) -> ControlFlow<()>,
     ) -> Result<(), store::Error> {
         if from >= to {
             return Ok(());
@@ -113,8 +125,11 @@ impl Scan {
                 damage = Some(damaged(key));
                 return ControlFlow::Break(());
             };
+            if !view.store().holds(self.kind.as_bytes(), parts.id) {
+                return visit(key, value, Visited::Foreign);
+            }
             let matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);
-            visit(key, value, matches.then_some(&parts))
+            visit(key, value, if matches { Visited::Match(&parts) } else { Visited::Mismatch })
         })?;
         damage.map_or(Ok(()), Err)
     }

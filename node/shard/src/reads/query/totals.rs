@@ -12,7 +12,7 @@ use berth_shared::query::row::Parts;
 use berth_shared::query::{Aggregates, FIELDS_MAX, GROUPS_MAX, Group, Number, Sum, Totals, Value};
 use berth_shared::seam::{BootInstant, Clock};
 
-use super::scan::{self, Plan, Scan};
+use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
 
@@ -34,7 +34,7 @@ pub(super) async fn read(query: Query, aggregates: Aggregates, rows_max: u64) ->
     let clock = shard.seams.clock.clone();
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.totals.acquire()).await;
     let _turn = turn.ok_or(Error::Late)?;
-    let budget = Budget { rows: 0, rows_max, clock, until };
+    let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until };
     let mut tally = Tally { aggregates, groups: BTreeMap::new(), bytes: 0, budget, covered };
     for sources in sources.chunks(SHARDS_AT_ONCE) {
         let sources = sources.iter().map(|source| (source.clone(), source.reader.shard.viewer())).collect();
@@ -69,6 +69,8 @@ struct Tally {
 /// Bounds the rows and the time of a scan.
 struct Budget {
     rows: u64,
+    /// Rows of other shards take time, but do not count towards `rows_max`. Otherwise a split would make totals too broad.
+    foreign_rows: u64,
     rows_max: u64,
     clock: Arc<dyn Clock>,
     until: BootInstant,
@@ -128,6 +130,11 @@ impl Budget {
         if self.rows.is_multiple_of(CLOCK_ROWS) { self.check_time() } else { Ok(()) }
     }
 
+    fn count_foreign_row(&mut self) -> Result<(), Error> {
+        self.foreign_rows += 1;
+        if self.foreign_rows.is_multiple_of(CLOCK_ROWS) { self.check_time() } else { Ok(()) }
+    }
+
     fn check_time(&self) -> Result<(), Error> {
         match self.clock.now() < self.until {
             true => Ok(()),
@@ -180,8 +187,13 @@ impl ShardTally {
 
     fn read(&mut self, view: &View, scan: &Scan, budget: &mut Budget) -> Result<(), Error> {
         let (null, mut failure) = (Value::null(), None);
-        scan.visit(view, (&scan.filter.from, &scan.filter.to), Direction::Ascending, |_, _, matching| {
-            match budget.count_row().and_then(|()| matching.map_or(Ok(()), |row| self.add(row, null.as_bytes()))) {
+        scan.visit(view, (&scan.filter.from, &scan.filter.to), Direction::Ascending, |_, _, visited| {
+            let counted = match visited {
+                Visited::Match(row) => budget.count_row().and_then(|()| self.add(row, null.as_bytes())),
+                Visited::Mismatch => budget.count_row(),
+                Visited::Foreign => budget.count_foreign_row(),
+            };
+            match counted {
                 Ok(()) => ControlFlow::Continue(()),
                 Err(error) => {
                     failure = Some(error);
