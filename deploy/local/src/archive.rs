@@ -125,7 +125,7 @@ pub(crate) async fn verify(arguments: &VerifyArguments, kinds: Registry, seams: 
     let source = source(archive, false, seams).await?;
     let source = source.with_context(|| format!("there is no archive at {}", archive.from))?;
     let shards: Vec<ShardId> = match entity {
-        Some(key) => vec![key.shard(source.shards())],
+        Some(key) => vec![source.shard_of(key)],
         None => (0..source.shards()).map(ShardId).collect(),
     };
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;

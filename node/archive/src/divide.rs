@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hashbrown::HashMap;
+use bytes::Bytes;
+use hashbrown::{HashMap, HashSet};
 
-use berth_node_shard::messaging::agenda::{self, Envelope};
-use berth_node_shard::reads::breaks;
+use berth_node_shard::messaging::agenda::{self, Envelope, ReceivedNumbers};
+use berth_node_shard::reads::breaks::{self, Break};
 use berth_node_shard::state::extensions::{self, Extensions};
 use berth_node_shard::state::segments::{self, Segments};
 use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
-use berth_node_storage::record::{AgendaChange, Status, read_received};
+use berth_node_storage::record::{AgendaChange, RECEIVED_LANE, Status, read_received};
 use berth_node_storage::store::keys::{KeyName, KeyRow};
 use berth_node_storage::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, RowChange, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::part;
 
 use super::restore::{Failed, Restored, Target};
 
@@ -22,12 +25,17 @@ const AGENDA_ROWS: usize = 1000;
 /// The new shard of each recent event of one restored shard, by its time and version.
 type Places = HashMap<(u64, Version), ShardId>;
 
+/// The last messages that each restored shard has received.
+type Received = BTreeMap<part::Part, ReceivedNumbers>;
+
 /// A shard that is being filled.
 #[derive(Default)]
 struct Filling {
     entities: Vec<EntityChange>,
     outcomes: Vec<OutcomeRow>,
     agenda: Vec<AgendaChange>,
+    /// By the keys of their rows.
+    breaks: BTreeMap<Bytes, Break>,
     segments: Segments,
     key_rows: Vec<RowChange>,
     time_micros: u64,
@@ -45,7 +53,7 @@ struct Division<'a> {
     time_micros: u64,
 }
 
-/// Fills the shards `ours`, of `count` in all, with what belongs to them of `shards` in `from`.
+/// Fills the shards `ours`, of `count` in all, with what belongs to them of `shards` in `from`. The new shards have not split.
 pub async fn divide(
     from: &Store,
     shards: &[Restored],
@@ -63,22 +71,28 @@ pub async fn divide(
     for restored in shards {
         division.distribute(restored, &mut filling).await?;
     }
+    let received = |restored: &Restored| Ok((restored.part, received_by(from, restored.shard)?));
+    let received: Received = shards.iter().map(received).collect::<Result<_, Failed>>()?;
     for restored in shards {
-        for (entity, change) in agenda_of(from, restored.shard, count)? {
+        for (entity, change) in agenda_of(from, restored, &received, count)? {
             if let Some(filling) = filling.get_mut(&entity) {
                 filling.agenda.push(change);
             }
         }
         for ended in breaks::all(from, restored.shard)?.iter().chain(&restored.ended) {
-            let concerned = filling.iter_mut().filter(|(shard, _)| ended.concerns(**shard, count));
-            concerned.for_each(|(_, filling)| filling.agenda.push(ended.row()));
+            let is_concerned = |shard| part::Part::new(count, count, shard).is_some_and(|to| ended.concerns_part(to));
+            for (_, filling) in filling.iter_mut().filter(|(shard, _)| is_concerned(**shard)) {
+                // Both halves of a split have its earlier breaks, and an erasure may have moved one copy.
+                let known = filling.breaks.entry(ended.row().key).or_insert_with(|| ended.clone());
+                known.time_micros = known.time_micros.min(ended.time_micros);
+            }
         }
     }
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
-        // In a lane, outcomes expire in the order of their rows.
-        let mut outcomes = std::mem::take(&mut filling.outcomes);
-        outcomes.sort_by_key(|outcome| outcome.expires_micros);
+        let part = part::Part::new(count, count, shard).ok_or(Failed::NoSuchShard(shard))?;
+        filling.agenda.extend(filling.breaks.values().map(Break::row));
+        let mut outcomes = in_order_of_expiry(std::mem::take(&mut filling.outcomes));
         outcomes.iter_mut().zip(1..).for_each(|(outcome, row)| outcome.row = row);
         // Later rows are numbered after the log's entries, and must follow these.
         filling.index += 1 + (outcomes.len() as u64 >> 16);
@@ -87,6 +101,7 @@ pub async fn divide(
         let last = write(shard, &mut filling, outcomes, target).await?;
         divided.push(Restored {
             shard,
+            part,
             last,
             time_micros,
             content_hash: 0,
@@ -162,6 +177,21 @@ impl Division<'_> {
     }
 }
 
+/// Sorts outcomes as a lane needs them. Of one that both halves of a split have inherited, the copy stays that lives longer.
+fn in_order_of_expiry(mut outcomes: Vec<OutcomeRow>) -> Vec<OutcomeRow> {
+    outcomes.sort_by_key(|outcome| outcome.expires_micros);
+    outcomes.reverse();
+    let mut scopes = HashSet::new();
+    outcomes.retain(|outcome| scopes.insert(outcome.scope));
+    outcomes.reverse();
+    outcomes
+}
+
+fn received_by(from: &Store, shard: ShardId) -> Result<ReceivedNumbers, Failed> {
+    let rows = from.agenda(shard, &[RECEIVED_LANE], &[], usize::MAX)?;
+    Ok(rows.iter().filter_map(|(key, row)| read_received(key, row)).collect())
+}
+
 /// True if the shard has outcomes that do not name their entity.
 fn has_outcomes_in_memory(from: &Store, shard: ShardId) -> Result<bool, Failed> {
     let mut has_some = false;
@@ -191,7 +221,13 @@ fn shards_of(outcome: &OutcomeRow, places: &Places, key_micros: &BTreeSet<u64>) 
 
 /// The agenda of a restored shard, each row with the shard where it belongs by now. Messages that have not arrived are there
 /// already, and are due at once.
-fn agenda_of(from: &Store, shard: ShardId, count: u16) -> Result<Vec<(ShardId, AgendaChange)>, Failed> {
+fn agenda_of(
+    from: &Store,
+    restored: &Restored,
+    received: &Received,
+    count: u16,
+) -> Result<Vec<(ShardId, AgendaChange)>, Failed> {
+    let &Restored { shard, part: sender, .. } = restored;
     let (mut moved, mut after) = (Vec::new(), Vec::new());
     loop {
         let rows = from.agenda(shard, &[], &after, AGENDA_ROWS)?;
@@ -199,14 +235,15 @@ fn agenda_of(from: &Store, shard: ShardId, count: u16) -> Result<Vec<(ShardId, A
         after = last.to_vec();
         for (key, row) in rows {
             let change = match agenda::read_sent(&key) {
-                Some((to, number)) => {
-                    let arrived = from.agenda(to, &agenda::received_key(shard), &[], 1)?;
-                    let last = arrived.first().and_then(|(key, row)| read_received(key, row));
-                    let is_under_way = last.is_none_or(|(_, last)| number > last);
-                    is_under_way
-                        .then(|| Envelope::read(&row))
-                        .flatten()
-                        .map(|envelope| agenda::postpone(&envelope, envelope.at_micros.unwrap_or(0), number))
+                Some((_, number)) => {
+                    // The key names the receiver's part when the message was sent, and it may have split since.
+                    let is_under_way = |envelope: &Envelope| {
+                        let holder = |to: EntityKey| part::Part::of_hash(sender.founded(), sender.count(), to.hash64());
+                        let numbers = envelope.receiver().and_then(|to| received.get(&holder(to)));
+                        numbers.is_none_or(|numbers| number > numbers.last(sender))
+                    };
+                    let envelope = Envelope::read(&row).filter(is_under_way);
+                    envelope.map(|envelope| agenda::postpone(&envelope, envelope.at_micros.unwrap_or(0), number))
                 }
                 None => Some(AgendaChange { key, row: Some(row) }),
             };

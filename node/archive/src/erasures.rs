@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use berth_node_shard::Shard;
 use berth_node_storage::journal::{Entry, Payload};
 use berth_node_storage::record::EventBody;
-use berth_node_storage::store::{self, Part};
+use berth_node_storage::store::{self, EventsPage, Part, Store};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
+use berth_shared::part;
+use berth_shared::seam::Seams;
 
 use super::index::Mentions;
 use super::{Error, Location};
@@ -32,31 +34,31 @@ impl Erasures {
         self.0.get(entity).is_some_and(|erased| time_micros < *erased)
     }
 
-    /// The time of the last erasure in each of `count` shards.
-    pub(super) fn by_shard(&self, count: u16) -> BTreeMap<ShardId, u64> {
+    /// The time of the last erasure in each of the `founded` first shards, their descendants included.
+    pub(super) fn by_founder(&self, founded: u16) -> BTreeMap<ShardId, u64> {
         let mut shards = BTreeMap::new();
         for (entity, micros) in &self.0 {
             if let Some(key) = entity.split_once('/').and_then(|(kind, id)| EntityKey::new(kind, id).ok()) {
-                let last = shards.entry(key.shard(count)).or_insert(0);
+                let last = shards.entry(key.shard(founded)).or_insert(0);
                 *last = (*micros).max(*last);
             }
         }
         shards
     }
 
-    /// The entities of `shard`, among `count`, that were erased after this time.
-    pub(super) fn after(&self, time_micros: u64, shard: ShardId, count: u16) -> Vec<EntityKey> {
+    /// The entities of `part` that were erased after this time.
+    pub(super) fn after(&self, time_micros: u64, part: part::Part) -> Vec<EntityKey> {
         let later = self.0.iter().filter(|(_, micros)| **micros > time_micros);
         let keys =
             later.filter_map(|(entity, _)| entity.split_once('/').and_then(|(kind, id)| EntityKey::new(kind, id).ok()));
-        keys.filter(|key| key.shard(count) == shard).collect()
+        keys.filter(|key| part.holds(key)).collect()
     }
 
-    /// What the objects mention that can hold data of these entities, in a cluster of `count` shards.
-    pub(super) fn mentions(&self, count: u16) -> Mentions {
+    /// What the objects mention that can hold data of these entities, in a cluster that was founded with this many shards.
+    pub(super) fn mentions(&self, founded: u16) -> Mentions {
         let mut mentions = Mentions::default();
         self.0.keys().for_each(|entity| mentions.entity(entity));
-        self.by_shard(count).into_keys().for_each(|shard| mentions.outcomes(shard));
+        self.by_founder(founded).into_keys().for_each(|shard| mentions.outcomes(shard));
         mentions
     }
 
@@ -80,8 +82,15 @@ impl Erasures {
     }
 
     /// Adds the erasures among applied entries. A log also has records that were dropped (rule W1), so the store is asked
-    /// whether the history is gone.
-    pub(super) async fn add_applied(&mut self, shard: &Shard, entries: &[Entry]) -> Result<(), store::Error> {
+    /// whether the history is gone. Returns false if that cannot be told, because a split has given the entity to a shard that is
+    /// not on this node.
+    pub(super) async fn add_applied(
+        &mut self,
+        shard: &Shard,
+        entries: &[Entry],
+        store: &Store,
+        seams: &Seams,
+    ) -> Result<bool, store::Error> {
         let erasure = EventBody::erasure();
         for entry in entries {
             let Payload::Batch(batch) = &entry.payload else { continue };
@@ -89,7 +98,13 @@ impl Erasures {
                 if batch.decision_term() != entry.log_id.term || record.events.last() != Some(&erasure) {
                     continue;
                 }
-                let page = shard.events_within(&record.key, 0, 1, 0).await?;
+                let mut page = shard.events_within(&record.key, 0, 1, 0).await?;
+                if shard.has_lost(&record.key) {
+                    let (store, founded, key) = (store.clone(), shard.part().founded(), record.key.clone());
+                    let read = move || first_event_in_half(&store, founded, &key);
+                    let Some(found) = seams.spawner.blocking(read).await? else { return Ok(false) };
+                    page = Some(found);
+                }
                 let first = page.and_then(|page| page.events.into_iter().next());
                 if let Some(first) = first.filter(|first| first.time_micros >= record.time_micros) {
                     let micros = if first.is_erasure() { first.time_micros } else { record.time_micros };
@@ -97,7 +112,7 @@ impl Erasures {
                 }
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Adds the erasures since this time that a part of a snapshot shows.
@@ -112,4 +127,20 @@ impl Erasures {
         let last = self.0.entry(entity.to_owned()).or_default();
         *last = micros.max(*last);
     }
+}
+
+/// Reads the first event of an entity in the half that holds it now; `None` if the store has no such half. It asks the store,
+/// which has a new half before that is hosted. Blocks.
+fn first_event_in_half(store: &Store, founded: u16, key: &EntityKey) -> Result<Option<EventsPage>, store::Error> {
+    for half in part::Part::path(founded, key.hash64()) {
+        let is_stored = || store.shard_head(half.shard()).is_some_and(|head| head.part == Some(half));
+        if is_stored() {
+            let page = store.events(half.shard(), key, 0, 1, 0)?;
+            // It may have split again meanwhile, or been deleted.
+            if is_stored() {
+                return Ok(Some(page.unwrap_or(EventsPage { events: Vec::new(), next: None })));
+            }
+        }
+    }
+    Ok(None)
 }

@@ -6,8 +6,10 @@ use futures_util::{StreamExt, stream};
 
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
 
 use super::choice::Life;
+use super::coverage;
 use super::names::{self, Base, Log};
 use super::objects::Cluster;
 use super::positions::{Position, Stored};
@@ -67,6 +69,14 @@ impl Folder {
         Ok(Self { location, cluster, bases, logs, positions, life, fault })
     }
 
+    /// The highest count that any object names, in a cluster that was founded with this many shards.
+    pub(super) fn count(&self, founded: u16) -> u16 {
+        let of_bases = self.bases.values().flatten().map(|(base, _)| base.count());
+        let of_positions = self.positions.all.iter().map(|(_, position)| position.count);
+        let described = self.cluster.as_ref().map(|cluster| cluster.count);
+        coverage::highest_count(founded, of_bases.chain(of_positions).chain(described))
+    }
+
     pub(super) fn last_sign_micros(&self) -> u64 {
         self.life.map_or(0, |life| life.last_sign_micros)
     }
@@ -109,10 +119,27 @@ impl Positions {
         all.into_iter().collect()
     }
 
-    /// The number of shards. Positions of release 0.1.0 do not name it, so it is counted if they leave none out.
+    /// The furthest position that covers each of these parts, if it has one.
+    pub(super) fn covering(&self, parts: impl Iterator<Item = Part>) -> BTreeMap<Part, Position> {
+        let mut by_shard: BTreeMap<ShardId, Vec<Position>> = BTreeMap::new();
+        self.all.iter().for_each(|(shard, position)| by_shard.entry(*shard).or_default().push(*position));
+        let furthest = |part: Part| {
+            let of_shard = |shard: ShardId| {
+                by_shard.get(&shard).into_iter().flatten().filter(move |at| coverage::covers(shard, at.count, part))
+            };
+            let covering = coverage::shards_on_path(part).into_iter().flat_map(of_shard);
+            Some((part, *covering.max_by_key(|at| (at.incarnation, at.index, at.reached()))?))
+        };
+        parts.filter_map(furthest).collect()
+    }
+
+    /// The founding number of shards. Positions of release 0.1.0 do not name it, so it is counted if they leave none out.
     fn shards(&self, bases: &Bases) -> Option<u16> {
         if let Some(named) = self.all.iter().map(|(_, position)| position.shards).find(|shards| *shards > 0) {
             return Some(named);
+        }
+        if let Some(half) = bases.values().flatten().find_map(|(base, _)| base.half) {
+            return Some(half.founded());
         }
         let known = self.furthest();
         let count = known.keys().chain(bases.keys()).max()?.0.checked_add(1)?;
@@ -137,13 +164,22 @@ pub(super) fn whole_bases(names: Vec<String>) -> Bases {
     bases
 }
 
+/// The bases that have all keys of `part`, which are its own and those of its ancestors; newest first.
+pub(super) fn covering(bases: &Bases, part: Part) -> Vec<&(Base, Vec<String>)> {
+    let on_path = coverage::shards_on_path(part).into_iter().filter_map(|shard| bases.get(&shard)).flatten();
+    let mut covering: Vec<_> = on_path.filter(|(base, _)| base.covers(part)).collect();
+    covering.sort_by_key(|(base, _)| std::cmp::Reverse(base.place()));
+    covering
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_base_needs_all_its_parts() {
-        let base = |index| Base { shard: ShardId(0), incarnation: 0, index, time_micros: 0, taken_micros: index };
+        let base =
+            |index| Base { shard: ShardId(0), incarnation: 0, index, time_micros: 0, taken_micros: index, half: None };
         let parts = [(1, 0, false), (1, 1, true), (2, 0, false), (2, 2, true), (3, 0, false), (4, 0, true)];
         let names = parts.map(|(index, number, is_last)| base(index).part(number, is_last));
         let whole: Vec<u64> = whole_bases(names.into())[&ShardId(0)].iter().map(|(base, _)| base.index).collect();

@@ -14,7 +14,7 @@ use berth_node_storage::record::AgendaChange;
 use berth_node_storage::store::Part;
 use berth_shared::ids::ShardId;
 
-use super::{Error, Location, names};
+use super::{Error, Location, coverage, names};
 
 /// An index object is written once it has this many bytes of hashes, or its first object is this old.
 const BYTES_MAX: usize = 4 << 20;
@@ -46,7 +46,8 @@ impl Mentions {
         self.add(0, entity.as_bytes());
     }
 
-    /// Adds the outcomes in a base that do not name their entities.
+    /// Adds the outcomes in a base that do not name their entities. Both halves of a split inherit them, so `shard` is the
+    /// founding shard that the base descends from.
     pub(super) fn outcomes(&mut self, shard: ShardId) {
         self.add(1, &shard.0.to_le_bytes());
     }
@@ -66,11 +67,11 @@ impl Mentions {
         }
     }
 
-    pub(super) fn part(&mut self, shard: ShardId, part: &Part) {
+    pub(super) fn part(&mut self, shard: ShardId, founded: u16, part: &Part) {
         match part {
             Part::Entity(change) => self.entity(change.key.as_str()),
             Part::Key(name, _) => self.entity(name.entity.as_str()),
-            Part::Outcome(_) => self.outcomes(shard),
+            Part::Outcome(_) => self.outcomes(coverage::founder_of(shard, founded)),
             Part::Agenda(change) => self.change(shard, change),
         }
     }

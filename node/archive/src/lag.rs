@@ -10,7 +10,10 @@ use parking_lot::Mutex;
 
 use berth_node_shard::table::ShardTable;
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
 use berth_shared::seam::{BootInstant, Seams};
+
+use super::coverage;
 
 /// How far the archive is behind the shards that this node owns.
 #[derive(Debug)]
@@ -18,7 +21,8 @@ pub struct Lag {
     shard_table: Arc<ShardTable>,
     /// A time before the cluster's first write, if this process has seen the cluster begin.
     founded: Option<BootInstant>,
-    known: Mutex<BTreeMap<ShardId, Known>>,
+    /// `None` for a shard that the archive has lost.
+    known: Mutex<BTreeMap<ShardId, Option<Known>>>,
     /// True if a base or the positions of some owner were missing when this node last looked.
     is_incomplete: AtomicBool,
     obstacle: Mutex<Option<String>>,
@@ -50,11 +54,11 @@ impl Lag {
     pub fn known(&self) -> Option<Duration> {
         let (now, hosted) = (self.seams.clock.now(), self.shard_table.all());
         let is_restorable = !self.is_incomplete.load(Ordering::Relaxed) && self.obstacle.lock().is_none();
-        let known = self.known.lock();
+        let mut known = self.known.lock();
         let mut owned = hosted.iter().filter(|hosted| hosted.group.leading().borrow().is_some());
         owned.try_fold(Duration::ZERO, |most, hosted| {
-            let lag =
-                known.get(&hosted.shard.id()).filter(|_| is_restorable).map(|known| known.lag + now.since(known.at));
+            let known = own_or_inherited(&mut known, hosted.shard.part());
+            let lag = known.filter(|_| is_restorable).map(|known| known.lag + now.since(known.at));
             Some(most.max(lag.or(self.founded.map(|founded| now.since(founded)))?))
         })
     }
@@ -80,14 +84,14 @@ impl Lag {
 
     /// Notes that the archive has lost what it had of a shard.
     pub(super) fn forget(&self, shard: ShardId) {
-        self.known.lock().remove(&shard);
+        self.known.lock().insert(shard, None);
     }
 
     /// Notes that this node has archived everything applied by `at`.
     pub(super) fn archived(&self, shard: ShardId, at: BootInstant) {
         let mut known = self.known.lock();
-        let read_micros = known.get(&shard).map_or(0, |known| known.read_micros);
-        known.insert(shard, Known { at, lag: Duration::ZERO, read_micros });
+        let read_micros = known.get(&shard).copied().flatten().map_or(0, |known| known.read_micros);
+        known.insert(shard, Some(Known { at, lag: Duration::ZERO, read_micros }));
     }
 
     /// Notes that the archive has everything applied by this time, by the word of an owner.
@@ -95,9 +99,15 @@ impl Lag {
         let at = self.seams.clock.now();
         let lag = Duration::from_micros(self.seams.clock.wall_micros().saturating_sub(read_micros));
         let mut known = self.known.lock();
-        let known = known.entry(shard).or_insert(Known { at, lag, read_micros });
+        let known = known.entry(shard).or_default().get_or_insert(Known { at, lag, read_micros });
         if read_micros > known.read_micros {
             *known = Known { at, lag: lag.min(known.lag + at.since(known.at)), read_micros };
         }
     }
+}
+
+/// A new half begins with the lag of its parent, and from then on has its own.
+fn own_or_inherited(known: &mut BTreeMap<ShardId, Option<Known>>, part: Part) -> Option<Known> {
+    let nearest = coverage::shards_on_path(part).into_iter().find_map(|shard| known.get(&shard).copied())?;
+    *known.entry(part.shard()).or_insert(nearest)
 }

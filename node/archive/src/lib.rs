@@ -11,8 +11,8 @@
 //!
 //! | name | content |
 //! | --- | --- |
-//! | `cluster` | number of shards, lifetimes of idempotency keys, `archive.keep` and `archive.interval` |
-//! | `bases/SHARD/TAKEN-TIME-INCARNATION-INDEX/PART` | chunks of a snapshot; the last part has `-last` after its number. `TIME` is the shard's |
+//! | `cluster` | number of shards at the founding and by now, lifetimes of idempotency keys, `archive.keep` and `archive.interval` |
+//! | `bases/SHARD/TAKEN-TIME-INCARNATION-INDEX/PART` | chunks of a snapshot; the last part has `-last` after its number. `TIME` is the shard's. After a split, `-FOUNDED-COUNT` follows `INDEX` |
 //! | `log/TIME-NODE-PART` | entries that one node has applied in some seconds, for each shard that it owns |
 //! | `positions/NODE` | how far the log of each shard is archived and which time it has reached, for the next owner and for restores. Also the cluster's heartbeat |
 //! | `index/TIME-RANDOM` | the entities that some log objects and parts of bases can hold |
@@ -32,11 +32,16 @@
 //!    redacts what it reads by the markers, so an erased entity stays erased however far the objects are rewritten.
 //! 6. An owner continues only positions that are encrypted with its own key. So after a change of the key, all shards get new
 //!    bases, and the new key alone restores them.
-//! 7. New fields and objects are only additions, which release 0.1.0 ignores. Nodes of both releases can share one archive.
+//! 7. New fields and objects are only additions, which release 0.1.0 ignores. Nodes of both releases can share one archive until
+//!    the first split. From then on, `cluster` and the positions have layout 2, so that earlier programs refuse the whole folder.
+//! 8. The history of a shard that a split has created begins with the bases and entries of its ancestors (see `coverage.rs`). Its own
+//!    entries are archived from its first one. Its position is stored once it has a base, or its parent is archived past the split.
+//! 9. A restore yields the highest count that the archive names, whatever the wanted time, and makes the later splits itself.
 
 mod activity;
 mod ancestors;
 mod choice;
+mod coverage;
 mod divide;
 mod erasures;
 mod folder;

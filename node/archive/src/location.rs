@@ -31,6 +31,7 @@ pub struct Location {
     storage: Storage,
     keys: Arc<Keys>,
     requests: Option<Arc<Requests>>,
+    marks_splits: bool,
     seams: Seams,
 }
 
@@ -73,7 +74,7 @@ impl Location {
         let (of, with) = (url.to_owned(), seams.clone());
         let opened = seams.spawner.blocking(move || storage::open(&of, &with)).await;
         let storage = opened.map_err(|source| Error::Url { url: storage::without_secrets(url), source })?;
-        Ok(Self { url: url.into(), storage, keys, requests: None, seams: seams.clone() })
+        Ok(Self { url: url.into(), storage, keys, requests: None, marks_splits: false, seams: seams.clone() })
     }
 
     pub fn counted(self, requests: Arc<Requests>) -> Self {
@@ -134,6 +135,11 @@ impl Location {
         Self { keys: Arc::new(keys), ..self.clone() }
     }
 
+    /// The same place, for an object that describes shards of this count. Earlier programs cannot read it after a split.
+    pub(super) fn for_count(&self, count: u16) -> Self {
+        Self { marks_splits: count > 0, ..self.clone() }
+    }
+
     pub(super) fn writes_with(&self, key: Option<&Key>) -> bool {
         self.keys.current.as_ref() == key
     }
@@ -179,7 +185,10 @@ impl Location {
     {
         let (key, of, salt) = (self.keys.current.clone(), name.to_owned(), self.seams.random.next_u128().to_le_bytes());
         let pack = move || pack::pack(&of, &header, &body, key.as_ref().map(|key| (key, salt)));
-        let packed = self.seams.spawner.blocking(pack).await.map_err(|source| self.object_error(name, source))?;
+        let mut packed = self.seams.spawner.blocking(pack).await.map_err(|source| self.object_error(name, source))?;
+        if self.marks_splits {
+            pack::mark_splits(&mut packed);
+        }
         let bytes = packed.len();
         self.count(|requests| &requests.put, 1);
         let put = self.storage.objects.put(&self.path(name), packed.into()).await;

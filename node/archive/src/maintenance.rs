@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_shared::ids::ClusterId;
+use berth_shared::part::Part;
 
 use super::ancestors::Ancestors;
 use super::erasures::Erasures;
-use super::folder::Folder;
+use super::folder::{self, Folder, whole_bases};
 use super::names::{self, Base};
 use super::objects::Cluster;
 use super::prune::{self, SKEW_MICROS};
 use super::redact::Messages;
-use super::{Error, Location, rewrite};
+use super::{Error, Location, coverage, rewrite};
 
 /// A live cluster writes its positions within this time: the longest `archive.interval`, and the difference of clocks.
 const SILENCE_MICROS: u64 = 3600 * 1_000_000 + SKEW_MICROS;
@@ -25,12 +26,13 @@ pub async fn maintain(archive: &Location, cluster: ClusterId, now_micros: u64, k
     let pruned = prune::run(&own, now_micros, keep).await;
     let (described, _): (Cluster, _) = own.get(names::CLUSTER).await?;
     let finished = rewrite::run(&own, &described, now_micros, Messages::Settled(BTreeSet::new())).await?;
-    let bases: Vec<_> = own.list(names::BASES).await?.iter().filter_map(|name| Base::parse(name)).collect();
-    let old = bases
-        .iter()
-        .filter(|(base, _, is_last)| *is_last && now_micros.saturating_sub(base.taken_micros) > keep_micros);
-    let old_shards = old.map(|(base, ..)| base.shard).collect::<BTreeSet<_>>().len();
-    let covers_keep = old_shards == usize::from(described.shards);
+    let listed = own.list(names::BASES).await?;
+    let bases: Vec<_> = listed.iter().filter_map(|name| Base::parse(name)).collect();
+    let counts = bases.iter().map(|(base, ..)| base.count()).chain([described.count]);
+    let (count, whole) = (coverage::highest_count(described.shards, counts), whole_bases(listed));
+    let is_old = |base: &Base| now_micros.saturating_sub(base.taken_micros) > keep_micros;
+    let covers_keep = Part::all(described.shards, count)
+        .all(|part| folder::covering(&whole, part).iter().any(|(base, _)| is_old(base)));
 
     let (ancestors, mut has_ancestors) = (Ancestors::read(&own).await?, false);
     for id in archive.clusters().await? {

@@ -1,6 +1,9 @@
 //! Names of archived objects, as the documentation of the parent module lists them. Pure.
 
 use berth_shared::ids::{LogIndex, NodeId, ShardId};
+use berth_shared::part::Part;
+
+use super::coverage;
 
 /// Object with the number of shards.
 pub(super) const CLUSTER: &str = "cluster";
@@ -24,6 +27,8 @@ pub(super) struct Base {
     pub(super) time_micros: u64,
     /// When it was taken.
     pub(super) taken_micros: u64,
+    /// The part that it holds, if a split has led to that.
+    pub(super) half: Option<Part>,
 }
 
 /// Entries that one node has archived. Everything that its shards had applied by `micros` is in the parts of that time, or in
@@ -36,10 +41,26 @@ pub(super) struct Log {
 }
 
 impl Base {
+    /// The count of its shard; 0 if that had not split.
+    pub(super) fn count(&self) -> u16 {
+        coverage::stored_count(self.half)
+    }
+
+    /// True if it has all keys of `part`.
+    pub(super) fn covers(&self, part: Part) -> bool {
+        coverage::covers(self.shard, self.count(), part)
+    }
+
+    /// Orders the bases that cover one part by their place in its history. Halves continue the log indexes of their parent.
+    pub(super) fn place(&self) -> impl Ord + use<> {
+        (self.incarnation, self.index, self.count(), self.time_micros, self.taken_micros)
+    }
+
     pub(super) fn part(&self, number: usize, is_last: bool) -> String {
-        let Self { shard, incarnation, index, time_micros, taken_micros } = self;
+        let Self { shard, incarnation, index, time_micros, taken_micros, half } = self;
         let last = if is_last { LAST } else { "" };
-        let base = format!("{taken_micros:016x}-{time_micros:016x}-{incarnation:08x}-{index:016x}");
+        let half = half.map(|half| format!("-{:04x}-{:04x}", half.founded(), half.count())).unwrap_or_default();
+        let base = format!("{taken_micros:016x}-{time_micros:016x}-{incarnation:08x}-{index:016x}{half}");
         format!("{}/{base}/{number:06}{last}", bases_of(*shard))
     }
 
@@ -52,7 +73,11 @@ impl Base {
         let (taken_micros, time_micros) = (field()?, field()?);
         let (incarnation, index) = (u32::try_from(field()?).ok()?, field()?);
         let number = part.strip_suffix(LAST).unwrap_or(part).parse().ok()?;
-        let base = Self { shard: ShardId(shard.parse().ok()?), incarnation, index, time_micros, taken_micros };
+        let shard = ShardId(shard.parse().ok()?);
+        let half = field().zip(field()).and_then(|(founded, count)| {
+            Part::new(founded.try_into().ok()?, count.try_into().ok()?, shard).filter(|half| !half.is_founding())
+        });
+        let base = Self { shard, incarnation, index, time_micros, taken_micros, half };
         // Nothing else in the folder is ours, whoever has put it there.
         (base.part(number, part.ends_with(LAST)) == name).then_some((base, number, part.ends_with(LAST)))
     }
@@ -106,13 +131,19 @@ mod tests {
 
     #[test]
     fn names_are_parsed_and_foreign_ones_are_not() {
-        let base = Base { shard: ShardId(7), incarnation: 2, index: 900, time_micros: 5, taken_micros: 6 };
+        let base = Base { shard: ShardId(7), incarnation: 2, index: 900, time_micros: 5, taken_micros: 6, half: None };
         assert_eq!(
             base.part(3, false),
             "bases/00007/0000000000000006-0000000000000005-00000002-0000000000000384/000003"
         );
         for (number, is_last) in [(0, false), (12, true)] {
             assert_eq!(Base::parse(&base.part(number, is_last)), Some((base, number, is_last)));
+        }
+        let half = Base { half: Part::new(6, 12, base.shard), ..base };
+        let name = "bases/00007/0000000000000006-0000000000000005-00000002-0000000000000384-0006-000c/000000-last";
+        assert_eq!((half.part(0, true).as_str(), Base::parse(name)), (name, Some((half, 0, true))));
+        for impossible in ["-0006-0006", "-0006-000d", "-0006", "-0006-000c-0001"] {
+            assert_eq!(Base::parse(&name.replace("-0006-000c", impossible)), None, "{impossible}");
         }
         let log = Log { micros: 77, node: NodeId(9), part: 1 };
         assert_eq!(Log::parse(&log.name()), Some(log));

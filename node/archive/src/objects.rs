@@ -12,6 +12,7 @@ use berth_node_shard::state::window::CLIENT_KEY_MICROS;
 use berth_node_storage::journal::{self, Entry};
 use berth_shared::ids::LogIndex;
 
+use super::coverage::is_unsplit;
 use super::names::Log;
 use super::pack::Key;
 use super::{Error, Location};
@@ -23,7 +24,11 @@ const GROUP_BYTES_MAX: u64 = 16 << 20;
 /// Content of the object `cluster`. A field with a default is missing in some released formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cluster {
+    /// The founding number.
     pub(super) shards: u16,
+    /// The highest count of any shard. Nodes may overwrite each other's, so bases and positions can name a higher one.
+    #[serde(default, skip_serializing_if = "is_unsplit")]
+    pub(super) count: u16,
     /// Each lifetime that idempotency keys of clients have had.
     #[serde(default)]
     pub(super) key_micros: BTreeSet<u64>,
@@ -39,6 +44,9 @@ pub(super) struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stretch {
     pub(super) shard: u16,
+    /// The shard's count when the entries were archived. A split among them, or soon after them, has raised it already.
+    #[serde(default, skip_serializing_if = "is_unsplit")]
+    pub(super) count: u16,
     pub(super) incarnation: u32,
     /// Length of the rows.
     pub(super) bytes: usize,

@@ -3,7 +3,7 @@
 //! | bytes | field |
 //! | --- | --- |
 //! | 8 | `BERTHARC` |
-//! | 1 | layout version, 1 |
+//! | 1 | layout version: 1, or 2 for objects that describe a cluster that has split. Nothing else differs |
 //! | 1 | 1 if the content is encrypted, else 0 |
 //! | 16 | salt, random; zeros if the content is not encrypted |
 //! | 32 | BLAKE3 of the content |
@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 
 const MAGIC: &[u8; 8] = b"BERTHARC";
 const LAYOUT_VERSION: u8 = 1;
+const LAYOUT_VERSION_OF_SPLITS: u8 = 2;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 const PREFIX_BYTES: usize = 8 + 1 + 1 + SALT_BYTES + HASH_BYTES;
@@ -37,7 +38,7 @@ const COMPRESSION_LEVEL: i32 = 3;
 pub enum Error {
     #[error("it is no object of an archive, or it is cut off")]
     Foreign,
-    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION}")]
+    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_SPLITS}")]
     LayoutVersion(u8),
     #[error("it is damaged: its checksum is wrong")]
     Checksum,
@@ -114,6 +115,11 @@ pub(super) fn pack<H: Serialize>(
     Ok(object)
 }
 
+/// Gives a packed object the layout version that programs refuse if they know no splits.
+pub(super) fn mark_splits(object: &mut [u8]) {
+    object[MAGIC.len()] = LAYOUT_VERSION_OF_SPLITS;
+}
+
 /// Verifies and unpacks the object `name`.
 pub(super) fn unpack<H: DeserializeOwned>(name: &str, object: &[u8], key: Option<&Key>) -> Result<(H, Bytes), Error> {
     let (prefix, content) = object.split_at_checked(PREFIX_BYTES).ok_or(Error::Foreign)?;
@@ -122,7 +128,7 @@ pub(super) fn unpack<H: DeserializeOwned>(name: &str, object: &[u8], key: Option
         return Err(Error::Foreign);
     }
     let (version, is_encrypted) = (rest.get_u8(), rest.get_u8() == 1);
-    if version != LAYOUT_VERSION {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_SPLITS).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let (salt, hash) = rest.split_at(SALT_BYTES);

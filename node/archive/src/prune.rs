@@ -1,14 +1,15 @@
 //! Finds what no restore needs any more: everything before the newest base of each shard that is older than the time for which
-//! the archive is kept.
+//! the archive is kept. A base from before a split stays until each of its descendants has such a base.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
+use berth_shared::planted::{self, Bug};
 
 use super::names::{self, Base, Log};
 use super::positions::{Position, Stored};
-use super::{Error, Location};
+use super::{Error, Location, coverage};
 
 /// Clocks of nodes may differ by this much.
 pub(super) const SKEW_MICROS: u64 = 600 * 1_000_000;
@@ -56,15 +57,32 @@ fn overtaken(positions: &BTreeMap<String, Stored>) -> Vec<&String> {
 fn needless(listed: &[String], oldest_micros: u64) -> Vec<&String> {
     let parts: Vec<(&String, Base, bool)> =
         listed.iter().filter_map(|name| Base::parse(name).map(|(base, _, is_last)| (name, base, is_last))).collect();
-    let shards: BTreeSet<ShardId> = parts.iter().map(|(_, base, _)| base.shard).collect();
-    let old = parts.iter().filter(|(_, base, is_last)| *is_last && base.taken_micros <= oldest_micros);
+    let all = || parts.iter().map(|(_, base, _)| base);
+    // Names from before the first split do not tell the founding number, and without a split any number above the ids will do.
+    let above_ids = || all().map(|base| base.shard.0.saturating_add(1)).max();
+    let founded = all().find_map(|base| Some(base.half?.founded())).or_else(above_ids).unwrap_or(0);
+    let count = coverage::highest_count(founded, all().map(Base::count));
+    let covered = |base: &Base| {
+        let part = Part::new(founded, base.count().max(founded), base.shard);
+        part.into_iter().flat_map(move |part| part.at(count))
+    };
+    let mut old: Vec<&Base> = parts
+        .iter()
+        .filter(|(_, base, is_last)| *is_last && base.taken_micros <= oldest_micros)
+        .map(|(_, base, _)| base)
+        .collect();
     // In the order of their entries, which is not that of their times if a clock was set back. The last of each shard counts.
-    let old: BTreeSet<Base> = old.map(|(_, base, _)| *base).collect();
-    let first: BTreeMap<ShardId, u64> = old.iter().map(|base| (base.shard, base.taken_micros)).collect();
+    old.sort_by_key(|base| base.place());
+    let first: BTreeMap<Part, u64> =
+        old.iter().flat_map(|base| covered(base).map(|part| (part, base.taken_micros))).collect();
     // Entries of all shards share objects, so those after the oldest base that is needed stay.
-    let log_from = if first.len() == shards.len() { first.values().min().copied().unwrap_or(0) } else { 0 };
-    let is_old_base = |base: &Base| first.get(&base.shard).is_some_and(|first| base.taken_micros < *first);
-    let bases = parts.into_iter().filter(|(_, base, _)| is_old_base(base)).map(|(name, ..)| name);
+    let has_all = all().flat_map(&covered).all(|part| first.contains_key(&part));
+    let log_from = if has_all { first.values().min().copied().unwrap_or(0) } else { 0 };
+    let is_old_base = |base: &Base| {
+        let is_replaced_in = |part: Part| first.get(&part).is_some_and(|first| base.taken_micros < *first);
+        covered(base).any(is_replaced_in) && (covered(base).all(is_replaced_in) || planted::is(Bug::PruneAncestorBase))
+    };
+    let bases = parts.iter().filter(|(_, base, _)| is_old_base(base)).map(|(name, ..)| *name);
     let is_old_log = |log: Log| log.micros.saturating_add(SKEW_MICROS) < log_from;
     let logs = listed.iter().filter(|name| Log::parse(name).is_some_and(is_old_log));
     bases.chain(logs).collect()
@@ -72,7 +90,7 @@ fn needless(listed: &[String], oldest_micros: u64) -> Vec<&String> {
 
 #[cfg(test)]
 mod tests {
-    use berth_shared::ids::NodeId;
+    use berth_shared::ids::{NodeId, ShardId};
 
     use super::*;
 
@@ -94,19 +112,51 @@ mod tests {
 
     #[test]
     fn a_base_from_before_the_clock_was_set_back_does_not_replace_a_later_one() {
-        let base =
-            |index, taken_micros| Base { shard: ShardId(0), incarnation: 0, index, time_micros: 0, taken_micros };
+        let base = |index, taken_micros| Base {
+            shard: ShardId(0),
+            incarnation: 0,
+            index,
+            time_micros: 0,
+            taken_micros,
+            half: None,
+        };
         let log = Log { micros: 2 * SKEW_MICROS, node: NodeId(1), part: 0 }.name();
         let listed = [base(1, 9 * SKEW_MICROS).part(0, true), base(2, SKEW_MICROS).part(0, true), log];
         assert_eq!(needless(&listed, 10 * SKEW_MICROS), [""; 0]);
     }
 
     #[test]
+    fn a_base_stays_until_all_its_descendants_have_replaced_it() {
+        const HOUR: u64 = 3600 * 1_000_000;
+        let base = |shard, count, hours: u64| {
+            let (shard, taken_micros) = (ShardId(shard), hours * HOUR);
+            let half = Part::new(1, count, shard).filter(|part| !part.is_founding());
+            Base { shard, incarnation: 0, index: hours, time_micros: 0, taken_micros, half }.part(0, true)
+        };
+        let log = |hours: u64| Log { micros: hours * HOUR, node: NodeId(1), part: 0 }.name();
+        let mut listed = vec![base(0, 1, 1), base(0, 2, 3), base(0, 4, 5), base(2, 4, 6), base(1, 4, 7)];
+        listed.extend([log(0), log(2), log(8)]);
+        let gone =
+            |listed: &[String], oldest: u64| needless(listed, oldest * HOUR).into_iter().cloned().collect::<Vec<_>>();
+        assert_eq!(gone(&listed, 5), [log(0)], "shard 2 needs the base of hour 3, and shard 1 that of hour 1");
+        assert_eq!(gone(&listed, 99), [base(0, 2, 3), log(0)], "shard 3 has no base of its own");
+        listed.push(base(3, 4, 9));
+        assert_eq!(gone(&listed, 8), [base(0, 2, 3), log(0)]);
+        assert_eq!(gone(&listed, 9), [base(0, 1, 1), base(0, 2, 3), log(0), log(2)]);
+    }
+
+    #[test]
     fn what_a_restore_to_the_kept_time_needs_stays() {
         const HOUR: u64 = 3600 * 1_000_000;
         let base = |shard, hours: u64, is_last| {
-            let base =
-                Base { shard: ShardId(shard), incarnation: 0, index: 1, time_micros: 0, taken_micros: hours * HOUR };
+            let base = Base {
+                shard: ShardId(shard),
+                incarnation: 0,
+                index: 1,
+                time_micros: 0,
+                taken_micros: hours * HOUR,
+                half: None,
+            };
             base.part(0, is_last)
         };
         let log = |hours: u64| Log { micros: hours * HOUR, node: NodeId(1), part: 0 }.name();

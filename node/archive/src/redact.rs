@@ -9,12 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use berth_node_shard::messaging::agenda::Envelope;
+use berth_node_shard::messaging::agenda::{self, Envelope};
 use berth_node_shard::state::machine::content_hash;
 use berth_node_storage::journal::{Entry, Payload};
 use berth_node_storage::record::{AgendaChange, EventBody, MessageNumber, Record};
 use berth_node_storage::store::{Redaction, SnapshotError, without_reply};
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
 
 use super::erasures::Erasures;
 use super::index::Mentions;
@@ -24,7 +25,9 @@ use super::objects::Stretch;
 /// Redacts the objects of one cluster.
 pub(super) struct Redactor<'a> {
     erasures: &'a Erasures,
-    messages: Messages,
+    /// The cluster's founding number of shards, and its highest count.
+    shards: (u16, u16),
+    pub(super) messages: Messages,
     /// Outcomes from before cluster version 9 do not name their entity, so all that have expired by this time lose their replies.
     pub(super) expired_micros: u64,
     /// The removals that would let more messages from erased entities lose their content.
@@ -43,8 +46,8 @@ pub(super) enum Messages {
 }
 
 impl<'a> Redactor<'a> {
-    pub(super) fn new(erasures: &'a Erasures, messages: Messages) -> Self {
-        Self { erasures, messages, expired_micros: 0, unsettled: Mutex::default() }
+    pub(super) fn new(erasures: &'a Erasures, shards: (u16, u16), messages: Messages) -> Self {
+        Self { erasures, shards, messages, expired_micros: 0, unsettled: Mutex::default() }
     }
 
     /// Redacts the entries of a stretch, and notes in it how their hashes differ. Returns whether anything has changed.
@@ -105,17 +108,42 @@ impl<'a> Redactor<'a> {
     }
 
     fn message(&self, shard: ShardId, AgendaChange { key, row }: &AgendaChange) -> Option<Bytes> {
-        let may_go = match &self.messages {
-            Messages::None => false,
-            Messages::Settled(settled) => settled.contains(&(shard, key.clone())),
-            Messages::All => true,
-        };
         let envelope = Envelope::read(row.as_ref()?)?;
         let sent_micros = MessageNumber(u128::from_be_bytes(*key.last_chunk()?)).time_micros();
         let is_erased = |entity: &str| self.erasures.covers(entity, sent_micros);
-        if matches!(self.messages, Messages::Settled(_)) && !may_go && is_erased(&envelope.from) {
-            self.unsettled.lock().removal(shard, key);
+        let may_go = is_erased(&envelope.from)
+            && match &self.messages {
+                Messages::None => false,
+                Messages::Settled(settled) => {
+                    let holders = self.holders(shard, key, &envelope);
+                    let is_settled = holders.iter().any(|holder| settled.contains(&(*holder, key.clone())));
+                    if !is_settled {
+                        holders.iter().for_each(|holder| self.unsettled.lock().removal(*holder, key));
+                    }
+                    is_settled
+                }
+                Messages::All => true,
+            };
+        (may_go || is_erased(&envelope.to)).then(|| envelope.erased())
+    }
+
+    /// The shards that may remove a row which `shard` has: itself, and the halves that splits give the row to. Other relatives do
+    /// not count, because they can use the same key for another message.
+    fn holders(&self, shard: ShardId, key: &[u8], envelope: &Envelope) -> Vec<ShardId> {
+        let (founded, count) = self.shards;
+        let entity = agenda::entity_of(key).or_else(|| envelope.sender());
+        let path = entity.into_iter().flat_map(|of| Part::path(founded, of.hash64()));
+        let later = path.take_while(|part| part.count() <= count).map(Part::shard).filter(|half| *half > shard);
+        std::iter::once(shard).chain(later).collect()
+    }
+}
+
+impl Messages {
+    /// The removals that may count for any object, whatever the order. Only the keys of messages to send are never used again.
+    pub(super) fn final_removals(mut self) -> Self {
+        if let Self::Settled(settled) = &mut self {
+            settled.retain(|(_, key)| agenda::read_sent(key).is_some());
         }
-        (is_erased(&envelope.to) || (may_go && is_erased(&envelope.from))).then(|| envelope.erased())
+        self
     }
 }

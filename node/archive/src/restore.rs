@@ -1,5 +1,13 @@
 //! Restores shards into a store: installs a base of each, and applies the archived entries after it, exactly as the lost replicas
 //! did.
+//!
+//! A shard's base may be that of an ancestor, which is installed under the ancestor's id and split on the way. That id can also
+//! belong to a wanted shard with a later base. So bases are restored in passes, by ascending count, and each pass deletes the
+//! shards that nobody wants from it. A later pass then meets no finished shard: any shard below its base has chosen that base, or a
+//! still later one.
+
+mod growing;
+mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,29 +19,22 @@ use berth_node_entity::Registry;
 use berth_node_entity::Timestamp;
 use berth_node_shard::Shard;
 use berth_node_shard::reads::breaks::{self, Break};
-use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
-use berth_node_shard::state::window::{expires_micros, lane_of};
 use berth_node_storage::disk::Disk;
-use berth_node_storage::journal::{Entry, Payload};
-use berth_node_storage::record::Batch;
-use berth_node_storage::store::{self, Changes, Lane, RowBounds, ShardHead, Store};
+use berth_node_storage::store::{self, Changes, RowBounds, ShardHead, Store};
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::{LogId, ShardId};
+use berth_shared::part::Part;
 use berth_shared::seam::Seams;
 
 use super::Error;
-use super::names::{Base, Log};
-use super::objects::{Chunks, Redacted, Stretch, read_logs};
-use super::prune::SKEW_MICROS;
-use super::redact::{Messages, Redactor};
+use super::names::Base;
+use super::objects::Chunks;
 use super::source::Source;
+use growing::Growing;
 
 /// Bases installed at the same time.
 const BASES_AT_ONCE: usize = 4;
-
-/// Memory for entries that came before those they follow. Clocks of nodes that have owned a shard one after another may differ.
-const EARLY_BYTES_MAX: usize = 256 << 20;
 
 /// Memory for entities while they are restored aside.
 const RESIDENT_BYTES_MAX: usize = 256 << 20;
@@ -53,11 +54,13 @@ pub struct Target {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     pub shard: ShardId,
+    /// The keys that it holds.
+    pub part: Part,
     /// The last entry that was applied.
     pub last: LogId,
     /// The shard's time at that entry: roughly when the last write was decided.
     pub time_micros: u64,
-    /// The content hash that the archived shard had at that entry.
+    /// The content hash that the archived shard had at the last archived entry that was applied.
     pub content_hash: u128,
     /// Lifetimes that idempotency keys of its clients are known to have had.
     pub key_micros: BTreeSet<u64>,
@@ -92,36 +95,15 @@ pub enum Failed {
     Incomplete { shards: usize, shard: ShardId, since: Timestamp, why: String },
     #[error("shard {0} has another content than the one that was archived")]
     Differs(ShardId),
+    #[error("the archive has no shard {0}")]
+    NoSuchShard(ShardId),
 }
 
-/// Log objects that cannot be read.
-struct Damage {
-    /// The loss if the first of them was needed.
-    first: Lost,
-    /// When the last of them was written.
-    last_micros: u64,
-}
+/// A base with the names of its objects, and the parts that are restored from it.
+type Chosen<'a> = (&'a (Base, Vec<String>), Vec<Part>);
 
-/// A shard on its way.
-struct Growing {
-    shard: Arc<Shard>,
-    last: LogId,
-    incarnation: u32,
-    /// When its base was taken, which has everything applied by then.
-    taken_micros: u64,
-    /// Entries that came before those they follow, by index, with the bytes of each.
-    early: BTreeMap<u64, (Entry, Redacted, usize)>,
-    early_bytes: usize,
-    /// The amount that its content hash lacks, because records were redacted.
-    redacted_hash: u128,
-    key_micros: BTreeSet<u64>,
-    /// The first entry known to be later than the wanted time.
-    later: Option<u64>,
-    /// True if nothing more belongs to the wanted time.
-    is_done: bool,
-    /// True if entries that it needs are missing.
-    has_gap: bool,
-}
+/// The bases that could not be read, with the reasons.
+type Unreadable = BTreeMap<Base, String>;
 
 /// Restores these shards. The content is not durable before the next checkpoint of the store.
 pub fn restore<'a>(
@@ -133,36 +115,74 @@ pub fn restore<'a>(
 }
 
 async fn restore_shards(source: &Source, shards: &[ShardId], target: &Target) -> Result<Vec<Restored>, Failed> {
-    let begin = |shard| async move {
-        match begin(source, shard, target).await {
-            Err(Failed::Base { shard, why }) if source.accept_loss => Ok((shard, Err(why))),
-            begun => begun.map(|growing| (shard, Ok(growing))),
-        }
-    };
-    let begun: Vec<_> = stream::iter(shards.to_vec()).map(begin).buffer_unordered(BASES_AT_ONCE).try_collect().await?;
-    let (mut growing, mut lacking) = (BTreeMap::new(), BTreeMap::new());
-    for (shard, begun) in begun {
-        match begun {
-            Ok(begun) => drop(growing.insert(shard, begun)),
-            Err(why) => drop(lacking.insert(shard, why)),
+    let part =
+        |shard: &ShardId| Part::new(source.founded(), source.shards(), *shard).ok_or(Failed::NoSuchShard(*shard));
+    let wanted: BTreeSet<Part> = shards.iter().map(part).collect::<Result<_, _>>()?;
+    let mut unreadable = Unreadable::new();
+    // Each attempt that fails has found more bases that cannot be read.
+    loop {
+        if let Some(mut restored) = attempt(source, &wanted, &mut unreadable, target).await? {
+            restored.sort_by_key(|restored| restored.shard);
+            return Ok(restored);
         }
     }
-    let damage = replay(source, &mut growing).await?;
-    let mut restored: Vec<_> = growing.into_iter().map(|(id, shard)| shard.end(id, source, damage.as_ref())).collect();
-    for shard in &mut restored {
-        end_before_erased(shard, source, target).await?;
+}
+
+/// Restores the wanted parts from their newest readable bases. `None` if a part must fall back to an ancestor's base, or has none
+/// left. That changes the order of the passes, so the shards restored so far are deleted again.
+async fn attempt(
+    source: &Source,
+    wanted: &BTreeSet<Part>,
+    unreadable: &mut Unreadable,
+    target: &Target,
+) -> Result<Option<Vec<Restored>>, Failed> {
+    let (mut passes, mut lacking) = (BTreeMap::<u16, BTreeMap<Base, Chosen<'_>>>::new(), BTreeMap::new());
+    for part in wanted.iter().copied() {
+        if let Some(found) = source.bases(part).find(|(base, _)| !unreadable.contains_key(base)) {
+            passes.entry(found.0.count()).or_default().entry(found.0).or_insert((found, Vec::new())).1.push(part);
+            continue;
+        }
+        let why = source.bases(part).filter_map(|(base, _)| unreadable.get(base)).last();
+        let why = why.map_or("there is none", String::as_str).to_owned();
+        if !source.accept_loss {
+            return Err(Failed::Base { shard: part.shard(), why });
+        }
+        lacking.insert(part, why);
     }
-    if !lacking.is_empty() {
-        restored.extend(substitute(source, lacking, target).await?);
+    // These come first, because their ancestors in the earlier cluster may need the ids of others.
+    let mut restored = if lacking.is_empty() { Vec::new() } else { substitute(source, lacking, target).await? };
+    for pass in passes.into_values() {
+        let beginnings: Vec<_> = pass.into_values().map(|chosen| begin(source, chosen, unreadable, target)).collect();
+        let begun: Vec<_> = stream::iter(beginnings).buffer_unordered(BASES_AT_ONCE).try_collect().await?;
+        let (growing, failures): (Vec<_>, Vec<_>) = begun.into_iter().unzip();
+        unreadable.extend(failures.into_iter().flatten());
+        if growing.iter().any(Option::is_none) {
+            let installed: Vec<ShardId> = growing.into_iter().flatten().map(|shard| shard.id()).collect();
+            delete(restored.iter().map(|restored| restored.shard).chain(installed).collect(), target).await?;
+            return Ok(None);
+        }
+        let (mut shards, unwanted) = replay::run(source, growing.into_iter().flatten().collect()).await?;
+        delete(unwanted, target).await?;
+        for shard in &mut shards {
+            end_before_erased(shard, source, target).await?;
+        }
+        restored.extend(shards);
     }
-    Ok(restored)
+    Ok(Some(restored))
+}
+
+async fn delete(shards: Vec<ShardId>, target: &Target) -> Result<(), Failed> {
+    for shard in shards {
+        target.store.delete(shard).await?;
+    }
+    Ok(())
 }
 
 /// An entity that was erased after the restored time gets no new tombstone: its restored events become tombstones. All breaks are
 /// moved before the last of them, so that no reader of the feed continues without seeing it.
 async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Target) -> Result<(), Failed> {
     let (store, shard) = (target.store.clone(), restored.shard);
-    let erased = source.erasures.after(restored.time_micros, shard, source.shards());
+    let erased = source.erasures.after(restored.time_micros, restored.part);
     if erased.is_empty() {
         return Ok(());
     }
@@ -181,46 +201,13 @@ async fn end_before_erased(restored: &mut Restored, source: &Source, target: &Ta
     Ok(())
 }
 
-/// Applies the entries after the bases. Returns what is known about log objects that cannot be read.
-async fn replay(source: &Source, growing: &mut BTreeMap<ShardId, Growing>) -> Result<Option<Damage>, Failed> {
-    let Some(taken) = growing.values().map(|shard| shard.taken_micros).min() else { return Ok(None) };
-    let logs = source.folder.logs.iter().filter(|(log, _)| log.micros.saturating_add(SKEW_MICROS) >= taken);
-    let mut read = read_logs(&source.folder.location, logs.copied().collect());
-    let mut damage: Option<Damage> = None;
-    while !growing.values().all(|shard| shard.has_reached(source.until_micros, None))
-        && let Some((log, content)) = read.next().await
-    {
-        match content.map(|content| content.stretches) {
-            Ok(stretches) => {
-                for (mut stretch, mut entries) in stretches {
-                    if let Some(shard) = growing.get_mut(&ShardId(stretch.shard)) {
-                        Redactor::new(&source.erasures, Messages::None).entries(&mut stretch, &mut entries);
-                        shard.take(&stretch, entries, source.until_micros).await?;
-                    }
-                }
-                while growing.values().map(|shard| shard.early_bytes).sum::<usize>() > EARLY_BYTES_MAX {
-                    // What it waits for is not there.
-                    growing.values_mut().max_by_key(|shard| shard.early_bytes).into_iter().for_each(Growing::give_up);
-                }
-            }
-            // It may have only what the bases have too.
-            Err(error) if error.is_unreadable() => {
-                let first = || Damage { first: Lost::with(log, &source.folder.logs, &error), last_micros: 0 };
-                damage.get_or_insert_with(first).last_micros = log.micros;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(damage)
-}
-
 /// Restores shards that have no readable base, for these reasons, from the cluster before; without one they begin empty.
 async fn substitute(
     source: &Source,
-    lacking: BTreeMap<ShardId, String>,
+    lacking: BTreeMap<Part, String>,
     target: &Target,
 ) -> Result<Vec<Restored>, Failed> {
-    let shards: Vec<ShardId> = lacking.keys().copied().collect();
+    let shards: Vec<ShardId> = lacking.keys().map(|part| part.shard()).collect();
     let (mut restored, instead) = match &source.parent {
         Some(parent) => {
             let instead = format!("it is taken from the earlier cluster {}", parent.cluster());
@@ -228,11 +215,13 @@ async fn substitute(
         }
         None => (Vec::new(), "it begins empty".to_owned()),
     };
-    for shard in shards.into_iter().filter(|_| source.parent.is_none()) {
-        let last = LogId { term: 1, index: 1 };
+    for part in lacking.keys().copied().filter(|_| source.parent.is_none()) {
+        let (shard, last) = (part.shard(), LogId { term: 1, index: 1 });
         // Other shards take its new messages only if their numbers are higher than those of the lost ones.
-        let incarnation = source.end(shard, 0).0;
-        let head = ShardHead { applied: Some(last), incarnation, ..ShardHead::default() };
+        let incarnation = source.end(part, shard, 0).0;
+        let half = Some(part).filter(|part| !part.is_founding());
+        let blank = target.store.shard_head(shard).unwrap_or_default();
+        let head = ShardHead { applied: Some(last), incarnation, part: half, ..blank };
         let (entities, outcomes, agenda) = (Vec::new(), Vec::new(), Vec::new());
         target
             .store
@@ -240,16 +229,17 @@ async fn substitute(
             .await?;
         restored.push(Restored {
             shard,
+            part,
             last,
             time_micros: 0,
             content_hash: 0,
             key_micros: BTreeSet::new(),
             lost: None,
-            ended: Vec::from_iter(source.break_of(shard, incarnation, 0)),
+            ended: Vec::from_iter(source.break_of(part, incarnation, 0)),
         });
     }
-    for Restored { shard, time_micros, lost, .. } in restored.iter_mut().filter(|restored| restored.lost.is_none()) {
-        let why = format!("no base can be read ({}), so {instead}", lacking[shard]);
+    for Restored { part, time_micros, lost, .. } in restored.iter_mut().filter(|restored| restored.lost.is_none()) {
+        let why = format!("no base can be read ({}), so {instead}", lacking[part]);
         *lost = Some(Lost { since_micros: *time_micros, why });
     }
     Ok(restored)
@@ -273,41 +263,43 @@ pub async fn restore_aside(
     Ok((store, restored))
 }
 
-async fn begin(source: &Source, id: ShardId, target: &Target) -> Result<Growing, Failed> {
-    let mut why = "there is none".to_owned();
-    for (base, parts) in source.bases(id) {
-        match install(source, base, parts, target).await {
-            Ok(ShardHead { applied, incarnation, .. }) => {
-                let Target { store, registry, residency, seams } = target.clone();
-                let open = move || Shard::open(id, registry, store, residency, seams);
+/// Installs the chosen base, or an earlier one of the same part if it cannot be read. Also returns those that cannot.
+async fn begin(
+    source: &Source,
+    ((chosen, _), wanted): Chosen<'_>,
+    known: &Unreadable,
+    target: &Target,
+) -> Result<(Option<Growing>, Unreadable), Failed> {
+    let (id, mut unreadable) = (chosen.shard, Unreadable::new());
+    // All wanted parts must fall back to the same base.
+    let next_of = |part: Part, unreadable: &Unreadable| {
+        source.bases(part).find(|(base, _)| !known.contains_key(base) && !unreadable.contains_key(base))
+    };
+    while let Some(found @ (base, objects)) = wanted.first().and_then(|first| next_of(*first, &unreadable))
+        && base.count() == chosen.count()
+        && wanted.iter().all(|part| next_of(*part, &unreadable) == Some(found))
+    {
+        let why = match install(source, base, objects, target).await {
+            Ok(head) if head.part.filter(|part| !part.is_founding()) == base.half => {
+                let (Target { store, registry, residency, seams }, founded) = (target.clone(), source.founded());
+                let open = move || Shard::open(id, founded, registry, store, residency, seams);
                 let shard = target.seams.spawner.blocking(open).await?;
-                let last = applied.unwrap_or_default();
-                return Ok(Growing {
-                    shard,
-                    last,
-                    incarnation,
-                    taken_micros: base.taken_micros,
-                    early: BTreeMap::new(),
-                    early_bytes: 0,
-                    redacted_hash: 0,
-                    key_micros: source.cluster.key_micros.clone(),
-                    later: None,
-                    is_done: false,
-                    has_gap: false,
-                });
+                return Ok((Some(Growing::new(shard, base, wanted, source.cluster.key_micros.clone())), unreadable));
             }
-            Err(Failed::Archive(error)) if error.is_unreadable() => why = in_one_line(&error),
-            Err(Failed::Store(error @ store::Error::Snapshot(_))) => why = in_one_line(&error),
+            Ok(_) => return Err(Failed::Differs(id)),
+            Err(Failed::Archive(error)) if error.is_unreadable() => in_one_line(&error),
+            Err(Failed::Store(error @ store::Error::Snapshot(_))) => in_one_line(&error),
             Err(error) => return Err(error),
-        }
+        };
         tracing::warn!(shard = %id, why, "a base cannot be read; an earlier one is tried, with the entries after it");
+        unreadable.insert(*base, why);
     }
-    Err(Failed::Base { shard: id, why })
+    Ok((None, unreadable))
 }
 
 async fn install(source: &Source, base: &Base, parts: &[String], target: &Target) -> Result<ShardHead, Failed> {
     let mut staging = target.store.stage(base.shard).await?;
-    let redactor = Redactor::new(&source.erasures, Messages::None);
+    let redactor = source.redactor();
     for part in parts {
         let (chunks, mut body): (Chunks, _) = source.folder.location.get(part).await?;
         for bytes in chunks {
@@ -316,147 +308,6 @@ async fn install(source: &Source, base: &Base, parts: &[String], target: &Target
         }
     }
     Ok(staging.commit().await?.publish())
-}
-
-impl Growing {
-    /// Applies what follows the last entry, and keeps what follows later.
-    async fn take(&mut self, stretch: &Stretch, entries: Vec<Entry>, until: Option<u64>) -> Result<(), Failed> {
-        if stretch.incarnation != self.incarnation || self.is_done || self.has_gap {
-            return Ok(());
-        }
-        let end = entries.last().map(|entry| entry.log_id);
-        let bytes = stretch.bytes / entries.len().max(1);
-        for entry in entries {
-            let index = entry.log_id.index;
-            if index <= self.last.index || self.later.is_some_and(|later| index >= later) {
-                continue;
-            }
-            if is_later(&entry, until) {
-                self.later = Some(index);
-                break;
-            }
-            let redacted = stretch.redacted.get(&index).cloned().unwrap_or_default();
-            if self.early.insert(index, (entry, redacted, bytes)).is_none() {
-                self.early_bytes += bytes;
-            }
-        }
-        while !self.is_done
-            && let Some((entry, redacted, bytes)) = self.early.remove(&(self.last.index + 1))
-        {
-            self.early_bytes -= bytes;
-            self.apply(entry, &redacted, until).await?;
-        }
-        self.is_done |= self.later == Some(self.last.index + 1);
-        let head = self.shard.machine().head().clone();
-        let is_at_end = !self.is_done && head.applied == end;
-        let content_hash = head.content_hash.wrapping_add(self.redacted_hash);
-        if is_at_end && stretch.hash.as_ref().is_some_and(|hash| *hash != format!("{content_hash:032x}")) {
-            return Err(Failed::Differs(self.shard.id()));
-        }
-        Ok(())
-    }
-
-    fn give_up(&mut self) {
-        (self.early, self.early_bytes, self.has_gap) = (BTreeMap::new(), 0, true);
-    }
-
-    fn end(self, shard: ShardId, source: &Source, damage: Option<&Damage>) -> Restored {
-        let lost = (!self.is_whole(shard, source, damage)).then(|| Lost {
-            since_micros: self.whole_until(damage),
-            why: match damage {
-                Some(damage) => damage.first.why.clone(),
-                None if self.has_gap => {
-                    "earlier ones are not there, or nodes whose clocks differ wrote them".to_owned()
-                }
-                None => "an object is not there".to_owned(),
-            },
-        });
-        let head = self.shard.machine().head().clone();
-        let ShardHead { shard_time_micros: time_micros, content_hash, .. } = head;
-        let content_hash = content_hash.wrapping_add(self.redacted_hash);
-        let ended = Vec::from_iter(source.break_of(shard, self.incarnation, time_micros));
-        Restored { shard, last: self.last, time_micros, content_hash, key_micros: self.key_micros, lost, ended }
-    }
-
-    /// True if it has everything that was archived and belongs to the wanted time.
-    fn is_whole(&self, id: ShardId, source: &Source, damage: Option<&Damage>) -> bool {
-        // Positions that cannot be read may name a later end, but not for the time that readable ones vouch for.
-        let positions = &source.folder.positions;
-        let stated =
-            positions.all.iter().filter(|(shard, _)| *shard == id).map(|(_, position)| position.whole_micros).max();
-        let is_unvouched =
-            |damage: &Damage| stated.is_none_or(|stated| positions.fault.is_some() && damage.last_micros > stated);
-        let may_lack = self.has_gap || damage.is_some_and(is_unvouched);
-        let has_end = (self.incarnation, self.last.index) >= source.end(id, self.incarnation);
-        let has_all = has_end && self.early.is_empty() && !may_lack;
-        self.has_reached(source.until_micros, damage) || has_all
-    }
-
-    /// True if nothing more is wanted.
-    fn has_reached(&self, until: Option<u64>, damage: Option<&Damage>) -> bool {
-        self.is_done || until.is_some_and(|until| self.whole_until(damage) >= until)
-    }
-
-    /// The time up to which nothing is missing.
-    fn whole_until(&self, damage: Option<&Damage>) -> u64 {
-        let since = damage.map_or(0, |damage| damage.first.since_micros);
-        self.shard.time_micros().max(self.taken_micros).max(since)
-    }
-
-    async fn apply(&mut self, entry: Entry, redacted: &Redacted, until: Option<u64>) -> Result<(), Failed> {
-        let Entry { log_id, payload } = entry;
-        let applied = match payload {
-            Payload::Blank | Payload::Membership(_) => self.shard.apply_blank(log_id).await,
-            Payload::Batch(batch) => {
-                let wanted = up_to(batch, until);
-                self.is_done = wanted.is_cut;
-                let origins = wanted.batch.records().iter().map(|record| record.request.origin);
-                let of_clients = origins.filter(|origin| lane_of(*origin) == Lane::Client);
-                self.key_micros.extend(of_clients.map(|origin| expires_micros(origin, 0)));
-                self.shard.apply(log_id, &wanted.batch).await.map(|applied| {
-                    for (position, difference) in redacted {
-                        if applied.verdicts.get(*position) == Some(&Verdict::Applied) {
-                            self.redacted_hash = self.redacted_hash.wrapping_add(*difference);
-                        }
-                    }
-                })
-            }
-        };
-        self.last = log_id;
-        applied.map_err(|source| Failed::Apply { shard: self.shard.id(), source })
-    }
-}
-
-impl Lost {
-    /// The loss if this log object cannot be read: nothing that its node had applied when it wrote the one before.
-    fn with(damaged: Log, logs: &[(Log, u64)], error: &Error) -> Self {
-        let before =
-            logs.iter().map(|(log, _)| log).filter(|log| log.node == damaged.node && log.micros < damaged.micros);
-        let since_micros = before.map(|log| log.micros).max().unwrap_or(0);
-        Self { since_micros, why: in_one_line(error) }
-    }
-}
-
-/// True if an entry, and so all after it, is wholly later than the wanted time.
-fn is_later(entry: &Entry, until: Option<u64>) -> bool {
-    let Payload::Batch(batch) = &entry.payload else { return false };
-    until.is_some_and(|until| batch.records().first().is_some_and(|record| record.time_micros > until))
-}
-
-/// The part of a batch that belongs to the wanted time.
-struct Wanted {
-    batch: Arc<Batch>,
-    is_cut: bool,
-}
-
-fn up_to(batch: Arc<Batch>, until: Option<u64>) -> Wanted {
-    let is_later = |micros: u64| until.is_some_and(|until| micros > until);
-    if !batch.records().iter().any(|record| is_later(record.time_micros)) {
-        return Wanted { batch, is_cut: false };
-    }
-    let records = batch.records().iter().filter(|record| !is_later(record.time_micros)).cloned();
-    let gap = batch.gap().filter(|gap| !is_later(gap.to_micros));
-    Wanted { batch: Arc::new(batch.with_records(gap, records.collect())), is_cut: true }
 }
 
 /// Fails if a shard lacks something that was archived, and belongs to the wanted time.

@@ -18,7 +18,7 @@ use super::names::{self, Base, Log};
 use super::objects::{Chunks, Cluster, Content, Stretch, read_logs};
 use super::prune::SKEW_MICROS;
 use super::redact::{Messages, Redactor};
-use super::{Error, Location};
+use super::{Error, Location, coverage};
 
 /// How far a marker is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,14 +57,7 @@ pub(super) async fn run(
         let pass =
             Pass { location: location.reading_unencrypted(), erasures: &erasures, cluster, replies_micros, now_micros };
         let skipped = index::without(location, &erasures.mentions(cluster.shards)).await?;
-        let unsettled = pass.run(&skipped, messages.clone()).await?;
-        // The records that remove messages from an erased entity do not mention it.
-        if !unsettled.is_empty() {
-            let fewer = &skipped & &index::without(location, &unsettled).await?;
-            if fewer.len() < skipped.len() {
-                pass.run(&fewer, messages).await?;
-            }
-        }
+        pass.run_until_settled(skipped, messages).await?;
         tracing::info!(
             cluster = location.cluster(),
             markers = due.len(),
@@ -88,21 +81,40 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Redacts all objects but the skipped ones. Returns the removals that were missing to redact every message.
-    async fn run(&self, skipped: &BTreeSet<String>, messages: Messages) -> Result<Mentions, Error> {
-        let mut redactor = Redactor::new(self.erasures, messages);
+    /// Redacts all objects but the skipped ones, and again where that has left messages from erased entities.
+    async fn run_until_settled(&self, mut skipped: BTreeSet<String>, messages: Messages) -> Result<(), Error> {
+        let (mut unsettled, mut seen) = self.run(&skipped, messages.clone()).await?;
+        // The records that remove messages from an erased entity do not mention it.
+        if !unsettled.is_empty() {
+            let fewer = &skipped & &index::without(&self.location, &unsettled).await?;
+            if fewer.len() < skipped.len() {
+                (unsettled, seen) = self.run(&fewer, messages).await?;
+                skipped = fewer;
+            }
+        }
+        // A half can have archived the removal of a row before its parent has archived the row.
+        if !unsettled.is_empty() && self.cluster.count > 0 {
+            self.run(&skipped, seen.final_removals()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the removals that were missing to redact every message, and those that were found.
+    async fn run(&self, skipped: &BTreeSet<String>, messages: Messages) -> Result<(Mentions, Messages), Error> {
+        let founded = self.cluster.shards;
+        let mut redactor = Redactor::new(self.erasures, (founded, self.cluster.count), messages);
         logs(&self.location, skipped, &mut redactor).await?;
-        let erased = self.erasures.by_shard(self.cluster.shards);
+        let erased = self.erasures.by_founder(founded);
         for name in self.location.list(names::BASES).await? {
             let Some((base, ..)) = Base::parse(&name).filter(|_| !skipped.contains(&name)) else { continue };
             // Messages may be in the bases of any shard, but replies only in these.
             let has_replies = erased
-                .get(&base.shard)
+                .get(&coverage::founder_of(base.shard, founded))
                 .is_some_and(|last| base.time_micros.saturating_sub(*last) < self.replies_micros);
             redactor.expired_micros = if has_replies { self.now_micros } else { 0 };
             pass_over_damage(part(&self.location, &name, &base, &redactor).await)?;
         }
-        Ok(redactor.unsettled.into_inner())
+        Ok((redactor.unsettled.into_inner(), redactor.messages))
     }
 }
 

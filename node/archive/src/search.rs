@@ -1,12 +1,13 @@
 //! Searches an archive for the cluster to restore, and its other folders for erasures that this cluster does not know of.
 
 use berth_shared::cause::in_one_line;
-use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::ids::ClusterId;
+use berth_shared::part::Part;
 
 use super::ancestors::Ancestors;
 use super::choice::{Life, choose};
 use super::erasures::Erasures;
-use super::folder::Folder;
+use super::folder::{self, Folder};
 use super::{Error, Incomplete, Location, names};
 
 /// A cluster that is lost within this time, before all its shards have a base, is passed over.
@@ -127,14 +128,15 @@ pub(super) async fn erasures(own: &Folder, others: &[Location], until_micros: Op
     Ok(erasures)
 }
 
-/// The cluster that `own` was restored from, if it is among `others` and has as many shards.
+/// The cluster that `own` was restored from, if it is among `others` and its shards can be split into those of `own`.
 pub(super) async fn parent_of(own: &Folder, others: &[Location]) -> Result<Option<Folder>, Error> {
     let ancestors = Ancestors::read(&own.location).await?;
     let shards = |folder: &Folder| folder.cluster.as_ref().map(|cluster| cluster.shards);
+    let fits = |folder: &Folder| shards(own).is_none_or(|founded| folder.count(founded) <= own.count(founded));
     let mut found = Vec::new();
     for other in others.iter().filter(|other| ancestors.names(other)) {
         let folder = Folder::read(other.clone()).await?;
-        if ancestors.has_ended(&folder) && shards(&folder) == shards(own) {
+        if ancestors.has_ended(&folder) && shards(&folder) == shards(own) && fits(&folder) {
             found.push(folder);
         }
     }
@@ -159,9 +161,9 @@ async fn without_ancestors(mut folders: Vec<Folder>) -> Result<Vec<Folder>, Erro
 /// True if a cluster ended while it wrote its first bases. A position shows that a shard once had a base.
 fn was_never_whole(folder: &Folder) -> bool {
     let (Some(cluster), Some(life)) = (&folder.cluster, folder.life) else { return false };
-    let known = folder.positions.furthest();
-    let mut lacking = (0..cluster.shards).map(ShardId).filter(|shard| !folder.bases.contains_key(shard)).peekable();
+    let parts = Part::all(cluster.shards, folder.count(cluster.shards));
+    let lacking: Vec<Part> = parts.filter(|part| folder::covering(&folder.bases, *part).is_empty()).collect();
     life.last_sign_micros - life.first_micros < BRIEF_MICROS
-        && lacking.peek().is_some()
-        && lacking.all(|shard| !known.contains_key(&shard))
+        && !lacking.is_empty()
+        && folder.positions.covering(lacking.into_iter()).is_empty()
 }

@@ -4,13 +4,16 @@ use berth_node_entity::Timestamp;
 use berth_node_shard::reads::breaks::Break;
 use berth_shared::feed::Origin;
 use berth_shared::ids::{ClusterId, LogIndex, ShardId};
+use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 
 use super::erasures::Erasures;
-use super::folder::Folder;
+use super::folder::{self, Folder};
 use super::names::Base;
 use super::objects::Cluster;
 use super::reach::Reach;
-use super::{Error, Location, search};
+use super::redact::{Messages, Redactor};
+use super::{Error, Location, coverage, search};
 
 /// Shards are cut at a common time only if that discards at most this much.
 const DISCARDED_MICROS_MAX: u64 = 60 * 1_000_000;
@@ -31,6 +34,8 @@ pub struct Request {
 pub struct Source {
     pub(super) folder: Folder,
     pub(super) cluster: Cluster,
+    /// The number of shards that a restore yields.
+    count: u16,
     /// All erasures, also those after the wanted time.
     pub(super) erasures: Erasures,
     /// Only what had happened by this time, in microseconds since 1970, is restored. `None`: everything.
@@ -78,11 +83,12 @@ impl Source {
         let Some(folder) = search::chosen(archive, request.until_micros, request.not).await? else { return Ok(None) };
         let others = search::beside(archive, &folder, request.not).await?;
         let mut source = Self::of(folder, &others, request).await?;
-        let missing = (0..source.shards()).filter(|shard| source.bases(ShardId(*shard)).next().is_none()).count();
+        let missing = source.parts().filter(|part| source.bases(*part).next().is_none()).count();
         if request.accept_loss {
             if let Some(parent) = search::parent_of(&source.folder, &others).await? {
                 let others = search::beside(archive, &parent, request.not).await?;
-                source.parent = Some(Box::new(Self::of(parent, &others, request).await?));
+                let parent = Self::of(parent, &others, request).await?;
+                source.parent = Some(Box::new(Self { count: source.count, ..parent }));
             }
         } else if missing > 0 {
             let (url, shards, cluster) = (archive.url().to_owned(), source.shards(), source.cluster());
@@ -97,7 +103,7 @@ impl Source {
             };
             return Err(Incomplete::Shards { url, at, missing, shards, cluster, instead });
         }
-        let mut reach = Reach::read(&source.folder, request.until_micros).await?;
+        let mut reach = Reach::read(&source.folder, source.parts().collect(), request.until_micros).await?;
         // With all positions, it is known how far the shards go, and the restore says what an object costs.
         if let Some((_, micros)) =
             reach.hindmost().filter(|(_, micros)| request.until_micros.is_none_or(|until| *micros < until))
@@ -126,30 +132,56 @@ impl Source {
 
     /// The break of a shard that is restored up to `time_micros`. `None` if the cluster's folder was renamed, because only
     /// its name tells the cluster's id.
-    pub(super) fn break_of(&self, shard: ShardId, incarnation: u32, time_micros: u64) -> Option<Break> {
+    pub(super) fn break_of(&self, part: Part, incarnation: u32, time_micros: u64) -> Option<Break> {
         let origin = Origin { cluster: self.cluster().parse().ok()?, incarnation };
-        Some(Break::of_shard(origin, shard, self.shards(), time_micros))
+        Some(Break::of_part(origin, part, time_micros))
     }
 
-    pub fn shards(&self) -> u16 {
+    /// The number of shards with which the cluster was founded.
+    pub fn founded(&self) -> u16 {
         self.cluster.shards
     }
 
-    /// The whole bases of a shard that are not later than the wanted time, with the names of their parts; newest first.
-    pub(super) fn bases(&self, shard: ShardId) -> impl Iterator<Item = &(Base, Vec<String>)> {
-        let all = self.folder.bases.get(&shard).into_iter().flatten();
+    /// The number of shards that a restore yields. It includes splits after the wanted time.
+    pub fn shards(&self) -> u16 {
+        self.count
+    }
+
+    /// The restored shard that holds `key`.
+    pub fn shard_of(&self, key: &EntityKey) -> ShardId {
+        Part::of_hash(self.founded(), self.count, key.hash64()).shard()
+    }
+
+    /// Takes the erased entities out of what a restore reads.
+    pub(super) fn redactor(&self) -> Redactor<'_> {
+        Redactor::new(&self.erasures, (self.founded(), self.count), Messages::None)
+    }
+
+    /// The parts that a restore yields.
+    pub(super) fn parts(&self) -> impl Iterator<Item = Part> + use<> {
+        Part::all(self.founded(), self.count)
+    }
+
+    /// The whole bases that cover a part and are not later than the wanted time, with the names of their objects; newest first.
+    pub(super) fn bases(&self, part: Part) -> impl Iterator<Item = &(Base, Vec<String>)> {
+        let all = folder::covering(&self.folder.bases, part).into_iter();
         all.filter(|(base, _)| self.until_micros.is_none_or(|until| base.time_micros <= until))
     }
 
-    /// The last entry of a shard that is known to have been archived, by its incarnation and index. Incarnations that began after
-    /// the wanted time do not count.
-    pub(super) fn end(&self, shard: ShardId, incarnation: u32) -> (u32, LogIndex) {
+    /// The last entry of a part's history that is known to have been archived, by its incarnation and index. Incarnations that began
+    /// after the wanted time do not count. `replayed` is the shard that holds its keys so far. If that is an ancestor, its positions
+    /// from after the split count too, because they show that the split was archived.
+    pub(super) fn end(&self, part: Part, replayed: ShardId, incarnation: u32) -> (u32, LogIndex) {
         let positions = self.folder.positions.all.iter().filter(|(of, position)| {
             let is_early = |until| position.base.is_some_and(|base| base.micros <= until);
-            *of == shard && (position.incarnation == incarnation || self.until_micros.is_none_or(is_early))
+            let covers = coverage::covers(*of, position.count, part);
+            match position.incarnation == incarnation {
+                true => covers || *of == replayed,
+                false => covers && self.until_micros.is_none_or(is_early),
+            }
         });
         let positions = positions.map(|(_, position)| (position.incarnation, position.index));
-        positions.chain(self.bases(shard).map(|(base, _)| (base.incarnation, base.index))).max().unwrap_or_default()
+        positions.chain(self.bases(part).map(|(base, _)| (base.incarnation, base.index))).max().unwrap_or_default()
     }
 
     async fn of(mut folder: Folder, others: &[Location], request: Request) -> Result<Self, Incomplete> {
@@ -163,13 +195,13 @@ impl Source {
             let fault = folder.fault.take().or(folder.positions.fault.take());
             return Err(fault.map_or(Incomplete::Count { url, cluster }, Incomplete::Archive));
         };
-        folder.bases.retain(|shard, _| shard.0 < cluster.shards);
+        let count = folder.count(cluster.shards);
         let erasures = search::erasures(&folder, others, until_micros).await?;
-        Ok(Self { folder, cluster, erasures, until_micros, accept_loss, parent: None })
+        Ok(Self { folder, cluster, count, erasures, until_micros, accept_loss, parent: None })
     }
 
     fn has_all_positions(&self) -> bool {
-        self.folder.positions.furthest().len() >= self.shards().into()
+        self.folder.positions.covering(self.parts()).len() >= self.shards().into()
     }
 
     fn check_reached(&self, reach: &Reach, wanted_micros: u64) -> Result<(), Incomplete> {
@@ -189,8 +221,8 @@ impl Source {
         let (shard, micros) = reach.hindmost()?;
         let (reached, last_write) = (Timestamp::from_micros(micros), Timestamp::from_micros(reach.last_write_micros));
         let has_messages = reach.last_message_micros > micros;
-        let has_bases =
-            self.folder.bases.values().all(|bases| bases.iter().any(|(base, _)| base.time_micros <= micros));
+        let first_base = |part| self.bases(part).map(|(base, _)| base.time_micros).min();
+        let has_bases = self.parts().filter_map(first_base).all(|first_micros| first_micros <= micros);
         if reach.last_write_micros.saturating_sub(micros) > DISCARDED_MICROS_MAX || (has_messages && !has_bases) {
             tracing::warn!(
                 "shard {shard} is behind: it is archived up to {reached}, and others up to {last_write}. Each shard is restored \

@@ -3,6 +3,7 @@
 
 mod address;
 mod checksum;
+mod simulated;
 mod transport;
 mod variables;
 
@@ -57,7 +58,7 @@ pub(super) struct Storage {
 /// Returns the storage that `url` names, and blocks while it reads files. A folder of this machine is created if it is missing,
 /// for this user only.
 pub(super) fn open(url: &str, seams: &Seams) -> Result<Storage, Error> {
-    open_in(&Environment::of_process(), url, seams)
+    simulated::open(url).map_or_else(|| open_in(&Environment::of_process(), url, seams), Ok)
 }
 
 /// True if `url` names a folder of this machine that does not exist. Blocks.

@@ -64,10 +64,10 @@ impl Node {
         Ok(archives)
     }
 
-    /// Prepares the search for the number of shards that a restored cluster keeps; `None` if nothing is to be restored.
+    /// Prepares the search for the founding number of shards that a restored cluster keeps; `None` if nothing is to be restored.
     pub(super) fn archived_shards(&self, archives: &Archives) -> Option<ArchivedShards> {
         let (archive, config) = (archives.restored.clone()?, self.config.archive.clone());
-        Some(Box::pin(async move { Ok(find(&archive, &config, None).await?.map(|source| source.shards())) }))
+        Some(Box::pin(async move { Ok(find(&archive, &config, None).await?.map(|source| source.founded())) }))
     }
 
     /// Finds what a new cluster begins with, together with the other founders; `None` if it begins empty.
@@ -84,8 +84,8 @@ impl Node {
         let found = Beginning::of(source.as_ref(), until_micros);
         let agreed = self.agree_with_founders(context, &found, archive.url()).await?;
         // After the agreement, which names the cause if a founder does not see the archive.
-        let founded = context.shard_table.shards();
-        if let Some(archived) = source.as_ref().map(Source::shards).filter(|archived| *archived != founded)
+        let founded = context.shard_table.founded();
+        if let Some(archived) = source.as_ref().map(Source::founded).filter(|archived| *archived != founded)
             && self.config.cluster.shards.is_none()
             && !context.identity.is_restoring
         {
@@ -148,6 +148,9 @@ impl Node {
     /// Restores the shards that the first plan assigns to this node. Each begins as a group of one, in an incarnation of its own,
     /// as after a recovery; its other replicas join later.
     ///
+    /// The first plan has only the founding shards. If those have split in the archive, the halves go where their ancestor is
+    /// planned, and the planner doubles its plan once it hears of them.
+    ///
     /// A crash leaves replicas that are not whole. They are marked as such before, and deleted at the next start.
     pub(crate) async fn restore_groups(
         &self,
@@ -156,19 +159,25 @@ impl Node {
         source: &Source,
     ) -> Result<(), Error> {
         let node = context.identity.node;
-        let is_ours = |shard: &ShardId| first.owner_of(*shard).is_some_and(|owner| owner.node == node);
-        let shards: Vec<ShardId> = (0..first.shards()).map(ShardId).filter(is_ours).collect();
+        let (founded, keeps_shards) = (first.founded(), source.founded() == first.founded());
+        let count = if keeps_shards { source.shards() } else { founded };
+        let is_ours =
+            |shard: &ShardId| first.owner_of(ShardId(shard.0 % founded)).is_some_and(|owner| owner.node == node);
+        let shards: Vec<ShardId> = (0..count).map(ShardId).filter(is_ours).collect();
         tracing::info!(shards = shards.len(), url = source.url(), "restoring shards from the archive");
         self.mark(context, |identity| identity.is_restoring = true).await?;
+        if count > founded {
+            self.require_version(context, ClusterVersion::SPLITS).await?;
+        }
         let target = Target {
             store: context.store.clone(),
             registry: self.registry.clone(),
             residency: context.residency.clone(),
             seams: self.seams.clone(),
         };
-        let restored = match source.shards() == first.shards() {
+        let restored = match keeps_shards {
             true => self.accepted(archive::restore(source, &shards, &target).await?)?,
-            false => self.restore_divided(source, first.shards(), &shards, &target).await?,
+            false => self.restore_divided(source, founded, &shards, &target).await?,
         };
         let until_micros = restored.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
         self.require_version_of_keys(context, &shards).await?;
@@ -198,8 +207,15 @@ impl Node {
                 .iter()
                 .try_fold(false, |found, shard| store.rows(*shard, first).map(|rows| found || !rows.is_empty()))
         };
-        let needed = ClusterVersion::KEYS_ON_DISK;
-        if self.seams.spawner.blocking(has_keys).await? && needed <= context.versions.supported {
+        if self.seams.spawner.blocking(has_keys).await? {
+            self.require_version(context, ClusterVersion::KEYS_ON_DISK).await?;
+        }
+        Ok(())
+    }
+
+    /// Raises the cluster version without waiting for the system shard, because restored data needs it.
+    async fn require_version(&self, context: &Arc<NodeContext>, needed: ClusterVersion) -> Result<(), Error> {
+        if needed <= context.versions.supported {
             self.mark(context, move |identity| identity.raise_cluster_version(needed)).await?;
             context.versions.committed.raise(needed);
         }

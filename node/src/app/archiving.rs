@@ -45,6 +45,7 @@ impl Node {
             cluster: context.cluster,
             node: context.identity.node,
             journal: context.journal.clone(),
+            store: context.store.clone(),
             shard_table: context.shard_table.clone(),
             lag,
             activity,

@@ -21,6 +21,9 @@ pub(crate) struct Beginning {
     wanted: Option<u64>,
     /// The time at which all shards are cut. Founders may find different ones if the archived cluster still runs.
     pub(crate) until: Option<u64>,
+    /// The number of shards, if the archived cluster has split. All founders must restore the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    count: Option<u16>,
 }
 
 /// What a founder gossips, as JSON.
@@ -58,11 +61,12 @@ const NAME_CHARACTERS_MAX: usize = 40;
 impl Beginning {
     pub(crate) fn of(source: Option<&Source>, wanted: Option<u64>) -> Self {
         let cluster = source.map(|source| source.cluster().escape_default().take(NAME_CHARACTERS_MAX).collect());
-        Self { cluster, wanted, until: source.and_then(|source| source.until_micros) }
+        let count = source.filter(|source| source.shards() > source.founded()).map(Source::shards);
+        Self { cluster, wanted, until: source.and_then(|source| source.until_micros), count }
     }
 
     pub(crate) fn fits(&self, other: &Self) -> bool {
-        (&self.cluster, self.wanted) == (&other.cluster, other.wanted)
+        (&self.cluster, self.wanted, self.count) == (&other.cluster, other.wanted, other.count)
     }
 }
 
@@ -72,7 +76,8 @@ impl std::fmt::Display for Beginning {
             (None, _) => f.write_str("nothing to restore"),
             (Some(cluster), None) => write!(f, "the latest state of the cluster {cluster}"),
             (Some(cluster), Some(time)) => write!(f, "the cluster {cluster} at {time}"),
-        }
+        }?;
+        self.count.map_or(Ok(()), |count| write!(f, " with {count} shards"))
     }
 }
 
@@ -133,7 +138,7 @@ mod tests {
     use super::*;
 
     fn of(cluster: &str, until: u64) -> Beginning {
-        Beginning { cluster: Some(cluster.to_owned()), wanted: None, until: Some(until) }
+        Beginning { cluster: Some(cluster.to_owned()), wanted: None, until: Some(until), count: None }
     }
 
     fn founder(node: u64, stance: Option<Stance>) -> Founder {

@@ -34,7 +34,7 @@ async fn read(gateway: &mut Connection, mut cursor: String) -> Result<(Vec<u64>,
 
 /// Follows `resume` until it can read. Returns the versions, and whether it was refused.
 async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64>, bool) {
-    for refusals in 0..3 {
+    for refusals in 0..5 {
         match read(gateway, cursor.clone()).await {
             Ok((versions, _)) => return (versions, refusals > 0),
             Err(problem) => {
@@ -43,7 +43,7 @@ async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64
             }
         }
     }
-    panic!("two shards have refused three cursors");
+    panic!("four shards have refused five cursors");
 }
 
 /// Starts a cluster, and waits until its feed is built.
@@ -120,5 +120,27 @@ async fn a_reader_learns_of_an_erasure_that_came_after_the_restored_time() {
     let page = gateway.get(&format!("/v1/feed?cursor={}", problem["resume"].as_str().unwrap())).await.json();
     let events = page["events"].as_array().unwrap();
     assert!(events.len() == 1 && events[0]["data"]["erased"] == true, "{page}");
+    restored.kill();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cursors_from_before_and_after_a_split_are_judged_after_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| folder.path().join(name).display().to_string());
+    let (lost, mut gateway) = start_archived(&archive).await;
+    count(&mut gateway).await;
+    let (_, early) = read(&mut gateway, String::new()).await.unwrap();
+    let between = now(&lost);
+    printed(&["split", "--to", "4", "--confirm", "--wait", "--address", &lost.greeting.admin]).await;
+    count(&mut gateway).await;
+    let (_, late) = read(&mut gateway, early.clone()).await.unwrap();
+    lost.stop("TERM").await;
+    assert!(printed(&["verify", "--from", &archive]).await.ends_with("4 of 4 shards are whole"));
+
+    printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
+    let (restored, mut gateway) = start(&["--data", &data]).await;
+    count(&mut gateway).await;
+    assert_eq!(read(&mut gateway, early).await.unwrap().0, [2; COUNTERS]);
+    assert_eq!(read_resuming(&mut gateway, late).await, (vec![2; COUNTERS], true));
     restored.kill();
 }

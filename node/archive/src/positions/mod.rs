@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use berth_shared::ids::{LogIndex, ShardId};
 
+use super::coverage::is_unsplit;
 use super::names::Base;
 use super::prune::SKEW_MICROS;
 
@@ -46,9 +47,12 @@ pub(super) struct Position {
     /// An upper estimate of the log objects that all nodes have written since the base was begun.
     #[serde(default)]
     pub(super) log_objects: u32,
-    /// The cluster's number of shards, in case the object `cluster` is lost.
+    /// The cluster's founding number of shards, in case the object `cluster` is lost.
     #[serde(default)]
     pub(super) shards: u16,
+    /// The shard's count at `index`, or a later one.
+    #[serde(default, skip_serializing_if = "is_unsplit")]
+    pub(super) count: u16,
 }
 
 /// The positions that one node stores, by shard.
@@ -63,6 +67,9 @@ pub(super) struct Taken {
     /// Set if it is provisional: when the last permanent base was taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) permanent_micros: Option<u64>,
+    /// The count of the shard that it was taken of, which may be an ancestor.
+    #[serde(default, skip_serializing_if = "is_unsplit")]
+    pub(super) count: u16,
 }
 
 /// How far the shards that this node owns, or has owned, are archived.
@@ -106,6 +113,14 @@ impl Position {
     /// and searched for all erasures.
     pub(super) fn inherited(self) -> Self {
         if self.whole_micros > 0 { self } else { Self { base: self.base.map(Taken::outdated), ..self } }
+    }
+
+    /// The base that a half can follow until it has its own, if this is the position of the shard that it was split from. `half`
+    /// began right after that split, and `parent_count` is the count before it. The base counts as ancient, so the half takes one
+    /// at once, searches it for all erasures, and never deletes the borrowed one.
+    fn base_for(&self, half: &Self, parent_count: u16) -> Option<Taken> {
+        let has_split = self.incarnation == half.incarnation && self.after < half.after && half.after <= self.index;
+        self.base.filter(|base| has_split && base.count <= parent_count).map(Taken::outdated)
     }
 
     /// The time up to which a restore has all records of the shard; 0 if it is not known.
@@ -171,6 +186,13 @@ impl Progress {
         }
     }
 
+    /// Like [`Self::release`], for a half that has no base to follow. If this node has begun one, it goes on until that is whole.
+    pub(super) fn release_unless_begun(&self, shard: ShardId) {
+        if self.0.lock().get(&shard).is_some_and(|place| place.tried_micros == 0) {
+            self.release(shard);
+        }
+    }
+
     /// Continues from where a former owner has stored that it was, unless this node is further itself.
     pub(super) fn take_over(&self, shard: ShardId, stored: Option<Position>) {
         if let Some(place) = self.0.lock().get_mut(&shard) {
@@ -194,12 +216,23 @@ impl Progress {
         }
     }
 
-    /// Notes that entries up to `index` are archived, with this many bytes.
-    pub(super) fn advance(&self, shard: ShardId, index: LogIndex, bytes: u64) {
+    /// Notes that entries up to `index` are archived, with this many bytes, and that the shard has this count.
+    pub(super) fn advance(&self, shard: ShardId, index: LogIndex, bytes: u64, count: u16) {
         if let Some(position) = self.0.lock().get_mut(&shard).and_then(|place| place.position.as_mut()) {
             position.index = position.index.max(index);
             position.log_bytes += bytes;
+            position.count = position.count.max(count);
         }
+    }
+
+    /// Lets a half that has no base yet follow that of its parent, if the parent is archived up to their split at `created`.
+    /// Returns whether it does.
+    pub(super) fn borrow_base(&self, half: ShardId, created: LogIndex, parent: &Position, parent_count: u16) -> bool {
+        let mut places = self.0.lock();
+        let position = places.get_mut(&half).and_then(|place| place.position.as_mut());
+        let Some(position) = position.filter(|at| at.base.is_none() && at.after == created) else { return false };
+        position.base = parent.base_for(position, parent_count);
+        position.base.is_some()
     }
 
     /// Counts log objects that the cluster may have written.
@@ -238,8 +271,8 @@ impl Progress {
             position.filter(|position| position.incarnation == base.incarnation && position.after <= base.index)?;
         let is_permanent = bytes <= SMALL_BASE_BYTES || before.wants_permanent_base(base.taken_micros, keep);
         let last_permanent = before.base.map(|last| last.permanent_micros.unwrap_or(last.micros));
-        let taken =
-            Taken { micros: base.taken_micros, bytes, permanent_micros: last_permanent.filter(|_| !is_permanent) };
+        let permanent_micros = last_permanent.filter(|_| !is_permanent);
+        let taken = Taken { micros: base.taken_micros, bytes, permanent_micros, count: base.count() };
         let replaced = position.base.replace(taken);
         position.log_objects = position.log_objects.saturating_sub(before.log_objects);
         if is_permanent {
@@ -247,8 +280,9 @@ impl Progress {
         }
         // An old one may be the first that pruning has left.
         let is_recent = |micros: &u64| base.taken_micros.saturating_sub(*micros) < keep.as_micros() as u64 / 2;
+        // One from before a split has keys that the new one lacks.
         replaced
-            .filter(|replaced| replaced.permanent_micros.is_some())
+            .filter(|replaced| replaced.permanent_micros.is_some() && replaced.count == taken.count)
             .map(|replaced| replaced.micros)
             .filter(is_recent)
     }

@@ -9,7 +9,7 @@ fn position(base: Option<Taken>) -> Position {
 }
 
 fn base(incarnation: u32, index: LogIndex, taken_micros: u64) -> Base {
-    Base { shard: SHARD, incarnation, index, time_micros: 0, taken_micros }
+    Base { shard: SHARD, incarnation, index, time_micros: 0, taken_micros, half: None }
 }
 
 /// A shard whose first base is on its way.
@@ -31,7 +31,7 @@ fn take_base(progress: &Progress, taken_micros: u64, bytes: u64) -> Option<u64> 
 #[test]
 fn a_base_counts_only_if_the_entries_after_it_have_no_gap() {
     let progress = begun();
-    progress.advance(SHARD, 12, 7);
+    progress.advance(SHARD, 12, 7, 0);
     assert!(progress.stored(4).is_empty(), "nobody can continue without a base");
     progress.based(&base(0, 9, 5), 9, &position(None), KEEP);
     progress.based(&base(1, 10, 5), 9, &position(None), KEEP);
@@ -40,7 +40,7 @@ fn a_base_counts_only_if_the_entries_after_it_have_no_gap() {
     assert_eq!(progress.next_base(5, KEEP), None);
     assert_eq!(progress.stored(4)[&3].index, 12);
     assert_eq!(progress.next_base(6 + KEEP.as_micros() as u64, KEEP), Some(SHARD), "it is too old");
-    progress.advance(SHARD, 13, LOG_BYTES_MIN);
+    progress.advance(SHARD, 13, LOG_BYTES_MIN, 0);
     assert_eq!(progress.next_base(5, KEEP), Some(SHARD), "too much follows it");
 }
 
@@ -88,7 +88,7 @@ fn many_objects_cause_a_base_and_large_ones_replace_each_other() {
 #[test]
 fn an_owner_continues_from_the_furthest_position_and_a_shard_that_fails_waits() {
     let (progress, other) = (Progress::default(), ShardId(4));
-    let far = Position { index: 90, ..position(Some(Taken { micros: 1, bytes: 0, permanent_micros: None })) };
+    let far = Position { index: 90, ..position(Some(Taken { micros: 1, bytes: 0, permanent_micros: None, count: 0 })) };
     let own = |shards: &[ShardId]| {
         progress.own(shards);
         progress.to_take_over()
@@ -104,4 +104,34 @@ fn an_owner_continues_from_the_furthest_position_and_a_shard_that_fails_waits() 
     assert_eq!(progress.get(SHARD), Some(far));
     progress.set(SHARD, None);
     assert_eq!([5, 6, 7].map(|now| progress.next_base(now, KEEP)), [SHARD, other, SHARD].map(Some));
+}
+
+#[test]
+fn a_half_borrows_a_base_only_from_a_parent_that_is_archived_past_the_split() {
+    let taken = Taken { micros: HOUR, bytes: 9, permanent_micros: Some(1), count: 0 };
+    let parent = Position { after: 4, ..position(Some(taken)) };
+    let progress = begun();
+    for unfit in [
+        Position { index: 9, ..parent },
+        Position { after: 10, ..parent },
+        Position { incarnation: 1, ..parent },
+        Position { base: None, ..parent },
+        Position { base: Some(Taken { count: 4, ..taken }), ..parent },
+    ] {
+        assert!(!progress.borrow_base(SHARD, 10, &unfit, 2), "{unfit:?}");
+    }
+    assert!(!progress.borrow_base(SHARD, 8, &parent, 2), "the first entries of the half are not archived");
+    assert!(progress.stored(2).is_empty());
+    assert!(progress.borrow_base(SHARD, 10, &parent, 2));
+    assert_eq!((progress.stored(2).len(), progress.next_base(99 * HOUR, KEEP)), (1, Some(SHARD)));
+    assert_eq!(take_base(&progress, 99 * HOUR, 1 << 30), None, "the parent's base stays");
+}
+
+#[test]
+fn a_base_from_before_a_split_is_not_replaced() {
+    let progress = begun();
+    take_base(&progress, HOUR, 1 << 30);
+    take_base(&progress, 2 * HOUR, 1 << 30);
+    let half = Base { half: berth_shared::part::Part::new(4, 8, SHARD), ..base(0, 10, 3 * HOUR) };
+    assert_eq!(progress.based(&half, 1 << 30, &progress.get(SHARD).unwrap(), KEEP), None);
 }

@@ -1,13 +1,16 @@
 //! Checks that the archive still has what the writer relies on, because a bucket's rules or a person may delete objects. What is
 //! missing is written again, and the lag is high until then.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
 use super::{Failed, Parts, Writer};
-use crate::folder::whole_bases;
+use crate::coverage::{highest_count, stored_count};
+use crate::folder::{covering, whole_bases};
 use crate::location::NAMES_PER_REQUEST;
 use crate::names::{self, Log};
 use crate::objects::Cluster;
@@ -52,7 +55,7 @@ impl Writer {
             last.is_none_or(|last| now.since(last) >= times * if is_busy { BUSY_INTERVAL } else { idle_interval })
         };
         if is_due(audits.checked, IDLE_FULL_INTERVAL, 1) {
-            self.write_cluster().await?;
+            self.write_cluster(0).await?;
             self.check_last_log(audits).await?;
             self.check_owners(audits).await?;
             audits.checked = Some(now).filter(|_| audits.unseen.is_empty());
@@ -74,8 +77,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the object `cluster`, unless it is there and says the same.
-    async fn write_cluster(&self) -> Result<(), Failed> {
+    /// Writes the object `cluster`, unless it is there and says the same. It names at least this count.
+    pub(super) async fn write_cluster(&self, count: u16) -> Result<(), Failed> {
         let Parts { archive, cluster, shard_table, key_lifetime, keep, interval, .. } = &self.parts;
         self.location.prepare().await?;
         let (stored, is_current) = match archive.of_cluster(*cluster).get_with_key::<Cluster>(names::CLUSTER).await {
@@ -83,16 +86,20 @@ impl Writer {
             Err(error) if error.is_of_object() => (Cluster::default(), false),
             Err(error) => return Err(error.into()),
         };
+        let hosted = shard_table.all().into_iter().map(|hosted| stored_count(Some(hosted.shard.part())));
+        let count = hosted.chain([stored.count, self.described_count.load(Ordering::Relaxed)]).fold(count, u16::max);
         let mut cluster = Cluster {
-            shards: shard_table.shards(),
+            shards: shard_table.founded(),
+            count,
             key_micros: stored.key_micros.clone(),
             keep_micros: keep.as_micros() as u64,
             interval_micros: interval.as_micros() as u64,
         };
         cluster.key_micros.insert(key_lifetime.as_micros() as u64);
         if !is_current || cluster != stored {
-            self.location.put(names::CLUSTER, cluster, Vec::new()).await?;
+            self.location.for_count(count).put(names::CLUSTER, cluster, Vec::new()).await?;
         }
+        self.described_count.fetch_max(count, Ordering::Relaxed);
         Ok(())
     }
 
@@ -131,7 +138,10 @@ impl Writer {
             // A base without a time is about to be replaced.
             taken.micros > 0 && !listed.any(|(base, _)| base.taken_micros == taken.micros)
         });
-        audits.has_all = (0..self.parts.shard_table.shards()).all(|shard| bases.contains_key(&ShardId(shard)));
+        let (founded, counts) =
+            (self.parts.shard_table.founded(), bases.values().flatten().map(|(base, _)| base.count()));
+        let count = highest_count(founded, counts.chain([self.described_count.load(Ordering::Relaxed)]));
+        audits.has_all = Part::all(founded, count).all(|part| !covering(&bases, part).is_empty());
         let is_sound = audits.has_all && lacking.is_empty();
         self.begin_anew(lacking, "a base");
         Ok(is_sound)

@@ -48,13 +48,16 @@ impl Writer {
         let mut reader = hosted.shard.snapshot().await?;
         let head = reader.head();
         let (incarnation, index) = (head.incarnation, head.applied.map_or(0, |applied| applied.index));
-        let base = Base { shard, incarnation, index, time_micros: head.shard_time_micros, taken_micros };
+        let (time_micros, half) = (head.shard_time_micros, head.part.filter(|part| !part.is_founding()));
+        let base = Base { shard, incarnation, index, time_micros, taken_micros, half };
         // Entries after it are archived from now on, while it is on its way.
         let before = self.progress.get(shard).filter(|at| at.incarnation == incarnation).unwrap_or_else(|| {
-            let begun = Position { incarnation, after: index, index, ..Position::default() };
+            let begun = Position { incarnation, after: index, index, count: base.count(), ..Position::default() };
             self.progress.set(shard, Some(begun));
             begun
         });
+        self.describe_count(base.count()).await?;
+        let founded = self.parts.shard_table.founded();
         let (mut number, mut bytes, mut chunks, mut body) = (0, 0, Chunks::new(), Vec::new());
         // Erasures since the last base have no marker if their entries were never archived, or by a program before release 0.1.0.
         let since_micros = before.base.map_or(0, |before| before.micros.saturating_sub(SKEW_MICROS));
@@ -67,7 +70,7 @@ impl Writer {
                 let (parts, erasures, mentions) = &mut read;
                 for part in parts.take(&chunk)? {
                     erasures.add_stored(&part, since_micros);
-                    mentions.part(shard, &part);
+                    mentions.part(shard, founded, &part);
                 }
                 // Its state may be in this chunk, and its events in the next.
                 parts.entity().into_iter().for_each(|entity| mentions.entity(entity.as_str()));

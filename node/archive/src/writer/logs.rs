@@ -11,6 +11,7 @@ use berth_shared::seam::BootInstant;
 
 use super::audit::Audits;
 use super::{Failed, LOOK_INTERVAL, OBJECT_BYTES, Parts, Writer};
+use crate::coverage::stored_count;
 use crate::erasures::Erasures;
 use crate::folder::Positions;
 use crate::index::Mentions;
@@ -35,8 +36,8 @@ struct Draft {
     mentions: Mentions,
     stretches: Vec<Stretch>,
     body: Vec<u8>,
-    /// The last entry and the bytes of each shard in the draft.
-    reached: Vec<(ShardId, LogIndex, u64)>,
+    /// The last entry, the bytes and the count of each shard in the draft.
+    reached: Vec<(ShardId, LogIndex, u64, u16)>,
 }
 
 impl Writer {
@@ -104,18 +105,20 @@ impl Writer {
         if let Some(part) = draft.log.part.checked_sub(1) {
             self.confirm_log(&mut rounds.audits, Log { part, ..log }).await?;
         }
+        self.borrow_bases().await?;
         if is_busy {
             // Each owner may have written a log object.
             self.progress.count_objects(activity.other_owners().len() as u32 + 1);
         }
         whole.retain(|(shard, observed)| self.progress.caught_up(*shard, log.micros, *observed));
-        let positions = self.progress.stored(shard_table.shards());
+        let positions = self.progress.stored(shard_table.founded());
         let is_due = |since: BootInstant| is_last || is_busy || when.since(since) >= HEARTBEAT;
         let has_news = rounds.stored.as_ref().map_or(!positions.is_empty(), |(stored, since)| {
             has_moved(&positions, stored) || (!whole.is_empty() && is_due(*since))
         });
         if has_news {
-            self.location.put(&names::positions(*node), positions.clone(), Vec::new()).await?;
+            let count = positions.values().map(|position| position.count).max().unwrap_or(0);
+            self.location.for_count(count).put(&names::positions(*node), positions.clone(), Vec::new()).await?;
             rounds.stored = Some((positions, when));
         }
         for (shard, observed) in whole {
@@ -140,7 +143,9 @@ impl Writer {
             if let Some(position) = position {
                 self.parts.lag.read(shard, position.whole_micros.max(position.base.map_or(0, |base| base.micros)));
             }
-            self.progress.take_over(shard, position.map(Position::inherited));
+            let new = self.parts.shard_table.get(shard).filter(|_| self.progress.get(shard).is_none());
+            let at_split = || self.position_at_split(new.as_deref()?);
+            self.progress.take_over(shard, position.map(Position::inherited).or_else(at_split));
         }
         Ok(true)
     }
@@ -152,14 +157,20 @@ impl Writer {
                 hosted.group.retain_after(None);
             } else if let Some(position) = self.progress.get(hosted.shard.id()) {
                 hosted.group.retain_after(Some(position.index));
+            } else if self.progress.observed(hosted.shard.id()).is_none()
+                && let Some(position) = self.position_at_split(&hosted)
+            {
+                // The storage is away, so it is not known yet whether this half has a position.
+                hosted.group.retain_after(Some(position.index));
             }
         }
     }
 
     /// Adds the shard's new entries. Returns false if they do not follow its position, so that it needs a new base.
     async fn add(&self, hosted: &Arc<Replica>, position: Position, draft: &mut Draft) -> Result<bool, Failed> {
-        let shard = hosted.shard.id();
+        let (shard, Parts { shard_table, store, seams, .. }) = (hosted.shard.id(), &self.parts);
         let head = hosted.shard.machine().head().clone();
+        let count = stored_count(head.part);
         let applied = head.applied.map_or(0, |applied| applied.index);
         if position.incarnation != head.incarnation {
             return Ok(false);
@@ -169,9 +180,9 @@ impl Writer {
             let entries = self.parts.journal.entries_within(shard, next..applied + 1, READ_BYTES_MAX).await?;
             // Otherwise the log was compacted meanwhile.
             let Some(last) = entries.last().filter(|_| entries[0].log_id.index == next) else { return Ok(false) };
-            draft.erasures.add_applied(&hosted.shard, &entries).await?;
+            let has_erasures = draft.erasures.add_applied(&hosted.shard, &entries, store, seams).await?;
             // A replica that is being deleted may not have shown its erasures.
-            if self.parts.shard_table.get(shard).is_none_or(|now| !Arc::ptr_eq(&now, hosted)) {
+            if !has_erasures || shard_table.get(shard).is_none_or(|now| !Arc::ptr_eq(&now, hosted)) {
                 return Ok(false);
             }
             draft.mentions.entries(shard, &entries);
@@ -179,12 +190,13 @@ impl Writer {
             let is_last = last.log_id.index == applied;
             draft.stretches.push(Stretch {
                 shard: shard.0,
+                count,
                 incarnation: head.incarnation,
                 bytes: rows.len(),
                 hash: is_last.then(|| format!("{:032x}", head.content_hash)),
                 redacted: BTreeMap::new(),
             });
-            draft.reached.push((shard, last.log_id.index, rows.len() as u64));
+            draft.reached.push((shard, last.log_id.index, rows.len() as u64, count));
             draft.body.extend_from_slice(&rows);
             next = last.log_id.index + 1;
             if draft.body.len() >= OBJECT_BYTES {
@@ -198,12 +210,13 @@ impl Writer {
         if draft.stretches.is_empty() {
             return Ok(());
         }
+        self.describe_count(draft.stretches.iter().map(|stretch| stretch.count).max().unwrap_or(0)).await?;
         self.put_marker(&mut draft.erasures).await?;
         let next = Draft::new(Log { part: draft.log.part + 1, ..draft.log });
         let Draft { log, mentions, stretches, body, reached, .. } = std::mem::replace(draft, next);
         self.location.put(&log.name(), stretches, body).await?;
-        for (shard, index, bytes) in reached {
-            self.progress.advance(shard, index, bytes);
+        for (shard, index, bytes, count) in reached {
+            self.progress.advance(shard, index, bytes, count);
         }
         self.index(log.name(), mentions).await;
         Ok(())

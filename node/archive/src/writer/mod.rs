@@ -3,10 +3,12 @@
 
 mod audit;
 mod bases;
+mod halves;
 mod logs;
 mod rivals;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -16,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_storage::journal::{Entry, Journal, Payload};
 use berth_node_storage::record::SystemRecord;
-use berth_node_storage::store;
+use berth_node_storage::store::{self, Store};
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::seam::Seams;
@@ -47,6 +49,7 @@ pub struct Parts {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub journal: Journal,
+    pub store: Store,
     pub shard_table: Arc<ShardTable>,
     pub lag: Arc<Lag>,
     pub activity: Arc<Activity>,
@@ -66,6 +69,8 @@ pub struct Writer {
     location: Location,
     progress: Progress,
     unindexed: Mutex<Unindexed>,
+    /// The count that the object `cluster` had when this node last looked.
+    described_count: AtomicU16,
 }
 
 /// The last round has failed.
@@ -92,7 +97,13 @@ enum Failed {
 impl Writer {
     pub fn new(parts: Parts) -> Self {
         let location = parts.archive.of_cluster(parts.cluster).without_old_keys();
-        Self { parts, location, progress: Progress::default(), unindexed: Mutex::default() }
+        Self {
+            parts,
+            location,
+            progress: Progress::default(),
+            unindexed: Mutex::default(),
+            described_count: AtomicU16::new(0),
+        }
     }
 
     /// Archives until `stop`, and then once more.

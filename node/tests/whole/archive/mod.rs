@@ -9,6 +9,8 @@ mod erasing;
 mod keys;
 mod lag;
 mod repairing;
+mod routed;
+mod splitting;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
