@@ -6,7 +6,6 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use berth_shared::ids::ShardId;
-use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, SHARDS_MAX};
 
 use crate::executor::Mailbox;
@@ -50,20 +49,8 @@ impl ShardTable {
         self.founded
     }
 
-    /// The same as [`Self::founded`].
-    pub fn shards(&self) -> u16 {
-        self.founded
-    }
-
     pub fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.table.load().get(usize::from(shard.0))?.clone()
-    }
-
-    /// The hosted replica that holds `key`.
-    pub fn holder(&self, key: &EntityKey) -> Option<Arc<Replica>> {
-        let (table, hash) = (self.table.load(), key.hash64());
-        let path = Part::path(self.founded, hash).map_while(|part| table.get(usize::from(part.shard().0)));
-        path.flatten().filter(|hosted| hosted.shard.part().contains(hash)).last().cloned()
     }
 
     /// The hosted replica that is exactly `part`: it has neither split it, nor has yet to apply the split that begins it.

@@ -198,18 +198,14 @@ async fn decisions_from_before_a_split_are_not_answered_after_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_table_follows_its_replicas_through_a_split() {
-    let (lower, [low, high], table) = (Stage::ready_to_split().await, keys(), ShardTable::new(1));
-    let id = |hosted: Option<Arc<Replica>>| hosted.map(|hosted| hosted.shard.id().0);
-    let covering = || [0, 1, 2, 3].map(|shard| id(table.covering(ShardId(shard))));
+async fn a_replica_covers_the_shards_that_it_has_yet_to_split_off() {
+    let (lower, table) = (Stage::ready_to_split().await, ShardTable::new(1));
+    let covering = || [0, 1, 2, 3].map(|shard| table.covering(ShardId(shard)).map(|hosted| hosted.shard.id().0));
     table.add(lower.hosted());
-    assert_eq!((id(table.holder(&high)), id(table.of_part(parent()))), (Some(0), Some(0)));
     assert_eq!(covering(), [None, Some(0), Some(0), Some(0)]);
     let _splitting = lower.begin_split().await;
     lower.apply_all().await;
-    assert_eq!((id(table.holder(&low)), id(table.holder(&high)), id(table.of_part(parent()))), (Some(0), None, None));
     assert_eq!(covering(), [None, None, Some(0), None]);
     table.add(Stage::following_with(Options { shard: ShardId(1), ..Options::default() }).await.hosted());
-    assert_eq!((id(table.holder(&high)), table.founded()), (Some(1), 1));
-    assert_eq!(covering(), [None, None, Some(0), Some(1)]);
+    assert_eq!(covering(), [None, None, Some(0), Some(1)], "a blank replica counts");
 }

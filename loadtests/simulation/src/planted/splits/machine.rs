@@ -86,7 +86,7 @@ fn split_ahead_of_clocks(seed: u64) -> Plan {
     let mut plan = Plan { derived: Some(Derived::default()), ..Plan::calm(seed, knob("heal", 1500)) };
     plan.ending.settling = millis(500);
     for host in (0..NODES).map(node_name) {
-        plan.at(400, Action::SetWallClock { host, offset_micros: -1000 * knob("step", 700) as i64 });
+        plan.at(400, Action::SetWallClock { host, offset_micros: -1000 * knob("step", 700).cast_signed() });
     }
     plan.split(400, 2);
     plan
