@@ -6,6 +6,9 @@
 //! acknowledged. Three entries are appended in one journal transaction, so that a crash leaves all or none: the new membership, a
 //! [`Break`] for the feed's cursors, and a batch that begins the next *incarnation* of the shard.
 //!
+//! If the cluster has more shards than the replica knows, a fourth entry splits it to that count. [`halves`] decides which new
+//! shards that creates. They begin in the new incarnation too, with this replica's node as their only voter.
+//!
 //! When the group is started again, the replica elects itself as the only voter and applies them like any other entry. Later
 //! members learn the incarnation from the log or a snapshot. Session tokens name their incarnation, so an index from before the
 //! recovery is never taken for one after it.
@@ -18,6 +21,7 @@
 //! earlier one. So they cannot depose a leader of the new incarnation, and they lose wherever terms are compared. They must not
 //! serve either: their replicas are stopped and deleted as soon as they see a later incarnation.
 
+pub mod halves;
 pub mod messages;
 pub mod survey;
 
@@ -25,11 +29,13 @@ use std::io;
 
 use berth_shared::feed::Origin;
 use berth_shared::ids::{ClusterId, LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::seam::simulation::{self, Phase};
 
 use crate::journal::{Entry, Journal, LogState, Payload, Vote};
 use crate::raft;
-use crate::record::{Agenda, Batch, Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
+use crate::record::{Agenda, Batch, Fingerprint, KeyOrigin, Record, RequestKey, Scope, Split, SystemRecord};
+use crate::recovery::survey::Holding;
 use crate::shard::SYSTEM_SHARD;
 use crate::shard::reads::breaks::Break;
 use crate::shard::state::incarnation::{first_term_after, recoveries_between};
@@ -50,15 +56,23 @@ pub struct Survivor {
     pub shard_time_micros: u64,
     /// Number of earlier recoveries.
     pub incarnation: u32,
+    /// The part in the store; `None` if no split has led to it.
+    pub stored: Option<Part>,
+    /// The same at the end of the log.
+    pub logged: Option<Part>,
 }
 
 /// What the cluster knows about a shard that is to be recovered.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Known {
     pub cluster: ClusterId,
+    /// The number of shards with which the cluster was founded.
     pub shards: u16,
-    /// The latest term of the shard that any node knows. It is later than the replica's if that has missed a recovery.
+    /// The latest term that any node knows of the shard or its relatives. It is later than the replica's if that has missed a
+    /// recovery.
     pub term: Term,
+    /// The split that the replica has missed, if any. Its time is set by the recovery.
+    pub split: Option<Split>,
 }
 
 /// Result of a recovery.
@@ -68,7 +82,7 @@ pub struct Recovered {
     pub survivor: Survivor,
     /// The incarnation that begins when the group is started.
     pub incarnation: u32,
-    /// The entry that begins the incarnation, which is the last one of the log.
+    /// The last entry of the recovery, and of the log.
     pub last: LogId,
 }
 
@@ -87,17 +101,29 @@ pub enum Error {
     Journal { shard: ShardId, source: io::Error },
 }
 
+impl Survivor {
+    pub fn holding(self, shard: ShardId, sees_quorum: bool) -> Holding {
+        let Self { last, incarnation, stored, logged, .. } = self;
+        Holding { shard, last, incarnation, sees_quorum, stored, logged }
+    }
+}
+
+/// The shard from which `shard` descends, in a cluster that was founded with `founded` shards.
+pub fn founder(shard: ShardId, founded: u16) -> ShardId {
+    if shard == SYSTEM_SHARD { shard } else { ShardId(shard.0 % founded) }
+}
+
 /// Reads the state of this node's replica of `shard`. Its group may be running.
 pub async fn survivor(journal: &Journal, store: &Store, shard: ShardId) -> Result<Survivor, Error> {
     let head = store.shard_head(shard).unwrap_or_default();
-    let ShardHead { applied, shard_time_micros, incarnation, .. } = head;
+    let ShardHead { applied, shard_time_micros, incarnation, part, .. } = head;
     let log = journal.log_state(shard);
     let is_ahead = applied > log.last && !head.is_as_installed();
     if is_ahead || log.last_purged > applied {
         return Err(Error::Unsound { shard, applied, log });
     }
     let last = log.last.max(applied).ok_or(Error::Absent(shard))?;
-    let survivor = Survivor { last, applied, shard_time_micros, incarnation };
+    let survivor = Survivor { last, applied, shard_time_micros, incarnation, stored: part, logged: part };
     with_tail(journal, shard, survivor).await.map_err(|source| Error::Journal { shard, source })
 }
 
@@ -128,8 +154,13 @@ pub async fn recover(
     // Only applied entries are surely committed. The lost members may have had others in place of the later ones.
     let common_micros = store.shard_head(shard).map_or(0, |head| head.shard_time_micros);
     let origin = Origin { cluster: known.cluster, incarnation: survivor.incarnation };
-    let ended = (shard != SYSTEM_SHARD).then(|| Break::of_shard(origin, shard, known.shards, common_micros));
-    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known.term, ended.as_slice()).await?;
+    let kept: Vec<Part> = match &known.split {
+        Some(split) => split.lower().into_iter().chain(split.uppers()).collect(),
+        None if shard == SYSTEM_SHARD => Vec::new(),
+        None => Vec::from_iter(survivor.logged.or_else(|| Part::first_of(known.shards, shard))),
+    };
+    let ended: Vec<Break> = kept.into_iter().map(|part| Break::of_part(origin, part, common_micros)).collect();
+    let recovered = begin_incarnation(journal, shard, survivor, only_voter, known.term, &ended, known.split).await?;
     let incarnation = recovered.incarnation;
     tracing::warn!(%shard, incarnation, last = ?survivor.last, "a shard without its quorum is recovered from this replica alone");
     Ok(recovered)
@@ -148,7 +179,7 @@ pub async fn begin_restored(
     store.checkpoint_shard(shard).await.map_err(|error| failed(error.into()))?;
     journal.purge(shard, last).await.map_err(failed)?;
     let survivor = survivor(journal, store, shard).await?;
-    begin_incarnation(journal, shard, survivor, only_voter, 0, ended).await
+    begin_incarnation(journal, shard, survivor, only_voter, 0, ended, None).await
 }
 
 async fn begin_incarnation(
@@ -158,6 +189,7 @@ async fn begin_incarnation(
     only_voter: (ReplicaId, NodeId, &str),
     known: Term,
     ended: &[Break],
+    split: Option<Split>,
 ) -> Result<Recovered, Error> {
     let failed = |source: io::Error| Error::Journal { shard, source };
     let (replica, node, address) = only_voter;
@@ -167,6 +199,8 @@ async fn begin_incarnation(
     let mut payloads = vec![Payload::Membership(raft::sole_voter(replica, node, address).map_err(failed)?)];
     payloads.extend((!ended.is_empty()).then(|| batch_of_breaks(ended, term, replica, survivor.shard_time_micros)));
     payloads.push(Payload::Batch(Batch::of_incarnation(term, incarnation).into()));
+    let split = split.map(|split| Split { time_micros: survivor.shard_time_micros + 1, ..split });
+    payloads.extend(split.map(|split| Payload::Batch(Batch::of_split(term, split).into())));
     let begins = LogId { term, index: survivor.last.index + payloads.len() as u64 };
     let entry = |(payload, index)| Entry { log_id: LogId { term, index }, payload };
     let entries = payloads.into_iter().zip(survivor.last.index + 1..).map(entry).collect();
@@ -198,6 +232,17 @@ async fn with_tail(journal: &Journal, shard: ShardId, mut survivor: Survivor) ->
             let newest = batch.records().iter().map(|record| record.time_micros).max().unwrap_or(0);
             survivor.shard_time_micros = survivor.shard_time_micros.max(newest);
             survivor.incarnation = survivor.incarnation.max(batch.incarnation().unwrap_or(0));
+            if let Some(split) = applied_split(entry, survivor.logged) {
+                survivor.logged = split.lower();
+                survivor.shard_time_micros = survivor.shard_time_micros.max(split.time_micros);
+            }
         }
     }
+}
+
+/// The split in `entry`, unless a shard that is `part` by then drops it.
+fn applied_split(entry: &Entry, part: Option<Part>) -> Option<&Split> {
+    let Payload::Batch(batch) = &entry.payload else { return None };
+    let fits = |split: &&Split| part.map_or(split.part.is_founding(), |part| part == split.part);
+    batch.split().filter(|_| batch.decision_term() == entry.log_id.term).filter(fits)
 }

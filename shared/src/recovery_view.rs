@@ -77,6 +77,15 @@ pub struct LostShard {
     pub missing: Vec<NodeId>,
     /// Replicas on other nodes that answered.
     pub others: Vec<OtherReplica>,
+    /// Shards that have split off since, and that no answering node has. The recovery creates them anew from this replica.
+    #[serde(default)]
+    pub creates: Vec<u16>,
+    /// Shards that splits in the replica's unapplied log create. They may need a recovery of their own afterwards.
+    #[serde(default)]
+    pub pending_halves: Vec<u16>,
+    /// Shards whose only remaining data this recovery deletes.
+    #[serde(default)]
+    pub abandons: Vec<AbandonedShard>,
     /// Reason not to recover the shard on this node.
     pub obstacle: Option<String>,
     /// Words that an operator must repeat to recover the shard; null if there is an obstacle.
@@ -94,6 +103,15 @@ pub struct OtherReplica {
     pub incarnation: u32,
     /// True if it sees a quorum of its group.
     pub sees_quorum: bool,
+}
+
+/// A shard without any replica. A replica of its parent from before the split still has its keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbandonedShard {
+    pub shard: u16,
+    /// The node with that older replica.
+    #[serde(with = "shown::id")]
+    pub node: NodeId,
 }
 
 /// An entry of a log.

@@ -1,10 +1,12 @@
 //! The command `recover`: lists the shards of a node that have lost their quorum for good, with what a recovery would lose, and recovers
 //! them once the operator confirms that loss word for word. It asks the node's admin port. Pure functions write the output.
 
+mod halves;
 mod messages;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use berth_shared::recovery_view::{Confirmation, LostShard, RecoveredView, RecoveryView};
 use berth_shared::seam::Seams;
@@ -16,11 +18,13 @@ use crate::output;
 const HINT: &str = "Give the admin port of a node with --node URL";
 /// Exit code: a shard has lost its quorum, and nothing was done.
 const LOST: u8 = 3;
+/// Time for recovered replicas to apply their logs, and so to create the shards of the splits in them.
+const APPLYING: Duration = Duration::from_secs(3);
 
 /// Lists a node's shards that have lost their quorum, and recovers them from that node's data.
 ///
 /// Use it only if a majority of a shard's disks is permanently lost. Exit codes: 0 when no shard has lost its quorum or all were recovered,
-/// 3 when one has and nothing was done, 1 when a recovery was refused or failed.
+/// 3 when one has and is not recovered yet, 1 when a recovery was refused or failed.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// Admin port of the surviving node.
@@ -82,7 +86,18 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
     }
     anyhow::ensure!(failed == 0, "{failed} of {count} were not recovered");
-    Ok(ExitCode::SUCCESS)
+    let pending: Vec<String> =
+        recoverable(&view).flat_map(|(lost, _)| &lost.pending_halves).map(u16::to_string).collect();
+    if pending.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    seams.spawner.sleep(APPLYING).await;
+    let view: RecoveryView = ask(&seams, node, access, HINT, async |asking| asking.get("/v1/recovery").await).await?;
+    if !view.shards.iter().any(|lost| pending.contains(&lost.shard)) {
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::write(&format!("\n{}", listed(&view, &Pasted::of_this_process(access).recover(node), None)))?;
+    Ok(ExitCode::from(LOST))
 }
 
 async fn recover(
@@ -156,6 +171,7 @@ fn listed(view: &RecoveryView, command: &str, only: Option<&str>) -> String {
     );
     line(&mut out, "entries above is lost for good, and what the missing nodes have is deleted when they come back.");
     line(&mut out, "");
+    out.push_str(&halves::warning(view));
     out.push_str(&messages::warning(view, only));
     line(&mut out, "To recover:");
     let chosen = only.map_or_else(String::new, |shard| format!(" --shard {shard}"));
@@ -194,7 +210,7 @@ fn line(out: &mut String, text: &str) {
 #[cfg(test)]
 mod tests {
     use berth_shared::ids::NodeId;
-    use berth_shared::recovery_view::{Entry, MessageRisks, OtherReplica, PairAtRisk, Risk};
+    use berth_shared::recovery_view::{AbandonedShard, Entry, MessageRisks, OtherReplica, PairAtRisk, Risk};
 
     use super::*;
 
@@ -208,6 +224,9 @@ mod tests {
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
             missing: vec![NodeId(2), NodeId(3)],
             others: vec![],
+            creates: vec![],
+            pending_halves: vec![],
+            abandons: vec![],
             obstacle: None,
             confirm: Some(format!("what shard {shard} had after {index}")),
         }
@@ -282,6 +301,20 @@ mod tests {
             "{all}"
         );
         assert!(one.contains("to shards 0 are lost 09:00 1 Messages"), "{one}");
+    }
+
+    #[test]
+    fn the_effects_on_shards_that_have_split_off_are_listed() {
+        let abandons = vec![AbandonedShard { shard: 7, node: NodeId(4) }];
+        let shards = vec![
+            LostShard { creates: vec![6, 18], ..lost("0", 5) },
+            LostShard { abandons, pending_halves: vec![13], ..lost("1", 5) },
+        ];
+        let text = listed(&view(shards), "", None);
+        for part in ["creates shard 6 18 anew", "creates shard 13,", "Shard 7 has no replica", "0000000000000004"] {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
+        assert!(!listed(&view(vec![lost("0", 5)]), "", None).contains("split"));
     }
 
     #[test]

@@ -5,28 +5,50 @@
 //!
 //! A node learns of an incarnation from its own replicas, from gossip, and from deliveries and confirmations. It keeps that in a
 //! small file, so that the fence holds after a restart even while the recovered shard is away.
+//!
+//! Former members may also bring back a half that the recovered shard has not split off. So a shard is also outlived by a later
+//! incarnation of an ancestor that still holds its keys. That is judged from what is known at the moment, and never stored,
+//! because a replica that replays a recovery has the new incarnation just before it has the recovery's split.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use berth_shared::ids::{ShardId, Term};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{NodeId, ShardId, Term};
+use berth_shared::part::{Part, SHARDS_MAX};
+use berth_shared::peer::{self, Class};
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::Seams;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use berth_node_shard::SYSTEM_SHARD;
 use berth_node_shard::state::incarnation::is_of_earlier_incarnation;
 use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_storage::disk::Disk;
+use berth_node_transport::peers::Peers;
+use berth_node_transport::wire::NodeRequest;
+
+use crate::membership::Members;
 
 /// A JSON object with a term of the latest incarnation for each shard that has been recovered or restored.
 pub const FILE: &str = "incarnations.json";
+/// Time limit for another node's answer.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// The owners of shards that have been recovered or restored, as gossip reports them: the latest for each shard.
+#[derive(Debug, Default)]
+pub struct RecoveredOwners(BTreeMap<ShardId, (Term, NodeId, Part)>);
 
 #[derive(Debug)]
 pub struct Incarnations {
     shard_table: Arc<ShardTable>,
     /// Bounded by the number of shards.
     terms: Mutex<BTreeMap<u16, Term>>,
+    owners: Mutex<RecoveredOwners>,
     /// Notified when there is something new to store.
     pub changed: Notify,
 }
@@ -38,7 +60,12 @@ impl Incarnations {
             Ok(disk.read_small(FILE)?.map(|bytes| serde_json::from_slice(&bytes)).transpose()?.unwrap_or_default())
         };
         let terms = read().inspect_err(|error| tracing::warn!(%error, "cannot read {FILE}; it is ignored"));
-        Self { shard_table, terms: Mutex::new(terms.unwrap_or_default()), changed: Notify::new() }
+        Self {
+            shard_table,
+            terms: Mutex::new(terms.unwrap_or_default()),
+            owners: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 
     /// Writes what is known now. Blocks.
@@ -51,12 +78,48 @@ impl Incarnations {
     pub fn note(&self, shard: ShardId, term: Term) -> Term {
         let mut terms = self.terms.lock();
         let known = terms.get(&shard.0).copied().unwrap_or(0);
-        if !is_of_earlier_incarnation(known, term) || shard.0 >= self.shard_table.shards() {
+        if !is_of_earlier_incarnation(known, term) || shard.0 >= SHARDS_MAX {
             return known;
         }
         terms.insert(shard.0, term);
         self.changed.notify_one();
         term
+    }
+
+    /// Notes the terms in which nodes say that they own shards.
+    pub fn hear(&self, members: &Members) {
+        for (shard, term) in members.iter().flat_map(|member| &member.facts.led) {
+            self.note(*shard, *term);
+        }
+        *self.owners.lock() = RecoveredOwners::of(members, self.shard_table.founded());
+    }
+
+    /// A term of the latest incarnation among the shards that descend from the same founding shard as `shard`.
+    pub fn latest_in_family(&self, shard: ShardId) -> Term {
+        if shard == SYSTEM_SHARD {
+            return self.latest(shard);
+        }
+        let founded = self.shard_table.founded();
+        let mut known: Vec<ShardId> = self.terms.lock().keys().copied().map(ShardId).collect();
+        known.extend(self.shard_table.all().iter().map(|hosted| hosted.shard.id()));
+        let family = known.into_iter().filter(|other| other.0 % founded == shard.0 % founded);
+        family.map(|other| self.latest(other)).max().unwrap_or(0)
+    }
+
+    /// Like [`Self::latest_in_family`], as any connected node knows it. A recovery must begin a later incarnation, even from a
+    /// replica that has missed a recovery or a split. Otherwise the shards that it replaces would not give way to it.
+    pub async fn latest_anywhere_in_family(&self, peers: &Peers, shard: ShardId, seams: &Seams) -> Term {
+        let request = |version| match version >= ClusterVersion::SPLITS {
+            true => NodeRequest::FamilyIncarnation { shard },
+            false => NodeRequest::Incarnation { shard },
+        };
+        ask_all(peers, request, seams).await.max(self.latest_in_family(shard))
+    }
+
+    /// False if this node or a connected one knows a later incarnation of `shard` than that of `term`.
+    pub async fn is_latest_anywhere(&self, peers: &Peers, shard: ShardId, term: Term, seams: &Seams) -> bool {
+        let latest = ask_all(peers, |_| NodeRequest::Incarnation { shard }, seams).await;
+        !is_of_earlier_incarnation(term, latest.max(self.latest(shard)))
     }
 
     /// A term of the latest incarnation of `shard` that this node knows.
@@ -82,13 +145,67 @@ impl Incarnations {
         })
     }
 
-    /// Notes the term of an owner of `shard`, and returns whether its incarnation is the latest.
-    pub fn is_current(&self, shard: ShardId, term: Term) -> bool {
+    /// Notes the term of an owner of `part`, and returns whether its incarnation is the latest.
+    pub fn is_current(&self, part: Part, term: Term) -> bool {
+        let shard = part.shard();
         self.note(shard, term);
-        let is_outlived = is_of_earlier_incarnation(term, self.latest(shard));
+        let is_outlived = is_of_earlier_incarnation(term, self.latest(shard)) || self.is_covered(part, term);
         if is_outlived {
             tracing::debug!(%shard, term, "an owner from before a recovery is refused");
         }
         !is_outlived || planted::is(Bug::DeliverFromOutlivedIncarnation)
     }
+
+    /// True if an ancestor holds the keys of `part` in a later incarnation than that of `term`.
+    fn is_covered(&self, part: Part, term: Term) -> bool {
+        let covers = |hosted: Arc<Replica>| {
+            let applied = hosted.shard.machine().head().applied.unwrap_or_default();
+            is_of_earlier_incarnation(term, applied.term) && hosted.shard.part().covers(part)
+        };
+        ancestors(part).filter_map(|shard| self.shard_table.get(shard)).any(covers)
+            || self.owners.lock().covering(part, term).is_some()
+    }
+}
+
+impl RecoveredOwners {
+    pub fn of(members: &Members, founded: u16) -> Self {
+        let mut owners = BTreeMap::new();
+        for member in members.iter() {
+            let counts = &member.facts.splits.counts;
+            for (shard, term) in member.facts.led.iter().filter(|(_, term)| is_of_earlier_incarnation(0, *term)) {
+                let count = counts.binary_search_by_key(shard, |(shard, _)| *shard).map_or(founded, |at| counts[at].1);
+                let Some(part) = Part::new(founded, count, *shard) else { continue };
+                let owner = (*term, member.node, part);
+                let latest = owners.entry(*shard).or_insert(owner);
+                *latest = owner.max(*latest);
+            }
+        }
+        Self(owners)
+    }
+
+    /// Finds an ancestor that holds the keys of `part` in a later incarnation than that of `term`, and its owner.
+    pub fn covering(&self, part: Part, term: Term) -> Option<(ShardId, NodeId)> {
+        ancestors(part).find_map(|shard| {
+            let (later, node, held) = self.0.get(&shard)?;
+            (is_of_earlier_incarnation(term, *later) && held.covers(part)).then_some((shard, *node))
+        })
+    }
+}
+
+/// The other shards from which `part` descends.
+fn ancestors(part: Part) -> impl Iterator<Item = ShardId> {
+    part.lineage().map(Part::shard).filter(move |shard| *shard != part.shard())
+}
+
+/// The highest term with which a connected node answers.
+async fn ask_all(peers: &Peers, request: impl Fn(ClusterVersion) -> NodeRequest<'static>, seams: &Seams) -> Term {
+    let ask = |node: NodeId| {
+        let version = peers.version(node).filter(|version| *version > ClusterVersion::FIRST);
+        let payload = version.and_then(|version| peer::encode(&request(version)).ok());
+        async move {
+            let answer = peers.call(node, Class::Control, payload?, seams.clock.now() + ANSWER_MAX).await.ok()?;
+            peer::decode::<Term>(&answer).ok()
+        }
+    };
+    join_all(peers.connected().into_iter().map(ask)).await.into_iter().flatten().max().unwrap_or(0)
 }

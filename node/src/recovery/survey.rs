@@ -5,12 +5,17 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use berth_shared::ids::{LogId, NodeId, ShardId};
+use berth_shared::part::Part;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::halves::Halves;
 use crate::shard::SYSTEM_SHARD;
 
 /// Precedes the URL of a node's admin port at the end of its notice about lost quorums. `berth status` looks for it.
 pub const ADMIN_PORT_IS: &str = "; its admin port is ";
+/// A phrase names up to this many shards in a list.
+const LISTED_MAX: usize = 8;
 
 /// A node's replica of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +27,22 @@ pub struct Holding {
     /// True if the group serves, enough voters are connected to elect a leader, or the replica is being opened, deleted or
     /// recovered.
     pub sees_quorum: bool,
+    /// See [`super::Survivor`] for these two.
+    pub stored: Option<Part>,
+    pub logged: Option<Part>,
+}
+
+/// The first fields of a [`Holding`], which are all that nodes before version 11 know.
+pub type UnsplitHolding = (ShardId, LogId, u32, bool);
+
+impl Holding {
+    pub fn unsplit(self) -> UnsplitHolding {
+        (self.shard, self.last, self.incarnation, self.sees_quorum)
+    }
+
+    pub fn of_unsplit((shard, last, incarnation, sees_quorum): UnsplitHolding) -> Self {
+        Self { shard, last, incarnation, sees_quorum, stored: None, logged: None }
+    }
 }
 
 /// Reason why a shard may not be recovered on a node.
@@ -33,6 +54,10 @@ pub enum Obstacle {
     /// Another node's replica has more. Among equal ones, the one on the node with the lowest id counts, so that two operators
     /// who reach the same nodes do not recover two replicas.
     Further(NodeId, LogId),
+    /// An ancestor on this node was recovered from before the shard's split, and holds its keys.
+    Covered(NodeId, ShardId),
+    /// This node owns a shard that may hold some of the keys, and does not answer.
+    RelativeIsSilent(NodeId, ShardId),
 }
 
 /// Finds the obstacle to a recovery on `us`, from the replicas of the other nodes and the leader known by gossip.
@@ -57,10 +82,27 @@ pub fn cannot_elect(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
     seeing.iter().all(is_voter) && blind.into_iter().filter(is_voter).count() * 2 >= voters.len().max(1)
 }
 
-/// Returns the phrase that confirms a recovery. It is valid for one replica in its current state only.
-pub fn phrase(shard: ShardId, node: NodeId, last: LogId) -> String {
+/// Returns the phrase that confirms a recovery. It is valid for one replica in its current state only, and only as long as the
+/// recovery has the same effect on other shards.
+pub fn phrase(shard: ShardId, node: NodeId, last: LogId, halves: &Halves) -> String {
     let LogId { term, index } = last;
-    format!("what {} had after entry {index} of term {term} on node {node} is lost", Named(shard))
+    let mut words = format!("what {} had after entry {index} of term {term} on node {node} is lost", Named(shard));
+    let abandoned = halves.abandoned.iter().map(|(shard, _)| *shard);
+    for (shards, fate) in [(halves.created().to_vec(), "begins anew from it"), (abandoned.collect(), "is lost")] {
+        if !shards.is_empty() {
+            words = format!("{words} and shard {} {fate}", listed(&shards));
+        }
+    }
+    words
+}
+
+/// Lists shards, or the first of many with a hash of all.
+fn listed(shards: &[ShardId]) -> String {
+    let all = shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+    match shards.len() {
+        ..=LISTED_MAX => all,
+        count => format!("{} and {} more {:016x}", shards[0], count - 1, xxh3_64(all.as_bytes())),
+    }
 }
 
 /// Displays a shard's name in a sentence.
@@ -86,6 +128,15 @@ impl fmt::Display for Obstacle {
             Self::Further(node, LogId { term, index }) => {
                 write!(f, "recover it on node {node}, which has entries up to {index} of term {term}")
             }
+            Self::Covered(node, shard) => {
+                write!(f, "shard {shard} on node {node} holds its keys since an earlier recovery, and replaces it")
+            }
+            Self::RelativeIsSilent(node, shard) => {
+                write!(
+                    f,
+                    "node {node} owns shard {shard}, which may hold some of its keys, and does not answer; try again"
+                )
+            }
         }
     }
 }
@@ -95,7 +146,7 @@ mod tests {
     use super::*;
 
     fn holding(term: u64, index: u64) -> Holding {
-        Holding { shard: ShardId(7), last: LogId { term, index }, incarnation: 0, sees_quorum: false }
+        Holding::of_unsplit((ShardId(7), LogId { term, index }, 0, false))
     }
 
     #[test]
@@ -139,6 +190,7 @@ mod tests {
 
     #[test]
     fn a_phrase_fits_one_shard_one_node_and_one_state() {
+        let phrase = |shard, node, last| phrase(shard, node, last, &Halves::default());
         let (node, last) = (NodeId(0xab), LogId { term: 3, index: 120 });
         let words = phrase(ShardId(7), node, last);
         assert_eq!(words, "what shard 7 had after entry 120 of term 3 on node 00000000000000ab is lost");

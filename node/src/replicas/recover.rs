@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::cluster_view::time_of;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::part::Part;
 use berth_shared::peer::{self, Class};
-use berth_shared::recovery_view::{LostShard, MessageRisks, OtherReplica, RecoveredView, RecoveryView};
+use berth_shared::recovery_view::{AbandonedShard, LostShard, MessageRisks, OtherReplica, RecoveredView, RecoveryView};
 use berth_shared::seam::Seams;
 
 use crate::admin::recovery::{Refusal, path_name};
@@ -18,9 +20,10 @@ use crate::cluster::incarnations::Incarnations;
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::links::Links;
+use crate::recovery::halves::{Family, Halves};
 use crate::recovery::messages::{self, Positions};
-use crate::recovery::survey::{Holding, Obstacle, cannot_elect, obstacle, phrase};
-use crate::recovery::{self, Known, Survivor};
+use crate::recovery::survey::{Holding, Obstacle, UnsplitHolding, cannot_elect, obstacle, phrase};
+use crate::recovery::{self, Known, Survivor, founder};
 use crate::replicas::{Replicas, sees_quorum};
 use crate::service::owners::Owners;
 use crate::shard::SYSTEM_SHARD;
@@ -47,6 +50,7 @@ pub(crate) struct Context {
 
 /// Replicas reported by other nodes, and the nodes that did not answer.
 struct Asked {
+    /// By the founding shard from which they descend.
     held: BTreeMap<ShardId, Vec<(NodeId, Holding)>>,
     silent: BTreeSet<NodeId>,
 }
@@ -55,6 +59,7 @@ struct Asked {
 struct Found {
     survivor: Survivor,
     obstacle: Option<Obstacle>,
+    halves: Halves,
 }
 
 /// Lists all shards that have a replica here and no quorum, the system shard first.
@@ -96,7 +101,7 @@ async fn message_risks(context: &Context, recoverable: &BTreeSet<ShardId>) -> Me
             }
         }
     }
-    messages::risks(&replicas, context.links.shard_table.shards())
+    messages::risks(&replicas, highest_count(context))
 }
 
 /// Recovers one shard, if it has lost its quorum, no other replica has more of it, and `confirm` names what is lost.
@@ -118,12 +123,15 @@ pub(crate) async fn recover(
         return Err(Refusal::Obstacle(obstacle.to_string()));
     }
     let Survivor { last, .. } = found.survivor;
-    let expected = phrase(shard, node, last);
+    let halves = found.halves;
+    let expected = phrase(shard, node, last, &halves);
     if confirm != expected {
         return Err(Refusal::Confirm(expected));
     }
-    let term = crate::maintenance::incarnations::latest(&context.links, &context.incarnations, shard, seams).await;
-    let known = Known { cluster: context.cluster, shards: context.links.shard_table.shards(), term };
+    let term = context.incarnations.latest_anywhere_in_family(&context.links.peers, shard, seams).await;
+    let term = asked.family(context, shard).iter().map(|(_, holding)| holding.last.term).fold(term, u64::max);
+    let shards = context.links.shard_table.founded();
+    let known = Known { cluster: context.cluster, shards, term, split: halves.split.clone() };
     match context.replicas.recover(shard, &context.address, last, known).await {
         Ok(Some(recovered)) => Ok(RecoveredView {
             shard: path_name(shard),
@@ -135,7 +143,7 @@ pub(crate) async fn recover(
         Ok(None) => Err(Refusal::Busy),
         // The replica has received more entries since the survey.
         Err(Error::Recovery(recovery::Error::Changed { found, .. })) => {
-            Err(Refusal::Confirm(phrase(shard, node, found)))
+            Err(Refusal::Confirm(phrase(shard, node, found, &halves)))
         }
         Err(error) => Err(Refusal::Failed(error.to_string())),
     }
@@ -144,17 +152,47 @@ pub(crate) async fn recover(
 async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Found, recovery::Error> {
     let shard = hosted.shard.id();
     let survivor = recovery::survivor(&context.journal, &context.store, shard).await?;
-    let Survivor { last, incarnation, .. } = survivor;
-    let ours = Holding { shard, last, incarnation, sees_quorum: sees_quorum(hosted) };
-    let mut holdings = vec![(context.links.node, ours)];
-    holdings.extend(asked.held.get(&shard).into_iter().flatten());
+    let mut family = vec![(context.links.node, survivor.holding(shard, sees_quorum(hosted)))];
+    family.extend(asked.family(context, shard));
+    let mut holdings: Vec<_> = family.iter().filter(|(_, holding)| holding.shard == shard).copied().collect();
     let has_owner = hosted.group.is_serving() || leader_among(context, shard, |_| true).is_some();
     if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
     }
     let led_by_silent = leader_among(context, shard, |node| asked.silent.contains(&node));
     let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent);
-    Ok(Found { survivor, obstacle })
+    let local = context.replicas.holdings(&[shard]).await.into_iter().filter(|holding| holding.shard != shard);
+    family.extend(local.map(|holding| (context.links.node, holding)));
+    let (founded, count) = (context.links.shard_table.founded(), highest_count(context));
+    let is_voter = hosted.group.status().voters.contains(&context.links.node);
+    let halves = Family { founded, count, holdings: &family }.plan(&holdings[0].1, is_voter);
+    let silent = halves.as_ref().ok().and_then(|halves| silent_owner(context, halves.created(), asked));
+    let obstacle = obstacle.or(halves.as_ref().err().copied()).or(silent);
+    Ok(Found { survivor, obstacle, halves: halves.unwrap_or_default() })
+}
+
+/// The highest count of shards that the plan has, or that a node reports by gossip.
+fn highest_count(context: &Context) -> u16 {
+    let founded = context.links.shard_table.founded();
+    let planned = context.links.plans.newest().map_or(founded, |plan| plan.shards());
+    let members = context.links.gossip.members().borrow().clone();
+    let heard = members.iter().flat_map(|member| &member.facts.splits.counts);
+    heard.filter_map(|(shard, count)| Part::new(founded, *count, *shard)).map(Part::count).fold(planned, u16::max)
+}
+
+/// Finds a node that has not answered, although by gossip it is live and owns one of the shards to create.
+fn silent_owner(context: &Context, created: &[ShardId], asked: &Asked) -> Option<Obstacle> {
+    created.iter().find_map(|shard| {
+        let node = leader_among(context, *shard, |node| asked.silent.contains(&node))?;
+        Some(Obstacle::RelativeIsSilent(node, *shard))
+    })
+}
+
+impl Asked {
+    /// The replicas of `shard`, and of all shards that descend from the same founding shard.
+    fn family(&self, context: &Context, shard: ShardId) -> &[(NodeId, Holding)] {
+        self.held.get(&founder(shard, context.links.shard_table.founded())).map_or(&[], Vec::as_slice)
+    }
 }
 
 /// Finds a selected node that, by gossip, is live and leads the shard.
@@ -181,13 +219,18 @@ async fn ask_all(context: &Context, seams: &Seams, lost: &[Arc<Replica>]) -> Ask
         nodes.extend(status.voters.into_iter().chain(status.learners));
     }
     nodes.remove(&context.links.node);
-    let request = peer::encode(&NodeRequest::Holdings { shards });
+    let of_families = peer::encode(&NodeRequest::FamilyHoldings { shards: shards.clone() });
+    let of_shards = peer::encode(&NodeRequest::Holdings { shards });
     let deadline = seams.clock.now() + ANSWER_MAX;
     let ask = |node: NodeId| {
-        let request = request.clone();
+        let is_older = context.links.peers.version(node).is_some_and(|version| version < ClusterVersion::SPLITS);
+        let request = if is_older { of_shards.clone() } else { of_families.clone() };
         async move {
             let answer = context.links.peers.call(node, Class::Control, request.ok()?, deadline).await.ok()?;
-            peer::decode::<Vec<Holding>>(&answer).ok()
+            if !is_older {
+                return peer::decode::<Vec<Holding>>(&answer).ok();
+            }
+            Some(peer::decode::<Vec<UnsplitHolding>>(&answer).ok()?.into_iter().map(Holding::of_unsplit).collect())
         }
     };
     let answers = join_all(nodes.iter().map(|node| ask(*node))).await;
@@ -198,14 +241,19 @@ async fn ask_all(context: &Context, seams: &Seams, lost: &[Arc<Replica>]) -> Ask
             continue;
         };
         for holding in holdings {
-            asked.held.entry(holding.shard).or_default().push((node, holding));
+            asked
+                .held
+                .entry(founder(holding.shard, context.links.shard_table.founded()))
+                .or_default()
+                .push((node, holding));
         }
     }
     asked
 }
 
 fn shown(context: &Context, shard: ShardId, status: &Status, found: &Found, asked: &Asked) -> LostShard {
-    let Found { survivor, obstacle } = found;
+    let Found { survivor, obstacle, halves } = found;
+    let copies = asked.family(context, shard).iter().filter(|(_, holding)| holding.shard == shard);
     let connected = context.links.peers.connected();
     let is_missing = |node: &&NodeId| **node != context.links.node && connected.binary_search(node).is_err();
     let other = |(node, holding): &(NodeId, Holding)| OtherReplica {
@@ -223,9 +271,12 @@ fn shown(context: &Context, shard: ShardId, status: &Status, found: &Found, aske
         last_write: Some(survivor.shard_time_micros).filter(|micros| *micros > 0).and_then(time_of),
         voters: status.voters.clone(),
         missing: status.voters.iter().filter(is_missing).copied().collect(),
-        others: asked.held.get(&shard).into_iter().flatten().map(other).collect(),
+        others: copies.map(other).collect(),
+        creates: halves.created().iter().map(|shard| shard.0).collect(),
+        pending_halves: halves.pending.iter().map(|shard| shard.0).collect(),
+        abandons: halves.abandoned.iter().map(|(shard, node)| AbandonedShard { shard: shard.0, node: *node }).collect(),
         obstacle: obstacle.map(|obstacle| obstacle.to_string()),
-        confirm: obstacle.is_none().then(|| phrase(shard, context.links.node, survivor.last)),
+        confirm: obstacle.is_none().then(|| phrase(shard, context.links.node, survivor.last, halves)),
     }
 }
 

@@ -55,6 +55,6 @@ pub(super) fn warning(view: &RecoveryView, only: Option<&str>) -> String {
     out
 }
 
-fn list(shards: impl Iterator<Item = u16>) -> String {
+pub(super) fn list(shards: impl Iterator<Item = u16>) -> String {
     shards.map(|shard| shard.to_string()).collect::<Vec<_>>().join(" ")
 }
