@@ -1,18 +1,25 @@
-//! Metrics of shard moves.
+//! Metrics of shard moves and splits.
 
-use berth_shared::telemetry::{self, Histogram, LATENCY_SECONDS};
+use berth_shared::telemetry::{self, Counter, Histogram, LATENCY_SECONDS};
 
 #[derive(Clone, Debug)]
 pub struct Metrics {
     page: telemetry::Metrics,
     pub hand_off_seconds: Histogram,
+    /// Observed by the owner for every pause, also for one after which the shard has not split.
+    pub split_pause_seconds: Histogram,
+    /// Counted by the owner.
+    pub splits: Counter,
 }
 
 impl Metrics {
     pub fn new(page: &telemetry::Metrics) -> Self {
         let help = "Time for which a hand-off paused a shard's commands.";
         let hand_off_seconds = page.histogram("berth_node_hand_off_seconds", help, &LATENCY_SECONDS, &[]);
-        Self { page: page.clone(), hand_off_seconds }
+        let help = "Time for which an attempt to split paused a shard's commands.";
+        let split_pause_seconds = page.histogram("berth_node_split_pause_seconds", help, &LATENCY_SECONDS, &[]);
+        let splits = page.counter("berth_node_splits_total", "Splits of shards that this node owned.", &[]);
+        Self { page: page.clone(), hand_off_seconds, split_pause_seconds, splits }
     }
 
     /// Counts a step of a move, by its result.

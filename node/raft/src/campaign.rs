@@ -47,6 +47,8 @@ pub(super) struct View {
 pub(super) enum FirstCandidate {
     /// This replica, as the planned owner of a new shard.
     Ours,
+    /// This replica, as the owner of the shard that has just split. Commands wait for it, so it does not delay at all.
+    OursAtOnce,
     /// The planned owner of a new shard; others wait until this time.
     AnothersUntil(BootInstant),
     /// The first one in order.
@@ -91,8 +93,11 @@ impl Campaigner {
             self.free_since = None;
             return false;
         }
-        let free_since = *self.free_since.get_or_insert_with(|| view.now + below(JITTER, random()));
-        let goes_first = view.heard.is_none() && matches!(self.beginning, FirstCandidate::Ours);
+        let is_first = matches!(self.beginning, FirstCandidate::Ours | FirstCandidate::OursAtOnce);
+        let goes_first = view.heard.is_none() && is_first;
+        let is_urgent = goes_first && matches!(self.beginning, FirstCandidate::OursAtOnce);
+        let jitter = || if is_urgent { Duration::ZERO } else { below(JITTER, random()) };
+        let free_since = *self.free_since.get_or_insert_with(|| view.now + jitter());
         let wait = if goes_first { Duration::ZERO } else { RANK_STEP * rank() };
         if view.now < self.next_attempt || view.now < free_since + wait {
             return false;

@@ -1,7 +1,7 @@
 //! Coalesces appends. After every commit the library sends an append without entries, only to tell a member the commit index;
 //! under load that doubles the number of appends. The next entries carry the commit index too, so an empty append waits for
 //! them briefly, and is dropped when they come. The waits of all groups of a node end at the same moments, so that their empty
-//! appends leave together, and wake the member once.
+//! appends leave together, and wake the member once. The commit of a split does not wait, because the upper half does.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{Fuse, Stream, StreamExt};
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
+use berth_shared::ids::LogIndex;
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::{Runtime, Types};
@@ -24,6 +26,8 @@ const LINGER_MIN: Duration = Duration::from_millis(10);
 pub(super) struct Coalesced<S, R: Runtime> {
     requests: Fuse<S>,
     held: Option<Held<R>>,
+    /// Index of a split that was sent, until its commit is.
+    split: Option<LogIndex>,
     seams: Seams,
 }
 
@@ -35,7 +39,18 @@ struct Held<R: Runtime> {
 
 impl<S: Stream, R: Runtime> Coalesced<S, R> {
     pub(super) fn new(requests: S, seams: Seams) -> Self {
-        Self { requests: requests.fuse(), held: None, seams }
+        Self { requests: requests.fuse(), held: None, split: None, seams }
+    }
+
+    /// True if `request` has no entries, and is not the first to tell that a split is committed.
+    fn may_wait(&mut self, request: &AppendEntriesRequest<Types<R>>) -> bool {
+        if let Some(last) = request.entries.last() {
+            let is_split = matches!(&last.payload, EntryPayload::Normal(proposal) if proposal.0.split().is_some());
+            self.split = is_split.then(|| last.log_id.index());
+            return false;
+        }
+        let committed = request.leader_commit.as_ref().map(openraft::LogId::index);
+        self.split.take_if(|split| committed >= Some(*split)).is_none()
     }
 }
 
@@ -55,7 +70,7 @@ where
         let this = &mut *self;
         loop {
             match this.requests.poll_next_unpin(context) {
-                Poll::Ready(Some(request)) if request.entries.is_empty() => match &mut this.held {
+                Poll::Ready(Some(request)) if this.may_wait(&request) => match &mut this.held {
                     Some(held) => held.request = request,
                     None => this.held = Some(Held { request, until: None }),
                 },

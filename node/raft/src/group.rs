@@ -29,6 +29,7 @@ use berth_node_storage::journal::Journal;
 use berth_node_storage::record::Batch;
 use berth_node_transport::peers::Peers;
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::planted::{self, Bug};
 use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
 
@@ -39,8 +40,8 @@ use super::membership::meet;
 use super::message::Vote;
 use super::needed::Needed;
 use super::{
-    Callback, ELECTION_TIMEOUT_MIN, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on, node_of,
-    nodes_of,
+    Callback, ELECTION_TIMEOUT_MIN, Founder, Proposal, RaftLogId, RaftOf, Runtime, Types, from_raft, member_on,
+    node_of, nodes_of,
 };
 
 /// A replica that has not heard its leader for this long does not serve. Longer than an election, so that a failover alone
@@ -58,15 +59,16 @@ const LOG_KEPT_BYTES_MAX: u64 = 8 << 20;
 
 /// Parameters for starting a group.
 pub(super) struct Start<'a> {
-    pub(super) node: NodeId,
     pub(super) shard: Arc<Shard>,
-    pub(super) journal: Journal,
+    pub(super) founder: Founder,
     pub(super) peers: Peers,
     pub(super) seams: Seams,
     pub(super) snapshot_turns: Arc<Semaphore>,
     /// Voters of a new group. An existing one has its members in its log.
     pub(super) voters: &'a [(NodeId, String)],
     pub(super) first_owner: bool,
+    /// True if a split has just created the replica, which has thus never granted a lease.
+    pub(super) is_new_half: bool,
 }
 
 pub(super) struct RaftGroup<R: Runtime> {
@@ -77,6 +79,7 @@ pub(super) struct RaftGroup<R: Runtime> {
     metrics: WatchReceiverOf<Types<R>, openraft::metrics::RaftServerMetrics<Types<R>>>,
     machine: Arc<Shard>,
     journal: Journal,
+    founder: Founder,
     pub(super) peers: Peers,
     pub(super) leadership: Arc<Leadership<R>>,
     /// Log entries that members still need.
@@ -130,6 +133,10 @@ impl<R: Runtime> RaftGroup<R> {
     /// entries stay, so that members that were away briefly can catch up.
     async fn make_room(&self) -> Result<(), openraft::errors::Fatal<Types<R>>> {
         let Some(applied) = self.machine.machine().head().applied else { return Ok(()) };
+        // Rule S6. A split that is applied after this check is not purged, because it comes after `applied`.
+        if self.is_held().is_some() && !planted::is(Bug::SnapshotDuringHold) {
+            return Ok(());
+        }
         let sizes = self.journal.shard_sizes();
         let log_bytes = sizes.iter().find(|size| size.shard == self.shard).map_or(0, |size| size.bytes);
         let keep_bytes = (log_bytes / 4).min(LOG_KEPT_BYTES_MAX);
@@ -153,7 +160,12 @@ impl<R: Runtime> RaftGroup<R> {
         }
         let Some(upto) = room() else { return Ok(()) };
         // The library purges neither past the snapshot nor what it is sending to a member.
-        self.raft.trigger().purge_log(upto).await
+        self.raft.trigger().purge_log(upto.min(applied.index)).await
+    }
+
+    /// True from this leader's proposal of a split until it has applied it.
+    pub(super) fn is_splitting(&self) -> bool {
+        self.machine.split_proposed_in().is_some_and(|term| self.term() == Some(term))
     }
 
     /// Index of the last purged entry; 0 if there is none.
@@ -404,6 +416,7 @@ impl<R: Runtime> Group for RaftGroup<R> {
             true => Some(self.seams.clock.now()),
             false => self.leadership.acknowledged_at(term),
         });
+        let by_ourselves = by_ourselves.filter(|_| !self.is_splitting());
         Some(Staleness { at: by_others.max(by_ourselves) })
     }
 
@@ -417,6 +430,14 @@ impl<R: Runtime> Group for RaftGroup<R> {
 
     fn retain_after(&self, index: Option<LogIndex>) {
         self.needed.retain_after(index);
+    }
+
+    fn is_held(&self) -> Option<ShardId> {
+        self.machine.unstarted_half()
+    }
+
+    fn expect_half(&self, half: ShardId) -> bool {
+        !self.founder.has_other_replica(&self.machine, half) && self.founder.halves.expect(half)
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

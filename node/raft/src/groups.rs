@@ -17,12 +17,14 @@ use berth_node_storage::journal::Journal;
 use berth_node_transport::peers::Peers;
 use berth_shared::ids::{NodeId, ReplicaId, ShardId};
 use berth_shared::peer::Reply;
+use berth_shared::planted::{self, Bug};
+use berth_shared::seam::simulation::{self, SplitStep};
 use berth_shared::seam::{Seams, Spawner};
 
-use super::group::{Paced, RaftGroup, Start};
+use super::group::{Paced, RaftGroup, Start, Started};
 use super::inbox::{self, Arrived};
 use super::message::Answer;
-use super::{Error, HEARTBEAT, Runtime, SystemRuntime, snapshot};
+use super::{Error, Founder, HEARTBEAT, Halves, NewHalf, Runtime, SystemRuntime, snapshot};
 
 /// Interval at which the groups are driven. Heartbeats and elections are late by this much at most.
 const PULSE: Duration = Duration::from_millis(25);
@@ -42,6 +44,7 @@ struct Shared {
     hosted: RwLock<BTreeMap<ShardId, RunningGroup>>,
     /// Shards whose members have written to a replica that is not here.
     missed: Mutex<BTreeSet<ShardId>>,
+    halves: Arc<Halves>,
 }
 
 struct RunningGroup {
@@ -61,6 +64,7 @@ impl Groups {
             snapshot_turns,
             hosted: RwLock::default(),
             missed: Mutex::default(),
+            halves: Arc::default(),
         });
         seams.spawner.spawn(tick(Arc::downgrade(&shared), seams.clone()));
         Self { shared }
@@ -77,23 +81,45 @@ impl Groups {
         voters: &'a [(NodeId, String)],
         first_owner: bool,
     ) -> BoxFuture<'a, Result<Arc<dyn Group>, Error>> {
-        Box::pin(self.start_group(shard, journal, voters, first_owner))
-    }
-
-    async fn start_group(
-        &self,
-        shard: Arc<Shard>,
-        journal: Journal,
-        voters: &[(NodeId, String)],
-        first_owner: bool,
-    ) -> Result<Arc<dyn Group>, Error> {
         for (node, address) in voters {
             self.shared.peers.suggest(*node, address);
         }
-        let Shared { node, peers, seams, snapshot_turns, .. } = &*self.shared;
-        let (node, peers, seams, snapshot_turns) = (*node, peers.clone(), seams.clone(), snapshot_turns.clone());
-        let (id, spawner) = (shard.id(), seams.spawner);
-        let start = Start { node, shard, journal, peers, seams, snapshot_turns, voters, first_owner };
+        Box::pin(self.start_group(Start { voters, first_owner, ..self.usual_start(shard, journal) }))
+    }
+
+    /// The upper halves that this node has to open.
+    pub fn halves(&self) -> &Halves {
+        &self.shared.halves
+    }
+
+    /// Starts the group of a new upper half. The split has made it durable (rule S5). Otherwise the replica could acknowledge
+    /// entries that follow a state which a crash takes away.
+    pub fn start_half(&self, half: NewHalf, journal: Journal) -> BoxFuture<'_, Result<Arc<dyn Group>, Error>> {
+        Box::pin(async move {
+            let NewHalf { shard, stands_first, is_new } = half;
+            let (id, part) = (shard.id(), shard.part());
+            if planted::is(Bug::StartHalfBeforeCheckpoint) {
+                // Begins the log after the split, which the journal refuses to do before a checkpoint.
+                let applied = shard.machine().head().applied;
+                drop(journal.rewind(id, applied).await);
+            }
+            let start = Start { first_owner: stands_first, is_new_half: is_new, ..self.usual_start(shard, journal) };
+            let started = self.start_group(start).await;
+            self.shared.halves.end_founding(id);
+            simulation::reach(SplitStep::Start, part.parent().unwrap_or(part));
+            started
+        })
+    }
+
+    fn usual_start(&self, shard: Arc<Shard>, journal: Journal) -> Start<'static> {
+        let Shared { node, peers, seams, snapshot_turns, halves, .. } = &*self.shared;
+        let (peers, seams, snapshot_turns) = (peers.clone(), seams.clone(), snapshot_turns.clone());
+        let founder = Founder { node: *node, journal, halves: halves.clone() };
+        Start { shard, founder, peers, seams, snapshot_turns, voters: &[], first_owner: false, is_new_half: false }
+    }
+
+    async fn start_group(&self, start: Start<'_>) -> Result<Arc<dyn Group>, Error> {
+        let (id, spawner) = (start.shard.id(), start.seams.spawner);
         match spawner {
             Spawner::Threads | Spawner::On(_) => spawner.scope(Box::pin(self.host::<SystemRuntime>(id, start))).await,
             // Released programs do without it: a second runtime doubles the consensus library's code, and the time to build it.
@@ -108,11 +134,21 @@ impl Groups {
     }
 
     async fn host<R: Runtime>(&self, shard: ShardId, start: Start<'_>) -> Result<Arc<dyn Group>, Error> {
-        let started = RaftGroup::<R>::start(start).await?;
-        let hosted =
-            RunningGroup { replica: started.group.replica, inbox: started.inbox, group: started.group.clone() };
-        self.shared.hosted.write().insert(shard, hosted);
-        Ok(started.group)
+        let Shared { node, peers, seams, hosted, halves, .. } = &*self.shared;
+        let stands_at_once = start.is_new_half && start.first_owner;
+        let Started { group, inbox } = RaftGroup::<R>::start(start).await?;
+        if stands_at_once {
+            group.until_voter().await;
+            group.tick(seams.clock.now(), false, &peers.connected());
+        }
+        // Under the lock, so that no message starts to wait afterwards, and none overtakes those that have.
+        let mut hosted = hosted.write();
+        for early in halves.started(shard) {
+            // The inbox is new, and larger than the number of messages that can wait.
+            drop(inbox.try_send(Arrived { is_for_other: group.replica != ReplicaId(node.0), ..early }));
+        }
+        hosted.insert(shard, RunningGroup { replica: group.replica, inbox, group: group.clone() });
+        Ok(group)
     }
 
     /// Queues a message from the node `from` to the replica `to` of `shard`. Returns at once. The answer follows, except
@@ -121,12 +157,19 @@ impl Groups {
         let hosted = self.shared.hosted.read();
         let hosted = hosted.get(&shard);
         let is_for_other = hosted.is_none_or(|hosted| hosted.replica != to);
+        let mut arrived = Arrived { from, is_for_other, message, reply };
+        if hosted.is_none() && to == ReplicaId(self.shared.node.0) {
+            match self.shared.halves.keep_early(shard, arrived, self.shared.seams.clock.now()) {
+                Some(refused) => arrived = refused,
+                None => return,
+            }
+        }
         if is_for_other {
             self.shared.missed.lock().insert(shard);
         }
         let refused = match hosted {
-            None => Some(reply),
-            Some(hosted) => match hosted.inbox.try_send(Arrived { from, is_for_other, message, reply }) {
+            None => Some(arrived.reply),
+            Some(hosted) => match hosted.inbox.try_send(arrived) {
                 Ok(()) => None,
                 Err(TrySendError::Closed(arrived)) => Some(arrived.reply),
                 Err(TrySendError::Full(_)) => {
@@ -151,6 +194,7 @@ impl Groups {
     pub async fn stop(&self, shard: ShardId, group: &dyn Group) {
         self.shared.hosted.write().remove(&shard);
         group.stop().await;
+        self.shared.halves.stopped(shard);
     }
 }
 
@@ -166,6 +210,9 @@ async fn tick(shared: Weak<Shared>, seams: Seams) {
         if heartbeat {
             // Counted from when it was due, so that delays do not add up; but a node that slept owes no heartbeats.
             next_heartbeat = (next_heartbeat + HEARTBEAT).max(now + HEARTBEAT - PULSE);
+        }
+        for early in shared.halves.take_expired(now) {
+            inbox::answer(early.reply, &Answer::NotHosted);
         }
         let connected = shared.peers.connected();
         let hosted = shared.hosted.read();

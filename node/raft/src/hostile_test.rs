@@ -94,7 +94,7 @@ async fn chunks(last: LogId, seams: &Seams) -> Vec<Bytes> {
     let journal: store::JournalFlushed = Arc::new(|| Box::pin(std::future::ready(Ok(()))));
     let store = Store::open(&SimulatedDisk::new(), journal, store::Config::default(), seams.clone()).await.unwrap();
     let (registry, residency) = (Arc::new(Registry::built_in()), Residency::new(1 << 20));
-    let shard = Shard::open(SHARD, registry, store, residency, seams.clone()).unwrap();
+    let shard = Shard::open(SHARD, 1, registry, store, residency, seams.clone()).unwrap();
     shard.apply_membership(id(0, 0), members()).await.unwrap();
     shard.apply_blank(last).await.unwrap();
     shard.checkpoint().await.unwrap();

@@ -10,11 +10,13 @@ mod acknowledged;
 mod campaign;
 mod check;
 mod coalesce;
+mod founder;
 mod founding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod group;
 mod groups;
+mod halves;
 #[cfg(test)]
 mod hostile_test;
 mod inbox;
@@ -56,7 +58,9 @@ use berth_node_shard::state::machine::Applied;
 use berth_node_storage::record::Batch;
 use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId};
 
+pub use founder::Founder;
 pub use groups::Groups;
+pub use halves::{Halves, NewHalf};
 pub use runtime::{Runtime, SimulatedRuntime, SystemRuntime};
 
 /// Interval between the heartbeats of an owner.

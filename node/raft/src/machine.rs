@@ -15,15 +15,19 @@ use tokio_util::sync::DropGuard;
 use berth_node_shard::Shard;
 use berth_shared::ids::{ReplicaId, Term};
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::simulation::{self, SplitStep};
 
 use super::snapshot::{self, SnapshotHandle};
-use super::{Proposal, Runtime, Types, encode_membership, from_raft};
+use super::{Founder, Proposal, Runtime, Types, encode_membership, from_raft};
 
 /// Entries applied before other tasks get a turn: a replica that catches up has many at once, and never waits.
 const APPLIED_AT_ONCE: usize = 64;
 
 pub(super) struct ShardMachine<R> {
     shard: Arc<Shard>,
+    founder: Founder,
+    /// True for an upper half until it applies its first entry, which ends the hold of its parent (rule S6).
+    is_as_created: bool,
     /// Term of the newest applied blank entry.
     blank: watch::Sender<Term>,
     replica: ReplicaId,
@@ -44,15 +48,36 @@ impl<R: Runtime> ShardMachine<R> {
     pub(super) fn new(
         replica: ReplicaId,
         shard: Arc<Shard>,
+        founder: Founder,
         blank: watch::Sender<Term>,
         sole_voter: Arc<AtomicBool>,
         voter: Arc<AtomicBool>,
         ended: DropGuard,
     ) -> io::Result<Self> {
-        let machine = Self { shard, blank, replica, sole_voter, voter, _ended: ended, runtime: PhantomData };
+        let is_as_created = shard.is_as_created();
+        let machine = Self {
+            shard,
+            founder,
+            is_as_created,
+            blank,
+            replica,
+            sole_voter,
+            voter,
+            _ended: ended,
+            runtime: PhantomData,
+        };
         let (_, membership) = applied_state::<R>(&machine.shard)?;
         machine.note_members(membership.membership());
         Ok(machine)
+    }
+
+    fn note_first_entry(&mut self) {
+        if std::mem::take(&mut self.is_as_created)
+            && let Some(parent) = self.shard.part().parent()
+        {
+            tracing::info!(shard = %self.shard.id(), "the upper half of a split has a quorum");
+            simulation::reach(SplitStep::Release, parent);
+        }
     }
 
     fn note_members(&self, membership: &super::Membership) {
@@ -83,7 +108,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
             let (entry, responder) = item?;
             let log_id = from_raft(&entry.log_id);
             let applied = match entry.payload {
-                EntryPayload::Normal(Proposal(batch)) => Some(self.shard.apply(log_id, &batch).await?),
+                EntryPayload::Normal(Proposal(batch)) => Some(self.founder.apply(&self.shard, log_id, &batch).await?),
                 EntryPayload::Blank => {
                     self.shard.apply_blank(log_id).await?;
                     self.blank.send_replace(log_id.term);
@@ -96,6 +121,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
                     None
                 }
             };
+            self.note_first_entry();
             if let Some(responder) = responder {
                 responder.send(applied);
             }
@@ -124,7 +150,8 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
             return Ok(None);
         }
         let snapshot = current::<R>(&self.shard)?;
-        if !planted::is(Bug::PurgeBeforeCheckpoint) {
+        let is_early = self.is_as_created && planted::is(Bug::StartHalfBeforeCheckpoint);
+        if !planted::is(Bug::PurgeBeforeCheckpoint) && !is_early {
             self.shard.checkpoint().await?;
         }
         Ok(Some(snapshot))

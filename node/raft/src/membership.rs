@@ -12,7 +12,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
 use openraft::{ChangeMembers, Precondition, ReadPolicy};
 
-use berth_node_shard::group::{Change, ChangeError, ConfirmedMembership, Follower, Observed};
+use berth_node_shard::group::{Change, ChangeError, ConfirmedMembership, Follower, Group, Observed};
 use berth_node_transport::peers::Peers;
 use berth_shared::ids::{LogId, NodeId, ReplicaId, Term};
 use berth_shared::peer::Class;
@@ -104,6 +104,7 @@ impl<R: Runtime> RaftGroup<R> {
         if step(self.node, &observed, &change, self.seams.clock.now())? == Step::Nothing {
             return Ok(());
         }
+        self.check_hold()?;
         let members = to_raft(metrics.membership_config.membership(), &change);
         tracing::info!(shard = %self.shard, term, ?change, "changing group members");
         // The decision holds only for this membership, in this term.
@@ -115,6 +116,17 @@ impl<R: Runtime> RaftGroup<R> {
         ];
         let changed = self.raft.change_membership_if(members, false, preconditions).await;
         changed.map(drop).map_err(refusal)
+    }
+
+    /// Rule S6. A split that is no longer counted as proposed has been applied, so the order of the two checks leaves no gap.
+    fn check_hold(&self) -> Result<(), ChangeError> {
+        if self.is_splitting() {
+            return Err(ChangeError::Refused("the shard is being split".to_owned()));
+        }
+        match self.is_held() {
+            Some(half) => Err(ChangeError::Refused(format!("the members stay until shard {half} has started"))),
+            None => Ok(()),
+        }
     }
 
     /// Waits until a majority of `voters` has answered a message sent after this call. What was heard before says little: a node

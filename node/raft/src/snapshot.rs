@@ -18,6 +18,7 @@ use berth_node_shard::Shard;
 use berth_node_storage::store::{ShardHead, Staging};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::peer::{Class, Reply};
+use berth_shared::planted::{self, Bug};
 use berth_shared::seam::simulation::{self, Phase};
 use berth_shared::seam::{BootInstant, Seams};
 
@@ -75,11 +76,14 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
     if !peers.reach(route.to, Class::Bulk).await {
         return Err(Unreachable::from_string("there is no connection to the node").into());
     }
+    check_hold::<R>(shard)?;
     let _turn = route.network.snapshot_turns.acquire().await.map_err(failed)?;
     // An earlier release would refuse the unknown table. A later one rebuilds whatever it does not get.
     let knows_derived = peers.version(route.to).is_some_and(|version| version >= ClusterVersion::FEED_AND_QUERIES);
     let reader = if knows_derived { shard.snapshot_with_derived().await } else { shard.snapshot().await };
     let mut reader = reader.map_err(failed)?;
+    // The shard may have split in the meantime.
+    check_hold::<R>(shard)?;
     let (clock, stream) = (&route.network.seams.clock, route.network.seams.random.next_u64());
     let mut pace = Pace::new(clock.now());
     let applied = reader.head().applied;
@@ -103,6 +107,14 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
         }
     }
     Err(failed("the snapshot has ended for us, and not for the member"))
+}
+
+/// Rule S6. The library tries again after its back-off.
+fn check_hold<R: Runtime>(shard: &Shard) -> Result<(), Unreachable<Types<R>>> {
+    match shard.unstarted_half().filter(|_| !planted::is(Bug::SnapshotDuringHold)) {
+        Some(half) => Err(Unreachable::from_string(format!("no snapshot is sent until shard {half} has started"))),
+        None => Ok(()),
+    }
 }
 
 /// Progress of a stream. Its time limit grows with the bytes sent.

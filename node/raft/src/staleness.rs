@@ -84,9 +84,13 @@ impl<R: Runtime> BoundSource<R> {
         let Leader { leadership, shard, clock } = self.leader.get()?;
         let leads = leadership.term() == Some(term);
         let sent = leadership.acknowledged_at(term).filter(|_| leads)?;
+        let age_micros = u64::try_from(clock.now().since(sent).as_micros()).unwrap_or(u64::MAX);
+        // Other voters may apply a split sooner, and the upper half then acknowledges writes that are not in this log.
+        if shard.split_proposed_in() == Some(term) {
+            return None;
+        }
         // Read after the send time, so that everything acknowledged by then is applied here.
         let applied = shard.seen().index;
-        let age_micros = u64::try_from(clock.now().since(sent).as_micros()).unwrap_or(u64::MAX);
         Some(StalenessBound { applied, age_micros })
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use berth_node_storage::record::Batch;
-use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, Term};
+use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::seam::BootInstant;
 
 use crate::state::machine::Applied;
@@ -197,6 +197,17 @@ pub trait Group: Send + Sync + fmt::Debug {
 
     /// Has the log keep the entries after `index`, as long as the journal is not half full. `None`: none of them.
     fn retain_after(&self, _index: Option<LogIndex>) {}
+
+    /// The upper half for which this replica is on hold (rule S6): until that has applied an entry of its own group here, this
+    /// replica purges no log, sends no snapshot and changes no members.
+    fn is_held(&self) -> Option<ShardId> {
+        None
+    }
+
+    /// Announces that a split is about to create `half`. False if this node has a replica of it already.
+    fn expect_half(&self, _half: ShardId) -> bool {
+        true
+    }
 
     /// Ends this replica's part in the group.
     fn stop(&self) -> BoxFuture<'_, ()>;

@@ -1,7 +1,8 @@
-//! Opens, deletes and recovers this node's replicas: at startup, when an owner moves a shard here, and on an operator's
+//! Opens, deletes and recovers this node's replicas: at startup, when an owner moves a shard here, after a split, and on an operator's
 //! request.
 
 pub(crate) mod claims;
+mod halves;
 pub(crate) mod message_transport;
 pub(crate) mod recover;
 pub(crate) mod repair;
@@ -13,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::{LogId, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::report::Member;
@@ -31,6 +34,7 @@ use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
 use crate::shard::derived::Definitions;
 use crate::shard::executor::{self, Executor};
+use crate::shard::group::Group;
 use crate::shard::messaging::mailbox::InternalMailbox;
 use crate::shard::messaging::relay::{MessageTransport, OutboxRelay};
 use crate::shard::reads::reader::Reader;
@@ -76,8 +80,11 @@ pub(crate) struct Replicas {
     claims: Claims,
     /// When each replica was opened.
     opened: Mutex<BTreeMap<ShardId, BootInstant>>,
-    /// Set on shutdown; no replica may be opened any more.
-    is_closed: AtomicBool,
+    /// Blank replicas on disk that wait until no unsplit replica covers their keys (rule S8).
+    deferred: Mutex<BTreeSet<ShardId>>,
+    has_deferred: Notify,
+    /// Cancelled on shutdown; no replica may be opened any more.
+    closed: CancellationToken,
 }
 
 /// Time for an owner to contact a replica that was opened at its request.
@@ -91,13 +98,19 @@ impl Replicas {
             is_restoring: AtomicBool::new(is_restoring),
             claims: Claims::default(),
             opened: Mutex::default(),
-            is_closed: AtomicBool::new(false),
+            deferred: Mutex::default(),
+            has_deferred: Notify::new(),
+            closed: CancellationToken::new(),
         }
     }
 
     /// From now on, replicas may arrive.
     pub(crate) fn are_restored(&self) {
         self.is_restoring.store(false, Ordering::Release);
+    }
+
+    fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Acquire)
     }
 
     /// Opens the replica of `shard` from disk. One without data starts with `voters`; without voters it waits for an owner to
@@ -110,8 +123,14 @@ impl Replicas {
     }
 
     async fn open_claimed(&self, id: ShardId, voters: &[Member], is_first: bool) -> Result<(), Error> {
-        let Parts { seams, store, residency, groups, journal, executor, .. } = &self.parts;
-        if self.hosted(id).is_some() || self.is_closed.load(Ordering::Acquire) {
+        let Parts { seams, store, residency, groups, journal, .. } = &self.parts;
+        if self.hosted(id).is_some() || self.closed.is_cancelled() {
+            return Ok(());
+        }
+        if self.must_wait(id) {
+            if journal.shards().contains(&id) {
+                self.defer(id);
+            }
             return Ok(());
         }
         if journal.deleting().contains(&id) {
@@ -122,11 +141,20 @@ impl Replicas {
             SYSTEM_SHARD => (self.parts.system_registry.clone(), Arc::default()),
             _ => (self.parts.registry.clone(), self.parts.definitions.clone()),
         };
-        let (of, store, residency, kinds) = (registry.clone(), store.clone(), residency.clone(), seams.clone());
-        let shard =
-            seams.spawner.blocking(move || Shard::open_with(id, of, definitions, store, residency, kinds)).await?;
+        let (of, store, residency, kinds) = (registry, store.clone(), residency.clone(), seams.clone());
+        let founded = self.parts.shard_table.founded();
+        let open = move || Shard::open_with(id, founded, of, definitions, store, residency, kinds);
+        let shard = seams.spawner.blocking(open).await?;
         let voters: Vec<(NodeId, String)> = voters.iter().map(|m| (m.node, m.address.clone())).collect();
         let group = groups.start(shard.clone(), journal.clone(), &voters, is_first).await?;
+        self.host(shard, group);
+        Ok(())
+    }
+
+    /// Starts the tasks of a replica whose group runs, and lets requests reach it.
+    fn host(&self, shard: Arc<Shard>, group: Arc<dyn Group>) {
+        let Parts { seams, executor, .. } = &self.parts;
+        let (id, registry) = (shard.id(), shard.registry().clone());
         let batches = self.parts.batches.clone();
         let executor::Handle { mailbox, internal, pause } =
             Executor::start(executor.clone(), shard.clone(), group.clone(), batches, seams.clone());
@@ -145,7 +173,6 @@ impl Replicas {
         self.opened.lock().insert(id, seams.clock.now());
         self.parts.shard_table.add(Replica { shard, group, reader, mailbox, internal, pause });
         self.parts.definitions.activity.work.notify_one();
-        Ok(())
     }
 
     fn hosted(&self, shard: ShardId) -> Option<Arc<Replica>> {
@@ -168,7 +195,11 @@ impl Replicas {
         if !is_ours {
             return Admission::NotPlanned;
         }
-        if self.parts.disk_is_low.load(Ordering::Relaxed) || self.is_restoring.load(Ordering::Acquire) {
+        if self.parts.disk_is_low.load(Ordering::Relaxed) || self.is_restoring() {
+            return Admission::Busy;
+        }
+        // A voter that has missed a split keeps its seat, instead of joining again under a new id.
+        if self.must_wait(shard) || self.parent_of_missed(shard).is_some() {
             return Admission::Busy;
         }
         let Some(_claim) = self.claim_arrival(shard) else { return Admission::Busy };
@@ -199,11 +230,7 @@ impl Replicas {
     pub(crate) async fn let_go(&self, shard: ShardId, last: LogId) -> Result<bool, Error> {
         let (Some(_claim), Some(hosted)) = (self.claim(shard), self.hosted(shard)) else { return Ok(false) };
         // From here on this replica acknowledges nothing to an owner, so the end of its log is final.
-        self.parts.owners.forget(shard);
-        self.parts.shard_table.remove(shard);
-        hosted.shard.waiting().close();
-        hosted.shard.close_derived();
-        self.parts.groups.stop(shard, &*hosted.group).await;
+        self.stop(&hosted).await;
         // A snapshot is in the store before the log knows of it.
         let applied = hosted.shard.machine().head().applied;
         drop(hosted);
@@ -217,6 +244,31 @@ impl Replicas {
         Ok(true)
     }
 
+    /// Deletes the local replica of `shard`, whatever it holds, so that a recovery can create the shard anew. False if another
+    /// operation is under way on it.
+    async fn discard(&self, shard: ShardId) -> Result<bool, Error> {
+        let Some(_claim) = self.claim(shard) else { return Ok(false) };
+        if self.parts.groups.halves().is_founding(shard) {
+            return Ok(false);
+        }
+        if let Some(hosted) = self.hosted(shard) {
+            self.stop(&hosted).await;
+        }
+        self.deferred.lock().remove(&shard);
+        crate::replica_files::delete_replica(&self.parts.journal, &self.parts.store, shard).await?;
+        Ok(true)
+    }
+
+    /// Takes a replica out of service, and stops its group.
+    async fn stop(&self, hosted: &Replica) {
+        let shard = hosted.shard.id();
+        self.parts.owners.forget(shard);
+        self.parts.shard_table.remove(shard);
+        hosted.shard.waiting().close();
+        hosted.shard.close_derived();
+        self.parts.groups.stop(shard, &*hosted.group).await;
+    }
+
     /// Makes the local replica, whose log ends at `confirmed`, the only member of the shard's next incarnation. `address` is
     /// this node's peer address. `None` if there is no replica, or another operation has claimed it.
     pub(crate) async fn recover(
@@ -227,11 +279,14 @@ impl Replicas {
         known: recovery::Known,
     ) -> Result<Option<Recovered>, Error> {
         let (Some(_claim), Some(hosted)) = (self.claim(shard), self.hosted(shard)) else { return Ok(None) };
-        self.parts.owners.forget(shard);
-        self.parts.shard_table.remove(shard);
-        hosted.shard.waiting().close();
-        hosted.shard.close_derived();
-        self.parts.groups.stop(shard, &*hosted.group).await;
+        // A local replica of a shard to create is blank, or of an earlier incarnation. Otherwise it would be left out.
+        let present = [self.parts.journal.shards(), self.parts.journal.deleting()].concat();
+        for half in known.split.iter().flat_map(|split| &split.create).filter(|half| present.contains(half)) {
+            if !self.discard(*half).await? {
+                return Ok(None);
+            }
+        }
+        self.stop(&hosted).await;
         drop(hosted);
         let Parts { node, journal, store, seams, .. } = &self.parts;
         let only_voter = (ReplicaId(seams.random.next_u64()), *node, address);
@@ -241,16 +296,18 @@ impl Replicas {
         Ok(Some(recovered?))
     }
 
-    /// Reports this node's replicas of `shards`. Shards without data here are left out.
+    /// Reports this node's replicas of `shards` and of their relatives. Shards without data here are left out.
     pub(crate) async fn holdings(&self, shards: &[ShardId]) -> Vec<Holding> {
         let mut holdings = Vec::new();
-        for shard in shards.iter().copied() {
+        let founder = |shard: &ShardId| recovery::founder(*shard, self.parts.shard_table.founded());
+        let founders: BTreeSet<ShardId> = shards.iter().map(founder).collect();
+        let known: BTreeSet<ShardId> = self.parts.journal.shards().into_iter().chain(shards.iter().copied()).collect();
+        for shard in known.into_iter().filter(|shard| founders.contains(&founder(shard))) {
             let is_claimed = self.claims.has(shard);
             match recovery::survivor(&self.parts.journal, &self.parts.store, shard).await {
                 Ok(survivor) => {
                     let sees_quorum = is_claimed || self.hosted(shard).is_some_and(|hosted| sees_quorum(&hosted));
-                    let (last, incarnation) = (survivor.last, survivor.incarnation);
-                    holdings.push(Holding { shard, last, incarnation, sees_quorum });
+                    holdings.push(survivor.holding(shard, sees_quorum));
                 }
                 Err(recovery::Error::Absent(_)) => {}
                 Err(error) => tracing::warn!(%shard, "cannot read the local state of a shard: {error}"),
@@ -261,7 +318,7 @@ impl Replicas {
 
     /// Refuses new operations on replicas, and returns once the running ones have ended.
     pub(crate) async fn close(&self) {
-        self.is_closed.store(true, Ordering::Release);
+        self.closed.cancel();
         while !self.claims.is_empty() {
             self.parts.seams.spawner.sleep(CLOSE_LOOK_INTERVAL).await;
         }
@@ -283,7 +340,7 @@ impl Replicas {
     }
 
     fn claim_where(&self, shard: ShardId, may: impl FnOnce(&BTreeSet<ShardId>) -> bool) -> Option<Claim<'_>> {
-        self.claims.claim(shard, |claimed| !self.is_closed.load(Ordering::Acquire) && may(claimed))
+        self.claims.claim(shard, |claimed| !self.closed.is_cancelled() && may(claimed))
     }
 }
 

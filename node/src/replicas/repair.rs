@@ -4,10 +4,15 @@
 //! The missing entries are usually still in the journal's files, and are applied from there. That changes only the store, so a
 //! crash in between loses nothing. If they are overwritten, the node refuses to start. With `store.accept_loss`, the replica
 //! instead drops its log, and continues from its store: it catches up from another replica, or waits for a recovery.
+//!
+//! If the store has gone back to before a split, it lacks the upper half altogether. The parent's entries then found it again.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use berth_shared::ids::{ReplicaId, ShardId};
+use berth_shared::part::{Part, SHARDS_MAX};
 use berth_shared::planted::{self, Bug};
 use berth_shared::seam::Seams;
 
@@ -16,11 +21,15 @@ use crate::cluster::system;
 use crate::config::Config;
 use crate::entity::Registry;
 use crate::error::Error;
-use crate::journal::{Gap, Journal, Payload, Salvaged};
+use crate::journal::{Entry, Gap, Journal, Payload, Salvaged};
+use crate::raft::Founder;
 use crate::recovery::survey::Named;
 use crate::shard::state::residency::Residency;
 use crate::shard::{SYSTEM_SHARD, Shard};
 use crate::store::Store;
+
+/// Limit on the log bytes read at once.
+const READ_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) struct Repair<'a> {
     pub(crate) config: &'a Config,
@@ -34,26 +43,33 @@ impl Repair<'_> {
         if planted::is(Bug::PurgeBeforeCheckpoint) || planted::is(Bug::PurgePastCheckpoint) {
             return Ok(());
         }
-        let mut gaps = gaps(journal, store);
-        if self.identity.is_restoring && !self.identity.founded {
-            // The shards of an interrupted restore are deleted next.
-            gaps.retain(|gap| gap.shard == SYSTEM_SHARD);
-        }
-        if gaps.is_empty() {
-            return Ok(());
-        }
-        let mut lost = Vec::new();
-        for (gap, entries) in gaps.iter().zip(journal.salvage(&gaps).await.map_err(Error::Repair)?) {
-            match entries {
-                Some(entries) => self.fill(journal, store, gap, entries).await?,
-                None => lost.push(gap),
+        let founder = Founder { node: self.identity.node, journal: journal.clone(), halves: Arc::default() };
+        // Each round applies entries, or is the last. A later one has the gaps of halves that were founded again.
+        let lost = loop {
+            let mut gaps = gaps(journal, store);
+            if self.identity.is_restoring && !self.identity.founded {
+                // The shards of an interrupted restore are deleted next.
+                gaps.retain(|gap| gap.shard == SYSTEM_SHARD);
             }
-        }
+            if gaps.is_empty() {
+                return Ok(());
+            }
+            let mut has_changed = false;
+            for (gap, entries) in gaps.iter().zip(journal.salvage(&gaps).await.map_err(Error::Repair)?) {
+                if let Some(entries) = entries.filter(|entries| !entries.is_empty()) {
+                    self.fill(&founder, store, gap, entries).await?;
+                    has_changed = true;
+                }
+            }
+            if !has_changed && !Box::pin(self.found_again(&founder, store, &gaps)).await? {
+                break gaps;
+            }
+        };
         if let Some(gap) = lost.first().filter(|_| !self.config.store.accept_loss) {
             let (shard, first, last) = (Named(gap.shard), gap.first(), gap.purged.index);
             return Err(Error::EntriesLost { shards: lost.len(), shard, first, last });
         }
-        for Gap { shard, applied, .. } in lost {
+        for Gap { shard, applied, .. } in &lost {
             let last = journal.log_state(*shard).last;
             journal.rewind(*shard, *applied).await.map_err(Error::Repair)?;
             let remedy =
@@ -67,16 +83,57 @@ impl Repair<'_> {
     }
 
     /// Applies the entries of a gap, and makes them durable.
-    async fn fill(&self, journal: &Journal, store: &Store, gap: &Gap, entries: Vec<Salvaged>) -> Result<(), Error> {
-        let (id, count) = (gap.shard, entries.len());
+    async fn fill(&self, founder: &Founder, store: &Store, gap: &Gap, entries: Vec<Salvaged>) -> Result<(), Error> {
+        let (shard, count) = (self.open(store, gap.shard).await?, entries.len());
+        for salvaged in entries {
+            let entry = founder.journal.read_salvaged(gap.shard, salvaged).await.map_err(Error::Repair)?;
+            apply(founder, &shard, entry).await.map_err(Error::Repair)?;
+        }
+        shard.checkpoint().await.map_err(Error::Repair)?;
+        tracing::warn!(shard = %gap.shard, count, "the store lacked purged entries; they were recovered from the journal's files");
+        Ok(())
+    }
+
+    /// If a gap is that of an upper half without content, applies the committed entries of the shards that may have created it.
+    /// Returns whether there were any.
+    async fn found_again(&self, founder: &Founder, store: &Store, gaps: &[Gap]) -> Result<bool, Error> {
+        let (journal, of_node) = (&founder.journal, ReplicaId(founder.node.0));
+        let halves = gaps.iter().filter(|gap| gap.applied.is_none() && journal.replica(gap.shard) == Some(of_node));
+        let halves = halves.filter_map(|gap| Part::first_of(self.founded(), gap.shard));
+        let mut parents: BTreeSet<ShardId> = halves.flat_map(Part::lineage).map(Part::shard).collect();
+        parents.retain(|id| gaps.iter().all(|gap| gap.shard != *id) && !planted::is(Bug::StartHalfBeforeCheckpoint));
+        let mut has_applied = false;
+        for id in parents {
+            let Some(committed) = journal.committed(id) else { continue };
+            let shard = self.open(store, id).await?;
+            loop {
+                let next = shard.machine().head().applied.map_or(0, |applied| applied.index + 1);
+                let entries = journal.entries_within(id, next..committed.index + 1, READ_BYTES_MAX);
+                let entries = entries.await.map_err(Error::Repair)?;
+                if entries.first().is_none_or(|first| first.log_id.index != next) {
+                    break;
+                }
+                for entry in entries {
+                    apply(founder, &shard, entry).await.map_err(Error::Repair)?;
+                }
+                has_applied = true;
+            }
+            shard.checkpoint().await.map_err(Error::Repair)?;
+        }
+        Ok(has_applied)
+    }
+
+    async fn open(&self, store: &Store, id: ShardId) -> Result<Arc<Shard>, Error> {
         let registry = if id == SYSTEM_SHARD { system::registry()?.into() } else { self.registry.clone() };
         let residency =
             Residency::with_keys(self.config.shard.resident_bytes_max.as_usize(), self.config.shard.keys_bytes());
-        let (store, seams) = (store.clone(), self.seams.clone());
-        let shard = self.seams.spawner.blocking(move || Shard::open(id, registry, store, residency, seams)).await?;
-        apply(journal, &shard, entries).await.map_err(Error::Repair)?;
-        tracing::warn!(shard = %id, count, "the store lacked purged entries; they were recovered from the journal's files");
-        Ok(())
+        let (founded, store, seams) = (self.founded(), store.clone(), self.seams.clone());
+        Ok(self.seams.spawner.blocking(move || Shard::open(id, founded, registry, store, residency, seams)).await?)
+    }
+
+    /// A node that has not stored the number of shards has seen no split, so any number above its shards will do.
+    fn founded(&self) -> u16 {
+        self.identity.shards().unwrap_or(SHARDS_MAX)
     }
 }
 
@@ -89,14 +146,10 @@ fn gaps(journal: &Journal, store: &Store) -> Vec<Gap> {
     journal.shards().into_iter().filter_map(gap).collect()
 }
 
-async fn apply(journal: &Journal, shard: &Shard, entries: Vec<Salvaged>) -> io::Result<()> {
-    for salvaged in entries {
-        let entry = journal.read_salvaged(shard.id(), salvaged).await?;
-        match entry.payload {
-            Payload::Blank => shard.apply_blank(entry.log_id).await?,
-            Payload::Batch(batch) => drop(shard.apply(entry.log_id, &batch).await?),
-            Payload::Membership(members) => shard.apply_membership(entry.log_id, members).await?,
-        }
+async fn apply(founder: &Founder, shard: &Shard, entry: Entry) -> io::Result<()> {
+    match entry.payload {
+        Payload::Blank => shard.apply_blank(entry.log_id).await,
+        Payload::Batch(batch) => founder.apply(shard, entry.log_id, &batch).await.map(drop),
+        Payload::Membership(members) => shard.apply_membership(entry.log_id, members).await,
     }
-    shard.checkpoint().await
 }

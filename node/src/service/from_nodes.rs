@@ -4,13 +4,17 @@
 use bytes::Bytes;
 use serde::Serialize;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::peer::{self, Incoming, Reply};
 
 use super::{Service, deliveries};
+use crate::cluster::reconcile::prepare_split;
 use crate::record::Delivery;
-use crate::shard::messaging::relay::Arrived;
+use crate::recovery::survey::Holding;
+use crate::shard::messaging::relay::Receipt;
 use crate::transport::wire::{JournalProgress, NodeRequest};
 
 /// Limit on entities preloaded per request.
@@ -36,17 +40,27 @@ impl Service {
             Ok(NodeRequest::Members { shard }) => self.confirm_members(shard, reply),
             Ok(NodeRequest::Holdings { shards }) => {
                 let holdings = (self.holdings)(shards);
+                self.seams.spawner.spawn(async move {
+                    send(reply, &holdings.await.into_iter().map(Holding::unsplit).collect::<Vec<_>>());
+                });
+            }
+            Ok(NodeRequest::FamilyHoldings { shards }) => {
+                let holdings = (self.holdings)(shards);
                 self.seams.spawner.spawn(async move { send(reply, &holdings.await) });
             }
+            Ok(NodeRequest::FamilyIncarnation { shard }) => send(reply, &self.incarnations.latest_in_family(shard)),
+            Ok(NodeRequest::MembersAndPart { shard }) => self.confirm_members_and_part(shard, reply),
             Ok(NodeRequest::Deliver(delivery)) => {
-                let term = peer
-                    .node
-                    .map_or(0, |node| deliveries::gossiped_term(&self.gossip.members().borrow(), node, delivery.from));
-                self.deliver(term, delivery, reply, |(_, arrived)| arrived);
+                let from = Part::of_id(self.shard_table.founded(), delivery.from);
+                let term = peer.node.zip(from).map_or(0, |(node, from)| {
+                    deliveries::gossiped_term(&self.gossip.members().borrow(), node, from.shard())
+                });
+                self.deliver(term, delivery, reply, |(_, receipt)| receipt.arrived());
             }
             Ok(NodeRequest::DeliverInTerm { term, delivery }) => {
-                self.deliver(term, delivery, reply, |received| received);
+                self.deliver(term, delivery, reply, |(term, receipt)| Some((term, receipt.arrived()?)));
             }
+            Ok(NodeRequest::DeliverToPart { term, delivery }) => self.deliver(term, delivery, reply, Some),
             Ok(NodeRequest::Clock) => send(reply, &self.seams.clock.wall_micros()),
             Ok(NodeRequest::Clocks) => send(reply, &self.clock.answer()),
             Ok(NodeRequest::Version) => send(reply, &self.versions.report()),
@@ -54,6 +68,11 @@ impl Service {
             Ok(NodeRequest::JournalProgress) => {
                 let (opened, reached) = self.journal.progress();
                 send(reply, &JournalProgress { start: self.start, opened, reached });
+            }
+            Ok(NodeRequest::PrepareSplit { part }) => self.prepare_split(part, reply),
+            Ok(NodeRequest::Splits(ask)) => {
+                let answer = (self.splits)(ask);
+                self.seams.spawner.spawn(async move { send(reply, &answer.await) });
             }
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
@@ -65,12 +84,12 @@ impl Service {
         sender_term: Term,
         delivery: Delivery,
         reply: Reply,
-        answer: fn((Term, Arrived)) -> T,
+        answer: fn((Term, Receipt)) -> Option<T>,
     ) {
         let (shard_table, incarnations) = (self.shard_table.clone(), self.incarnations.clone());
         self.seams.spawner.spawn(async move {
             let received = deliveries::receive(&shard_table, &incarnations, sender_term, delivery).await;
-            send(reply, &received.map(answer));
+            send(reply, &received.and_then(answer));
         });
     }
 
@@ -84,6 +103,14 @@ impl Service {
         self.seams.spawner.spawn(async move { send(reply, &admitted.await) });
     }
 
+    fn prepare_split(&self, part: Part, reply: Reply) {
+        if !self.versions.committed.allows(ClusterVersion::SPLITS) {
+            return send(reply, &Err::<(), _>("it has not learned the cluster's version yet"));
+        }
+        let hosted = self.shard_table.get(part.shard());
+        self.seams.spawner.spawn(async move { send(reply, &prepare_split(hosted, part).await) });
+    }
+
     fn warm(&self, shard: ShardId, keys: &[(String, String)], reply: Reply) {
         let keys: Vec<EntityKey> =
             keys.iter().take(WARMED_MAX).filter_map(|(kind, id)| EntityKey::new(kind, id).ok()).collect();
@@ -93,6 +120,18 @@ impl Service {
                 tracing::warn!(%shard, %error, "cannot preload entities before a hand-off");
             }
             send(reply, &());
+        });
+    }
+
+    fn confirm_members_and_part(&self, shard: ShardId, reply: Reply) {
+        let hosted = self.shard_table.get(shard);
+        self.seams.spawner.spawn(async move {
+            // The part is read last: a confirmed leader has applied the split with which its recovery ends.
+            let confirmed = match &hosted {
+                Some(hosted) => hosted.group.confirmed_membership().await.map(|members| (members, hosted.shard.part())),
+                None => None,
+            };
+            send(reply, &confirmed);
         });
     }
 

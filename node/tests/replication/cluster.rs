@@ -63,7 +63,7 @@ pub(crate) struct Process {
     pub(crate) mailbox: Mailbox,
     pub(crate) pause: Pause,
     pub(crate) store: Store,
-    groups: Groups,
+    pub(crate) groups: Groups,
     shutdown: CancellationToken,
 }
 
@@ -171,7 +171,7 @@ impl Cluster {
         let (journal, store) = open_files(disk, &seams).await.unwrap();
         let registry = Arc::new(Registry::built_in());
         let residency = Residency::new(256 << 20);
-        let shard = Shard::open(SHARD, registry.clone(), store.clone(), residency, seams.clone()).unwrap();
+        let shard = Shard::open(SHARD, 1, registry.clone(), store.clone(), residency, seams.clone()).unwrap();
         let software = "test".to_owned();
         let cluster = Some(ClusterId(1));
         let identity = Identity {

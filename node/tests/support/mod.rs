@@ -166,7 +166,7 @@ impl Caller {
         self.request(&Request::Erase(self.execution(call))).await
     }
 
-    fn execution<'a>(&self, call: &'a Call<'_>) -> Execute<'a> {
+    pub fn execution<'a>(&self, call: &'a Call<'_>) -> Execute<'a> {
         Execute {
             shard: EntityKey::new(call.kind, call.id).unwrap().shard(self.shards),
             kind: call.kind,

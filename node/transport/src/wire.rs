@@ -33,7 +33,7 @@ pub enum NodeRequest<'a> {
     /// Return the members of the shard's group, as confirmed by a quorum. Answered with an `Option` of
     /// [`berth_node_shard::group::ConfirmedMembership`].
     Members { shard: ShardId },
-    /// Report the replicas of these shards, for a recovery. Answered with a list of [`crate::recovery::survey::Holding`],
+    /// Report the replicas of these shards, for a recovery. Answered with a list of `recovery::survey::UnsplitHolding`,
     /// without the shards of which the node has no data.
     Holdings { shards: Vec<ShardId> },
     /// Return what operators should know of the node, as a list of texts.
@@ -55,6 +55,21 @@ pub enum NodeRequest<'a> {
     Incarnation { shard: ShardId },
     /// Answered with [`JournalProgress`].
     JournalProgress,
+    /// Like `DeliverInTerm`, since version 11. Answered with an `Option` of the receiving owner's term and
+    /// [`berth_node_shard::messaging::relay::Receipt`].
+    DeliverToPart { term: Term, delivery: Delivery },
+    /// Prepare the replica that is this part for a split (rule S1). Answered with a `Result<(), String>`, whose error is the reason
+    /// for a refusal. Since version 11.
+    PrepareSplit { part: berth_shared::part::Part },
+    /// Answered with [`berth_shared::split_view::Answer`]. Since version 11.
+    Splits(berth_shared::split_view::Ask),
+    /// Like `Holdings`, with each replica's part, and for all shards that descend from the same founding shard as one of these.
+    /// Since version 11, like the next two.
+    FamilyHoldings { shards: Vec<ShardId> },
+    /// Like `Incarnation`, for the latest among all shards that descend from the same founding shard as this one.
+    FamilyIncarnation { shard: ShardId },
+    /// Like `Members`, but the answer is a pair with the shard's [`berth_shared::part::Part`].
+    MembersAndPart { shard: ShardId },
 }
 
 /// How far a node's journal has come, counted in batches.

@@ -5,7 +5,8 @@
 //! Also deletes replicas of an earlier incarnation, if their shard was recovered without them (see [`crate::recovery`]),
 //! whatever the plan says. Otherwise returning members would elect one of themselves and continue beside the recovered shard.
 //! There are two hints: gossip reports who leads in which term, and a leader of a later incarnation may write to this node as a
-//! member. A quorum of the later incarnation confirms either before anything is deleted.
+//! member. A quorum of the later incarnation confirms either before anything is deleted. The same goes for a half whose keys
+//! a recovered ancestor still holds.
 //!
 //! Finally, it deletes replicas that have come back with an older copy of the data directory, although their group has since had
 //! a later one on this node. The owner then replaces the lost member with a new replica.
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use berth_node_shard::SYSTEM_SHARD;
@@ -26,10 +28,12 @@ use berth_node_shard::table::{Replica, ShardTable};
 use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::NodeRequest;
 use berth_shared::ids::{LogId, NodeId, ShardId, Term};
+use berth_shared::part::Part;
 use berth_shared::peer::{self, Class};
 use berth_shared::seam::Seams;
 
 use super::turns::Deletions;
+use crate::incarnations::RecoveredOwners;
 use crate::membership::Members;
 use crate::plan::Plan;
 
@@ -71,10 +75,15 @@ impl Departing {
         loop {
             self.seams.spawner.sleep(INTERVAL).await;
             self.let_outlived_go().await;
+            self.let_covered_go().await;
             self.let_superseded_go().await;
             let Some(plan) = self.plan.borrow().clone() else { continue };
             let is_due = self.hosted().any(|hosted| self.is_unwanted(&hosted, &plan));
-            if !is_due || deletions.wait(&plan, &self.members.borrow(), self.seams.clock.now()) {
+            // An unsplit replica keeps the upper half from arriving here (rule S8), so its deletion does not wait.
+            let is_in_the_way =
+                |hosted: &Arc<Replica>| hosted.shard.part().count() < plan.shards() && self.is_unwanted(hosted, &plan);
+            let is_urgent = is_due && self.shard_table.all().iter().any(is_in_the_way);
+            if !is_due || (!is_urgent && deletions.wait(&plan, &self.members.borrow(), self.seams.clock.now())) {
                 continue;
             }
             let unwanted = self.hosted().filter(|hosted| self.is_unwanted(hosted, &plan));
@@ -111,6 +120,24 @@ impl Departing {
         }
     }
 
+    /// Deletes halves whose keys an ancestor holds in a later incarnation, once a quorum of that ancestor confirms it.
+    async fn let_covered_go(&self) {
+        let owners = RecoveredOwners::of(&self.members.borrow(), self.shard_table.founded());
+        for hosted in self.shard_table.all() {
+            let (part, status) = (hosted.shard.part(), hosted.group.status());
+            drop(hosted);
+            let Some((shard, by)) = status.last.and_then(|_| owners.covering(part, status.term)) else { continue };
+            let answer = self.call::<(ConfirmedMembership, Part)>(by, &NodeRequest::MembersAndPart { shard }).await;
+            if let Some((confirmed, held)) = answer
+                && held.covers(part)
+                && is_of_earlier_incarnation(status.term, confirmed.last.term)
+            {
+                tracing::warn!(%part, %held, %by, "deleting a replica: its keys were recovered from before its split");
+                (self.let_go)(part.shard(), confirmed.last).await;
+            }
+        }
+    }
+
     /// Deletes replicas whose leader writes to a later replica on this node, once a quorum confirms that leader.
     async fn let_superseded_go(&self) {
         let superseded =
@@ -125,10 +152,13 @@ impl Departing {
         futures_util::stream::iter(deleting).buffer_unordered(TOGETHER).collect::<Vec<()>>().await;
     }
 
-    /// True if the plan places the shard elsewhere, and no owner is known that relies on this replica.
+    /// True if the plan places the shard elsewhere, and no owner is known that relies on this replica. A plan from before the
+    /// split that created the shard says nothing about it.
     fn is_unwanted(&self, hosted: &Replica, plan: &Plan) -> bool {
-        let is_planned = plan.replicas_of(hosted.shard.id()).any(|member| member.node == self.node);
-        !is_planned && hosted.group.term().is_none() && !hosted.group.is_serving()
+        let shard = hosted.shard.id();
+        let is_known = shard == SYSTEM_SHARD || shard.0 < plan.shards();
+        let is_planned = plan.replicas_of(shard).any(|member| member.node == self.node);
+        is_known && !is_planned && hosted.group.term().is_none() && !hosted.group.is_serving()
     }
 
     async fn deal_with(&self, hosted: Arc<Replica>, plan: &Plan) {
@@ -151,10 +181,14 @@ impl Departing {
     }
 
     async fn ask(&self, node: NodeId, shard: ShardId) -> Option<ConfirmedMembership> {
-        let payload = peer::encode(&NodeRequest::Members { shard }).ok()?;
+        self.call(node, &NodeRequest::Members { shard }).await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, node: NodeId, request: &NodeRequest<'_>) -> Option<T> {
+        let payload = peer::encode(request).ok()?;
         let deadline = self.seams.clock.now() + ANSWER_MAX;
         let answer = self.peers.call(node, Class::Control, payload, deadline).await.ok()?;
-        peer::decode::<Option<ConfirmedMembership>>(&answer).ok().flatten()
+        peer::decode::<Option<T>>(&answer).ok().flatten()
     }
 }
 

@@ -4,6 +4,7 @@
 //! new owner continues where the previous one stopped, and a crash at any moment leaves a state that is completed or reverted.
 //!
 //! ```text
+//! plan has more shards → every voter prepares → pause decisions → every voter has everything → split entry
 //! plan adds a node → it opens a replica → learner → catches up → voter, in place of one that goes
 //!                                                   │ silent, or no longer planned: removed
 //! plan names another owner → hand-off: pause decisions → drain → target has everything and answers → transfer
@@ -19,7 +20,9 @@ mod departing;
 mod moves;
 mod older_copies;
 mod owner;
+mod split;
 mod step;
+mod track;
 mod turns;
 
 use berth_shared::ids::ReplicaId;
@@ -29,6 +32,7 @@ pub use departing::{Departing, LetGo};
 pub use moves::{Current, Last, Moves};
 pub use older_copies::OlderCopies;
 pub use owner::Reconciler;
+pub use split::prepare_split;
 
 /// Answer of a node that was asked to open a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

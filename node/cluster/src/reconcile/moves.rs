@@ -12,6 +12,8 @@ pub struct Moves {
     current: Mutex<BTreeMap<ShardId, Current>>,
     /// Kept after a shard has gone to another owner, which does not know of the step. Bounded by the number of shards.
     last: Mutex<BTreeMap<ShardId, Last>>,
+    /// Why owned shards have not reached the plan's count yet.
+    split_waits: Mutex<BTreeMap<ShardId, String>>,
 }
 
 /// The current step of a shard.
@@ -43,6 +45,11 @@ impl Moves {
         self.last.lock().get(&shard).copied()
     }
 
+    /// The reason why `shard` does not split at the moment, if this node owns it and the plan wants it split.
+    pub fn split_waits(&self, shard: ShardId) -> Option<String> {
+        self.split_waits.lock().get(&shard).cloned()
+    }
+
     /// Number of moves under way.
     pub fn len(&self) -> usize {
         self.current.lock().len()
@@ -69,6 +76,18 @@ impl Moves {
         self.last.lock().insert(shard, Last { step, target, ended_micros: wall_micros });
     }
 
+    /// Sets the reason why a split waits. Returns whether it is a new one.
+    pub(super) fn set_split_waits(&self, shard: ShardId, reason: Option<&str>) -> bool {
+        let mut waits = self.split_waits.lock();
+        match reason {
+            Some(reason) => waits.insert(shard, reason.to_owned()).is_none_or(|before| before != reason),
+            None => {
+                waits.remove(&shard);
+                false
+            }
+        }
+    }
+
     pub(super) fn end(&self, shard: ShardId) {
         self.current.lock().remove(&shard);
     }
@@ -76,5 +95,6 @@ impl Moves {
     /// Drops the current steps of all other shards, which are no longer owned here.
     pub(super) fn retain(&self, is_owned: impl Fn(ShardId) -> bool) {
         self.current.lock().retain(|shard, _| is_owned(*shard));
+        self.split_waits.lock().retain(|shard, _| is_owned(*shard));
     }
 }

@@ -1,4 +1,4 @@
-//! Moves the shards that this node owns, including the system shard. It regularly inspects all of them, and takes steps of
+//! Moves and splits the shards that this node owns, including the system shard. It regularly inspects all of them, and takes steps of
 //! several shards at a time. Only pacing is remembered; the steps follow from what is observed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
+use berth_node_shard::SYSTEM_SHARD;
 use berth_node_shard::group::{Change, Observed};
 use berth_node_shard::maintenance::hand_off::{self, hand_off};
 use berth_node_shard::table::{Replica, ShardTable};
@@ -20,9 +21,12 @@ use berth_shared::peer::{self, Class};
 use berth_shared::report::{Member, NodeState};
 use berth_shared::seam::{BootInstant, Seams};
 
-use super::step::{self, Next, Step, View};
-use super::turns::{Since, Turns};
+use super::split::Splitter;
+use super::step::{Next, Obstacle, Step};
+use super::track::{Nodes, SplitFailure, Splitting, Track};
+use super::turns::Since;
 use super::{Admission, Moves, OlderCopies};
+use crate::incarnations::Incarnations;
 use crate::membership::{self, Members};
 use crate::metrics::Metrics;
 use crate::plan::Plan;
@@ -64,20 +68,9 @@ pub struct Reconciler {
     pub peers: Peers,
     pub moves: Arc<Moves>,
     pub older_copies: Arc<OlderCopies>,
+    pub incarnations: Arc<Incarnations>,
     pub metrics: Metrics,
     pub seams: Seams,
-}
-
-/// State kept for each owned shard.
-#[derive(Debug)]
-struct Track {
-    term: Term,
-    /// When each member of the group was first seen as one, in this term.
-    members: BTreeMap<NodeId, BootInstant>,
-    /// Name of the step under way, if any.
-    running: Option<&'static str>,
-    not_before: BootInstant,
-    failures: u32,
 }
 
 /// State of all owned shards, and the nodes that may be given something.
@@ -89,16 +82,8 @@ struct Memory {
     since: Since,
     /// True if any shard has waited for a learner at the last inspection of all, or since.
     catching_up: bool,
-}
-
-/// What the last inspection found out about the nodes; see [`View`].
-#[derive(Debug, Default)]
-struct Nodes {
-    available: BTreeSet<NodeId>,
-    building: BTreeSet<NodeId>,
-    plan_age: Duration,
-    is_stopping: bool,
-    turns: Turns,
+    /// True if this node's last attempt to split any shard has failed. Shards then do not put off moves to wait for their turn.
+    splits_fail: bool,
 }
 
 /// Result of a step.
@@ -133,9 +118,9 @@ impl Reconciler {
                 }
                 Some((shard, kind, ended)) = steps.next(), if !steps.is_empty() => {
                     self.note(&mut memory, shard, kind, ended);
-                    match self.shard_table.any(shard).filter(|_| kind != HAND_OFF) {
+                    match self.shard_table.any(shard).filter(|_| kind != HAND_OFF && kind != SPLIT) {
                         Some(hosted) => self.look_at(&mut memory, &hosted, &mut steps),
-                        // The end of a hand-off makes room for another one.
+                        // The end of a hand-off or a split makes room for another one.
                         None => next_look = self.seams.clock.now(),
                     }
                     // The shard may have begun to wait for a learner, which holds up the moves that wait for its place.
@@ -170,7 +155,9 @@ impl Reconciler {
         memory.nodes.available =
             memory.connected.iter().filter_map(stands).filter(|node| !leaving.contains(node)).collect();
         memory.catching_up = false;
-        let hosted = self.shard_table.all();
+        let mut hosted = self.shard_table.all();
+        // Splits that keep failing must not take every turn.
+        hosted.sort_by_key(|hosted| memory.tracks.get(&hosted.shard.id()).and_then(Track::split_not_before));
         for hosted in hosted.iter().chain(&self.shard_table.system()) {
             self.look_at(memory, hosted, steps);
         }
@@ -190,14 +177,17 @@ impl Reconciler {
         };
         self.review_losses(&mut observed);
         let now = self.seams.clock.now();
-        let fresh = |term| Track { term, members: BTreeMap::new(), running: None, not_before: now, failures: 0 };
-        let track = memory.tracks.entry(shard).or_insert_with(|| fresh(observed.term));
+        let is_turn_taken = steps_of(memory, SPLIT) > 0;
+        let track = memory.tracks.entry(shard).or_insert_with(|| Track::new(observed.term, now));
         if track.term != observed.term {
-            let running = track.running;
-            *track = Track { running, ..fresh(observed.term) };
+            *track = Track { running: track.running, ..Track::new(observed.term, now) };
         }
         let planned: Vec<NodeId> = plan.replicas_of(shard).map(|member| member.node).collect();
-        let next = track.next(self.node, &observed, &planned, &memory.nodes, now);
+        let wants_split = shard != SYSTEM_SHARD && hosted.shard.part().count() < plan.shards();
+        let may_split = wants_split && track.split_not_before() <= Some(now) && !(is_turn_taken && memory.splits_fail);
+        let splitting = Splitting { may_split, is_held: hosted.group.is_held().is_some() };
+        let (next, obstacle) = track.next(self.node, &observed, &planned, &memory.nodes, splitting, now);
+        self.report_split(shard, track, wants_split, obstacle, is_turn_taken);
         let Next::Do(step) = next else {
             if track.running.is_none() {
                 self.moves.end(shard);
@@ -206,7 +196,9 @@ impl Reconciler {
         };
         let hand_offs = steps_of(memory, HAND_OFF);
         let Some(track) = memory.tracks.get_mut(&shard) else { return };
-        let is_full = steps.len() >= STEPS_MAX || (step.name() == HAND_OFF && hand_offs >= HAND_OFFS_MAX);
+        let is_full = steps.len() >= STEPS_MAX
+            || (step.name() == HAND_OFF && hand_offs >= HAND_OFFS_MAX)
+            || (step == Step::Split && is_turn_taken);
         if track.running.is_some() || now < track.not_before || (is_full && !matches!(step, Step::CatchUp(_))) {
             return;
         }
@@ -220,6 +212,26 @@ impl Reconciler {
         }
         track.running = Some(step.name());
         steps.push(self.take(hosted.clone(), observed.term, &plan, step));
+    }
+
+    /// Publishes why a shard that the plan wants split is not splitting.
+    fn report_split(
+        &self,
+        shard: ShardId,
+        track: &Track,
+        is_wanted: bool,
+        obstacle: Option<Obstacle>,
+        is_queued: bool,
+    ) {
+        let reason = || {
+            let failure = || track.split_failure.as_ref().map(|failure| failure.why.clone());
+            let queued = || (is_queued && track.running != Some(SPLIT)).then(|| Obstacle::NotItsTurn.to_string());
+            obstacle.map(|obstacle| obstacle.to_string()).or_else(failure).or_else(queued)
+        };
+        let reason = is_wanted.then(reason).flatten();
+        if self.moves.set_split_waits(shard, reason.as_deref()) {
+            tracing::info!(%shard, reason, "split waits");
+        }
     }
 
     /// Reports members whose log has gone back. A replica that is absent while its node starts does not count as lost.
@@ -243,16 +255,24 @@ impl Reconciler {
         let now = self.seams.clock.now();
         let Some(track) = memory.tracks.get_mut(&shard) else { return };
         track.running = None;
+        if kind == SPLIT {
+            memory.splits_fail = !matches!(ended, Ended::Done);
+        }
+        let split_failure = track.split_failure.take_if(|_| kind == SPLIT);
         match ended {
+            Ended::Failed(why) if kind == SPLIT => {
+                let count = split_failure.map_or(0, |failure| failure.count);
+                track.split_failure =
+                    Some(SplitFailure { why, count: count.saturating_add(1), not_before: now + pause_after(count) });
+            }
             Ended::Done => {
                 track.failures = 0;
                 self.moves.done(shard, kind, self.seams.clock.wall_micros());
             }
             Ended::Busy => track.not_before = now + BUSY_PAUSE + jitter(&self.seams),
             Ended::Failed(why) => {
-                let pause = PAUSE_MIN.saturating_mul(1 << track.failures.min(10)).min(PAUSE_MAX);
+                track.not_before = now + pause_after(track.failures);
                 track.failures += 1;
-                track.not_before = now + pause;
                 tracing::info!(%shard, step = kind, failures = track.failures, "shard move delayed: {why}");
             }
         }
@@ -271,11 +291,22 @@ impl Reconciler {
             step.target().and_then(|node| plan.replicas_of(shard).find(|member| member.node == node).cloned());
         let (peers, seams, metrics, epoch) = (self.peers.clone(), self.seams.clone(), self.metrics.clone(), plan.epoch);
         let older_copies = self.older_copies.clone();
+        let splitter = Splitter {
+            node: self.node,
+            shard_table: self.shard_table.clone(),
+            members: self.members.clone(),
+            incarnations: self.incarnations.clone(),
+            peers: peers.clone(),
+            metrics: metrics.clone(),
+            seams: seams.clone(),
+        };
+        let count = plan.shards();
         let taking = async move {
             let taken = seams.spawner.timeout(STEP_MAX, async {
                 match step {
                     Step::AddLearner(_) => add_learner(&hosted, term, address, epoch, &peers, &seams).await,
                     Step::HandOff(node) => hand_over(&hosted, node, &peers, &seams, &metrics).await,
+                    Step::Split => split(&splitter, &hosted, count).await,
                     Step::CatchUp(_) => Ended::Done,
                     Step::RemoveLearner(node) => change(&hosted, term, Change::RemoveLearner(node)).await,
                     Step::RemoveLost { node, voters } => {
@@ -306,6 +337,7 @@ impl Memory {
             nodes: Nodes::default(),
             since: Since::new(now),
             catching_up: false,
+            splits_fail: false,
         }
     }
 
@@ -316,6 +348,12 @@ impl Memory {
 }
 
 const HAND_OFF: &str = "hand-off";
+const SPLIT: &str = "split";
+
+/// Pause after a failed step that follows `failures` others.
+fn pause_after(failures: u32) -> Duration {
+    PAUSE_MIN.saturating_mul(1 << failures.min(10)).min(PAUSE_MAX)
+}
 
 fn steps_of(memory: &Memory, kind: &str) -> usize {
     memory.tracks.values().filter(|track| track.running == Some(kind)).count()
@@ -333,42 +371,6 @@ impl Ended {
 
 fn jitter(seams: &Seams) -> Duration {
     Duration::from_micros(seams.random.next_u64() % BUSY_PAUSE.as_micros() as u64)
-}
-
-impl Track {
-    fn next(&mut self, node: NodeId, observed: &Observed, planned: &[NodeId], nodes: &Nodes, now: BootInstant) -> Next {
-        self.members.retain(|node, _| observed.followers.contains_key(node));
-        let members = observed.followers.iter().map(|(node, follower)| {
-            let since = *self.members.entry(*node).or_insert(now);
-            let heard = follower.answered.map_or(since, |answered| answered.max(since));
-            // A former member that is added again may be deleting its replica, and would be a voter without one for ever. It
-            // keeps the replica once it has the entry that added it (see `departing`), so until then it has not caught up.
-            let stays = observed.is_voter(*node) || follower.matched >= Some(observed.changed);
-            (
-                *node,
-                step::Member {
-                    behind: observed.behind(*node).filter(|_| stays).unwrap_or(u64::MAX),
-                    silent: now.since(heard),
-                    age: now.since(since),
-                    is_absent: follower.absent.is_some(),
-                },
-            )
-        });
-        let members = members.collect();
-        step::next(&View {
-            this: node,
-            configurations: &observed.configurations,
-            learners: &observed.learners,
-            is_committed: observed.is_committed,
-            members: &members,
-            planned,
-            available: &nodes.available,
-            building: &nodes.building,
-            plan_age: nodes.plan_age,
-            is_stopping: nodes.is_stopping,
-            turns: nodes.turns,
-        })
-    }
 }
 
 async fn add_learner(
@@ -444,7 +446,24 @@ async fn hand_over(hosted: &Replica, to: NodeId, peers: &Peers, seams: &Seams, m
     }
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(
+/// Splits the shard once, unless it has reached `count` by an earlier attempt that seemed to have failed.
+async fn split(splitter: &Splitter, hosted: &Arc<Replica>, count: u16) -> Ended {
+    let part = hosted.shard.part();
+    if part.count() >= count {
+        return Ended::Done;
+    }
+    match splitter.split(hosted, part).await {
+        Ok(pause) => {
+            let pause_millis = pause.as_secs_f64() * 1000.0;
+            tracing::info!(shard = %part.shard(), count = part.count() * 2, pause_millis, "shard split");
+            splitter.seams.spawner.sleep((pause * REST_FACTOR).min(REST_MAX)).await;
+            Ended::Done
+        }
+        Err(why) => Ended::Failed(why),
+    }
+}
+
+pub(super) async fn ask<T: serde::de::DeserializeOwned>(
     peers: &Peers,
     node: NodeId,
     request: &NodeRequest<'_>,
@@ -455,32 +474,4 @@ async fn ask<T: serde::de::DeserializeOwned>(
     let deadline = seams.clock.now() + time;
     let answer = peers.call(node, Class::Control, payload, deadline).await.map_err(|error| error.to_string())?;
     peer::decode(&answer).map_err(|error| error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use berth_node_shard::group::Follower;
-
-    #[test]
-    fn a_learner_gets_no_vote_before_it_has_the_entry_that_added_it() {
-        let now = BootInstant(0);
-        let planned @ [owner, voter, learner] = [1, 2, 3].map(NodeId);
-        let next_at = |matched| {
-            let follower = |matched| Follower { matched: Some(matched), answered: Some(now), ..Follower::default() };
-            let observed = Observed {
-                term: 2,
-                configurations: vec![[owner, voter].into()],
-                learners: [learner].into(),
-                is_committed: true,
-                changed: 90,
-                last: 95,
-                followers: [(voter, follower(95)), (learner, follower(matched))].into(),
-            };
-            let mut track = Track { term: 2, members: BTreeMap::new(), running: None, not_before: now, failures: 0 };
-            track.next(owner, &observed, &planned, &Nodes { available: planned.into(), ..Nodes::default() }, now)
-        };
-        assert_eq!(next_at(89), Next::Do(Step::CatchUp(learner)));
-        assert_eq!(next_at(90), Next::Do(Step::Promote { node: learner, voters: planned.into() }));
-    }
 }

@@ -7,17 +7,19 @@
 //! 2. Remove learners that are not planned, or silent.
 //! 3. Hand the shard to a node that stays, if this one does not. A node that is about to stop takes no further step.
 //! 4. Remove a voter whose node runs without it, so that it is brought in again.
-//! 5. Bring in one missing replica at a time: as a learner that catches up, then as a voter in place of a silent or unplanned
+//! 5. Split the shard, if the plan has more shards and nothing is in the way. A split that cannot proceed holds up no later step.
+//! 6. Bring in one missing replica at a time: as a learner that catches up, then as a voter in place of a silent or unplanned
 //!    one.
-//! 6. Remove voters that are not planned.
-//! 7. Hand the shard to its planned owner.
+//! 7. Remove voters that are not planned.
+//! 8. Hand the shard to its planned owner.
 //!
 //! No live voter is removed while another one is silent: the silent one is replaced first.
 //!
-//! A node that is building a feed or an index cannot answer for it, so hand-offs prefer other nodes. Step 7 waits for the build.
+//! A node that is building a feed or an index cannot answer for it, so hand-offs prefer other nodes. Step 8 waits for the build.
 //! Step 3 waits at most [`BUILDING_MAX`], and not at all before a stop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use berth_shared::ids::{LogIndex, NodeId};
@@ -59,6 +61,10 @@ pub(super) struct View<'a> {
     /// True if this node is about to stop.
     pub(super) is_stopping: bool,
     pub(super) turns: Turns,
+    /// True if the plan wants the shard split, and no failed attempt is too recent.
+    pub(super) may_split: bool,
+    /// True while the members must stay as they are, after a split (rule S6).
+    pub(super) is_held: bool,
 }
 
 /// The owner's knowledge of another member.
@@ -97,6 +103,8 @@ pub(super) enum Step {
         voters: BTreeSet<NodeId>,
     },
     HandOff(NodeId),
+    /// Splits the shard once.
+    Split,
     /// Removes a voter. `voters` is the new configuration.
     RemoveVoter {
         node: NodeId,
@@ -128,6 +136,27 @@ pub(super) enum Obstacle {
     NotItsTurn,
     /// This node is about to stop, and no voter can take the shard.
     Stopping,
+    /// The node is joining the group as a learner.
+    Learning(NodeId),
+    /// The upper half of the last split has not started on this node.
+    Held,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Committing => f.write_str("the members of the group are being changed"),
+            Self::Absent(node) => write!(f, "node {node} is not available"),
+            Self::Silent(node) => write!(f, "node {node} does not answer"),
+            Self::Behind(node) => write!(f, "node {node} is catching up"),
+            Self::New(node) => write!(f, "node {node} has only just started"),
+            Self::Building(node) => write!(f, "node {node} is building a feed or an index"),
+            Self::NotItsTurn => f.write_str("other shards come first"),
+            Self::Stopping => f.write_str("the owner is about to stop"),
+            Self::Learning(node) => write!(f, "a replica is moving to node {node}"),
+            Self::Held => f.write_str("the upper half of the previous split has not started yet"),
+        }
+    }
 }
 
 impl Step {
@@ -139,6 +168,7 @@ impl Step {
             Self::CatchUp(_) => "catch-up",
             Self::Promote { .. } => "promote",
             Self::HandOff(_) => "hand-off",
+            Self::Split => "split",
             Self::RemoveVoter { .. } | Self::RemoveLost { .. } => "remove-voter",
             Self::RemoveLearner(_) => "remove-learner",
         }
@@ -147,7 +177,7 @@ impl Step {
     /// The node that the step concerns.
     pub(super) fn target(&self) -> Option<NodeId> {
         match self {
-            Self::FinishChange(_) => None,
+            Self::FinishChange(_) | Self::Split => None,
             Self::AddLearner(node)
             | Self::CatchUp(node)
             | Self::Promote { node, .. }
@@ -188,8 +218,14 @@ pub(super) fn next(view: &View<'_>) -> Next {
     if let (true, Some(node)) = (surplus.contains(&view.this), view.taker(planned_voters).filter(is_due)) {
         return Next::Do(Step::HandOff(node));
     }
+    if view.is_held {
+        return Next::Wait(Obstacle::Held);
+    }
     if let Some(step) = view.remove_lost(voters) {
         return Next::Do(step);
+    }
+    if view.may_split && view.split_obstacle().is_none() {
+        return Next::Do(Step::Split);
     }
     let missing: Vec<NodeId> = view.planned.iter().filter(|node| !voters.contains(node)).copied().collect();
     if !missing.is_empty() {
@@ -202,6 +238,17 @@ pub(super) fn next(view: &View<'_>) -> Next {
 }
 
 impl View<'_> {
+    /// What keeps the group from splitting (rules S1 and S2), as far as its owner sees without asking.
+    pub(super) fn split_obstacle(&self) -> Option<Obstacle> {
+        let ([voters], true) = (self.configurations, self.is_committed) else { return Some(Obstacle::Committing) };
+        let behind = || voters.iter().copied().find(|node| *node != self.this && !self.is_close(*node));
+        (self.silent_one(voters).map(Obstacle::Silent))
+            .or_else(|| self.learners.first().copied().map(Obstacle::Learning))
+            .or_else(|| behind().map(Obstacle::Behind))
+            .or(self.is_held.then_some(Obstacle::Held))
+            .or(self.is_stopping.then_some(Obstacle::Stopping))
+    }
+
     fn silent(&self, node: NodeId) -> Duration {
         self.members.get(&node).map_or(Duration::MAX, |member| member.silent)
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -12,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use berth_shared::ids::ShardId;
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::BootInstant;
 
 use crate::acknowledged::Acknowledged;
 use crate::campaign::{Campaigner, FirstCandidate};
@@ -34,13 +36,17 @@ const QUORUM_LOSS_PROBE: Duration = Duration::from_millis(1200);
 const APPEND_ENTRIES_MAX: u64 = 512;
 /// Head start of a new shard's planned owner in the first election.
 const FIRST_OWNER_AHEAD: Duration = Duration::from_secs(3);
+/// The same for an upper half, where commands wait meanwhile and all voters start within moments.
+const HALF_OWNER_AHEAD: Duration = Duration::from_millis(300);
+/// Time limit for the library to report the state that it has started with.
+const REPORT_MAX: Duration = Duration::from_millis(100);
 /// Capacity of each of openraft's queues for a group.
 const GROUP_QUEUE_MAX: u64 = 4096;
 
 impl<R: Runtime> RaftGroup<R> {
     pub(crate) async fn start(start: Start<'_>) -> Result<Started<R>, Error> {
-        let Start { node, shard, journal, peers, seams, snapshot_turns, voters, first_owner } = start;
-        let id = shard.id();
+        let Start { shard, founder, peers, seams, snapshot_turns, voters, first_owner, is_new_half } = start;
+        let (id, node, journal) = (shard.id(), founder.node, founder.journal.clone());
         let failed = |reason: String| Error::Start { shard: id, reason };
         check(&shard, &journal).map_err(failed)?;
         let started_at = seams.clock.now();
@@ -55,9 +61,16 @@ impl<R: Runtime> RaftGroup<R> {
         let log = log::ShardLog::new(id, journal.clone());
         let drop_guard = ended.clone().drop_guard();
         let alone = sole_voter.clone();
-        let machine =
-            machine::ShardMachine::new(replica, shard.clone(), blank_sender, alone, voter.clone(), drop_guard)
-                .map_err(|error| failed(error.to_string()))?;
+        let machine = machine::ShardMachine::new(
+            replica,
+            shard.clone(),
+            founder.clone(),
+            blank_sender,
+            alone,
+            voter.clone(),
+            drop_guard,
+        )
+        .map_err(|error| failed(error.to_string()))?;
         let (acknowledged, needed) = (Arc::new(Acknowledged::new()), Needed::default());
         let network = Network {
             shard: id,
@@ -73,15 +86,7 @@ impl<R: Runtime> RaftGroup<R> {
         let config = Arc::new(config(id).validate().map_err(|error| failed(error.to_string()))?);
         let raft: RaftOf<R> =
             Raft::new(replica.0, config, network, log, machine).await.map_err(|error| failed(error.to_string()))?;
-        // Rule R2. It applies to a sole voter too: a leader may go on after it has left the voters, and its lease then rests
-        // on the one that is left.
-        let votes_from =
-            if is_new || planted::is(Bug::VoteAfterRestart) { started_at } else { started_at + ELECTION_TIMEOUT_MAX };
-        let beginning = match (is_new, first_owner) {
-            (true, true) => FirstCandidate::Ours,
-            (true, false) => FirstCandidate::AnothersUntil(started_at + FIRST_OWNER_AHEAD),
-            (false, _) => FirstCandidate::Open,
-        };
+        let (votes_from, beginning) = first_election(started_at, is_new, is_new_half, first_owner);
         let leadership = Arc::new(Leadership::new(replica, &raft, acknowledged, sole_voter, &seams));
         bound_source.begin(leadership.clone(), shard.clone(), seams.clock.clone());
         let stopping = Arc::new(AtomicBool::new(false));
@@ -114,6 +119,7 @@ impl<R: Runtime> RaftGroup<R> {
             metrics,
             machine,
             journal,
+            founder,
             peers,
             leadership,
             needed,
@@ -126,8 +132,35 @@ impl<R: Runtime> RaftGroup<R> {
             stopping,
             ended,
         };
-        let group = Arc::new(group);
-        Ok(Started { group, inbox })
+        Ok(Started { group: Arc::new(group), inbox })
+    }
+
+    /// Returns once the library reports this replica as a voter. It cannot stand for election before that.
+    pub(crate) async fn until_voter(&self) {
+        let mut metrics = self.raft.server_metrics();
+        let reported = async { while !self.is_voter() && metrics.changed().await.is_ok() {} };
+        self.seams.spawner.timeout(REPORT_MAX, reported).await;
+    }
+}
+
+/// Returns the time from which a replica votes, and who stands first.
+///
+/// Rule R2 applies to a sole voter too: a leader may go on after it has left the voters, and its lease then rests on the one that
+/// is left. It does not apply to a new upper half. The lease of its parent is no obstacle either, because that owner reads
+/// nothing between proposing the split and applying it (rule S3).
+fn first_election(
+    started_at: BootInstant,
+    is_new: bool,
+    is_new_half: bool,
+    first_owner: bool,
+) -> (BootInstant, FirstCandidate) {
+    match (is_new_half, is_new, first_owner) {
+        (true, _, true) => (started_at, FirstCandidate::OursAtOnce),
+        (true, _, false) => (started_at, FirstCandidate::AnothersUntil(started_at + HALF_OWNER_AHEAD)),
+        (false, true, true) => (started_at, FirstCandidate::Ours),
+        (false, true, false) => (started_at, FirstCandidate::AnothersUntil(started_at + FIRST_OWNER_AHEAD)),
+        (false, false, _) if planted::is(Bug::VoteAfterRestart) => (started_at, FirstCandidate::Open),
+        (false, false, _) => (started_at + ELECTION_TIMEOUT_MAX, FirstCandidate::Open),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whole nodes under wrong clocks, in updates between releases, in restarts and drains, after recoveries, and on older copies of their disks.
 
 mod clocks;
-mod cluster;
+pub(crate) mod cluster;
 mod fence;
 mod older_copies;
 mod stops;

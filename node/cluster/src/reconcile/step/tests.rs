@@ -21,6 +21,9 @@ struct World {
     plan_age: Duration,
     is_stopping: bool,
     turns: Turns,
+    /// Splits that the plan still wants.
+    splits: u32,
+    is_held: bool,
 }
 
 fn ids<const N: usize>(ids: [u64; N]) -> BTreeSet<NodeId> {
@@ -41,6 +44,8 @@ fn world<const N: usize, const M: usize>(owner: u64, voters: [u64; N], planned: 
         plan_age: Duration::ZERO,
         is_stopping: false,
         turns: Turns { copies_wait: false, owners_wait: false },
+        splits: 0,
+        is_held: false,
     }
 }
 
@@ -72,6 +77,8 @@ impl World {
             planned: &self.planned,
             available: &self.alive,
             turns: self.turns,
+            may_split: self.splits > 0,
+            is_held: self.is_held,
         })
     }
 
@@ -88,6 +95,7 @@ impl World {
                 self.voters = voters;
             }
             Step::HandOff(node) => self.owner = node.0,
+            Step::Split => self.splits -= 1,
             Step::RemoveVoter { voters, .. } | Step::RemoveLost { voters, .. } => self.voters = voters,
             Step::RemoveLearner(node) => drop(self.learners.remove(&node)),
         }
@@ -107,6 +115,29 @@ impl World {
         }
         panic!("it never ends: {steps:?}");
     }
+}
+
+#[test]
+fn a_shard_splits_before_its_replicas_move() {
+    let (steps, end) = World { splits: 2, ..world(1, [1, 2, 3], [1, 2, 4]) }.run();
+    assert_eq!(steps, ["split 0", "split 0", "add-learner 4", "catch-up 4", "promote 4"]);
+    assert_eq!(end, Next::Settled);
+    assert_eq!(World { splits: 1, ..world(1, [1], [1]) }.run().0, ["split 0"]);
+}
+
+#[test]
+fn a_split_that_waits_for_a_voter_holds_up_nothing_else() {
+    let (steps, _) = World { splits: 1, ..world(1, [1, 2, 3], [1, 2, 4]).without([3]) }.run();
+    assert_eq!(steps, ["add-learner 4", "catch-up 4", "promote 4", "split 0"]);
+    let (steps, end) = World { splits: 1, ..world(1, [1, 2, 3], [2, 1, 3]).without([3]) }.run();
+    assert_eq!((steps, end), (vec!["hand-off 2".to_owned()], Next::Wait(Obstacle::Silent(NodeId(3)))));
+}
+
+#[test]
+fn a_shard_on_hold_changes_no_members_but_leaves_a_stopping_node() {
+    let held = World { is_held: true, splits: 1, ..world(1, [1, 2, 3], [1, 2, 4]) };
+    assert_eq!(held.next(), Next::Wait(Obstacle::Held));
+    assert_eq!(World { is_stopping: true, ..held }.next(), Next::Do(Step::HandOff(NodeId(2))));
 }
 
 #[test]
