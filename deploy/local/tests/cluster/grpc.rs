@@ -29,7 +29,7 @@ use super::program::Local;
 pub(crate) type Channel =
     BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
 
-async fn channel(local: &Local) -> Channel {
+pub(crate) async fn channel(local: &Local) -> Channel {
     let (seams, url) = (&local.process.seams, &local.greeting.url);
     let stream = seams.network.connect(url.strip_prefix("http://").unwrap()).await.unwrap();
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use berth_client::{Client, Consistency, Feed, FeedEvent, Member, Operator};
+use berth_gateway::grpc::protobuf::feed_client::FeedClient;
+use berth_gateway::grpc::protobuf::{FeedPage, FeedRequest};
 use serde_json::json;
+use tonic::Streaming;
 
 use crate::JSON;
 use crate::client::{Connection, TIMEOUT};
@@ -78,14 +81,47 @@ async fn catch_up(feed: &mut Feed, seen: &mut Seen) {
     }
 }
 
+fn all_have(seen: &Seen, version: u64) -> bool {
+    seen.values().filter(|versions| versions.contains(&version)).count() == COUNTERS
+}
+
+async fn open_stream(local: &Local) -> Streaming<FeedPage> {
+    let mut client = FeedClient::with_origin(crate::grpc::channel(local).await, local.greeting.url.parse().unwrap());
+    let request = FeedRequest { kinds: vec!["counter".to_owned()], ..FeedRequest::default() };
+    client.read(request).await.unwrap().into_inner()
+}
+
+/// Reads a stream of gRPC until every counter was seen at `version`.
+async fn follow(local: &Local, stream: &mut Streaming<FeedPage>, seen: &mut Seen, version: u64) {
+    let reading = async {
+        while !all_have(seen, version) {
+            let events = stream.message().await.unwrap().expect("the stream has ended").events;
+            events.into_iter().for_each(|event| seen.entry(event.id).or_default().push(event.version));
+        }
+    };
+    assert!(local.process.seams.spawner.timeout(TIMEOUT, reading).await.is_some(), "the stream has only {seen:?}");
+}
+
 /// Commits pages until every counter was seen at `version`.
 async fn consume(local: &Local, member: &mut Member, seen: &mut Seen, version: u64) {
-    while seen.values().filter(|versions| versions.contains(&version)).count() < COUNTERS {
+    while !all_have(seen, version) {
         let page = local.process.seams.spawner.timeout(TIMEOUT, member.next()).await;
         let page = page.unwrap_or_else(|| panic!("the group has only {seen:?}")).unwrap().unwrap();
         note(seen, page.events());
         page.commit();
     }
+}
+
+/// Reads every counter with an old session token, and returns the events after an old cursor.
+async fn resume(client: &Client, cursor: String, token: &str) -> Seen {
+    let returning = client.session_from(token).unwrap();
+    for id in ids() {
+        let state = returning.entity("counter", &id).get().consistency(Consistency::Session).await;
+        assert!(state.is_ok(), "{id}: {state:?}");
+    }
+    let mut resumed = Seen::new();
+    catch_up(&mut client.feed().kind("counter").cursor(cursor), &mut resumed).await;
+    resumed
 }
 
 async fn split(local: &Local, to: u16) {
@@ -122,6 +158,9 @@ async fn reads_of_every_kind_continue_across_two_doublings() {
     }
     let (mut feed, mut fed) = (client.feed().kind("counter").limit(20), Seen::new());
     let (mut member, mut consumed) = (client.feed().kind("counter").group("group").join().await.unwrap(), Seen::new());
+    let (mut stream, mut streamed) = (open_stream(&local).await, Seen::new());
+    let mut live = client.totals("counter").sum("value").live();
+    live.next().await.unwrap();
 
     let is_split = AtomicBool::new(false);
     let splitting = async {
@@ -136,6 +175,7 @@ async fn reads_of_every_kind_continue_across_two_doublings() {
             check(&session, Consistency::Session, value).await;
             check(&client, Consistency::Linearizable, value).await;
             catch_up(&mut feed, &mut fed).await;
+            follow(&local, &mut stream, &mut streamed, value).await;
             consume(&local, &mut member, &mut consumed, value).await;
             for watch in &mut watches {
                 assert_eq!(watch.next().await.unwrap().version, value);
@@ -146,16 +186,18 @@ async fn reads_of_every_kind_continue_across_two_doublings() {
     let ((), last) = tokio::join!(splitting, using);
 
     let from = |first| ids().into_iter().map(|id| (id, (first..=last).collect())).collect::<Seen>();
-    assert_eq!((fed, consumed), (from(1), from(1)));
-    let mut resumed = Seen::new();
-    catch_up(&mut client.feed().kind("counter").cursor(early_cursor), &mut resumed).await;
-    assert_eq!(resumed, from(2), "a cursor from before both doublings");
-    let returning = client.session_from(&early_token).unwrap();
-    for id in ids() {
-        let state = returning.entity("counter", &id).get().consistency(Consistency::Session).await;
-        assert!((1..=last).contains(&state.unwrap().version), "{id}, with a token from before both doublings");
-    }
+    assert_eq!([fed, streamed, consumed], [1; 3].map(from));
+    let summing = async {
+        let mut sum = json!(0);
+        while sum != last * COUNTERS as u64 {
+            let total = live.next().await.unwrap().groups.remove(0);
+            assert_eq!(total.count, COUNTERS as u64, "live totals");
+            sum = total.sum["value"].clone();
+        }
+    };
+    assert!(local.process.seams.spawner.timeout(TIMEOUT, summing).await.is_some(), "the live totals have stopped");
+    assert_eq!(resume(&client, early_cursor, &early_token).await, from(2), "a cursor from before both doublings");
     member.leave().await.unwrap();
-    drop(watches);
+    drop((watches, stream, live));
     local.stop("TERM").await;
 }
