@@ -272,6 +272,7 @@ fn the_check_needs_an_owner_of_every_shard_and_nothing_else() {
 fn before_there_is_a_cluster_it_is_said_so() {
     let nothing = Seen {
         cluster: ClusterView {
+            splits: None,
             cluster: None,
             version: None,
             plan_epoch: 0,

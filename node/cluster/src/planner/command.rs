@@ -18,7 +18,7 @@ const SHARDS_IN_URL_MAX: u16 = 256;
 pub fn judge(request: SplitRequest, plan: &Plan, members: &Members) -> Result<(SplitView, Option<Plan>), Refusal> {
     let from = plan.shards();
     let to = u16::try_from(request.to).ok().filter(|to| part::is_reachable(from, *to));
-    let to = to.ok_or_else(|| Refusal::Invalid(unreachable(from, request.to)))?;
+    let to = to.ok_or_else(|| Refusal::Invalid(unreachable(plan, request.to)))?;
     let doubled = plan.doubled_to(to);
     if doubled.is_some() && is_founding(plan, members) {
         return Err(Refusal::Unavailable(
@@ -41,12 +41,13 @@ pub(super) fn is_founding(plan: &Plan, members: &Members) -> bool {
     plan.epoch == 1 && founders.any(|founder| founder.facts.state == NodeState::Joining)
 }
 
-fn unreachable(from: u16, to: u64) -> String {
+fn unreachable(plan: &Plan, to: u64) -> String {
+    let (founded, from) = (plan.founded(), plan.shards());
     let higher: Vec<String> = part::counts(from).skip(1).map(|count| count.to_string()).collect();
     if to < from.into() {
         format!(
             "the cluster has {from} shards, and shards cannot merge. To get fewer, restore its archive into a new cluster with \
-             a lower cluster.shards"
+             a cluster.shards other than {founded}"
         )
     } else if higher.is_empty() {
         format!("the cluster has {from} shards, and another doubling would exceed the limit of {SHARDS_MAX}")
