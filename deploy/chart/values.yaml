@@ -33,9 +33,16 @@ existingSecret: ""
 # What all nodes must agree on. `shards` and `replicas` are fixed at the first start, and the chart refuses to change them.
 # config/node.toml explains each.
 cluster:
-  # Without a value, a new cluster gets two for each node of its first start, at least 6, and an existing or restored one keeps its
-  # number. Set it if the cluster will grow: see "Sizing" in deploy/README.md.
+  # The number of shards at the first start; splits add more without changing it. Without a value, a new cluster gets two for each
+  # node, at least 6, and an existing or restored one keeps its number.
   shards: null
+  # "auto" doubles the shards as nodes and data grow, and "manual" leaves that to `berth split`. Without a value "auto", but "manual"
+  # if `shards` is set, or was set in an earlier install. See "Splitting shards" in deploy/README.md.
+  split: null
+  # The cluster wants this many shards for each node but one. Without a value, 2.
+  shardsPerNode: null
+  # The cluster wants more shards when their mean size exceeds this. Without a value, 4GiB.
+  shardSize: null
   # Copies of every shard, on different nodes: 1, 3 or 5.
   replicas: 3
   # How long a node may be away before its copies are made anew on others. Without a value 30s, or with persistence 5min, which leaves

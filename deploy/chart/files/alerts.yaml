@@ -75,6 +75,26 @@ groups:
           runbook: >-
             Run `berth status`, which shows moves with their progress. If nodes are missing, bring them back. If moves do not get on, look for full disks
             and for warnings in the logs of nodes.
+      - alert: BerthSplitStuck
+        expr: max(berth_node_cluster_shards{namespace="default", service="berth-nodes"}) < max(berth_node_planned_shards{namespace="default", service="berth-nodes"}) and changes(max(berth_node_cluster_shards{namespace="default", service="berth-nodes"})[30m:1m]) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Some shards cannot split.
+          description: The cluster has stayed at {{ $value }} shards for 30 minutes or more, fewer than planned. The shards that wait go on serving.
+          runbook: >-
+            Run `berth status`, which names the shards and why they wait. Usually a node is away or short of disk. The splits go on by themselves
+            once that is repaired.
+      - alert: BerthSplitOverdue
+        expr: max(berth_node_split_wanted{namespace="default", service="berth-nodes"}) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster needs more shards, and does not split by itself.
+          description: For 6 hours the cluster has needed more shards, but it was not healthy and unchanged for long enough to split.
+          runbook: >-
+            Run `berth status`, which names the obstacle under "Automatic split". Remove it, or run `berth split`. If you want no more shards, set
+            cluster.split to "manual".
       - alert: BerthDiskFills
         expr: berth_node_disk_free_bytes{namespace="default", service="berth-nodes"} < 2e9
         for: 5m

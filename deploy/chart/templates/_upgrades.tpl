@@ -77,13 +77,14 @@ kubectl --namespace {{ .Release.Namespace }} delete pvc,secret,configmap --selec
 {{- $subject := ternary "this cluster" "the cluster on the kept volumes" (not (empty $installed.running)) -}}
 {{- $shards := int .Values.cluster.shards -}}
 {{- if and $installed.shardsChosen $shards (ne $shards (int .Values.force.shards)) -}}
-{{- fail (printf "cluster.shards: %s has chosen its number of shards itself. That number is fixed at the first start, so nodes with another one would not start. Leave cluster.shards unset. To change it, install a second release that restores this one's archive (archive.restoreFrom). %s. If `berth status` shows %d shards, set force.shards=%d" $subject $anew $shards $shards) -}}
+{{- fail (printf "cluster.shards: %s has chosen its founding number of shards itself. That number is fixed at the first start, so nodes with another one would not start. Leave cluster.shards unset. For more shards, run `berth split`; for fewer, install a second release that restores this one's archive (archive.restoreFrom). %s. If /v1/cluster shows %d under splits.founded, set force.shards=%d" $subject $anew $shards $shards) -}}
 {{- end -}}
 {{- range $key, $noun := dict "shards" "shards" "replicas" "copies of each shard" -}}
 {{- $was := get $installed $key | int -}}
 {{- $wanted := get $.Values.cluster $key | int -}}
 {{- if and $was $wanted (ne $was $wanted) (ne $wanted (get $.Values.force $key | int)) -}}
-{{- fail (printf "cluster.%s: %s has %d %s. That number is fixed at the first start, so nodes with %d would not start. Set cluster.%s=%d. To change it, install a second release that restores this one's archive (archive.restoreFrom). %s. If the data really has %d, because an earlier change was a mistake, set force.%s=%d" $key $subject $was $noun $wanted $key $was $anew $wanted $key $wanted) -}}
+{{- $change := ternary "Splits do not change it. For more shards, run `berth split`; for fewer" "To change it" (eq $key "shards") -}}
+{{- fail (printf "cluster.%s: %s was founded with %d %s. That number is fixed at the first start, so nodes with %d would not start. Set cluster.%s=%d. %s, install a second release that restores this one's archive (archive.restoreFrom). %s. If it really was founded with %d, because an earlier change was a mistake, set force.%s=%d" $key $subject $was $noun $wanted $key $was $change $anew $wanted $key $wanted) -}}
 {{- end -}}
 {{- end -}}
 {{- include "berth.checkNodeCount" . -}}

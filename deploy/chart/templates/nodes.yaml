@@ -5,7 +5,7 @@
 {{- $persistent := $nodes.persistence.enabled }}
 {{- $settings := mergeOverwrite (deepCopy .Values.settings) (deepCopy $nodes.settings) }}
 {{- $owned := dict "data_dir" "it is a volume" "listen" "see ipFamily" "advertise" "see ipFamily" "admin_listen" "see ipFamily" "zone" "use nodes.zone" "peer" "use peer" "admin_auth" "use adminAuth" "admin_metrics_open" "use adminAuth.metricsOpen" "archive.url" "use archive.url" "archive.key_file" "use archive.keySecret" "archive.old_key_files" "use archive.oldKeySecrets" "archive.restore" "use archive.restore" "archive.restore_from" "use archive.restoreFrom" "feed" "use feed" "indexes" "use indexes" }}
-{{- $owned = merge $owned (dict "cluster.id" "use clusterId" "cluster.seeds" "it is the nodes' Service" "cluster.expect" "use cluster.expect" "cluster.shards" "use cluster.shards" "cluster.replicas" "use cluster.replicas" "cluster.replace_after" "use cluster.replaceAfter" "cluster.successor_wait" "use nodes.successorWait" "cluster.leave_on_sigterm" "it follows nodes.persistence.enabled") }}
+{{- $owned = merge $owned (dict "cluster.id" "use clusterId" "cluster.seeds" "it is the nodes' Service" "cluster.expect" "use cluster.expect" "cluster.shards" "use cluster.shards" "cluster.split" "use cluster.split" "cluster.shards_per_node" "use cluster.shardsPerNode" "cluster.shard_size" "use cluster.shardSize" "cluster.replicas" "use cluster.replicas" "cluster.replace_after" "use cluster.replaceAfter" "cluster.successor_wait" "use nodes.successorWait" "cluster.leave_on_sigterm" "it follows nodes.persistence.enabled") }}
 {{- include "berth.checkOwned" (dict "where" "nodes.settings" "settings" $settings "owned" $owned) }}
 {{- include "berth.checkMemory" . }}
 {{- include "berth.checkArchiveFolders" . }}
@@ -105,6 +105,18 @@ spec:
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
             {{- with $shards }}
             - name: BERTH_CLUSTER__SHARDS
+              value: {{ quote . }}
+            {{- end }}
+            {{- with .Values.cluster.split }}
+            - name: BERTH_CLUSTER__SPLIT
+              value: {{ quote . }}
+            {{- end }}
+            {{- with .Values.cluster.shardsPerNode }}
+            - name: BERTH_CLUSTER__SHARDS_PER_NODE
+              value: {{ int . | quote }}
+            {{- end }}
+            {{- with .Values.cluster.shardSize }}
+            - name: BERTH_CLUSTER__SHARD_SIZE
               value: {{ quote . }}
             {{- end }}
             - name: BERTH_CLUSTER__REPLICAS

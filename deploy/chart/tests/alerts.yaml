@@ -56,6 +56,22 @@ tests:
         eval_time: 40m
         exp_samples: [{labels: "{}", value: 2}]
 
+  - name: a split is reported when it makes no progress, and when it is wanted in vain
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_cluster_shards{namespace="default", service="berth-nodes", pod="a"}', values: 6+1x60 66x80 96x300}
+      - {series: 'berth_node_planned_shards{namespace="default", service="berth-nodes", pod="a"}', values: 96x440}
+      - {series: 'berth_node_split_wanted{namespace="default", service="berth-nodes", pod="a"}', values: 1x400}
+    promql_expr_test:
+      - expr: ALERTS{alertname="BerthSplitStuck"}
+        eval_time: 60m
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"BerthSplit.*"})
+        eval_time: 130m
+        exp_samples: [{labels: '{alertname="BerthSplitStuck"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"BerthSplit.*"})
+        eval_time: 380m
+        exp_samples: [{labels: '{alertname="BerthSplitOverdue"}', value: 1}]
+
   - name: a cluster without nodes raises what is about nodes
     interval: 1m
     input_series:

@@ -81,7 +81,7 @@ def shards_and_copies_never_change(helm: str) -> None:
     one(objects, "ConfigMap")["data"] = {"expect": "3"}
     outcomes = {
         "cluster.shards=8": None,
-        "cluster.shards=16": "this cluster has 8 shards",
+        "cluster.shards=16": "this cluster was founded with 8 shards",
         "cluster.shards=8,cluster.replicas=5": "Set cluster.replicas=3",
         "cluster.shards=16,force.shards=16": None,
     }
@@ -135,7 +135,7 @@ def kept_volumes_keep_their_cluster(helm: str) -> None:
     for secret in secrets:
         assert secret["stringData"] == {name: base64.b64decode(text).decode() for name, text in before[path(secret)]["data"].items()}
     outcomes: dict[str, str | None] = {
-        f"{VOLUMES},cluster.shards=6": "the cluster on the kept volumes has 8 shards",
+        f"{VOLUMES},cluster.shards=6": "the cluster on the kept volumes was founded with 8 shards",
         f"{values},nodes.replicas=1": "has 3 copies",
         f"{values},clusterId=another": "strangers",
         f"{values},clusterId=another,force.clusterId=another": None,

@@ -92,8 +92,8 @@ pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         splits: SplitGossip {
             counts: splits::split_parts(context).into_iter().map(|part| (part.shard(), part.count())).collect(),
             planned: context.plans.newest().filter(|plan| plan.is_doubled()).map(|plan| plan.shards()),
-            thresholds: None,
-            stored_bytes: None,
+            thresholds: config.cluster.thresholds(),
+            stored_bytes: context.stored_size.lock().map(two_digits),
         },
         led: context.owners.led(),
         system: context.shard_table.system().and_then(|system| system.group.term()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use berth_shared::ids::{ClusterId, NodeId};
 use berth_shared::peer;
@@ -22,6 +22,7 @@ use crate::cluster::clock::NodeClock;
 use crate::cluster::identity::Identity;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::membership::{self, Gossip, GossipState, Here};
+use crate::cluster::planner::growth::Outlook;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Moves;
 use crate::cluster::system;
@@ -33,6 +34,7 @@ use crate::health::disk_space;
 use crate::health::gather::Gatherer;
 use crate::health::notices::Notices;
 use crate::health::observe;
+use crate::health::stored_size::StoredSize;
 use crate::journal::{self, Journal};
 use crate::links::Links;
 use crate::raft::Groups;
@@ -68,6 +70,9 @@ pub(crate) struct NodeContext {
     /// True once the node has all its replicas. It is false after every start, and again when a plan drops the node.
     pub(crate) is_integrated: AtomicBool,
     pub(crate) new_halves: NewHalves,
+    pub(crate) stored_size: StoredSize,
+    /// The planner's last outlook on automatic splits. It counts only while this node leads the system shard.
+    pub(crate) outlook: watch::Sender<Option<Outlook>>,
     /// True if this node's disk is nearly full.
     pub(crate) disk_is_low: Arc<AtomicBool>,
     pub(crate) notices: Arc<Notices>,
@@ -225,6 +230,8 @@ impl Node {
         Ok(Arc::new(NodeContext {
             is_integrated: AtomicBool::new(false),
             new_halves: NewHalves::new(shards, seams.clone()),
+            stored_size: StoredSize::default(),
+            outlook: observe::outlook(&self.metrics, &shard_table),
             disk_is_low,
             notices,
             clock,

@@ -42,12 +42,13 @@ pub(crate) fn answerer(
 }
 
 pub(crate) fn report(context: &NodeContext) -> SplitReport {
+    let is_planner = context.shard_table.system().is_some_and(|system| system.group.term().is_some());
     SplitReport {
         founded: context.shard_table.founded(),
         planned: context.plans.newest().map_or(0, |plan| plan.shards()),
         parts: split_parts(context),
         waiting: waiting(context),
-        policy: None,
+        policy: context.outlook.borrow().as_ref().filter(|_| is_planner).map(ToString::to_string),
     }
 }
 

@@ -34,7 +34,7 @@ use crate::cluster::system;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::entity::Registry;
-use crate::health::{clocks, conflicts, disk_space, journal_marks, observe};
+use crate::health::{clocks, conflicts, disk_space, journal_marks, observe, stored_size};
 use crate::maintenance::{compaction, incarnations, renewal, retention, system_shard, version};
 use crate::metrics::Metrics;
 use crate::replica_files;
@@ -181,6 +181,7 @@ impl Node {
             context.links(),
             context.identity.clone(),
             self.config.clone(),
+            system_shard::Policy { version: context.versions.committed.clone(), outlook: context.outlook.clone() },
             self.seams.clone(),
         ));
         tracing::info!(node = %context.identity.node, cluster = %context.cluster, ?role, "node belongs to a cluster");
@@ -240,7 +241,7 @@ impl Node {
         self.while_running(incarnations::store(known.clone(), Arc::downgrade(&self.disk), seams.clone()));
     }
 
-    /// Starts the tasks that watch for a full disk, and for replicas that contradict each other.
+    /// Starts the tasks that watch for a full disk, for large shards, and for replicas that contradict each other.
     fn watch_health(&self, context: &NodeContext) {
         let (seams, stage) = (&self.seams, self.stage.clone());
         let watched = disk_space::Watched {
@@ -254,6 +255,11 @@ impl Node {
         // Wakes the announcer, which watches the stage.
         let announce = move || stage.send_modify(|_| {});
         self.while_running(disk_space::watch(context.links(), watched, announce, seams.clone()));
+        if self.config.cluster.thresholds().is_some() {
+            let (size, store, table) =
+                (context.stored_size.clone(), context.store.clone(), context.shard_table.clone());
+            self.while_running(stored_size::watch(size, store, table, self.config.cluster.clone(), seams.clone()));
+        }
         let (found, gatherer) = (context.conflicts.clone(), context.gatherer(seams));
         self.while_running(conflicts::watch(context.links(), found, gatherer, seams.clone()));
     }
@@ -420,7 +426,8 @@ impl Node {
         self.while_running(journal_marks::watch(context.links(), older_copies.clone(), disk, seams.clone()));
         let incarnations = context.incarnations.clone();
         self.while_running(
-            Reconciler { node, shard_table, plan, members, peers, moves, older_copies, incarnations, metrics, seams }.run(),
+            Reconciler { node, shard_table, plan, members, peers, moves, older_copies, incarnations, metrics, seams }
+                .run(),
         );
     }
 

@@ -9,3 +9,4 @@ pub(crate) mod journal_marks;
 pub(crate) mod messages;
 pub(crate) mod notices;
 pub(crate) mod observe;
+pub(crate) mod stored_size;

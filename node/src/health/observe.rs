@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
+use tokio::sync::watch;
 
 use super::conflicts::Conflicts;
 use super::messages;
 use crate::archive::{Lag, Requests};
 use crate::cluster::clock::NodeClock;
 use crate::cluster::membership::Gossip;
+use crate::cluster::planner::growth::Outlook;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Moves;
 use crate::journal::Journal;
@@ -64,6 +66,16 @@ pub(crate) fn splits(metrics: &Metrics, founded: u16, gossip: &dyn Gossip, plans
     let planned = move || f64::from(plans.newest().map_or(founded, |plan| plan.shards()));
     let help = "Shards of the whole cluster once all splits have ended.";
     metrics.page.observed_gauge("berth_node_planned_shards", help, &[], planned);
+}
+
+/// Returns the channel on which the planner publishes its outlook.
+pub(crate) fn outlook(metrics: &Metrics, shard_table: &Arc<ShardTable>) -> watch::Sender<Option<Outlook>> {
+    let ((sender, outlook), table) = (watch::channel(None), shard_table.clone());
+    let plans = move || table.system().is_some_and(|system| system.group.term().is_some());
+    let is_wanted = move || f64::from(plans() && outlook.borrow().is_some());
+    let help = "1 on the planner while the cluster needs more shards and is set to split by itself.";
+    metrics.page.observed_gauge("berth_node_split_wanted", help, &[], is_wanted);
+    sender
 }
 
 pub(crate) fn derived(metrics: &Metrics, definitions: &Arc<Definitions>, shard_table: &Arc<ShardTable>) {

@@ -3,19 +3,28 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
 
 use crate::cluster::identity::Identity;
 use crate::cluster::planner::Planner;
+use crate::cluster::planner::growth::Outlook;
 use crate::cluster::system;
 use crate::config::Config;
 use crate::links::Links;
 use crate::shard::table::Replica;
 
+/// What the planner needs for automatic splits, besides the settings.
+pub(crate) struct Policy {
+    pub(crate) version: Committed,
+    pub(crate) outlook: watch::Sender<Option<Outlook>>,
+}
+
 /// Runs these tasks for each replica of the system shard that is hosted here, until dropped.
-pub(crate) async fn run(links: Links, identity: Identity, config: Config, seams: Seams) {
+pub(crate) async fn run(links: Links, identity: Identity, config: Config, policy: Policy, seams: Seams) {
     let mut system = links.shard_table.watch_system();
     loop {
         let hosted = system.borrow_and_update().clone();
@@ -23,7 +32,7 @@ pub(crate) async fn run(links: Links, identity: Identity, config: Config, seams:
         let while_hosted = CancellationToken::new();
         let _end = while_hosted.clone().drop_guard();
         if let Some(hosted) = hosted {
-            begin(&links, &identity, &config, &hosted, &seams, &while_hosted);
+            begin(&links, &identity, &config, &policy, &hosted, &seams, &while_hosted);
         }
         if system.changed().await.is_err() {
             return;
@@ -35,6 +44,7 @@ fn begin(
     links: &Links,
     identity: &Identity,
     config: &Config,
+    policy: &Policy,
     hosted: &Arc<Replica>,
     seams: &Seams,
     until: &CancellationToken,
@@ -51,6 +61,9 @@ fn begin(
     let planner = Planner {
         node: links.node,
         replace_after: config.cluster.replace_after.0,
+        split_after: config.cluster.split_after.0,
+        version: policy.version.clone(),
+        outlook: policy.outlook.clone(),
         shard: hosted.shard.clone(),
         group,
         mailbox,

@@ -1,6 +1,7 @@
 # Everything that can be switched on, but for volumes.
 image: {repository: registry.example.com/berth, digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123", pullSecrets: [registry]}
 clusterId: example
+cluster: {split: manual, shardsPerNode: 4, shardSize: 8GiB}
 peer: {secret: example-of-a-peer-secret}
 auth:
   key: example-of-an-api-key-01

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{NodeId, Term};
 use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use super::command::is_founding;
 use super::decide::{Concerns, Decider, Proposal, Seen};
+use super::growth::{Growth, Next, Outlook};
 use crate::membership::Members;
 use crate::plan::{MEMBERS_MAX, Plan};
 use crate::system;
@@ -35,6 +37,11 @@ pub struct Planner {
     pub node: NodeId,
     /// Time a node may be silent before its replicas are replaced.
     pub replace_after: Duration,
+    /// Time for which a calm cluster must need more shards before they double.
+    pub split_after: Duration,
+    pub version: Committed,
+    /// Receives the policy's outlook at every look. It is out of date while this node does not lead.
+    pub outlook: watch::Sender<Option<Outlook>>,
     pub shard: Arc<Shard>,
     pub group: Arc<dyn Group>,
     pub mailbox: Mailbox,
@@ -72,6 +79,7 @@ impl Planner {
     async fn lead(&self, term: Option<Term>) {
         tracing::info!(node = %self.node, ?term, "this node is now the planner");
         let mut decider = Decider::new(self.node, self.replace_after, self.seams.clock.now());
+        let mut growth = Growth::new(self.split_after);
         let mut in_force = InForce::default();
         let mut told = Concerns::default();
         loop {
@@ -82,12 +90,12 @@ impl Planner {
                     pause = RETRY_PAUSE;
                 }
                 Ok(Some(plan)) => {
-                    let proposal = self.decide(&mut decider, &plan);
+                    let (proposal, outlook) = self.decide(&mut decider, &mut growth, &plan);
                     tell(&mut told, decider.concerns());
                     let adopted = match (self.count_reached(&plan), proposal) {
                         (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
                         (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
-                        (None, None) => Ok(()),
+                        (None, None) => self.grow(&plan, outlook).await,
                     };
                     if let Err(error) = adopted {
                         tracing::warn!("plan not adopted: {error}");
@@ -130,6 +138,11 @@ impl Planner {
         Some(members.count_max(plan.founded())).filter(|count| *count > plan.shards() && !is_founding(plan, &members))
     }
 
+    async fn grow(&self, plan: &Plan, outlook: Option<Outlook>) -> Result<(), system::Error> {
+        let Some(Outlook { need, count, next: Next::Double }) = outlook else { return Ok(()) };
+        self.double(plan, count, &need.to_string()).await
+    }
+
     async fn double(&self, before: &Plan, count: u16, reason: &str) -> Result<(), system::Error> {
         let Some(doubled) = before.doubled_to(count) else { return Ok(()) };
         system::adopt(&doubled, reason, &self.mailbox, &self.registry, &self.seams).await?;
@@ -137,10 +150,13 @@ impl Planner {
         Ok(())
     }
 
-    fn decide(&self, decider: &mut Decider, plan: &Plan) -> Option<Proposal> {
+    fn decide(&self, decider: &mut Decider, growth: &mut Growth, plan: &Plan) -> (Option<Proposal>, Option<Outlook>) {
         let members = self.members.borrow().clone();
         let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
-        decider.decide(Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected })
+        let seen = Seen { now: self.seams.clock.now(), plan, members: &members, connected: &connected };
+        let outlook = growth.look(seen, self.version.allows(ClusterVersion::SPLITS));
+        self.outlook.send_replace(outlook.clone());
+        (decider.decide(seen), outlook)
     }
 
     /// Computes the plan after `before` for these candidates, and has it adopted if it differs.

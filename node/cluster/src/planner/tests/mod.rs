@@ -4,5 +4,6 @@ mod cluster;
 mod command;
 mod deciding;
 mod flapping;
+mod growing;
 mod running;
 mod world;

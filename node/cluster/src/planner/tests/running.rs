@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
 use berth_shared::report::{self, Edition, Load, NodeState};
 use berth_shared::seam::Seams;
@@ -69,6 +70,9 @@ async fn whoever_leads_has_the_next_plan_adopted_and_begins_anew_with_each_term(
     let planner = Planner {
         node: NodeId(1),
         replace_after: Duration::from_secs(10),
+        split_after: Duration::from_secs(900),
+        version: Committed::new(ClusterVersion::NEWEST),
+        outlook: watch::Sender::new(None),
         shard: shards[0].clone(),
         group: group.clone(),
         mailbox: mailbox.clone(),
