@@ -114,6 +114,10 @@ fn legacy_row(data: &[u8]) {
 
 fn records(data: &[u8]) {
     let Ok(batch) = Batch::decode(Bytes::copy_from_slice(data)) else { return };
+    if let Some(split) = batch.split() {
+        assert_eq!(Batch::of_split(batch.decision_term(), split.clone()), batch, "a split has one spelling");
+        assert_eq!(split.uppers().count(), split.create.len());
+    }
     let again = match (batch.incarnation(), batch.records()) {
         (None, records) => batch.with_records(batch.gap(), records.to_vec()),
         (Some(incarnation), []) => Batch::of_incarnation(batch.decision_term(), incarnation),

@@ -3,12 +3,13 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use berth_shared::ids::{ShardId, Term};
+use berth_shared::ids::Term;
 use berth_shared::key::{self, EntityKey};
+use berth_shared::part::PartId;
 
 use super::{
     Agenda, AgendaChange, EventBody, Fingerprint, Gap, KeyOrigin, Keys, MessageNumber, Outcome, Received, Record,
-    RequestKey, Scope, Status,
+    RequestKey, Scope, Split, Status,
 };
 
 const LAYOUT_VERSION: u8 = 1;
@@ -22,6 +23,8 @@ const LAYOUT_VERSION_WITH_AGENDA: u8 = 4;
 const LAYOUT_VERSION_WITH_GAP: u8 = 5;
 /// Like version 5, and its outcomes are stored under their entities. Written only once the cluster version allows it.
 const LAYOUT_VERSION_WITH_KEYS_ON_DISK: u8 = 6;
+/// Has a split instead of records. Written only once the cluster version allows it.
+const LAYOUT_VERSION_OF_SPLIT: u8 = 7;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
@@ -32,7 +35,7 @@ const PREFIX_BYTES: usize = 5;
 /// Reason why bytes are not a valid batch.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_KEYS_ON_DISK}")]
+    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_SPLIT}")]
     LayoutVersion(u8),
     #[error("the batch's checksum is wrong")]
     Checksum,
@@ -53,10 +56,18 @@ pub(super) struct Fields {
     pub(super) gap: Option<Gap>,
     pub(super) keys: Keys,
     pub(super) records: Vec<Record>,
+    pub(super) split: Option<Box<Split>>,
+}
+
+impl Fields {
+    pub(super) fn of_split(decision_term: Term, split: Split) -> Self {
+        let split = Some(Box::new(split));
+        Self { decision_term, incarnation: None, gap: None, keys: Keys::InMemory, records: Vec::new(), split }
+    }
 }
 
 pub(super) fn encode(fields: &Fields) -> Bytes {
-    let &Fields { decision_term, incarnation, gap, keys, ref records } = fields;
+    let &Fields { decision_term, incarnation, gap, keys, ref records, ref split } = fields;
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + 32 + records.iter().map(encoded_len).sum::<usize>());
     let has_gap = keys == Keys::OnDisk
         || gap.is_some()
@@ -65,6 +76,7 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
     let has_metadata = has_agenda || records.iter().any(|record| !record.metadata.is_empty());
     out.put_u8(match incarnation {
         Some(_) => LAYOUT_VERSION_WITH_INCARNATION,
+        None if split.is_some() => LAYOUT_VERSION_OF_SPLIT,
         None if keys == Keys::OnDisk => LAYOUT_VERSION_WITH_KEYS_ON_DISK,
         None if has_gap => LAYOUT_VERSION_WITH_GAP,
         None if has_agenda => LAYOUT_VERSION_WITH_AGENDA,
@@ -73,6 +85,10 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
     });
     out.put_u32_le(0);
     out.put_u64_le(decision_term);
+    if let Some(split) = split {
+        split.encode(&mut out);
+        return seal(out);
+    }
     if let Some(incarnation) = incarnation {
         out.put_u32_le(incarnation);
     }
@@ -91,6 +107,10 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
             encode_agenda(&mut out, record.agenda.as_deref());
         }
     }
+    seal(out)
+}
+
+fn seal(mut out: BytesMut) -> Bytes {
     let checksum = crc32c::crc32c(&out[PREFIX_BYTES..]);
     out[1..PREFIX_BYTES].copy_from_slice(&checksum.to_le_bytes());
     out.freeze()
@@ -164,7 +184,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
         AGENDA => None,
         AGENDA_OF_MESSAGE => {
             let mut fields = take(input, 34, "a message's number")?;
-            let from = ShardId(fields.get_u16_le());
+            let from = PartId(fields.get_u16_le());
             let (previous, number) = (MessageNumber(fields.get_u128_le()), MessageNumber(fields.get_u128_le()));
             Some(Received { from, previous, number })
         }
@@ -188,7 +208,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
 pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     let mut input = bytes.clone();
     let version = take(&mut input, 1, "its version")?.get_u8();
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_KEYS_ON_DISK).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_SPLIT).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let checksum = take(&mut input, 4, "its checksum")?.get_u32_le();
@@ -196,6 +216,10 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         return Err(Error::Checksum);
     }
     let decision_term = take(&mut input, 8, "its term")?.get_u64_le();
+    if version == LAYOUT_VERSION_OF_SPLIT {
+        let fields = Fields::of_split(decision_term, Split::decode(&mut input)?);
+        return if input.has_remaining() { Err(Error::TrailingBytes) } else { Ok(fields) };
+    }
     let incarnation = match version {
         LAYOUT_VERSION_WITH_INCARNATION => Some(take(&mut input, 4, "its incarnation")?.get_u32_le()),
         _ => None,
@@ -219,7 +243,7 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         Err(Error::TrailingBytes)
     } else {
         let keys = if version >= LAYOUT_VERSION_WITH_KEYS_ON_DISK { Keys::OnDisk } else { Keys::InMemory };
-        Ok(Fields { decision_term, incarnation, gap, keys, records })
+        Ok(Fields { decision_term, incarnation, gap, keys, records, split: None })
     }
 }
 
@@ -297,6 +321,9 @@ mod tests {
     use proptest::prelude::*;
     use smallvec::smallvec;
 
+    use berth_shared::ids::ShardId;
+    use berth_shared::part::Part;
+
     use super::*;
     use crate::record::Batch;
 
@@ -359,8 +386,7 @@ mod tests {
     fn sample_with_agenda() -> Vec<Record> {
         let mut records = sample_with_metadata();
         let row = |row: Option<&'static str>| AgendaChange { key: "\u{3}\0\u{7}key".into(), row: row.map(Bytes::from) };
-        let received =
-            Received { from: ShardId(258), previous: MessageNumber(5), number: MessageNumber::new(1, 77, 2) };
+        let received = Received { from: PartId(258), previous: MessageNumber(5), number: MessageNumber::new(1, 77, 2) };
         let rows = vec![row(Some(r#"{"to":"account/a"}"#)), row(None)];
         records[0].agenda = Some(Box::new(Agenda { received: Some(received), rows }));
         records
@@ -439,6 +465,28 @@ mod tests {
         assert_eq!(written.with_records(None, sample()).bytes()[0], 6);
     }
 
+    #[test]
+    fn a_split_reads_the_same_and_is_still_written_the_same() {
+        let (part, create) = (Part::new(6, 12, ShardId(7)).unwrap(), vec![ShardId(19), ShardId(43)]);
+        let split = Split { time_micros: 1_767_225_600_000_001, part, count: 48, create };
+        let batch = Batch::decode(from_hex(include_str!("samples/batch-v7.hex"))).unwrap();
+        assert_eq!((batch.decision_term(), batch.split(), batch.records().len()), (7, Some(&split), 0));
+        assert_eq!(Batch::of_split(7, split).bytes(), batch.bytes());
+        assert_eq!(batch.with_records(None, Vec::new()), batch, "a redaction keeps it");
+    }
+
+    #[test]
+    fn an_impossible_split_is_refused() {
+        let part = Part::new(6, 12, ShardId(7)).unwrap();
+        let cases: [(u16, &[u16]); 8] =
+            [(12, &[]), (6, &[]), (36, &[19]), (24, &[7]), (24, &[13]), (24, &[31]), (48, &[19, 19]), (48, &[43, 19])];
+        for (count, create) in cases {
+            let split = Split { time_micros: 1, part, count, create: create.iter().copied().map(ShardId).collect() };
+            let refused = Batch::decode(encode(&Fields::of_split(7, split)));
+            assert!(matches!(refused, Err(Error::Field("a split"))), "{count} {create:?}: {refused:?}");
+        }
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
@@ -490,7 +538,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_bytes_never_panic(version in 1_u8..=6, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn hostile_bytes_never_panic(version in 1_u8..=7, body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = vec![version];
             bytes.extend(crc32c::crc32c(&body).to_le_bytes());
             bytes.extend(body);

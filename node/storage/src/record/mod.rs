@@ -12,6 +12,15 @@
 //! | 4 | number of records |
 //! | … | the records |
 //!
+//! Layout version 7 is a [`Split`]. It has no records, and these fields follow the decision term:
+//!
+//! | bytes | field |
+//! | --- | --- |
+//! | 8 | shard time, microseconds since 1970 |
+//! | 2 + 2 + 2 | the part that splits: founding number of shards, count, shard |
+//! | 2 | the new count |
+//! | 2 + n × 2 | the ids of the shards to create, ascending |
+//!
 //! A record is one decided command:
 //!
 //! | bytes | field |
@@ -36,6 +45,7 @@
 mod agenda;
 mod codec;
 pub mod metadata;
+mod split;
 mod system;
 
 use bytes::Bytes;
@@ -46,12 +56,14 @@ use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
 pub use agenda::{
+    DUE_LANE, ERASED_LANE, PARKED_LANE, SENT_LANE, agenda_entity, agenda_entity_hash, is_shared_lane,
     Agenda, AgendaChange, Delivery, MEMORY_LANE_MAX, MessageNumber, RECEIVED_LANE, Received, read_received,
     received_row,
 };
 pub use berth_shared::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
 pub use codec::Error;
+pub use split::Split;
 pub use system::SystemRecord;
 
 /// Records of one log entry, all decided by one owner in one term.
@@ -63,6 +75,7 @@ pub struct Batch {
     gap: Option<Gap>,
     keys: Keys,
     records: Vec<Record>,
+    split: Option<Box<Split>>,
     trace: Trace,
 }
 
@@ -171,11 +184,14 @@ impl Batch {
 
     /// Like [`Self::after_gap`], and says how the keys are kept.
     pub fn with_keys(decision_term: Term, keys: Keys, gap: Option<Gap>, records: Vec<Record>) -> Self {
-        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, keys, records })
+        Self::encoded(codec::Fields { decision_term, incarnation: None, gap, keys, records, split: None })
     }
 
-    /// Returns a batch that is applied like this one, with another gap and other records.
+    /// Returns a batch that is applied like this one, with another gap and other records. A split has neither, so it stays as it is.
     pub fn with_records(&self, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        if self.split.is_some() {
+            return self.clone();
+        }
         Self::with_keys(self.decision_term, self.keys, gap, records)
     }
 
@@ -187,15 +203,23 @@ impl Batch {
             gap: None,
             keys: Keys::InMemory,
             records: Vec::new(),
+            split: None,
         })
+    }
+
+    /// Splits the shard. Panics unless the split [is valid](Split::is_valid), because no replica could read it from its log.
+    pub fn of_split(decision_term: Term, split: Split) -> Self {
+        assert!(split.is_valid(), "{split:?} is not valid");
+        Self::encoded(codec::Fields::of_split(decision_term, split))
     }
 
     fn encoded(fields: codec::Fields) -> Self {
         Self::of(codec::encode(&fields), fields)
     }
 
-    fn of(bytes: Bytes, codec::Fields { decision_term, incarnation, gap, keys, records }: codec::Fields) -> Self {
-        Self { bytes, decision_term, incarnation, gap, keys, records, trace: Trace::default() }
+    fn of(bytes: Bytes, fields: codec::Fields) -> Self {
+        let codec::Fields { decision_term, incarnation, gap, keys, records, split } = fields;
+        Self { bytes, decision_term, incarnation, gap, keys, records, split, trace: Trace::default() }
     }
 
     /// The same batch, as part of this span.
@@ -224,6 +248,11 @@ impl Batch {
     /// The incarnation of the shard that starts with this batch, if any.
     pub fn incarnation(&self) -> Option<u32> {
         self.incarnation
+    }
+
+    /// The split that this batch is, if any. Such a batch has no records.
+    pub fn split(&self) -> Option<&Split> {
+        self.split.as_deref()
     }
 
     /// The gap in the shard's time before these records, if any.

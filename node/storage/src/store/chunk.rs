@@ -125,7 +125,14 @@ pub(super) struct Taken {
 pub(super) struct FileRow {
     pub(super) kind: Table,
     pub(super) key: Vec<u8>,
+    /// Empty if the row is to be removed. Any other has at least its checksum.
     pub(super) row: Vec<u8>,
+}
+
+impl FileRow {
+    pub(super) fn removal(kind: Table, key: Vec<u8>) -> Self {
+        Self { kind, key, row: Vec::new() }
+    }
 }
 
 impl Received {

@@ -17,6 +17,7 @@ use super::gate::{Gate, GateSwitch};
 use super::layer::{Layer, PendingEntity, SequenceError, ShardLayer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
+use super::place::Place;
 use super::sums::{Summed, Sums};
 use super::tables::Table;
 use super::{Config, Error, key_removal};
@@ -279,29 +280,28 @@ struct Writer<'t> {
 
 impl Writer<'_> {
     fn shard(&mut self, shard: ShardId, changes: &ShardLayer) -> Result<(), Error> {
-        let generation = changes.head.generation;
-        let keyed = |(key, entity)| (layout::entity_key(shard, generation, key), key, entity);
+        let place = Place::of(shard, &changes.head);
+        let keyed = |(key, entity)| (place.entity_key(key), key, entity);
         let mut entities: Vec<(Vec<u8>, &EntityKey, &PendingEntity)> = changes.entities.iter().map(keyed).collect();
         entities.sort_unstable_by(|(one, ..), (other, ..)| one.cmp(other));
         for (entity_key, key, entity) in entities {
             self.entity(&entity_key, key, entity)?;
         }
         self.outcomes(shard, changes)?;
-        self.plain(shard, changes)?;
+        self.plain(place, changes)?;
         let key = layout::shard_key(shard);
         insert(&mut self.shards, self.written, &key, &layout::encode_shard(&key, &changes.head))
     }
 
-    fn plain(&mut self, shard: ShardId, changes: &ShardLayer) -> Result<(), Error> {
-        let generation = changes.head.generation;
+    fn plain(&mut self, place: Place, changes: &ShardLayer) -> Result<(), Error> {
         // First, because the layer's own keys are either erased already, or later than the erasure.
         if !changes.erased.is_empty() {
-            key_removal::erase_replies(self.transaction, self.written, (shard, generation), changes.erased.iter())?;
+            key_removal::erase_replies(self.transaction, self.written, place, changes.erased.iter())?;
         }
         for (table, rows) in &changes.plain {
             let mut opened = self.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
             for (key, row) in rows {
-                let key = layout::plain_key(shard, generation, key);
+                let key = place.key(*table, key);
                 match row {
                     Some(row) => insert(&mut opened, self.written, &key, &layout::encode_plain(*table, &key, row))?,
                     None => remove(&mut opened, self.written, &key)?,

@@ -10,12 +10,15 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
+use berth_shared::planted::{self, Bug};
 
+use super::key_removal::{ClearedKeys, ExpiredKeys};
 use super::layer::Layer;
-use super::model::{Checkpointed, ShardHead};
+use super::model::{Checkpointed, Prefix, ShardHead};
 use super::queue::{CheckpointTask, Step};
 use super::vacuum::Change;
-use super::{Error, Shared, file, generation, key_removal};
+use super::{Error, Shared, file, generation, key_removal, sweep};
 
 /// Runs until the store is closed, dropped or has failed. A panic is a failure.
 pub(super) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
@@ -43,7 +46,8 @@ async fn steps(shared: &Arc<Shared>) -> Result<(), Error> {
             Step::Flush => flush(shared).await?,
             Step::Checkpoint => checkpoint(shared).await?,
             Step::Clear(shard, generation) => clear(shared, shard, generation).await?,
-            Step::ClearKeys(shard, generation) => clear_keys(shared, shard, generation).await?,
+            Step::ClearKeys(keys) => clear_keys(shared, keys).await?,
+            Step::Sweep(prefix, held) => sweep(shared, prefix, held).await?,
             Step::Close => return close(shared).await,
             Step::Stop => return Ok(()),
         }
@@ -80,9 +84,13 @@ async fn write(shared: &Arc<Shared>, layer: Arc<Layer>) -> Result<(), Error> {
 /// are not in the journal, but what the journal was given about them is: the vote for the sender, and the removal of entries
 /// that conflict with them.
 async fn checkpoint(shared: &Arc<Shared>) -> Result<(), Error> {
-    let CheckpointTask { dirty, layer, requests, waiters, checkpointed } = shared.queue.lock().begin_checkpoint();
-    let heads: BTreeMap<_, _> = requests.iter().map(|request| (request.shard, request.head.clone())).collect();
-    let made = if dirty { make_durable(shared, layer, heads, checkpointed).await } else { Ok(checkpointed) };
+    let CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed } = shared.queue.lock().begin_checkpoint();
+    let replacements = Replacements {
+        heads: requests.iter().map(|request| (request.shard, request.head.clone())).collect(),
+        splits: requests.iter().filter_map(|request| request.halves.clone()).collect(),
+        sweeps,
+    };
+    let made = if dirty { make_durable(shared, layer, replacements, checkpointed).await } else { Ok(checkpointed) };
     if made.is_ok() {
         let mut queue = shared.queue.lock();
         for deleted in requests.iter().filter(|request| request.is_deletion) {
@@ -102,7 +110,7 @@ async fn checkpoint(shared: &Arc<Shared>) -> Result<(), Error> {
 async fn make_durable(
     shared: &Arc<Shared>,
     layer: Option<Arc<Layer>>,
-    heads: BTreeMap<ShardId, ShardHead>,
+    replacements: Replacements,
     checkpointed: Checkpointed,
 ) -> Result<Checkpointed, Error> {
     let started = shared.seams.clock.now();
@@ -111,10 +119,40 @@ async fn make_durable(
     }
     (shared.journal_flushed)().await.map_err(|error| Error::Journal(Arc::new(error)))?;
     let blocking = shared.clone();
-    shared.seams.spawner.blocking(move || blocking.sync(&heads)).await?;
+    if !replacements.splits.is_empty() && planted::is(Bug::StartHalfBeforeCheckpoint) {
+        replacements.write(shared)?;
+        shared.queue.lock().wrote(0, started);
+        return Ok(shared.queue.lock().checkpointed().clone());
+    }
+    // Nobody else syncs the file, so the transactions of `write` become durable together with this one.
+    let commit = move || replacements.write(&blocking).and_then(|()| blocking.sync(&replacements.heads));
+    shared.seams.spawner.blocking(commit).await?;
     shared.queue.lock().finish_checkpoint(checkpointed.clone());
     shared.counters.count_checkpoint(shared.seams.clock.now().since(started));
     Ok(checkpointed)
+}
+
+/// The snapshots, deletions and splits that a checkpoint carries out.
+struct Replacements {
+    heads: BTreeMap<ShardId, ShardHead>,
+    splits: Vec<Arc<Layer>>,
+    sweeps: Vec<(Prefix, bool)>,
+}
+
+impl Replacements {
+    /// Writes the halves of splits and the marks of sweeps, without an fsync. Blocks.
+    fn write(&self, shared: &Shared) -> Result<(), Error> {
+        for halves in &self.splits {
+            let write = |database: &_| file::write(database, halves, &|_| true);
+            let written = shared.change(Change::Split(halves.clone()), write)?;
+            shared.counters.count_growth(written.bytes, written.removed);
+        }
+        for (prefix, has_entities) in self.sweeps.iter().copied() {
+            let begin = |database: &_| sweep::begin(database, prefix, has_entities);
+            shared.change(Change::BeginSweep(prefix, has_entities), begin)?;
+        }
+        Ok(())
+    }
 }
 
 /// Clears some rows that are no shard's content, and yields to other tasks.
@@ -132,19 +170,34 @@ async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<
 }
 
 /// Clears some expired idempotency keys, and yields to other tasks.
-async fn clear_keys(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
-    let blocking = shared.clone();
+async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Result<(), Error> {
+    let (blocking, wanted) = (shared.clone(), keys.clone());
     let work = move || {
-        if !key_removal::has_expired(&*blocking.begin_read()?, shard, generation)? {
-            return Ok(0);
+        if !key_removal::may_have_expired(&*blocking.begin_read()?, &wanted)? {
+            return Ok(ClearedKeys::default());
         }
-        let clear = Change::ClearKeys(shard, generation);
-        blocking.change(clear, |database| key_removal::clear_expired(database, shard, generation))
+        blocking.change(Change::ClearKeys(wanted.clone()), |database| key_removal::clear_expired(database, &wanted))
     };
-    let bytes = shared.seams.spawner.blocking(work).await?;
-    shared.counters.count_growth(0, bytes);
+    let cleared = shared.seams.spawner.blocking(work).await?;
+    shared.counters.count_growth(0, cleared.bytes);
     let now = shared.seams.clock.now();
-    shared.queue.lock().cleared_keys(shard, generation, bytes, now);
+    shared.queue.lock().cleared_keys(&keys, cleared, now);
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Removes some rows under a shared prefix that are in none of the `held` parts, and yields to other tasks.
+async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
+    let blocking = shared.clone();
+    let work =
+        move || blocking.change(Change::Sweep(prefix, held.clone()), |database| sweep::step(database, prefix, &held));
+    let cleared = shared.seams.spawner.blocking(work).await?;
+    shared.counters.count_growth(0, cleared.bytes as u64);
+    let now = shared.seams.clock.now();
+    shared.queue.lock().swept(prefix, cleared, now);
+    if cleared.is_all {
+        tracing::debug!(?prefix, "a shared prefix has only rows that a local shard holds");
+    }
     tokio::task::yield_now().await;
     Ok(())
 }

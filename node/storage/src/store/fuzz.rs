@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use berth_shared::ids::ShardId;
 
-use super::Redaction;
 use super::chunk::Received;
+use super::sweep::Mark;
+use super::{Redaction, Table, place};
 
 const HEADER_BYTES: usize = 18;
 
@@ -19,6 +20,7 @@ pub fn chunks(data: &[u8]) {
         let length = usize::from(u16::from_le_bytes(*length)).min(after.len());
         let (chunk, after) = after.split_at(length);
         rest = after;
+        shared_row(chunk);
         if let Ok(taken) = plain.take(&Bytes::copy_from_slice(chunk)) {
             plain = taken.received;
         }
@@ -37,6 +39,15 @@ pub fn chunks(data: &[u8]) {
         assert!(!sealed.is_whole() || sealed.head().is_some(), "a whole snapshot has a head");
         number += 1;
     }
+}
+
+/// Reads bytes as the keys and the mark under a shared prefix.
+fn shared_row(bytes: &[u8]) {
+    for table in Table::ALL.iter().copied() {
+        let hash = place::entity_hash(table, bytes);
+        assert!(hash.is_none() || place::is_of_entity(table, bytes), "a row that names an entity stays at a split");
+    }
+    assert!(Mark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "a mark has one spelling");
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use super::chunk::FileRow;
 use super::file::{self, Written};
 use super::layout;
 use super::model::ShardHead;
+use super::place::Place;
 use super::tables::Table;
 
 /// Rows and bytes cleared in one transaction; a single row may be larger.
@@ -28,7 +29,11 @@ pub(super) fn stage(database: &Database, rows: &[FileRow]) -> Result<Written, Er
     for kind in Table::of_generations() {
         let mut table = transaction.open_table(kind.definition()).map_err(redb::Error::from)?;
         for FileRow { key, row, .. } in rows.iter().filter(|row| row.kind == kind) {
-            file::insert(&mut table, &mut written, key, row)?;
+            if row.is_empty() {
+                file::remove(&mut table, &mut written, key)?;
+            } else {
+                file::insert(&mut table, &mut written, key, row)?;
+            }
         }
     }
     transaction.commit().map_err(redb::Error::from)?;
@@ -49,7 +54,7 @@ pub(super) fn sync(database: &Database, heads: &Heads) -> Result<(), Error> {
     Ok(())
 }
 
-/// Generations with rows in the file that are not the content of their shard.
+/// Generations with rows in the file that no head names.
 pub(super) fn orphans(
     transaction: &ReadTransaction,
     heads: &BTreeMap<ShardId, ShardHead>,
@@ -67,7 +72,9 @@ pub(super) fn orphans(
             from = layout::end_of_generation(layout::generation_key(shard, generation)).to_vec();
         }
     }
-    found.retain(|(shard, generation)| heads.get(shard).is_none_or(|head| head.generation != *generation));
+    for prefix in heads.iter().flat_map(|(shard, head)| Place::of(*shard, head).prefixes()) {
+        found.remove(&(prefix.shard, prefix.generation));
+    }
     Ok(found)
 }
 

@@ -2,19 +2,21 @@
 //! and garbage. Part of the queue, and pure like it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
 use tokio::sync::oneshot;
 
 use super::Error;
 use super::chunk::SnapshotError;
-use super::model::ShardHead;
+use super::layer::Layer;
+use super::model::{Prefix, ShardHead};
 
-/// Invariant: a generation that may have rows in the file is named by its shard's head, or is in exactly one of `staged`,
+/// Invariant: a generation that may have rows in the file is named by a head, or is in exactly one of `staged`,
 /// `installing` and `garbage`, or in both `staged` and `installing`.
 #[derive(Debug, Default)]
 pub(super) struct Generations {
-    /// One per living [`super::Staging`] or [`super::Installed`].
+    /// One per living [`super::Staging`] or [`super::Installed`], and per half of a split that is prepared or under way.
     staged: BTreeSet<(ShardId, u32)>,
     /// Staged generations whose shard was deleted meanwhile. They never become content.
     revoked: BTreeSet<(ShardId, u32)>,
@@ -32,6 +34,8 @@ pub(super) struct InstallRequest {
     pub(super) answer: oneshot::Sender<Result<(), Error>>,
     /// The generation is empty, and the flusher publishes it.
     pub(super) is_deletion: bool,
+    /// Set for a split: the heads and the changes of all halves, this one included.
+    pub(super) halves: Option<Arc<Layer>>,
 }
 
 impl Generations {
@@ -39,29 +43,64 @@ impl Generations {
         Self { garbage, ..Self::default() }
     }
 
-    /// Reserves a generation above `current`, which is the shard's content, above all staged ones, and above the one that is
-    /// being installed. `None` while rows of the shard are to be cleared.
-    pub(super) fn begin(&mut self, shard: ShardId, current: Option<u32>) -> Option<u32> {
-        if self.garbage.iter().any(|(of, _)| *of == shard) {
-            return None;
-        }
-        let staged = self.staged.iter().filter(|(of, _)| *of == shard).map(|(_, generation)| *generation);
+    /// Like [`Self::reserve`], but `None` while rows of the shard are to be cleared.
+    pub(super) fn begin(&mut self, shard: ShardId, named: Option<u32>) -> Option<u32> {
+        self.garbage.iter().all(|(of, _)| *of != shard).then(|| self.reserve(shard, named))
+    }
+
+    /// Stages a new generation. `named` is the highest one of the shard that a head names.
+    pub(super) fn reserve(&mut self, shard: ShardId, named: Option<u32>) -> u32 {
+        let generation = self.unused(shard, named);
+        self.staged.insert((shard, generation));
+        generation
+    }
+
+    /// A number above all known ones, because their rows may be in the file for a while.
+    fn unused(&self, shard: ShardId, named: Option<u32>) -> u32 {
+        let known = self.staged.iter().chain(&self.garbage).filter(|(of, _)| *of == shard);
         let installing = self.installing.get(&shard).map(|head| head.generation);
         // Numbers only ever grow; one per second would last 136 years. Generation 0 is left to a shard that has applied
         // nothing yet, which may start with it at any time.
-        let generation = staged.chain(installing).chain(current).max().unwrap_or(0) + 1;
-        self.staged.insert((shard, generation));
-        Some(generation)
+        known.map(|(_, generation)| *generation).chain(installing).chain(named).max().unwrap_or(0) + 1
     }
 
-    /// Ends the staging of a generation. Unless it has become content, its rows are to be cleared.
-    pub(super) fn end(&mut self, shard: ShardId, generation: u32, current: Option<u32>) {
+    /// Ends the staging of a generation. Unless a head names it or is about to, its rows are to be cleared.
+    pub(super) fn end(&mut self, Prefix { shard, generation }: Prefix, is_named: bool) {
         self.staged.remove(&(shard, generation));
         self.revoked.remove(&(shard, generation));
         let is_installing = self.installing.get(&shard).is_some_and(|head| head.generation == generation);
-        if !is_installing && current != Some(generation) {
+        if !is_installing && !is_named {
             self.garbage.insert((shard, generation));
         }
+    }
+
+    pub(super) fn is_revoked(&self, Prefix { shard, generation }: Prefix) -> bool {
+        self.revoked.contains(&(shard, generation))
+    }
+
+    /// True if the file has rows under a prefix that no head names.
+    pub(super) fn has_any(&self) -> bool {
+        !self.staged.is_empty() || !self.garbage.is_empty()
+    }
+
+    /// Requests that the staged generations of all `halves` become content together. `shard` is the one that splits.
+    pub(super) fn request_split(
+        &mut self,
+        shard: ShardId,
+        halves: Layer,
+    ) -> Result<oneshot::Receiver<Result<(), Error>>, SnapshotError> {
+        for (half, changes) in &halves.shards {
+            if self.revoked.contains(&(*half, changes.head.generation)) {
+                return Err(SnapshotError::Deleted);
+            }
+            if self.is_installing(*half) {
+                return Err(SnapshotError::Installing);
+            }
+        }
+        self.installing.extend(halves.shards.iter().map(|(half, changes)| (*half, changes.head.clone())));
+        let ((answer, receiver), head) = (oneshot::channel(), self.installing[&shard].clone());
+        self.requests.push(InstallRequest { shard, head, answer, is_deletion: false, halves: Some(Arc::new(halves)) });
+        Ok(receiver)
     }
 
     pub(super) fn request(
@@ -75,16 +114,14 @@ impl Generations {
         self.push_request(shard, head, false)
     }
 
-    /// Requests that an empty generation becomes the content of a shard whose content is `current`. Its number is above all
-    /// known ones, because their rows may be in the file for a while.
+    /// Requests that an empty generation becomes the content of a shard. `named` is as for [`Self::reserve`].
     pub(super) fn request_deletion(
         &mut self,
         shard: ShardId,
-        current: Option<u32>,
+        named: Option<u32>,
     ) -> Result<oneshot::Receiver<Result<(), Error>>, SnapshotError> {
         let of_shard = |(of, _): &&(ShardId, u32)| *of == shard;
-        let known = self.staged.iter().chain(&self.garbage).filter(of_shard).map(|(_, generation)| *generation);
-        let generation = known.chain(current).max().unwrap_or(0) + 1;
+        let generation = self.unused(shard, named);
         let answer = self.push_request(shard, ShardHead { generation, ..ShardHead::default() }, true)?;
         self.revoked.extend(self.staged.iter().filter(of_shard));
         Ok(answer)
@@ -105,7 +142,7 @@ impl Generations {
         }
         let (answer, receiver) = oneshot::channel();
         self.installing.insert(shard, head.clone());
-        self.requests.push(InstallRequest { shard, head, answer, is_deletion });
+        self.requests.push(InstallRequest { shard, head, answer, is_deletion, halves: None });
         Ok(receiver)
     }
 

@@ -5,32 +5,68 @@ use std::ops::{Bound, Range};
 
 use redb::{Database, Durability, ReadTransaction, ReadableTable, WriteTransaction};
 
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 
 use super::Error;
 use super::file::{self, Bytes, Written};
 use super::keys::{self, Segment, SegmentId};
 use super::layout::{self, GENERATION_BYTES, RowError};
-use super::model::Lane;
+use super::model::{Lane, Prefix};
+use super::place::Place;
 use super::tables::Table;
 
 /// Rows that are read before they are changed, and removed in one transaction.
 const ROWS_MAX: usize = 1024;
 /// The same in bytes; a single row may be larger.
 const BYTES_MAX: usize = 1 << 20;
+/// Rows of other shards that one transaction passes over.
+const FOREIGN_ROWS_MAX: usize = 16_384;
+
+/// The keys in one lane of a shard whose segment was removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ExpiredKeys {
+    pub(super) place: Place,
+    pub(super) lane: Lane,
+    /// None is before this key, which is without its prefix.
+    pub(super) from: Vec<u8>,
+}
+
+/// Progress of one step of clearing keys.
+#[derive(Debug, Default)]
+pub(super) struct ClearedKeys {
+    pub(super) bytes: u64,
+    /// The next step's [`ExpiredKeys::from`]; `None` if no key is left.
+    pub(super) next: Option<Vec<u8>>,
+}
+
+impl ExpiredKeys {
+    pub(super) fn all(place: Place, lane: Lane) -> Self {
+        Self { place, lane, from: Vec::new() }
+    }
+
+    /// The range of keys before the lane's first segment. Segments are removed oldest first, and a segment's header is in the file
+    /// no later than its keys, so every key of this shard in the range has expired.
+    fn range(&self, table: &impl ReadableTable<Bytes, Bytes>) -> Result<Range<Vec<u8>>, Error> {
+        let Self { place, lane, .. } = *self;
+        let segments = segments(table, place.own)?;
+        let first = segments.iter().find(|segment| segment.lane == lane).map_or(u64::MAX, |segment| segment.number);
+        let [start, end] = [0, first].map(|number| SegmentId { lane, number }.prefix());
+        let start = self.from.as_slice().clamp(&start, &end);
+        Ok(place.entities().key(start)..place.entities().key(&end))
+    }
+}
 
 /// Blanks the replies of these entities in all segments.
 pub(super) fn erase_replies<'e>(
     transaction: &WriteTransaction,
     written: &mut Written,
-    (shard, generation): (ShardId, u32),
+    place: Place,
     entities: impl Iterator<Item = &'e EntityKey>,
 ) -> Result<(), Error> {
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-    let (segments, mut table) = (segments(&open(Table::Segment)?, shard, generation)?, open(Table::Key)?);
+    let (segments, mut table) = (segments(&open(Table::Segment)?, place.own)?, open(Table::Key)?);
     for (entity, segment) in entities.flat_map(|entity| segments.iter().map(move |segment| (entity, segment))) {
-        let prefix = layout::plain_key(shard, generation, &segment.entity_prefix(entity));
+        let prefix = place.entities().key(&segment.entity_prefix(entity));
         // The prefix ends with a zero byte.
         let end = [&prefix[..prefix.len() - 1], &[1]].concat();
         let mut after = prefix;
@@ -51,57 +87,46 @@ pub(super) fn erase_replies<'e>(
     Ok(())
 }
 
-/// True if the file has keys whose segment was removed.
-pub(super) fn has_expired(transaction: &ReadTransaction, shard: ShardId, generation: u32) -> Result<bool, Error> {
+/// False if the file has no such keys.
+pub(super) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys) -> Result<bool, Error> {
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-    let table = open(Table::Key)?;
-    for Range { start, end } in expired_ranges(&open(Table::Segment)?, shard, generation)? {
-        if table.range::<&[u8]>(start.as_slice()..end.as_slice())?.next().transpose()?.is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let Range { start, end } = keys.range(&open(Table::Segment)?)?;
+    Ok(open(Table::Key)?.range::<&[u8]>(start.as_slice()..end.as_slice())?.next().transpose()?.is_some())
 }
 
-/// Deletes some keys whose segment was removed, in one transaction without an fsync. Returns their bytes.
-pub(super) fn clear_expired(database: &Database, shard: ShardId, generation: u32) -> Result<u64, Error> {
+/// Deletes some of these keys, in one transaction without an fsync. Those of other shards expire by the segments of those shards.
+pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys) -> Result<ClearedKeys, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
-    let mut written = Written::default();
+    let (mut written, mut next) = (Written::default(), None);
     {
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-        let mut table = open(Table::Key)?;
-        for Range { start, end } in expired_ranges(&open(Table::Segment)?, shard, generation)? {
-            for (key, _) in page(&table, &start, &end)? {
-                file::remove(&mut table, &mut written, &key)?;
+        let (Range { start, end }, mut table) = (keys.range(&open(Table::Segment)?)?, open(Table::Key)?);
+        let (mut expired, mut foreign, mut bytes) = (Vec::new(), 0, 0);
+        for row in table.range::<&[u8]>(start.as_slice()..end.as_slice())? {
+            let (key, row) = row?;
+            let own = &key.value()[GENERATION_BYTES..];
+            if expired.len() == ROWS_MAX || foreign == FOREIGN_ROWS_MAX || bytes >= BYTES_MAX {
+                next = Some(own.to_vec());
+                break;
             }
+            bytes += row.value().len();
+            if keys.place.is_foreign(Table::Key, own) {
+                foreign += 1;
+            } else {
+                expired.push(key.value().to_vec());
+            }
+        }
+        for key in expired {
+            file::remove(&mut table, &mut written, &key)?;
         }
     }
     transaction.commit().map_err(redb::Error::from)?;
-    Ok(written.removed)
-}
-
-/// For each lane, the range of keys before its first segment. Segments are removed oldest first, and a segment's header is in the
-/// file no later than its keys, so every key in these ranges has expired.
-fn expired_ranges(
-    table: &impl ReadableTable<Bytes, Bytes>,
-    shard: ShardId,
-    generation: u32,
-) -> Result<[Range<Vec<u8>>; 2], Error> {
-    let segments = segments(table, shard, generation)?;
-    Ok(Lane::ALL.map(|lane| {
-        let first = segments.iter().find(|segment| segment.lane == lane).map_or(u64::MAX, |segment| segment.number);
-        let key = |number| layout::plain_key(shard, generation, &SegmentId { lane, number }.prefix());
-        key(0)..key(first)
-    }))
+    Ok(ClearedKeys { bytes: written.removed, next })
 }
 
 /// The segments in the file, by lane and number.
-fn segments(
-    table: &impl ReadableTable<Bytes, Bytes>,
-    shard: ShardId,
-    generation: u32,
-) -> Result<Vec<SegmentId>, Error> {
-    let start = layout::plain_key(shard, generation, &Segment::PREFIX);
+fn segments(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<Vec<SegmentId>, Error> {
+    let start = prefix.key(&Segment::PREFIX);
     let end = [&start[..], &[u8::MAX]].concat();
     let decode = |key: &[u8], row: &[u8]| -> Result<Segment, RowError> {
         Segment::decode(&key[GENERATION_BYTES..], layout::decode_plain(Table::Segment, key, row)?)

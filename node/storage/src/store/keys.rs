@@ -18,6 +18,7 @@
 //! | | | 8 | when its last key expires |
 //! | | 1, lane (1), segment (8) | 64 × 2ⁿ | the blocks of its filter, once it takes no more keys |
 //! | | 2 | 8 | the sum of the shard's gaps |
+//! | | 254 | … | under a shared prefix, the mark of a sweep |
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -36,7 +37,7 @@ pub const BLOCKS_LOG_MAX: u8 = 14;
 
 /// The first byte of each kind of key in the table `segments`.
 const HEADER: u8 = 0;
-const FILTER: u8 = 1;
+pub(super) const FILTER: u8 = 1;
 const GAPS: u8 = 2;
 
 const SEGMENT_ID_BYTES: usize = 9;
@@ -209,6 +210,11 @@ impl KeyName {
 /// The scope in a key of the table `keys`.
 pub fn scope_of(key: &[u8]) -> Result<Scope, RowError> {
     split_key(key).map(|(.., scope)| scope)
+}
+
+/// The kind, a zero byte and the id in a key of the table `keys`.
+pub(super) fn name_of(key: &[u8]) -> Option<&[u8]> {
+    split_key(key).ok().map(|(_, name, _)| name)
 }
 
 /// True if this key of the table `keys` belongs to `entity`.

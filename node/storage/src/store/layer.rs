@@ -10,10 +10,12 @@ use hashbrown::HashMap;
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use bytes::Bytes;
 
 use super::keys::{self, SegmentId};
 use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
+use super::place;
 use super::tables::Table;
 use crate::record::AgendaChange;
 
@@ -27,7 +29,7 @@ pub enum SequenceError {
     Applied { before: Option<berth_shared::ids::LogId>, after: Option<berth_shared::ids::LogId> },
     #[error("generation {after} does not follow {before}")]
     Generation { before: u32, after: u32 },
-    #[error("a snapshot of shard {0} is being installed")]
+    #[error("shard {0} is being split, deleted or replaced by a snapshot")]
     Installing(ShardId),
     #[error("{key}: events up to version {after} do not follow version {before}")]
     Version { key: EntityKey, before: Version, after: Version },
@@ -39,6 +41,12 @@ pub enum SequenceError {
     TooLong(&'static str),
     #[error("the table {0} is not plain, so its rows cannot be written directly")]
     NotPlain(&'static str),
+    #[error("{key} is not in {part}")]
+    Foreign { key: EntityKey, part: Part },
+    #[error("only a split or a snapshot may change the part or the shared prefix of shard {0}")]
+    Part(ShardId),
+    #[error("shard {shard} cannot be split: {reason}")]
+    Split { shard: ShardId, reason: &'static str },
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +119,25 @@ impl Layer {
     }
 }
 
+/// Takes the rows of entities that the shard does not hold out of `changes`, because they would overwrite those of another shard.
+/// Background work may have begun them before a split. Events are refused instead, because none may be lost silently.
+pub(super) fn confine(changes: &mut Changes) -> Result<(), SequenceError> {
+    let Some(part) = changes.head.part else { return Ok(()) };
+    if part.shard() != changes.shard {
+        return Err(SequenceError::Part(changes.shard));
+    }
+    if let Some(change) = changes.entities.iter().find(|change| !change.events.is_empty() && !part.holds(&change.key)) {
+        return Err(SequenceError::Foreign { key: change.key.clone(), part });
+    }
+    changes.entities.retain(|change| !change.events.is_empty() || part.holds(&change.key));
+    changes.agenda.retain(|change| !place::is_outside(part, Table::Agenda, &change.key));
+    changes.rows.retain(|change| match change {
+        RowChange::Put { table, key, .. } | RowChange::Remove { table, key } => !place::is_outside(part, *table, key),
+        RowChange::EraseReplies(entity) => part.holds(entity),
+    });
+    Ok(())
+}
+
 /// Checks that `changes` are valid, and follow the queued ones, whose versions `pending` returns.
 pub(super) fn check(changes: &Changes, pending: impl Fn(&EntityKey) -> Option<Version>) -> Result<(), SequenceError> {
     if changes.outcomes.iter().any(|row| row.outcome.reason.len() > usize::from(u8::MAX)) {
@@ -134,9 +161,10 @@ pub(super) fn check(changes: &Changes, pending: impl Fn(&EntityKey) -> Option<Ve
 }
 
 impl ShardLayer {
-    /// True if the layer removes a segment of idempotency keys.
-    pub(super) fn removes_segment(&self) -> bool {
-        self.plain.get(&Table::Segment).is_some_and(|rows| rows.values().any(Option::is_none))
+    /// The segments of idempotency keys that the layer removes.
+    pub(super) fn removed_segments(&self) -> impl Iterator<Item = SegmentId> {
+        let rows = self.plain.get(&Table::Segment).into_iter().flatten();
+        rows.filter(|(_, row)| row.is_none()).filter_map(|(key, _)| SegmentId::of_key(key.get(1..)?))
     }
 
     fn set(&mut self, table: Table, key: Bytes, row: Option<Bytes>) {

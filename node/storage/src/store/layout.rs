@@ -5,8 +5,9 @@ use bytes::{Buf, Bytes};
 
 use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 
-use super::model::{HashMark, HashMarks, Lane, Membership, OutcomeRow, ShardHead, Snapshot, StoredEvent};
+use super::model::{HashMark, HashMarks, Lane, Membership, OutcomeRow, Prefix, ShardHead, Snapshot, StoredEvent};
 use super::tables::Table;
 use crate::record::{Fingerprint, Outcome, Scope, Status};
 
@@ -154,6 +155,20 @@ pub(super) fn encode_shard(key: &[u8], head: &ShardHead) -> Vec<u8> {
         out.extend_from_slice(&mark.content_hash.to_le_bytes());
     }
     put_log_id(&mut out, head.installed);
+    match head.part {
+        // Earlier releases can read this version.
+        None => out[0] = 2,
+        Some(part) => {
+            for number in [part.founded(), part.count(), part.shard().0] {
+                out.extend_from_slice(&number.to_le_bytes());
+            }
+            out.push(u8::from(head.created.is_some()));
+            out.extend_from_slice(&head.created.unwrap_or(0).to_le_bytes());
+            out.push(u8::from(head.shared.is_some()));
+            out.extend_from_slice(&head.shared.map_or(0, |shared| shared.shard.0).to_le_bytes());
+            out.extend_from_slice(&head.shared.map_or(0, |shared| shared.generation).to_le_bytes());
+        }
+    }
     seal(Table::Shard, key, out)
 }
 
@@ -171,6 +186,15 @@ pub(super) fn decode_shard(key: &[u8], row: &[u8]) -> Result<ShardHead, RowError
         marks.push(HashMark { index: fields.u64("a hash mark")?, content_hash: fields.u128("a hash mark")? });
     }
     let installed = if fields.version > 1 { fields.log_id("an installed entry")? } else { None };
+    let (mut part, mut created, mut shared) = (None, None, None);
+    if fields.version > 2 {
+        let found = Part::new(fields.u16("a part")?, fields.u16("a part")?, ShardId(fields.u16("a part")?));
+        part = Some(found.filter(|part| key == shard_key(part.shard())).ok_or(RowError::Field("a part"))?);
+        created = fields.bool("an index of creation")?.then_some(fields.u64("an index of creation")?);
+        let is_shared = fields.bool("a prefix")?;
+        let prefix = Prefix { shard: ShardId(fields.u16("a prefix")?), generation: fields.u32("a prefix")? };
+        shared = is_shared.then_some(prefix);
+    }
     fields.end()?;
     let hash_marks = HashMarks::from_iter(marks);
     Ok(ShardHead {
@@ -182,6 +206,9 @@ pub(super) fn decode_shard(key: &[u8], row: &[u8]) -> Result<ShardHead, RowError
         incarnation,
         generation,
         installed,
+        part,
+        created,
+        shared,
     })
 }
 
@@ -394,6 +421,10 @@ impl Fields {
         self.array(what).map(u8::from_le_bytes)
     }
 
+    fn u16(&mut self, what: &'static str) -> Result<u16, RowError> {
+        self.array(what).map(u16::from_le_bytes)
+    }
+
     fn u32(&mut self, what: &'static str) -> Result<u32, RowError> {
         self.array(what).map(u32::from_le_bytes)
     }
@@ -469,6 +500,7 @@ mod tests {
             incarnation: 2,
             generation: GENERATION,
             installed: Some(LogId { term: 6, index: 4000 }),
+            ..ShardHead::default()
         }
     }
 
@@ -584,6 +616,16 @@ mod tests {
     fn a_head_written_by_layout_version_2_reads_the_same() {
         let (key, row) = sample(SAMPLES_V2, "shard");
         assert_eq!((shard_of_key(&key), decode_shard(&key, &row)), (Ok(SHARD), Ok(head())));
+    }
+
+    #[test]
+    fn a_head_with_a_part_reads_the_same_and_is_still_written_the_same() {
+        let (key, row) = sample(include_str!("samples/rows-v3.hex"), "shard");
+        let shared = Some(Prefix { shard: ShardId(2), generation: 0x0102_0304 });
+        let half = ShardHead { part: Part::new(64, 512, SHARD), created: Some(3999), shared, ..head() };
+        assert_eq!((encode_shard(&key, &half), decode_shard(&key, &row)), (row.clone(), Ok(half.clone())));
+        let other = shard_key(ShardId(2));
+        assert_eq!(decode_shard(&other, &encode_shard(&other, &half)), Err(RowError::Field("a part")));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use berth_shared::ids::{ShardId, Version};
 use super::file;
 use super::layer::Layer;
 use super::layout::{self, GENERATION_BYTES, RowError};
-use super::queue::Queue;
+use super::place::Place;
 use super::tables::Table;
 use super::{Error, Store};
 
@@ -28,17 +28,20 @@ pub struct Span {
 pub struct Stretch {
     /// Ascending by id.
     pub entities: Vec<(String, Version)>,
-    /// The next page continues after this id. `None` at the end.
+    /// The next page continues after this id. `None` at the end. After a split, even an empty page may have one.
     pub more_after: Option<String>,
-    /// Number of rows read.
+    /// Number of rows read, including those of other shards under a shared prefix.
     pub rows: usize,
 }
 
-/// Entities found in one layer or in the file, as id, version and whether it is deleted. `is_cut` says that more follow.
+/// Entities found in one layer or in the file, as id, version and whether it is deleted.
 #[derive(Debug, Default)]
 struct Found {
     entities: Vec<(String, Version, bool)>,
-    is_cut: bool,
+    /// Rows read, including those of other shards.
+    rows: usize,
+    /// The id of the last row read, if more follow.
+    cut_after: Option<String>,
 }
 
 impl Store {
@@ -62,14 +65,13 @@ impl Store {
     ) -> Result<Vec<Stretch>, Error> {
         let rows_max = rows_max.max(1);
         loop {
-            let generation_of = |queue: &Queue, shard| queue.head(shard).map(|head| head.generation);
             let pending: Vec<_> = {
                 let queue = self.shared.queue.lock();
                 let look = |(shard, after): &(ShardId, String)| {
                     let layers = [queue.writing().map(AsRef::as_ref), Some(queue.filling())];
                     let found =
                         layers.into_iter().flatten().map(|layer| in_layer(layer, *shard, span, after, rows_max));
-                    Some((generation_of(&queue, *shard)?, found.collect::<Vec<_>>()))
+                    Some((queue.place(*shard)?, found.collect::<Vec<_>>()))
                 };
                 starts.iter().map(look).collect()
             };
@@ -77,18 +79,18 @@ impl Store {
             let is_same = {
                 let queue = self.shared.queue.lock();
                 let mut seen = starts.iter().zip(&pending);
-                seen.all(|((shard, _), pending)| generation_of(&queue, *shard) == pending.as_ref().map(|(of, _)| *of))
+                seen.all(|((shard, _), pending)| queue.place(*shard) == pending.as_ref().map(|(of, _)| *of))
             };
-            // Rows of a generation are cleared only after the head has left it.
+            // Rows are cleared, swept or changed by another shard only after the head has left them.
             if !is_same {
                 continue;
             }
             let table = transaction.open_table(Table::Entity.definition()).map_err(redb::Error::from)?;
             let mut stretches = Vec::with_capacity(starts.len());
-            for ((shard, after), pending) in starts.iter().zip(pending) {
+            for ((_, after), pending) in starts.iter().zip(pending) {
                 stretches.push(match pending {
-                    Some((generation, mut found)) => {
-                        found.push(in_file(&table, *shard, generation, span, after, rows_max)?);
+                    Some((place, mut found)) => {
+                        found.push(in_file(&table, place, span, after, rows_max)?);
                         together(found, with_deleted)
                     }
                     // Nothing of the shard was ever written.
@@ -117,46 +119,49 @@ fn in_layer(layer: &Layer, shard: ShardId, span: &Span, after: &str, rows_max: u
     let following = layer.entities.range::<str, _>((start, Bound::Unbounded));
     let mut wanted = following.take_while(|(key, _)| key.kind() == span.kind && key.id().starts_with(&span.prefix));
     let taken = wanted.by_ref().take(rows_max);
-    let entities = taken.map(|(key, pending)| (key.id().to_owned(), pending.version, pending.deleted)).collect();
-    Found { entities, is_cut: wanted.next().is_some() }
+    let entities: Vec<_> = taken.map(|(key, pending)| (key.id().to_owned(), pending.version, pending.deleted)).collect();
+    let cut_after = wanted.next().and(entities.last()).map(|(id, ..)| id.clone());
+    Found { rows: entities.len(), entities, cut_after }
 }
 
 fn in_file(
     table: &ReadOnlyTable<file::Bytes, file::Bytes>,
-    shard: ShardId,
-    generation: u32,
+    place: Place,
     span: &Span,
     after: &str,
     rows_max: usize,
 ) -> Result<Found, Error> {
-    let of_kind = [&layout::generation_key(shard, generation)[..], span.kind.as_bytes(), &[0]].concat();
+    let of_kind = place.entities().key(&[span.kind.as_bytes(), &[0]].concat());
     let wanted = [&of_kind[..], span.prefix.as_bytes()].concat();
     let start = start(span, after).map(|id| [&of_kind[..], id.as_bytes()].concat());
-    let mut found = Found::default();
+    let (mut found, mut last) = (Found::default(), None);
     for row in table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))? {
         let (key, value) = row?;
         let key = key.value();
         if !key.starts_with(&wanted) {
             break;
         }
-        if found.entities.len() == rows_max {
-            found.is_cut = true;
+        if found.rows == rows_max {
+            found.cut_after = last;
             break;
         }
         let damaged = |error| Error::damaged("entities", key, error);
         let head = layout::decode_entity(key, value.value()).map_err(damaged)?;
         let id = std::str::from_utf8(&key[GENERATION_BYTES + span.kind.len() + 1..]);
         let id = id.map_err(|_| damaged(RowError::Field("an id")))?;
-        found.entities.push((id.to_owned(), head.version, head.deleted));
+        found.rows += 1;
+        last = (found.rows == rows_max).then(|| id.to_owned());
+        if place.holds_name(span.kind.as_bytes(), id.as_bytes()) {
+            found.entities.push((id.to_owned(), head.version, head.deleted));
+        }
     }
     Ok(found)
 }
 
 /// Merges the findings: the highest version of an entity wins. The result ends where the first of them was cut off.
 fn together(found: Vec<Found>, with_deleted: bool) -> Stretch {
-    let cut = found.iter().filter(|found| found.is_cut).filter_map(|found| found.entities.last());
-    let more_after = cut.map(|(id, ..)| id.clone()).min();
-    let rows = found.iter().map(|found| found.entities.len()).sum();
+    let more_after = found.iter().filter_map(|found| found.cut_after.clone()).min();
+    let rows = found.iter().map(|found| found.rows).sum();
     let mut newest: BTreeMap<String, (Version, bool)> = BTreeMap::new();
     for (id, version, deleted) in found.into_iter().flat_map(|found| found.entities) {
         if more_after.as_ref().is_some_and(|end| id > *end) {

@@ -12,6 +12,7 @@
 //!    may have dropped the data, and the next one would not report it.
 //! 5. [`Config::queue_bytes_max`] bounds the memory for changes that are not in the file yet; beyond it, writers wait.
 //! 6. A shard's content is replaced atomically, in one commit. Until then it stays as it was.
+//! 7. A shard reads, writes and removes only the rows of entities that it holds.
 //!
 //! # Layout of the file
 //!
@@ -29,7 +30,7 @@
 //! | `outcomes` | shard (2), generation (4), lane (1): 0 gateway keys, 1 client keys; row (8) |
 //! | `agenda`, `segments`, `keys`, `derived` | shard (2), generation (4), own key |
 //!
-//! Every row starts with a layout version (1 byte: 2 in `shards`, in `events` with metadata, and in
+//! Every row starts with a layout version (1 byte: 3 in `shards` with a part, 2 in other `shards`, in `events` with metadata, and in
 //! `snapshots` with a state version, else 1) and a CRC32C (4 bytes)
 //! of the table's number (1 byte: 1 to 9 in the order above), the key and everything after the checksum. The fields follow,
 //! where `n` stands for a length in the bytes before:
@@ -45,6 +46,9 @@
 //! | | 4 | generation |
 //! | | 1 + n × (8 + 16) | earlier content hashes: index, hash |
 //! | | 1 + 8 + 8 | last entry of the snapshot that the generation started with, in the same form; not in version 1 |
+//! | | 2 + 2 + 2 | part: founding number of shards, count, shard; this and the next two only in version 3 |
+//! | | 1 + 8 | 1 if a split created the shard, and the index of that entry |
+//! | | 1 + 2 + 4 | 1 if its entities are under a shared prefix, and the shard and generation of that prefix |
 //! | `entities` | 8 | version |
 //! | | 1 | 1 if deleted |
 //! | | 8 | time of the last event, microseconds since 1970 |
@@ -108,6 +112,16 @@
 //! Everything applied later follows the purge in the journal. So any other store that is ahead of its journal means that the
 //! journal was lost.
 //!
+//! # Splits
+//!
+//! A [split](Store::split) copies no entity. The parent's shard and generation become a *shared prefix*, under which all halves go
+//! on reading and writing the rows of their entities; [`place`] lists these rows. Each half gets a new generation for the other
+//! rows, which are copied ([`inheritance`]). One commit writes all heads. A snapshot has only the rows that its shard holds, so a
+//! replica that installs one shares nothing any more.
+//!
+//! When a head leaves a shared prefix or drops some of its keys, a [`sweep`] removes the rows that no other head holds. A prefix
+//! that no head names is garbage. New generations have higher numbers than all prefixes of their shard that are still named.
+//!
 //! # Free space
 //!
 //! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`vacuum`] copies the content of a
@@ -133,6 +147,7 @@
 
 mod chunk;
 mod config;
+mod derived;
 mod error;
 mod file;
 mod flush;
@@ -141,6 +156,7 @@ pub mod fuzz;
 mod gate;
 mod generation;
 mod generations;
+mod inheritance;
 mod key_removal;
 pub mod keys;
 mod layer;
@@ -148,15 +164,18 @@ mod layout;
 mod list;
 mod model;
 mod parts;
+mod place;
 mod plain;
 mod queue;
 mod read;
 mod redaction;
 mod scrub;
 mod snapshot;
+mod split;
 mod staging;
 mod statistics;
 mod sums;
+mod sweep;
 mod tables;
 mod usage;
 mod vacuum;
@@ -177,6 +196,8 @@ use crate::disk::{Disk, FileSize};
 use file::{File, Reading};
 use gate::GateSwitch;
 use generations::Generations;
+use key_removal::ExpiredKeys;
+use place::Place;
 use queue::Queue;
 use statistics::Counters;
 
@@ -188,12 +209,13 @@ pub use layout::RowError;
 pub use list::{Span, Stretch};
 pub use model::{
     Changes, Checkpointed, EntityChange, EventsPage, HashMark, HashMarks, Lane, Membership, OutcomeIndexRow,
-    OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity, StoredEvent,
+    OutcomeRow, Prefix, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity, StoredEvent,
 };
 pub use parts::{Part, Parts};
 pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
 pub use snapshot::SnapshotReader;
+pub use split::Divided;
 pub use staging::{Installed, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
@@ -218,6 +240,10 @@ struct Shared {
     copy: Mutex<vacuum::Slot>,
     /// Files that others have replaced and that are still read.
     retired: Mutex<Vec<File>>,
+    /// Locked while a slice is copied, so only in blocking work.
+    preparations: Mutex<split::Preparations>,
+    /// The last count of the file's pages.
+    usage: Mutex<Option<usage::Usage>>,
     gate: GateSwitch,
     file_size: Mutex<FileSize>,
     /// Wakes the flusher.
@@ -293,7 +319,8 @@ impl Store {
     }
 
     /// [`Self::write`] without the wait, for callers that hold the lock under which the changes were made.
-    pub fn write_now(&self, changes: Changes) -> Result<(), Error> {
+    pub fn write_now(&self, mut changes: Changes) -> Result<(), Error> {
+        layer::confine(&mut changes)?;
         let now = self.shared.seams.clock.now();
         let wakes_flusher = self.shared.queue.lock().add(changes, now, &self.shared.config)?;
         if wakes_flusher {
@@ -363,8 +390,15 @@ impl Shared {
         let orphans = generation::orphans(&transaction, &heads)?;
         let mut queue = Queue::new(heads.clone(), Generations::new(orphans));
         for (shard, head) in heads {
-            if key_removal::has_expired(&transaction, shard, head.generation)? {
-                queue.mark_expired_keys(shard, head.generation);
+            for lane in Lane::ALL {
+                if key_removal::may_have_expired(&transaction, &ExpiredKeys::all(Place::of(shard, &head), lane))? {
+                    queue.mark_expired_keys(shard, lane, Vec::new());
+                }
+            }
+            if let Some(prefix) = head.shared
+                && sweep::is_due(&transaction, prefix)?
+            {
+                queue.mark_sweep(prefix);
             }
         }
         drop(transaction);
@@ -374,6 +408,8 @@ impl Shared {
             database: RwLock::new(Some(file)),
             copy: Mutex::default(),
             retired: Mutex::default(),
+            preparations: Mutex::default(),
+            usage: Mutex::default(),
             gate,
             work: Notify::new(),
             progress: Notify::new(),

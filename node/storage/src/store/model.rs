@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use berth_shared::ids::{LogId, LogIndex, ShardId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 
 use super::tables::Table;
 use crate::record::{AgendaChange, Fingerprint, Outcome, Scope};
@@ -57,10 +58,24 @@ pub struct ShardHead {
     pub hash_marks: HashMarks,
     /// Number of times that an operator recovered this shard without its quorum.
     pub incarnation: u32,
-    /// Generation of rows that is the shard's content. Each installed snapshot has a generation of its own.
+    /// Generation of rows that is the shard's content. Each installed snapshot and each split begins a new one.
     pub generation: u32,
-    /// Last entry of the snapshot that this generation started with; `None` if everything was applied here.
+    /// Last entry of the snapshot that this replica started with, or the split that created it; `None` if everything was
+    /// applied here.
     pub installed: Option<LogId>,
+    /// The keys that the shard holds. `None` until it splits, unless a split has created it.
+    pub part: Option<Part>,
+    /// Index of the split that created the shard; `None` if the cluster was founded or restored with it.
+    pub created: Option<LogIndex>,
+    /// Where the rows of its entities are, if they are among those of other shards. Only the store sets it, at a split.
+    pub shared: Option<Prefix>,
+}
+
+/// The shard and generation with which the keys of rows begin. It has a meaning on one node only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Prefix {
+    pub shard: ShardId,
+    pub generation: u32,
 }
 
 /// The voters and learners of a shard's group, opaque here.

@@ -11,6 +11,7 @@ use berth_shared::ids::ShardId;
 
 use super::keys::{self, KeyRow};
 use super::layout::{self, GENERATION_BYTES};
+use super::place::{self, Place};
 use super::queue::Queue;
 use super::read::View;
 use super::tables::Table;
@@ -37,6 +38,9 @@ type Pending = BTreeMap<Bytes, Option<Bytes>>;
 
 impl Store {
     /// Reads rows of a plain table. Replies in the table `keys` may predate an erasure; [`Self::keys`] has the current ones.
+    ///
+    /// Rows of other shards are passed over and do not count towards the limits, so a short page is the last one. Index rows name
+    /// no entity, so those of other shards under a shared prefix are returned too.
     pub fn rows(&self, shard: ShardId, scan: Scan<'_>) -> Result<Rows, Error> {
         let look = |queue: &Queue| {
             // The newest first: a row that it removes must not count towards the limit.
@@ -55,7 +59,7 @@ impl Store {
             pending
         };
         match self.view(shard, look)? {
-            Some(View { generation, pending, transaction }) => scan.read(&transaction, shard, generation, pending),
+            Some(View { place, pending, transaction }) => scan.read(&transaction, place, pending),
             None => Ok(Vec::new()),
         }
     }
@@ -86,7 +90,7 @@ impl Store {
                 .find_map(|rows| rows.get(key).cloned())
         };
         let look = |queue: &Queue| keys.iter().map(|key| look_up(queue, key)).collect::<Vec<_>>();
-        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else {
+        let Some(View { place, pending, transaction }) = self.view(shard, look)? else {
             return Ok(vec![None; keys.len()]);
         };
         let table = transaction.open_table(Table::Derived.definition()).map_err(redb::Error::from)?;
@@ -94,7 +98,10 @@ impl Store {
             if let Some(row) = pending {
                 return Ok(row);
             }
-            let key = layout::plain_key(shard, generation, key);
+            if place.is_foreign(Table::Derived, key) {
+                return Ok(None);
+            }
+            let key = place.key(Table::Derived, key);
             let Some(row) = table.get(key.as_slice())? else { return Ok(None) };
             let fields = layout::decode_plain(Table::Derived, &key, row.value());
             Ok(Some(Bytes::copy_from_slice(
@@ -118,12 +125,15 @@ impl Store {
             (None, is_erased)
         };
         let look = |queue: &Queue| names.iter().map(|name| look_up(queue, name)).collect::<Vec<_>>();
-        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else {
+        let Some(View { place, pending, transaction }) = self.view(shard, look)? else {
             return Ok(vec![None; names.len()]);
         };
         let table = transaction.open_table(Table::Key.definition()).map_err(redb::Error::from)?;
         let read = |(name, (pending, is_erased)): (&Bytes, (Option<Option<Bytes>>, bool))| {
-            let key = layout::plain_key(shard, generation, name);
+            if place.is_foreign(Table::Key, name) {
+                return Ok(None);
+            }
+            let key = place.key(Table::Key, name);
             let row = match pending {
                 Some(row) => row.map(|row| KeyRow::decode(&row)),
                 None => table
@@ -146,28 +156,27 @@ impl<'a> Scan<'a> {
     }
 
     /// Reads the rows in the file, with `pending` on top of them.
-    pub(super) fn read(
-        self,
-        transaction: &ReadTransaction,
-        shard: ShardId,
-        generation: u32,
-        mut pending: Pending,
-    ) -> Result<Rows, Error> {
+    pub(super) fn read(self, transaction: &ReadTransaction, place: Place, mut pending: Pending) -> Result<Rows, Error> {
         let table = transaction.open_table(self.table.definition()).map_err(redb::Error::from)?;
-        let start = self.start().map(|key| layout::plain_key(shard, generation, key));
-        let prefix = layout::plain_key(shard, generation, self.prefix);
+        let from = if self.after < self.prefix { self.prefix.to_vec() } else { place::next_key(self.after) };
         let (mut count, mut bytes) = (0, 0);
-        for row in table.range::<&[u8]>((start.as_ref().map(Vec::as_slice), Bound::Unbounded))? {
-            let (key, row) = row?;
-            if !key.value().starts_with(&prefix) || count == self.limit || bytes > self.bytes_max {
-                break;
-            }
-            let content = layout::decode_plain(self.table, key.value(), row.value());
-            let content = content.map_err(|error| Error::damaged(self.table.name(), key.value(), error))?;
-            let own = Bytes::copy_from_slice(&key.value()[GENERATION_BYTES..]);
-            if let Some(row) = pending.entry(own).or_insert_with(|| Some(Bytes::copy_from_slice(content))) {
-                count += 1;
-                bytes += row.len();
+        'ranges: for range in place.ranges(self.table, &from, place::successor(self.prefix).as_deref()) {
+            for row in table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice())? {
+                if count == self.limit || bytes > self.bytes_max {
+                    break 'ranges;
+                }
+                let (key, row) = row?;
+                let own = &key.value()[GENERATION_BYTES..];
+                if place.is_foreign(self.table, own) {
+                    continue;
+                }
+                let content = layout::decode_plain(self.table, key.value(), row.value());
+                let content = content.map_err(|error| Error::damaged(self.table.name(), key.value(), error))?;
+                let row = pending.entry(Bytes::copy_from_slice(own));
+                if let Some(row) = row.or_insert_with(|| Some(Bytes::copy_from_slice(content))) {
+                    count += 1;
+                    bytes += row.len();
+                }
             }
         }
         let (mut rows, mut bytes) = (Vec::new(), 0);

@@ -2,19 +2,23 @@
 //! checkpoint, and the time of the next step. Pure: the flusher passes time in, and handles lock it only briefly.
 //! [`super::generations`] tracks generations that are not the current content of a shard.
 
+mod replacing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 use tokio::sync::oneshot;
 
-use super::chunk::SnapshotError;
 use super::generations::{Generations, InstallRequest};
+use super::key_removal::{ClearedKeys, ExpiredKeys};
 use super::layer::{self, Layer, SequenceError};
-use super::model::{Changes, Checkpointed, ShardHead};
+use super::model::{Changes, Checkpointed, Lane, Prefix, ShardHead};
+use super::place::Place;
 use super::{Config, Error};
 
 /// So many written bytes earn one step of clearing expired keys. A step removes more keys than they can hold, so clearing keeps up
@@ -44,8 +48,12 @@ pub(super) struct Queue {
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
     generations: Generations,
-    /// Generations that may have idempotency keys in the file whose segment was removed.
-    expired_keys: BTreeSet<(ShardId, u32)>,
+    /// Shards that take no changes, because their rows are being copied for a split.
+    frozen: BTreeSet<ShardId>,
+    /// Shared prefixes that may have rows which no shard holds.
+    sweeps: BTreeSet<Prefix>,
+    /// Lanes that may have idempotency keys in the file whose segment was removed, each with its [`ExpiredKeys::from`].
+    expired_keys: BTreeMap<(ShardId, Lane), Vec<u8>>,
     /// Steps of clearing expired keys that may come before the next write.
     key_steps_due: usize,
     /// True if rows were cleared since the last write.
@@ -64,7 +72,7 @@ enum State {
 }
 
 /// Next step of the flusher.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Sleep for at most this long, or until woken if `None`.
     Wait(Option<Duration>),
@@ -72,8 +80,10 @@ pub(super) enum Step {
     Checkpoint,
     /// Delete some rows of this generation.
     Clear(ShardId, u32),
-    /// Delete some expired idempotency keys of this generation.
-    ClearKeys(ShardId, u32),
+    /// Delete some expired idempotency keys.
+    ClearKeys(ExpiredKeys),
+    /// Delete some rows under this shared prefix that are in none of these parts.
+    Sweep(Prefix, Vec<Part>),
     Close,
     Stop,
 }
@@ -94,7 +104,9 @@ impl Queue {
             waiters: Vec::new(),
             checkpointed,
             generations,
-            expired_keys: BTreeSet::new(),
+            frozen: BTreeSet::new(),
+            sweeps: BTreeSet::new(),
+            expired_keys: BTreeMap::new(),
             key_steps_due: 0,
             has_cleared: false,
             state: State::Open,
@@ -103,6 +115,11 @@ impl Queue {
 
     pub(super) fn head(&self, shard: ShardId) -> Option<&ShardHead> {
         self.heads.get(&shard)
+    }
+
+    /// The location of a shard's rows. It changes only together with the shard's generation.
+    pub(super) fn place(&self, shard: ShardId) -> Option<Place> {
+        self.heads.get(&shard).map(|head| Place::of(shard, head))
     }
 
     /// Shards with applied entries. The head of a deleted shard has only its generation.
@@ -155,7 +172,7 @@ impl Queue {
     }
 
     fn check_follows(&self, changes: &Changes) -> Result<(), SequenceError> {
-        if self.generations.is_installing(changes.shard) {
+        if self.generations.is_installing(changes.shard) || self.frozen.contains(&changes.shard) {
             return Err(SequenceError::Installing(changes.shard));
         }
         if let Some(before) = self.heads.get(&changes.shard) {
@@ -166,6 +183,12 @@ impl Queue {
             if before.applied > after.applied {
                 return Err(SequenceError::Applied { before: before.applied, after: after.applied });
             }
+        }
+        let before = self.heads.get(&changes.shard);
+        if changes.head.shared != before.and_then(|head| head.shared)
+            || before.is_some_and(|head| head.applied.is_some() && head.part != changes.head.part)
+        {
+            return Err(SequenceError::Part(changes.shard));
         }
         let version = |layer: &Layer, key: &EntityKey| layer.entity(changes.shard, key).map(|entity| entity.version);
         let writing = |key: &EntityKey| self.writing.as_ref().and_then(|layer| version(layer, key));
@@ -181,11 +204,18 @@ impl Queue {
         let step = self.next_write(now, config);
         // Clearing is never urgent, but tasks may wait for it, so it also gets its turn between any two writes.
         let is_idle = matches!(step, Step::Wait(_));
-        match (self.generations.to_clear(), self.expired_keys.first()) {
-            (Some((shard, generation)), _) if is_idle || !self.has_cleared => Step::Clear(shard, generation),
-            (_, Some((shard, generation))) if is_idle || self.key_steps_due > 0 => Step::ClearKeys(*shard, *generation),
-            _ => step,
+        let may_clear = is_idle || !self.has_cleared;
+        if let Some((shard, generation)) = self.generations.to_clear().filter(|_| may_clear) {
+            return Step::Clear(shard, generation);
         }
+        // Always the shard's present place: the segments of an earlier one may be gone, and all its keys would pass for expired.
+        if let Some(((shard, lane), from)) = self.expired_keys.first_key_value()
+            && (is_idle || self.key_steps_due > 0)
+            && let Some(place) = self.place(*shard)
+        {
+            return Step::ClearKeys(ExpiredKeys { place, lane: *lane, from: from.clone() });
+        }
+        may_clear.then(|| self.next_sweep()).flatten().unwrap_or(step)
     }
 
     fn next_write(&self, now: BootInstant, config: &Config) -> Step {
@@ -225,8 +255,11 @@ impl Queue {
         let layer = self.writing.take();
         self.dirty_bytes += layer.as_ref().map_or(0, |layer| layer.bytes as u64);
         self.key_steps_due = layer.as_ref().map_or(0, |layer| layer.bytes.div_ceil(BYTES_PER_KEY_STEP));
-        let expired = layer.iter().flat_map(|layer| &layer.shards).filter(|(_, changes)| changes.removes_segment());
-        self.expired_keys.extend(expired.map(|(shard, changes)| (*shard, changes.head.generation)));
+        for (shard, changes) in layer.iter().flat_map(|layer| &layer.shards) {
+            for segment in changes.removed_segments() {
+                self.mark_expired_keys(*shard, segment.lane, segment.prefix().to_vec());
+            }
+        }
         layer
     }
 
@@ -244,7 +277,8 @@ impl Queue {
         } else {
             self.checkpointed.clone()
         };
-        CheckpointTask { dirty, layer, requests, waiters, checkpointed }
+        let sweeps = requests.iter().filter_map(|request| self.sweep_after(request)).collect();
+        CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed }
     }
 
     pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed) {
@@ -271,17 +305,6 @@ impl Queue {
         if self.writing.is_some() { self.filling_number - 1 } else { self.filling_number }
     }
 
-    /// `None` while rows of the shard are still to be cleared.
-    pub(super) fn begin_generation(&mut self, shard: ShardId) -> Option<u32> {
-        let current = self.heads.get(&shard).map(|head| head.generation);
-        self.generations.begin(shard, current)
-    }
-
-    pub(super) fn end_generation(&mut self, shard: ShardId, generation: u32) {
-        let current = self.heads.get(&shard).map(|head| head.generation);
-        self.generations.end(shard, generation, current);
-    }
-
     /// Records that rows outside any shard's content were written or cleared. The next checkpoint makes that durable.
     pub(super) fn wrote(&mut self, bytes: u64, now: BootInstant) {
         self.dirty_bytes += bytes;
@@ -296,56 +319,27 @@ impl Queue {
         }
     }
 
-    /// Notes that the file may have expired idempotency keys of this generation.
-    pub(super) fn mark_expired_keys(&mut self, shard: ShardId, generation: u32) {
-        self.expired_keys.insert((shard, generation));
+    /// Notes that the file may have expired idempotency keys in this lane, from this key on.
+    pub(super) fn mark_expired_keys(&mut self, shard: ShardId, lane: Lane, from: Vec<u8>) {
+        if self.expired_keys.get(&(shard, lane)).is_none_or(|known| from < *known) {
+            self.expired_keys.insert((shard, lane), from);
+        }
     }
 
-    /// Records that expired idempotency keys of this size were cleared. 0 means that none is left.
-    pub(super) fn cleared_keys(&mut self, shard: ShardId, generation: u32, bytes: u64, now: BootInstant) {
-        if bytes == 0 {
-            self.expired_keys.remove(&(shard, generation));
-        } else {
+    /// Records a step of clearing expired idempotency keys.
+    pub(super) fn cleared_keys(&mut self, keys: &ExpiredKeys, cleared: ClearedKeys, now: BootInstant) {
+        if cleared.bytes > 0 || cleared.next.is_some() {
             self.key_steps_due = self.key_steps_due.saturating_sub(1);
-            self.wrote(bytes, now);
+            self.wrote(cleared.bytes, now);
         }
-    }
-
-    /// Requests that a staged generation becomes the content of its shard. This happens with the next checkpoint, which is
-    /// due at once. The shard takes no changes until [`Self::publish`].
-    pub(super) fn install(
-        &mut self,
-        shard: ShardId,
-        head: ShardHead,
-    ) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
-        self.check_open()?;
-        let before = self.heads.get(&shard).and_then(|head| head.applied);
-        if before >= head.applied {
-            return Err(SnapshotError::NotNewer { snapshot: head.applied, shard: before }.into());
+        // A shard whose content was replaced meanwhile starts over.
+        let shard = keys.place.own.shard;
+        if self.place(shard) == Some(keys.place) {
+            match cleared.next {
+                Some(next) => self.expired_keys.insert((shard, keys.lane), next),
+                None => self.expired_keys.remove(&(shard, keys.lane)),
+            };
         }
-        Ok(self.generations.request(shard, head)?)
-    }
-
-    /// Requests that the shard's content is deleted. This happens with the next checkpoint, which is due at once. The shard
-    /// takes no changes until then. `None` if it is empty already.
-    pub(super) fn delete(&mut self, shard: ShardId) -> Result<Option<oneshot::Receiver<Result<(), Error>>>, Error> {
-        self.check_open()?;
-        let head = self.heads.get(&shard);
-        if head.is_none_or(|head| head.applied.is_none()) && !self.generations.is_staged(shard) {
-            return Ok(None);
-        }
-        let current = head.map(|head| head.generation);
-        Ok(Some(self.generations.request_deletion(shard, current)?))
-    }
-
-    /// Switches reads and changes to the installed generation, whose rows and head are in the file.
-    pub(super) fn publish(&mut self, shard: ShardId) -> Option<ShardHead> {
-        let head = self.generations.installed(shard)?;
-        debug_assert!(self.filling.shard(shard).is_none(), "a shard takes no changes while it is installed");
-        if let Some(before) = self.heads.insert(shard, head.clone()) {
-            self.generations.mark_garbage(shard, before.generation);
-        }
-        Some(head)
     }
 
     pub(super) fn wait_for_checkpoint(&mut self) -> Result<oneshot::Receiver<Result<Checkpointed, Error>>, Error> {
@@ -390,6 +384,8 @@ pub(super) struct CheckpointTask {
     pub(super) layer: Option<Arc<Layer>>,
     /// Generations that become the content of their shards.
     pub(super) requests: Vec<InstallRequest>,
+    /// The shared prefixes in which those shards leave rows behind, and whether these include entities.
+    pub(super) sweeps: Vec<(Prefix, bool)>,
     pub(super) waiters: Vec<Waiter>,
     /// State that is durable once the checkpoint is done.
     pub(super) checkpointed: Checkpointed,

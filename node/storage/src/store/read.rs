@@ -2,7 +2,7 @@
 //!
 //! A reader first copies what it needs from the layers, the one being written before the one that fills, and only then begins
 //! its transaction. So everything that has left the layers is in the transaction. Changes that are in both count once:
-//! versions only grow. If a snapshot has replaced the shard's content in between, the read starts over, because rows of the
+//! versions only grow. If a snapshot or a split has replaced the shard's content in between, the read starts over, because rows of the
 //! former content may be missing in the transaction.
 
 use std::ops::ControlFlow;
@@ -17,13 +17,14 @@ use super::file::{self, EntityTables, Reading};
 use super::layer::{Layer, PendingEntity, ShardLayer, newer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{EventsPage, Lane, OutcomeIndexRow, OutcomeRow, RowBounds, StoredEntity, StoredEvent};
+use super::place::Place;
 use super::queue::Queue;
 use super::{Error, Store};
 
 pub(super) type Tables = EntityTables<ReadOnlyTable<file::Bytes, file::Bytes>>;
 
 impl Store {
-    /// Reads an entity; `None` if it never had an event. Blocks.
+    /// Reads an entity; `None` if it never had an event, or is not in this shard. Blocks.
     pub fn entity(&self, shard: ShardId, key: &EntityKey) -> Result<Option<StoredEntity>, Error> {
         let entities = self.entities(shard, std::slice::from_ref(key))?;
         Ok(entities.into_iter().next().flatten())
@@ -35,14 +36,14 @@ impl Store {
             let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
             keys.iter().map(|key| pending_of(&layers, shard, key, |_| true)).collect::<Vec<_>>()
         };
-        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else {
+        let Some(View { place, pending, transaction }) = self.view(shard, look)? else {
             return Ok(vec![None; keys.len()]);
         };
         let tables = EntityTables::open(&transaction)?;
-        let with_pending = keys.iter().zip(pending);
-        with_pending
-            .map(|(key, pending)| read_entity(&tables, &layout::entity_key(shard, generation, key), pending))
-            .collect()
+        let read = |(key, pending)| {
+            if place.holds(key) { read_entity(&tables, &place.entity_key(key), pending) } else { Ok(None) }
+        };
+        keys.iter().zip(pending).map(read).collect()
     }
 
     /// Reads events after version `after`: at most `limit`, and at most `bytes_max` stored bytes, but at least one if there
@@ -60,8 +61,11 @@ impl Store {
             let layers = [queue.writing().map(Arc::as_ref), Some(queue.filling())];
             pending_of(&layers, shard, key, |event| limits.includes(event))
         };
-        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else { return Ok(None) };
-        read_events(&EntityTables::open(&transaction)?, &layout::entity_key(shard, generation, key), pending, limits)
+        let Some(View { place, pending, transaction }) = self.view(shard, look)? else { return Ok(None) };
+        if !place.holds(key) {
+            return Ok(None);
+        }
+        read_events(&EntityTables::open(&transaction)?, &place.entity_key(key), pending, limits)
     }
 
     /// Returns the page of [`Self::events`] if it has events and the layers hold them all. Does not block.
@@ -104,13 +108,13 @@ impl Store {
             }
             Pending::Unknown
         };
-        let Some(View { generation, pending, transaction }) = self.view(shard, look)? else { return Ok(None) };
+        let Some(View { place, pending, transaction }) = self.view(shard, look)? else { return Ok(None) };
         match pending {
             Pending::Expired => return Ok(None),
             Pending::Stored(outcome) => return Ok(Some(outcome)),
             Pending::Unknown => {}
         }
-        file::outcome(&transaction, &layout::outcome_key(shard, generation, lane, row))
+        file::outcome(&transaction, &layout::outcome_key(shard, place.own.generation, lane, row))
     }
 
     /// Visits every outcome in a shard's window, each lane by ascending row, to rebuild an index at startup. Blocks.
@@ -123,13 +127,13 @@ impl Store {
                 layers().flat_map(|layer| layer.outcomes.values().map(OutcomeRow::index_row)).collect();
             (expired, pending)
         };
-        let Some(View { generation, pending: (expired, pending), transaction }) = self.view(shard, look)? else {
+        let Some(View { place, pending: (expired, pending), transaction }) = self.view(shard, look)? else {
             return Ok(());
         };
         // Rows increase within a lane, so pending ones come after those in the file.
         let first_pending = |lane: Lane| pending.iter().filter(|row| row.lane == lane).map(|row| row.row).min();
         let ends = Lane::ALL.map(|lane| first_pending(lane).unwrap_or(u64::MAX));
-        file::visit_outcomes(&transaction, shard, generation, &mut |outcome| {
+        file::visit_outcomes(&transaction, shard, place.own.generation, &mut |outcome| {
             if (expired.of(outcome.lane)..ends[outcome.lane as usize]).contains(&outcome.row) {
                 visit(outcome.index_row());
             }
@@ -141,24 +145,23 @@ impl Store {
     /// Takes what `look` returns from the layers, and then begins the transaction that it belongs on top of. `None` if
     /// nothing of the shard was ever written.
     pub(super) fn view<T>(&self, shard: ShardId, look: impl Fn(&Queue) -> T) -> Result<Option<View<T>>, Error> {
-        let generation_now = |queue: &Queue| queue.head(shard).map(|head| head.generation);
         loop {
-            let (generation, pending) = {
+            let (place, pending) = {
                 let queue = self.shared.queue.lock();
-                let Some(generation) = generation_now(&queue) else { return Ok(None) };
-                (generation, look(&queue))
+                let Some(place) = queue.place(shard) else { return Ok(None) };
+                (place, look(&queue))
             };
             let transaction = self.shared.begin_read()?;
-            // Rows of a generation are cleared only after the head has left it.
-            if generation_now(&self.shared.queue.lock()) == Some(generation) {
-                return Ok(Some(View { generation, pending, transaction }));
+            // Rows are cleared, swept or changed by another shard only after the head has left them.
+            if self.shared.queue.lock().place(shard) == Some(place) {
+                return Ok(Some(View { place, pending, transaction }));
             }
         }
     }
 }
 
 pub(super) struct View<T> {
-    pub(super) generation: u32,
+    pub(super) place: Place,
     pub(super) pending: T,
     pub(super) transaction: Reading,
 }

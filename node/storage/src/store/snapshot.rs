@@ -2,7 +2,6 @@
 //! Blocking work goes through the task seam. Layers play no part.
 
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,11 +11,16 @@ use berth_shared::ids::ShardId;
 use berth_shared::seam::Spawner;
 
 use super::chunk::{CHUNK_BYTES_MAX, ChunkBuilder, Content};
+use super::derived::{self, IndexOwners};
 use super::file::{self, Reading};
-use super::layout;
+use super::layout::{self, GENERATION_BYTES};
 use super::model::ShardHead;
+use super::place::{self, Place, Ranges};
 use super::tables::Table;
 use super::{Error, Store};
+
+/// A chunk ends once this many bytes of other shards' rows were passed over, even if it is empty.
+const FOREIGN_BYTES_MAX: usize = 8 << 20;
 
 /// A shard at one moment. While this lives the file keeps the pages of that moment, so read it soon, or drop it.
 pub struct SnapshotReader {
@@ -39,9 +43,17 @@ impl Store {
 
     async fn snapshot_of(&self, shard: ShardId, has_derived: bool) -> Result<SnapshotReader, Error> {
         self.bring_to_file(shard).await?;
-        let Self { shared, .. } = self.clone();
-        let (spawner, number) = (shared.seams.spawner, shared.seams.random.next_u64());
-        let source = spawner.blocking(move || Source::open(shared.begin_read()?, shard, number, has_derived)).await?;
+        let (spawner, number) = (self.shared.seams.spawner, self.shared.seams.random.next_u64());
+        let source = loop {
+            // Created before the check, so that progress in between is not missed.
+            let (progress, shared) = (self.shared.progress.notified(), self.shared.clone());
+            let source = spawner.blocking(move || Source::open(shared.begin_read()?, shard, number, has_derived)).await?;
+            // The head of a split is in the file before it is durable, and before anybody knows that rule S6 holds the shard.
+            if !self.shared.queue.lock().is_unpublished_half(shard, &source.head)? {
+                break source;
+            }
+            progress.await;
+        };
         let cursor = Cursor { number: 0, last: None, content: Content::new(shard), is_ended: false };
         Ok(SnapshotReader { source: Arc::new(source), cursor, spawner })
     }
@@ -71,7 +83,7 @@ impl Store {
 }
 
 impl SnapshotReader {
-    /// Head of the shard in this snapshot. Its generation has a meaning on this node only.
+    /// Head of the shard in this snapshot. Its generation and its shared prefix have a meaning on this node only.
     pub fn head(&self) -> &ShardHead {
         &self.source.head
     }
@@ -94,7 +106,7 @@ impl SnapshotReader {
 struct Cursor {
     /// Number of the next chunk.
     number: u32,
-    /// Table and key of the last row returned.
+    /// Table and key of the last row that was returned or passed over.
     last: Option<(Table, Vec<u8>)>,
     content: Content,
     is_ended: bool,
@@ -137,12 +149,17 @@ impl Source {
             cursor.last = Some((Table::Shard, Vec::new()));
         }
         let mut rows = Rows::after(self, cursor.last.as_ref())?;
-        while let Some((kind, key, row)) = rows.first()? {
-            let damaged = |error| Error::damaged(kind.name(), key, error);
-            if !chunk.add(kind, key, row).map_err(damaged)? {
+        let (mut owners, mut foreign_bytes) = (IndexOwners::new(self.place().entities()), 0);
+        while let Some((kind, key, row)) = rows.first()?
+            && foreign_bytes < FOREIGN_BYTES_MAX
+        {
+            if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? {
+                foreign_bytes += key.len() + row.len();
+            } else if chunk.add(kind, key, row).map_err(|error| Error::damaged(kind.name(), key, error))? {
+                cursor.content.next(kind, key, row)?;
+            } else {
                 break;
             }
-            cursor.content.next(kind, key, row)?;
             cursor.last = Some((kind, key.to_vec()));
             rows.advance(kind)?;
         }
@@ -152,6 +169,19 @@ impl Source {
         }
         cursor.number += 1;
         Ok((chunk.finish(cursor.is_ended), cursor))
+    }
+
+    fn place(&self) -> Place {
+        Place::of(self.shard, &self.head)
+    }
+
+    /// False for a row of another shard. `key` is without its prefix.
+    fn holds(&self, owners: &mut IndexOwners, kind: Table, key: &[u8]) -> Result<bool, Error> {
+        let Some((_, part)) = self.place().shared else { return Ok(true) };
+        match self.tables.iter().find(|(table, _)| *table == kind && derived::is_index_row(kind, key)) {
+            Some((_, opened)) => Ok(owners.hash(opened, key)?.is_some_and(|hash| part.contains(hash))),
+            None => Ok(!place::is_outside(part, kind, key)),
+        }
     }
 }
 
@@ -164,22 +194,20 @@ type FirstRow<'r> = (Table, &'r [u8], &'r [u8]);
 
 impl Rows {
     fn after(source: &Source, last: Option<&(Table, Vec<u8>)>) -> Result<Self, Error> {
-        let first = layout::generation_key(source.shard, source.head.generation);
-        let end = layout::end_of_generation(first);
         let last = last.filter(|(table, _)| *table != Table::Shard);
         let mut walks = Vec::with_capacity(source.tables.len());
         for (table, opened) in &source.tables {
-            let start = match last {
-                None => Bound::Included(first.as_slice()),
-                Some((sent, key)) if sent == table => Bound::Excluded(key.as_slice()),
+            let from = match last {
+                None => Vec::new(),
+                Some((sent, key)) if sent == table => place::next_key(&key[GENERATION_BYTES..]),
                 Some((sent, key)) => match entity_of(*sent, key)?.filter(|_| *table <= Table::Events) {
-                    Some(entity) if table < sent => Bound::Excluded(entity),
-                    Some(entity) => Bound::Included(entity),
+                    Some(entity) if table < sent => place::next_key(&entity[GENERATION_BYTES..]),
+                    Some(entity) => entity[GENERATION_BYTES..].to_vec(),
                     None if table < sent => continue,
-                    None => Bound::Included(first.as_slice()),
+                    None => Vec::new(),
                 },
             };
-            walks.push((*table, Walk::from(opened, start, &end)?));
+            walks.push((*table, Walk::over(opened, &source.place().ranges(*table, &from, None))?));
         }
         Ok(Self(walks))
     }
@@ -219,13 +247,14 @@ type Guard = AccessGuard<'static, file::Bytes>;
 
 /// Iterator over a table's rows that can peek at the next one.
 struct Walk {
-    rest: Range<'static, file::Bytes, file::Bytes>,
+    rest: std::iter::Flatten<std::vec::IntoIter<Range<'static, file::Bytes, file::Bytes>>>,
     row: Option<(Guard, Guard)>,
 }
 
 impl Walk {
-    fn from(table: &Opened, start: Bound<&[u8]>, end: &[u8]) -> Result<Self, Error> {
-        let mut walk = Self { rest: table.range::<&[u8]>((start, Bound::Excluded(end)))?, row: None };
+    fn over(table: &Opened, ranges: &Ranges) -> Result<Self, Error> {
+        let ranges = ranges.iter().map(|range| table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice()));
+        let mut walk = Self { rest: ranges.collect::<Result<Vec<_>, _>>()?.into_iter().flatten(), row: None };
         walk.advance()?;
         Ok(walk)
     }

@@ -9,8 +9,9 @@ use bytes::Bytes;
 
 use berth_shared::ids::{LogId, ShardId};
 
-use super::chunk::{Received, SnapshotError, Taken};
-use super::model::{OutcomeIndexRow, ShardHead};
+use super::chunk::{FileRow, Received, SnapshotError, Taken};
+use super::model::{OutcomeIndexRow, Prefix, ShardHead};
+use super::place::Place;
 use super::plain::{Rows, Scan};
 use super::tables::Table;
 use super::vacuum::Change;
@@ -40,7 +41,7 @@ pub struct Installed {
 }
 
 /// Protects a generation from being cleared or reused.
-struct Reservation {
+pub(super) struct Reservation {
     shared: Arc<Shared>,
     shard: ShardId,
     generation: u32,
@@ -56,12 +57,12 @@ impl Store {
             {
                 let mut queue = self.shared.queue.lock();
                 queue.check_open()?;
-                if let Some(generation) = queue.begin_generation(shard) {
-                    let reservation = Reservation { shared: self.shared.clone(), shard, generation };
+                if let Some(prefix) = queue.begin_generation(shard) {
+                    let reservation = Reservation::new(self.shared.clone(), prefix);
                     return Ok(Staging {
                         store: self.clone(),
                         reservation: Arc::new(reservation),
-                        received: Received::new(shard, generation),
+                        received: Received::new(shard, prefix.generation),
                         outcomes: Vec::new(),
                         agenda: Vec::new(),
                         states: BTreeSet::new(),
@@ -85,7 +86,7 @@ impl Staging {
         self
     }
 
-    /// Head of the snapshot's shard, once the first chunk has arrived. The generation is the sender's.
+    /// Head of the snapshot's shard, once the first chunk has arrived. The generation and the shared prefix are the sender's.
     pub fn head(&self) -> Option<&ShardHead> {
         self.received.head()
     }
@@ -109,14 +110,7 @@ impl Staging {
         let work = move || {
             let (mut taken, shared) = (received.take(&chunk)?, &reservation.shared);
             taken.rows.retain(|row| keeps_derived || row.kind != Table::Derived);
-            let rows = Arc::new(std::mem::take(&mut taken.rows));
-            let change = Change::Stage(reservation.shard, rows.clone());
-            let stage = || shared.change(change, |database| generation::stage(database, &rows));
-            let bytes = shared.write_beside(stage)?.bytes;
-            shared.counters.count_growth(bytes, 0);
-            let now = shared.seams.clock.now();
-            shared.queue.lock().wrote(bytes, now);
-            shared.work.notify_one();
+            shared.stage_rows(reservation.shard, std::mem::take(&mut taken.rows))?;
             Ok(taken)
         };
         let taken: Result<Taken, Error> = self.store.shared.seams.spawner.blocking(work).await;
@@ -137,7 +131,7 @@ impl Staging {
     pub async fn commit(self) -> Result<Installed, Error> {
         let Self { store, reservation, received, outcomes, agenda, .. } = self;
         let head = received.head().filter(|_| received.is_whole()).ok_or(SnapshotError::Unfinished)?;
-        let head = ShardHead { generation: reservation.generation, installed: head.applied, ..head.clone() };
+        let head = ShardHead { generation: reservation.generation, installed: head.applied, shared: None, ..head.clone() };
         let (shared, applied) = (store.shared.clone(), head.applied);
         let answer = shared.queue.lock().install(reservation.shard, head)?;
         shared.work.notify_one();
@@ -154,8 +148,8 @@ impl Installed {
 
     /// Reads rows of a plain table in the new content. Blocks.
     pub fn rows(&self, scan: Scan<'_>) -> Result<Rows, Error> {
-        let Reservation { shard, generation, .. } = *self.reservation;
-        scan.read(&*self.shared.begin_read()?, shard, generation, BTreeMap::new())
+        let place = Place { own: self.reservation.prefix(), shared: None };
+        scan.read(&*self.shared.begin_read()?, place, BTreeMap::new())
     }
 
     /// Index rows of the shard's new outcomes, in the store's order.
@@ -172,21 +166,40 @@ impl Installed {
     ///
     /// Does not wait, so that a caller that keeps state of the shard in memory can switch both under one lock.
     pub fn publish(self) -> ShardHead {
-        let Reservation { shard, generation, .. } = *self.reservation;
-        let head = {
-            let mut queue = self.shared.queue.lock();
-            // The sender may not have cleared them yet.
-            queue.mark_expired_keys(shard, generation);
-            queue.publish(shard).unwrap_or_default()
-        };
+        let head = self.shared.queue.lock().publish(self.reservation.shard).unwrap_or_default();
         self.shared.work.notify_one();
         head
     }
 }
 
+impl Shared {
+    /// Writes rows of a staged generation of `shard`, without an fsync. Blocks.
+    pub(super) fn stage_rows(&self, shard: ShardId, rows: Vec<FileRow>) -> Result<(), Error> {
+        let rows = Arc::new(rows);
+        let stage = || self.change(Change::Stage(shard, rows.clone()), |database| generation::stage(database, &rows));
+        let written = self.write_beside(stage)?;
+        self.counters.count_growth(written.bytes, written.removed);
+        let now = self.seams.clock.now();
+        self.queue.lock().wrote(written.bytes, now);
+        self.work.notify_one();
+        Ok(())
+    }
+}
+
+impl Reservation {
+    /// Takes over a generation that the queue has staged.
+    pub(super) fn new(shared: Arc<Shared>, Prefix { shard, generation }: Prefix) -> Self {
+        Self { shared, shard, generation }
+    }
+
+    pub(super) fn prefix(&self) -> Prefix {
+        Prefix { shard: self.shard, generation: self.generation }
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.shared.queue.lock().end_generation(self.shard, self.generation);
+        self.shared.queue.lock().end_generation(self.prefix());
         self.shared.work.notify_one();
     }
 }

@@ -46,7 +46,7 @@ macro_rules! tables {
 }
 
 tables! {
-    Shard = 1, Declaration { name: "shards", version: 2, plain: None };
+    Shard = 1, Declaration { name: "shards", version: 3, plain: None };
     Entity = 2, Declaration { name: "entities", version: 1, plain: None };
     Snapshot = 3, Declaration { name: "snapshots", version: 2, plain: None };
     Events = 4, Declaration { name: "events", version: 2, plain: None };

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use redb::ReadableTableMetadata;
 
 use super::tables::Table;
-use super::{Error, Shared};
+use super::{Error, Shared, Store};
 
 /// The result of a count.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,28 @@ pub(super) struct Usage {
     growth: i64,
 }
 
+impl Store {
+    /// Bytes of the pages that the content of all shards uses. Unlike the file's size, this does not include free space. `None`
+    /// while the file also has rows of a snapshot that is being received, or of a shard that has left.
+    ///
+    /// The first call reads the whole file, and so does one after the content has grown by a quarter. Others return an estimate.
+    pub async fn stored_bytes(&self) -> Result<Option<u64>, Error> {
+        let shared = self.shared.clone();
+        if shared.queue.lock().has_stray_rows() {
+            return Ok(None);
+        }
+        let last = *shared.usage.lock();
+        let usage = match last.filter(|usage| usage.grown(&shared) <= (usage.row_bytes / 4).cast_signed()) {
+            Some(usage) => usage,
+            None => self.shared.seams.spawner.blocking(move || Usage::count(&shared)).await?,
+        };
+        let bytes = usage.page_bytes_now(&self.shared);
+        Ok((!self.shared.queue.lock().has_stray_rows()).then_some(bytes))
+    }
+}
+
 impl Usage {
+    /// Counts the pages, and leaves the result in `shared`.
     pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
         let mut usage = Self { page_bytes: 0, row_bytes: 0, growth: shared.counters.growth.load(Ordering::Relaxed) };
         let reading = shared.begin_read()?;
@@ -30,13 +51,19 @@ impl Usage {
             usage.page_bytes += stats.stored_bytes() + stats.metadata_bytes() + stats.fragmented_bytes();
             usage.row_bytes += stats.stored_bytes();
         }
+        *shared.usage.lock() = Some(usage);
         Ok(usage)
+    }
+
+    /// Bytes of rows that were added since the count, less those that were removed.
+    fn grown(&self, shared: &Shared) -> i64 {
+        shared.counters.growth.load(Ordering::Relaxed) - self.growth
     }
 
     /// Estimates what a count would find now. Removed rows are taken to free their share of the pages, and added ones to need
     /// only their own bytes.
     pub(super) fn page_bytes_now(&self, shared: &Shared) -> u64 {
-        let grown = shared.counters.growth.load(Ordering::Relaxed) - self.growth;
+        let grown = self.grown(shared);
         match u64::try_from(grown) {
             Ok(grown) => self.page_bytes + grown,
             Err(_) => {

@@ -7,6 +7,9 @@
 //! file is the store, whatever happens. A power cut between the renaming of the file and that of its checksums leaves checksums
 //! of another file, which are void.
 //!
+//! Shards that share a prefix write each other's pages, so they are copied together, as one *family*. A split changes the families,
+//! so a copy that is not whole by then is given up.
+//!
 //! A copy never takes the disk's reserve: it begins only if it fits, and is given up as soon as it comes near. After each
 //! failure the pause before the next attempt doubles.
 
@@ -16,17 +19,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use redb::{Durability, ReadTransaction};
+use redb::{Durability, ReadTransaction, WriteTransaction};
 
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
 
 use super::chunk::FileRow;
 use super::file::{self, File, Reading, Written};
+use super::key_removal::ExpiredKeys;
 use super::layer::Layer;
+use super::model::Prefix;
 use super::sums::Sums;
 use super::tables::Table;
 use super::usage::Usage;
-use super::{Config, Error, Shared, generation, key_removal, layout, name_of_sums};
+use super::{Config, Error, Shared, generation, key_removal, layout, name_of_sums, place, sweep};
 use crate::disk::Disk;
 
 /// Rows and bytes copied in one transaction; a single row may be larger.
@@ -47,8 +53,18 @@ pub(super) enum Change {
     Layer(Arc<Layer>),
     Stage(ShardId, Arc<Vec<FileRow>>),
     Clear(ShardId, u32),
-    ClearKeys(ShardId, u32),
+    ClearKeys(ExpiredKeys),
+    /// The heads and changes of the halves of a split.
+    Split(Arc<Layer>),
+    BeginSweep(Prefix, bool),
+    Sweep(Prefix, Vec<Part>),
 }
+
+/// Shards that are connected by shared prefixes.
+type Family = BTreeSet<ShardId>;
+
+/// The last row that was copied: the number of its table in [`Table::ALL`], and its key. The key is empty before a table's first row.
+type Position = (usize, Vec<u8>);
 
 /// The copy that is being made, if any.
 #[derive(Debug, Default)]
@@ -60,8 +76,8 @@ struct Copy {
     sums: Arc<Sums>,
     /// Shards with the same rows in both files.
     copied: BTreeSet<ShardId>,
-    /// The shard that is being copied, and its changes since that began.
-    copying: Option<(ShardId, Vec<Change>)>,
+    /// The shards that are being copied, and their changes since that began.
+    copying: Option<(Family, Vec<Change>)>,
     later_bytes: usize,
     slices: usize,
     /// Every shard is copied, also those that are not there yet.
@@ -76,13 +92,17 @@ fn name_of_next(name: &str) -> String {
 /// Looks every now and then whether most of the file is free, and then copies it.
 pub(super) async fn run(shared: Arc<Shared>) {
     let (spawner, interval) = (shared.seams.spawner, shared.config.vacuum_interval);
-    let (mut usage, mut last_bytes, mut failures) = (None, 0, 0);
+    let (mut last_bytes, mut failures) = (0, 0);
     loop {
         spawner.sleep(interval).await;
         let looking = shared.clone();
         // An idle store has no checkpoint that would close a replaced file, and so free its space.
-        spawner.blocking(move || looking.retired.lock().retain(File::is_read)).await;
-        match attempt(&shared, &mut usage, last_bytes).await {
+        let tidy = move || {
+            looking.retired.lock().retain(File::is_read);
+            looking.expire_preparations();
+        };
+        spawner.blocking(tidy).await;
+        match attempt(&shared, last_bytes).await {
             Ok(false) => {}
             Ok(true) => (last_bytes, failures) = (shared.file_size.lock().bytes(), 0),
             Err(error) => {
@@ -98,8 +118,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Copies the file if most of it is free, it is much longer than after the last copy, and the disk has room. Returns whether
-/// the copy has taken its place. `usage` is the last count of pages.
-async fn attempt(shared: &Arc<Shared>, usage: &mut Option<Usage>, last_bytes: u64) -> Result<bool, Error> {
+/// the copy has taken its place.
+async fn attempt(shared: &Arc<Shared>, last_bytes: u64) -> Result<bool, Error> {
     let Config { vacuum_bytes_min, vacuum_factor, vacuum_interval, .. } = shared.config;
     let (spawner, clock) = (shared.seams.spawner, &shared.seams.clock);
     let bytes = shared.file_size.lock().bytes();
@@ -110,13 +130,14 @@ async fn attempt(shared: &Arc<Shared>, usage: &mut Option<Usage>, last_bytes: u6
         let looking = shared.clone();
         Ok::<_, Error>(bytes >= content * vacuum_factor && spawner.blocking(move || looking.fits(content)).await?)
     };
+    let usage = *shared.usage.lock();
     if let Some(estimate) = usage.map(|usage| usage.page_bytes_now(shared))
         && !is_due(estimate).await?
     {
         return Ok(false);
     }
     let (began, counting) = (clock.now(), shared.clone());
-    let content = usage.insert(spawner.blocking(move || Usage::count(&counting)).await?).page_bytes;
+    let content = spawner.blocking(move || Usage::count(&counting)).await?.page_bytes;
     if !is_due(content).await? {
         if bytes >= content * vacuum_factor {
             tracing::warn!(
@@ -159,13 +180,13 @@ async fn copy(shared: &Arc<Shared>) -> Result<(), Error> {
         }
         for shard in shards {
             let beginning = shared.clone();
-            let (mut reading, mut after) =
-                (spawner.blocking(move || beginning.copy_shard(shard)).await?, (0, Vec::new()));
+            let Some(mut reading) = spawner.blocking(move || beginning.copy_family(shard)).await? else { continue };
+            let mut after = (0, Vec::new());
             loop {
                 let (clock, work) = (&shared.seams.clock, shared.clone());
                 let began = clock.now();
                 let copied =
-                    spawner.blocking(move || work.copy_slice(&reading, shard, after).map(|next| (reading, next)));
+                    spawner.blocking(move || work.copy_slice(&reading, after).map(|next| (reading, next)));
                 let (again, next) = copied.await?;
                 let Some(next) = next else { break };
                 (reading, after) = (again, next);
@@ -256,20 +277,21 @@ impl Shared {
         Ok(shards)
     }
 
-    fn copy_shard(&self, shard: ShardId) -> Result<Reading, Error> {
+    /// Begins to copy the family of `shard`. `None` if that is copied already.
+    fn copy_family(&self, shard: ShardId) -> Result<Option<Reading>, Error> {
         let mut slot = self.copy.lock();
         let copy = slot.copy()?;
-        (copy.copying, copy.later_bytes) = (Some((shard, Vec::new())), 0);
-        self.begin_read()
+        if copy.copied.contains(&shard) {
+            return Ok(None);
+        }
+        let reading = self.begin_read()?;
+        let family = family_of(shard, &file::shard_heads(&reading)?);
+        (copy.copying, copy.later_bytes) = (Some((family, Vec::new())), 0);
+        Ok(Some(reading))
     }
 
-    /// Copies the next rows of `shard` after a table and a key. `None` once all are there.
-    fn copy_slice(
-        &self,
-        reading: &Reading,
-        shard: ShardId,
-        after: (usize, Vec<u8>),
-    ) -> Result<Option<(usize, Vec<u8>)>, Error> {
+    /// Copies the next rows of the family. `None` once all are there.
+    fn copy_slice(&self, reading: &Reading, after: Position) -> Result<Option<Position>, Error> {
         let mut slot = self.copy.lock();
         let copy = slot.copy()?;
         self.check_room(copy, SLICE_BYTES_MAX + copy.later_bytes)?;
@@ -277,34 +299,18 @@ impl Shared {
         let is_synced = copy.slices.is_multiple_of(SYNCED_SLICES);
         let durability = if is_synced { Durability::Immediate } else { Durability::None };
         let transaction = file::begin_write(&copy.file.database, durability)?;
-        let (prefix, mut written) = (layout::shard_key(shard), Written::default());
-        let (mut number, mut last) = after;
-        while let Some(table) = Table::ALL.get(number) {
-            let from = reading.open_table(table.definition()).map_err(redb::Error::from)?;
-            let mut to = transaction.open_table(table.definition()).map_err(redb::Error::from)?;
-            let start = if last.is_empty() { prefix.to_vec() } else { [&last[..], &[0]].concat() };
-            for row in from.range::<&[u8]>(start.as_slice()..)? {
-                let (key, row) = row?;
-                if !key.value().starts_with(&prefix) {
-                    break;
-                }
-                file::insert(&mut to, &mut written, key.value(), row.value())?;
-                if written.rows as usize >= SLICE_ROWS_MAX || written.bytes as usize >= SLICE_BYTES_MAX {
-                    last = key.value().to_vec();
-                    drop(to);
-                    transaction.commit().map_err(redb::Error::from)?;
-                    return Ok(Some((number, last)));
-                }
-            }
-            (number, last) = (number + 1, Vec::new());
-        }
+        let (family, _) = copy.copying.as_ref().ok_or_else(given_up)?;
+        let next = copy_rows(reading, &transaction, family, after)?;
         transaction.commit().map_err(redb::Error::from)?;
-        copy.copied.insert(shard);
-        let later = copy.copying.take().map(|(_, later)| later).unwrap_or_default();
-        for change in later {
-            change.repeat(&copy.file, &|of| of == shard)?;
+        if next.is_none()
+            && let Some((family, later)) = copy.copying.take()
+        {
+            for change in later {
+                change.repeat(&copy.file, &|shard| family.contains(&shard))?;
+            }
+            copy.copied.extend(family);
         }
-        Ok(None)
+        Ok(next)
     }
 
     /// Makes everything written so far durable, together with `heads`, the new heads of their shards. If a copy is whole, it
@@ -354,15 +360,18 @@ impl Slot {
 
     fn repeat(&mut self, change: Change) -> Result<(), Error> {
         let Some(copy) = &mut self.0 else { return Ok(()) };
+        if matches!(change, Change::Split(_)) && !copy.is_whole {
+            return Err(Error::Stopped("a shard has split while the file was copied".into()));
+        }
         change.repeat(&copy.file, &|shard| copy.is_whole || copy.copied.contains(&shard))?;
-        if let Some((shard, later)) = &mut copy.copying {
-            copy.later_bytes += change.bytes_of(*shard);
+        if let Some((family, later)) = &mut copy.copying
+            && family.iter().any(|shard| change.concerns(*shard))
+        {
+            copy.later_bytes += change.bytes();
             if copy.later_bytes > LATER_BYTES_MAX {
                 return Err(Error::Stopped("a shard changes faster than it is copied".into()));
             }
-            if change.concerns(*shard) {
-                later.push(change);
-            }
+            later.push(change);
         }
         Ok(())
     }
@@ -384,35 +393,81 @@ impl Slot {
 impl Change {
     /// Repeats what concerns the shards that are `wanted`.
     fn repeat(&self, file: &File, wanted: &dyn Fn(ShardId) -> bool) -> Result<(), Error> {
+        let database = &file.database;
         match self {
-            Self::Layer(layer) => file::write(&file.database, layer, wanted).map(drop),
-            Self::Stage(shard, rows) if wanted(*shard) => generation::stage(&file.database, rows).map(drop),
-            Self::Clear(shard, generation) if wanted(*shard) => {
-                generation::clear(&file.database, *shard, *generation).map(drop)
-            }
-            Self::ClearKeys(shard, generation) if wanted(*shard) => {
-                key_removal::clear_expired(&file.database, *shard, *generation).map(drop)
-            }
-            Self::Stage(..) | Self::Clear(..) | Self::ClearKeys(..) => Ok(()),
+            Self::Layer(layer) | Self::Split(layer) => file::write(database, layer, wanted).map(drop),
+            _ if !self.shard().is_some_and(wanted) => Ok(()),
+            Self::Stage(_, rows) => generation::stage(database, rows).map(drop),
+            Self::Clear(shard, generation) => generation::clear(database, *shard, *generation).map(drop),
+            Self::ClearKeys(keys) => key_removal::clear_expired(database, keys).map(drop),
+            Self::BeginSweep(prefix, has_entities) => sweep::begin(database, *prefix, *has_entities),
+            Self::Sweep(prefix, held) => sweep::step(database, *prefix, held).map(drop),
+        }
+    }
+
+    /// The shard in the keys of the changed rows. `None` for a layer, which has several.
+    fn shard(&self) -> Option<ShardId> {
+        match self {
+            Self::Layer(_) | Self::Split(_) => None,
+            Self::Stage(shard, _) | Self::Clear(shard, _) => Some(*shard),
+            Self::ClearKeys(keys) => Some(keys.place.entities().shard),
+            Self::BeginSweep(prefix, _) | Self::Sweep(prefix, _) => Some(prefix.shard),
         }
     }
 
     fn concerns(&self, shard: ShardId) -> bool {
         match self {
-            Self::Layer(layer) => layer.shard(shard).is_some(),
-            Self::Stage(of, _) | Self::Clear(of, _) | Self::ClearKeys(of, _) => *of == shard,
+            Self::Layer(layer) | Self::Split(layer) => layer.shard(shard).is_some(),
+            _ => self.shard() == Some(shard),
         }
     }
 
-    /// Memory that the change takes while `shard` is copied.
-    fn bytes_of(&self, shard: ShardId) -> usize {
+    /// Memory that the change takes while it is kept.
+    fn bytes(&self) -> usize {
         match self {
-            _ if !self.concerns(shard) => 0,
-            Self::Layer(layer) => layer.bytes,
+            Self::Layer(layer) | Self::Split(layer) => layer.bytes,
             Self::Stage(_, rows) => rows.iter().map(|row| row.key.len() + row.row.len()).sum(),
-            Self::Clear(..) | Self::ClearKeys(..) => 0,
+            Self::Clear(..) | Self::ClearKeys(_) | Self::BeginSweep(..) | Self::Sweep(..) => 0,
         }
     }
+}
+
+/// Copies one slice of a family's rows. Returns the position of the last one; `None` if no row is left.
+fn copy_rows(
+    reading: &Reading,
+    transaction: &WriteTransaction,
+    family: &Family,
+    (first_table, mut last): Position,
+) -> Result<Option<Position>, Error> {
+    let mut written = Written::default();
+    for (number, table) in Table::ALL.iter().enumerate().skip(first_table) {
+        let from = reading.open_table(table.definition()).map_err(redb::Error::from)?;
+        let mut to = transaction.open_table(table.definition()).map_err(redb::Error::from)?;
+        for prefix in family.iter().map(|shard| layout::shard_key(*shard)) {
+            let start = prefix.to_vec().max(place::next_key(&last));
+            for row in from.range::<&[u8]>(start.as_slice()..)? {
+                let (key, row) = row?;
+                if !key.value().starts_with(&prefix) {
+                    break;
+                }
+                file::insert(&mut to, &mut written, key.value(), row.value())?;
+                if written.rows as usize >= SLICE_ROWS_MAX || written.bytes as usize >= SLICE_BYTES_MAX {
+                    return Ok(Some((number, key.value().to_vec())));
+                }
+            }
+        }
+        last.clear();
+    }
+    Ok(None)
+}
+
+fn family_of(shard: ShardId, heads: &generation::Heads) -> Family {
+    let links = || heads.iter().filter_map(|(shard, head)| Some([*shard, head.shared?.shard]));
+    let mut family = Family::from([shard]);
+    while let Some(link) = links().find(|[one, other]| family.contains(one) != family.contains(other)) {
+        family.extend(link);
+    }
+    family
 }
 
 fn shards_of(transaction: &ReadTransaction) -> Result<BTreeSet<ShardId>, Error> {

@@ -22,6 +22,7 @@ use super::file::{self, EntityTables, Reading};
 use super::layer::ShardLayer;
 use super::layout::{self, GENERATION_BYTES};
 use super::model::{EventsPage, ShardHead, StoredEntity};
+use super::place::Place;
 use super::queue::Queue;
 use super::read::{self, PageLimits, Tables};
 use super::tables::Table;
@@ -29,7 +30,7 @@ use super::{Error, Store};
 
 /// A consistent view of a shard. It keeps pages of the file and up to two layers alive, so drop it soon.
 pub struct ShardView {
-    shard: ShardId,
+    place: Place,
     head: ShardHead,
     /// The layer that is being written, and then the one that fills.
     layers: [Option<Arc<ShardLayer>>; 2],
@@ -63,7 +64,7 @@ impl Store {
             let layers = layers.map(|layer| layer?.shards.get(&shard).cloned());
             let head = queue.head(shard).cloned().unwrap_or_default();
             let (derived, entities) = (OnceCell::new(), OnceCell::new());
-            return Ok(ShardView { shard, head, layers, derived, entities, transaction });
+            return Ok(ShardView { place: Place::of(shard, &head), head, layers, derived, entities, transaction });
         }
     }
 }
@@ -74,18 +75,35 @@ impl ShardView {
         &self.head
     }
 
+    /// False if rows of this entity in the view belong to another shard. Free unless the shard shares its prefix.
+    pub fn holds(&self, kind: &[u8], id: &[u8]) -> bool {
+        self.place.holds_name(kind, id)
+    }
+
+    /// True if the derived row with this key belongs to another shard. Always false for an index row, which does not name its kind;
+    /// use [`Self::holds`] for those.
+    pub fn is_foreign(&self, key: &[u8]) -> bool {
+        self.place.is_foreign(Table::Derived, key)
+    }
+
     /// Reads an entity with its snapshot and the events after it; `None` if it never had an event.
     pub fn entity(&self, key: &EntityKey) -> Result<Option<StoredEntity>, Error> {
+        if !self.place.holds(key) {
+            return Ok(None);
+        }
         let pending = read::pending_in(self.layers(), key, |_| true);
-        read::read_entity(self.entity_tables()?, &self.entity_key(key), pending)
+        read::read_entity(self.entity_tables()?, &self.place.entity_key(key), pending)
     }
 
     /// Reads an entity's version and whether it is deleted, without its state; `None` if it never had an event.
     pub fn version(&self, key: &EntityKey) -> Result<Option<(Version, bool)>, Error> {
+        if !self.place.holds(key) {
+            return Ok(None);
+        }
         if let Some(pending) = self.layers().rev().find_map(|layer| layer.entities.get(key)) {
             return Ok(Some((pending.version, pending.deleted)));
         }
-        Ok(self.entity_tables()?.head(&self.entity_key(key))?.map(|head| (head.version, head.deleted)))
+        Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| (head.version, head.deleted)))
     }
 
     /// Reads events like [`Store::events`].
@@ -96,12 +114,16 @@ impl ShardView {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Option<EventsPage>, Error> {
+        if !self.place.holds(key) {
+            return Ok(None);
+        }
         let limits = PageLimits { after, limit: limit.max(1), bytes_max };
         let pending = read::pending_in(self.layers(), key, |event| limits.includes(event));
-        read::read_events(self.entity_tables()?, &self.entity_key(key), pending, limits)
+        read::read_events(self.entity_tables()?, &self.place.entity_key(key), pending, limits)
     }
 
-    /// The kinds that have entities here, deleted ones included. Costs one lookup per kind.
+    /// The kinds that have entities here, deleted ones included. Costs one lookup per kind. Under a shared prefix, it includes the
+    /// kinds of other shards.
     pub fn kinds(&self) -> Result<BTreeSet<String>, Error> {
         let mut kinds = BTreeSet::new();
         for layer in self.layers() {
@@ -115,8 +137,8 @@ impl ShardView {
             }
         }
         let table = self.transaction.open_table(Table::Entity.definition()).map_err(redb::Error::from)?;
-        let first = layout::generation_key(self.shard, self.head.generation);
-        let (mut from, end) = (first.to_vec(), layout::end_of_generation(first));
+        let first = self.place.entities().key(&[]);
+        let (mut from, end) = (first.clone(), self.place.entities().end());
         while let Some((key, _)) = table.range::<&[u8]>(from.as_slice()..end.as_slice())?.next().transpose()? {
             let entity = layout::decode_name(&key.value()[GENERATION_BYTES..]);
             let entity = entity.map_err(|error| Error::damaged(Table::Entity.name(), key.value(), error))?;
@@ -131,20 +153,28 @@ impl ShardView {
         if let Some(row) = self.layers().rev().find_map(|layer| layer.plain.get(&Table::Derived)?.get(key)) {
             return Ok(row.clone());
         }
-        let key = layout::plain_key(self.shard, self.head.generation, key);
+        if self.is_foreign(key) {
+            return Ok(None);
+        }
+        let key = self.place.key(Table::Derived, key);
         let Some(row) = self.derived_table()?.get(key.as_slice())? else { return Ok(None) };
         Ok(Some(Bytes::copy_from_slice(fields(&key, row.value())?)))
     }
 
     /// Visits the derived rows from the key `from` up to, but not including, the key `to`, until `visit` breaks. Keys are
     /// without shard and generation. No row is copied.
+    ///
+    /// Under a shared prefix, `visit` also gets the rows of other shards, so that it can bound the work of a scan. They may be
+    /// outdated, and it must pass over them; see [`Self::is_foreign`].
     pub fn scan_derived(&self, from: &[u8], to: &[u8], direction: Direction, visit: Visit<'_>) -> Result<(), Error> {
         if from >= to {
             return Ok(());
         }
         let mut pending = PendingRows::new(&self.layers, from, to, direction);
-        let [first, end] = [from, to].map(|key| layout::plain_key(self.shard, self.head.generation, key));
-        let mut stored = self.derived_table()?.range::<&[u8]>(first.as_slice()..end.as_slice())?;
+        let table = self.derived_table()?;
+        let ranges = self.place.ranges(Table::Derived, from, Some(to));
+        let ranges = ranges.iter().map(|range| table.range::<&[u8]>(range.start.as_slice()..range.end.as_slice()));
+        let mut stored = ranges.collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
         let mut next_pending = pending.next();
         loop {
             let row = direction.step(&mut stored).transpose()?;
@@ -176,10 +206,6 @@ impl ShardView {
 
     fn layers(&self) -> impl DoubleEndedIterator<Item = &ShardLayer> {
         self.layers.iter().flatten().map(Arc::as_ref)
-    }
-
-    fn entity_key(&self, key: &EntityKey) -> Vec<u8> {
-        layout::entity_key(self.shard, self.head.generation, key)
     }
 
     fn entity_tables(&self) -> Result<&Tables, Error> {
@@ -255,6 +281,6 @@ fn fields<'r>(key: &[u8], row: &'r [u8]) -> Result<&'r [u8], Error> {
 
 impl fmt::Debug for ShardView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardView").field("shard", &self.shard).field("head", &self.head).finish_non_exhaustive()
+        f.debug_struct("ShardView").field("place", &self.place).field("head", &self.head).finish_non_exhaustive()
     }
 }

@@ -4,11 +4,14 @@ mod agenda;
 mod damage;
 mod deleting;
 mod flushing;
+mod halves;
 mod installing;
 mod listing;
 mod model;
+mod plain_model;
 mod reading;
 mod snapshots;
+mod splitting;
 mod vacuum;
 mod views;
 

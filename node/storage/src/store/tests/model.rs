@@ -60,7 +60,7 @@ impl Model {
             shard.head.membership.bytes = vec![1; below(20) as usize].into();
         }
         let count = below(4);
-        let entities = (0..count).map(|_| shard.random_entity(random)).collect();
+        let entities = (0..count).filter_map(|_| shard.random_entity(random)).collect();
         let outcomes = (0..below(4)).map(|_| shard.random_outcome(random)).collect();
         let expired = shard.random_expiry(random);
         Changes {
@@ -76,9 +76,27 @@ impl Model {
 }
 
 impl ModelShard {
-    fn random_entity(&mut self, random: &SeededRandom) -> EntityChange {
+    /// The content of one half, with the head of this shard.
+    pub(super) fn half(&self, part: berth_shared::part::Part) -> Self {
+        let mut half = self.clone();
+        half.head.part = Some(part);
+        half.entities.retain(|key, _| part.holds(key));
+        half
+    }
+
+    /// The number of rows that the shard has in the tables `entities`, `snapshots` and `outcomes`.
+    pub(super) fn row_counts(&self) -> [(Table, usize); 3] {
+        let snapshots = self.entities.values().filter(|entity| entity.snapshot.is_some()).count();
+        [(Table::Entity, self.entities.len()), (Table::Snapshot, snapshots), (Table::Outcome, self.outcomes.len())]
+    }
+
+    /// `None` if the entity that was drawn is in another shard.
+    fn random_entity(&mut self, random: &SeededRandom) -> Option<EntityChange> {
         let below = |limit: u64| random.next_u64() % limit;
         let key = EntityKey::new(["counter", "cart"][below(2) as usize], IDS[below(5) as usize]).unwrap();
+        if self.head.part.is_some_and(|part| !part.holds(&key)) {
+            return None;
+        }
         let time = self.head.shard_time_micros;
         let entity = self.entities.entry(key.clone()).or_default();
         let version = entity.version();
@@ -115,7 +133,7 @@ impl ModelShard {
             Some(kept) if kept.version == new.version => kept.clone(),
             _ => new,
         });
-        EntityChange { key, version, deleted: entity.deleted, events: new, snapshot, beginning }
+        Some(EntityChange { key, version, deleted: entity.deleted, events: new, snapshot, beginning })
     }
 
     fn random_outcome(&mut self, random: &SeededRandom) -> OutcomeRow {

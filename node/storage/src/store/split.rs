@@ -1,0 +1,206 @@
+//! Splits a shard. Each half gets a new generation with a copy of the rows that describe the shard, and one commit writes all
+//! their heads. The rows of entities stay where they are. Until the split is published, readers see the whole parent.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::ShardId;
+use berth_shared::seam::BootInstant;
+
+use super::layer::{self, Layer, SequenceError};
+use super::model::{Changes, Prefix, ShardHead};
+use super::place::Place;
+use super::staging::Reservation;
+use super::{Error, Shared, Store, inheritance};
+
+/// A preparation that was not renewed for this long is discarded.
+const PREPARATION_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A split that is on disk, but not yet visible to readers. See [`Self::publish`].
+pub struct Divided {
+    shared: Arc<Shared>,
+    /// The lower half first.
+    halves: Vec<Reservation>,
+}
+
+/// The prepared splits, by the shard that splits.
+#[derive(Debug, Default)]
+pub(super) struct Preparations(BTreeMap<ShardId, Preparation>);
+
+#[derive(Debug)]
+struct Preparation {
+    from: Prefix,
+    /// Staged generations. They are not [`Reservation`]s, because those would keep the store alive.
+    to: Vec<Prefix>,
+    renewed: BootInstant,
+}
+
+/// Keeps a shard from taking changes while its rows are copied.
+struct Frozen<'a> {
+    shared: &'a Shared,
+    shard: ShardId,
+}
+
+impl Store {
+    /// Shortens a later [`Self::split`] of `shard` into `halves`: copies its outcomes and filters while it goes on taking changes,
+    /// and then makes everything durable. A cancelled or repeated call keeps what was copied. Copies that are not used within ten
+    /// minutes are removed.
+    pub async fn prepare_split(&self, shard: ShardId, halves: &[ShardId]) -> Result<(), Error> {
+        self.bring_to_file(shard).await?;
+        for half in halves.iter().copied() {
+            loop {
+                let shared = self.shared.clone();
+                if !self.shared.seams.spawner.blocking(move || shared.prepare_slice(shard, half)).await? {
+                    break;
+                }
+            }
+        }
+        self.checkpoint().await.map(drop)
+    }
+
+    /// Splits the shard of `lower`, and returns when all halves are durable, which is after the journal has flushed everything it
+    /// was given. Each head must have its `part`; the store sets `generation`, `shared`, and for the uppers `created` and
+    /// `installed`. Entities that no half holds are removed in the background.
+    ///
+    /// Every half inherits the outcomes, the segments, and those rows of the agenda and of `derived` that belong to no entity,
+    /// except that only the lower half inherits the messages to send. Its `Changes` are applied on top of these.
+    ///
+    /// Until [`Divided::publish`], the shard takes no changes. An error leaves it as it was, unless the store has stopped. If this
+    /// future or its result is dropped, the halves may take no changes until the store is reopened.
+    pub async fn split(&self, lower: Changes, uppers: Vec<Changes>) -> Result<Divided, Error> {
+        let (shared, shard) = (&self.shared, lower.shard);
+        let mut halves: Vec<Changes> = std::iter::once(lower).chain(uppers).collect();
+        let parent = shared.queue.lock().freeze(shard)?;
+        let _frozen = Frozen { shared, shard };
+        check_halves(&parent, &halves)?;
+        for half in &mut halves {
+            layer::confine(half)?;
+            layer::check(half, |_| None)?;
+        }
+        self.bring_to_file(shard).await?;
+
+        let (place, copying) = (Place::of(shard, &parent), shared.clone());
+        let shards: Vec<ShardId> = halves.iter().map(|half| half.shard).collect();
+        // The closure holds the reservations: if this future is dropped, no rows may be written after they were cleared.
+        let copy = move || {
+            let reservations = reserve(&copying, place.own, &shards);
+            reservations.iter().try_for_each(|half| inheritance::complete(&copying, place.own, half.prefix()))?;
+            Ok::<_, Error>(reservations)
+        };
+        let reservations = shared.seams.spawner.blocking(copy).await?;
+
+        let mut layer = Layer::default();
+        for (mut half, reservation) in halves.into_iter().zip(&reservations) {
+            let head = &mut half.head;
+            (head.generation, head.shared) = (reservation.prefix().generation, Some(place.entities()));
+            if half.shard != shard {
+                (head.created, head.installed) = (head.applied.map(|applied| applied.index), head.applied);
+            }
+            layer.add(half);
+        }
+        let answer = shared.queue.lock().split(shard, &parent, layer)?;
+        shared.work.notify_one();
+        answer.await.unwrap_or_else(|_| Err(shared.stopped()))?;
+        Ok(Divided { shared: shared.clone(), halves: reservations })
+    }
+}
+
+impl Divided {
+    /// Makes all halves visible at one moment, and accepts their changes. Returns their heads, the lower one first.
+    ///
+    /// Does not wait, so that a caller that keeps state of the shard in memory can switch both under one lock.
+    pub fn publish(self) -> Vec<ShardHead> {
+        let shards: Vec<ShardId> = self.halves.iter().map(|half| half.prefix().shard).collect();
+        let heads = self.shared.queue.lock().publish_all(&shards);
+        self.shared.work.notify_one();
+        self.shared.progress.notify_waiters();
+        heads
+    }
+}
+
+/// Checks that the halves are distinct descendants of the parent at one count, and follow it.
+fn check_halves(parent: &ShardHead, halves: &[Changes]) -> Result<(), SequenceError> {
+    let refuse = |reason| Err(SequenceError::Split { shard: halves[0].shard, reason });
+    let Some(lower) = halves[0].head.part else { return refuse("its lower half has no part") };
+    let whole = parent.part.or_else(|| lower.lineage().last()).filter(|whole| whole.shard() == lower.shard());
+    let Some(whole) = whole.filter(|whole| whole.count() < lower.count()) else {
+        return refuse("its count does not grow");
+    };
+    for (place, Changes { shard, head, .. }) in halves.iter().enumerate() {
+        if !head.part.is_some_and(|part| part.shard() == *shard && part.count() == lower.count() && whole.covers(part)) {
+            return refuse("a half is not one of its descendants at the new count");
+        }
+        if halves[..place].iter().any(|earlier| earlier.shard == *shard) {
+            return refuse("a half is named twice");
+        }
+        if head.applied.is_none() || head.applied < parent.applied {
+            return Err(SequenceError::Applied { before: parent.applied, after: head.applied });
+        }
+    }
+    Ok(())
+}
+
+/// Reserves a generation for each half: the prepared one, if that is a copy of `from` and was not deleted.
+fn reserve(shared: &Arc<Shared>, from: Prefix, halves: &[ShardId]) -> Vec<Reservation> {
+    let preparation = shared.preparations.lock().0.remove(&from.shard);
+    let is_current = preparation.as_ref().is_some_and(|preparation| preparation.from == from);
+    let prepared = preparation.into_iter().flat_map(|preparation| preparation.to);
+    let mut prepared: Vec<Reservation> = prepared.map(|prefix| Reservation::new(shared.clone(), prefix)).collect();
+    let reserve = |half: &ShardId| {
+        let mut queue = shared.queue.lock();
+        let is_usable = |prefix: Prefix| is_current && prefix.shard == *half && !queue.is_revoked(prefix);
+        match prepared.iter().position(|reservation| is_usable(reservation.prefix())) {
+            Some(place) => prepared.swap_remove(place),
+            None => Reservation::new(shared.clone(), queue.reserve_generation(*half)),
+        }
+    };
+    halves.iter().map(reserve).collect()
+}
+
+impl Shared {
+    /// Copies one slice for a half. Returns whether more may be left to do.
+    fn prepare_slice(&self, shard: ShardId, half: ShardId) -> Result<bool, Error> {
+        // Held throughout, so that no split takes a generation to which a slice is being written.
+        let mut preparations = self.preparations.lock();
+        let Some(Place { own: from, .. }) = self.queue.lock().place(shard) else { return Ok(false) };
+        preparations.discard(self, |preparation| preparation.from.shard == shard && preparation.from != from);
+        let renewed = self.seams.clock.now();
+        let preparation = preparations.0.entry(shard).or_insert(Preparation { from, to: Vec::new(), renewed });
+        preparation.renewed = renewed;
+        let to = preparation.to.iter().copied().find(|prefix| prefix.shard == half).unwrap_or_else(|| {
+            let to = self.queue.lock().reserve_generation(half);
+            preparation.to.push(to);
+            to
+        });
+        inheritance::catch_up(self, from, to)
+    }
+
+    /// Discards the preparations that no split has followed. Blocks.
+    pub(super) fn expire_preparations(&self) {
+        let now = self.seams.clock.now();
+        self.preparations.lock().discard(self, |preparation| now.since(preparation.renewed) >= PREPARATION_LIFETIME);
+    }
+}
+
+impl Preparations {
+    fn discard(&mut self, shared: &Shared, is_useless: impl Fn(&Preparation) -> bool) {
+        for (_, preparation) in self.0.extract_if(.., |_, preparation| is_useless(preparation)) {
+            preparation.to.into_iter().for_each(|prefix| shared.queue.lock().end_generation(prefix));
+            shared.work.notify_one();
+        }
+    }
+}
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.shared.queue.lock().thaw(self.shard);
+    }
+}
+
+impl fmt::Debug for Divided {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.halves.iter().map(Reservation::prefix)).finish()
+    }
+}
