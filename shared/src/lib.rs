@@ -27,6 +27,7 @@ pub mod session;
 pub mod shard_map;
 pub mod shard_set;
 mod shown;
+pub mod split_view;
 pub mod telemetry;
 pub mod text;
 pub mod tls;

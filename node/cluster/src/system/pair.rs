@@ -146,6 +146,6 @@ pub(crate) async fn open_shard(disk: &SimulatedDisk, registry: &Arc<Registry>, s
     let config = store::Config { fatal: Arc::new(|line| panic!("{line}")), ..store::Config::default() };
     let store = Store::open(disk, journal, config, seams.clone()).await.unwrap();
     let residency = Residency::new(64 << 20);
-    let shard = Shard::open(SYSTEM_SHARD, registry.clone(), store.clone(), residency, seams.clone()).unwrap();
+    let shard = Shard::open(SYSTEM_SHARD, 1, registry.clone(), store.clone(), residency, seams.clone()).unwrap();
     (shard, store)
 }
