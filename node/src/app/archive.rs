@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ClusterId, ReplicaId, ShardId};
+use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId};
 use berth_shared::seam::BootInstant;
 
 use super::Error;
@@ -148,8 +148,8 @@ impl Node {
     /// Restores the shards that the first plan assigns to this node. Each begins as a group of one, in an incarnation of its own,
     /// as after a recovery; its other replicas join later.
     ///
-    /// The first plan has only the founding shards. If those have split in the archive, the halves go where their ancestor is
-    /// planned, and the planner doubles its plan once it hears of them.
+    /// The first plan has only the founding shards. If those have split in the archive, the planner doubles its plan once it hears
+    /// of the halves.
     ///
     /// A crash leaves replicas that are not whole. They are marked as such before, and deleted at the next start.
     pub(crate) async fn restore_groups(
@@ -161,8 +161,7 @@ impl Node {
         let node = context.identity.node;
         let (founded, keeps_shards) = (first.founded(), source.founded() == first.founded());
         let count = if keeps_shards { source.shards() } else { founded };
-        let is_ours =
-            |shard: &ShardId| first.owner_of(ShardId(shard.0 % founded)).is_some_and(|owner| owner.node == node);
+        let is_ours = |shard: &ShardId| restorer(first, count, *shard) == Some(node);
         let shards: Vec<ShardId> = (0..count).map(ShardId).filter(is_ours).collect();
         tracing::info!(shards = shards.len(), url = source.url(), "restoring shards from the archive");
         self.mark(context, |identity| identity.is_restoring = true).await?;
@@ -270,6 +269,17 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// The founder that restores a shard, among `count`. Halves go where their ancestor is planned, unless that would leave founders
+/// empty and might fill the disks of the others.
+fn restorer(first: &Plan, count: u16, shard: ShardId) -> Option<NodeId> {
+    let (founded, members) = (first.founded(), first.members());
+    let member = match count > founded && members.len() > founded.into() {
+        true => members.get(usize::from(shard.0) % members.len()),
+        false => first.owner_of(ShardId(shard.0 % founded)),
+    };
+    member.map(|member| member.node)
 }
 
 /// The cluster `new` is the one that restores.

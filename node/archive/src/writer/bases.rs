@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use berth_node_shard::table::Replica;
-use berth_node_storage::store::{self, Parts};
+use berth_node_storage::record::{AgendaChange, read_received};
+use berth_node_storage::store::{self, Part, Parts};
 use berth_shared::cause::in_one_line;
 use berth_shared::ids::ShardId;
 
+use super::halves::count_of_sender;
 use super::{Failed, OBJECT_BYTES, Writer};
 use crate::erasures::Erasures;
 use crate::index::Mentions;
@@ -17,6 +21,19 @@ use crate::prune::SKEW_MICROS;
 
 /// Pause when no base is needed, or one has failed.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// Finds what else must be written with the chunks of a base.
+struct Search {
+    shard: ShardId,
+    founded: u16,
+    /// Earlier erasures have their markers.
+    since_micros: u64,
+    parts: Parts,
+    erasures: Erasures,
+    mentions: Mentions,
+    /// The highest count of the shard, and of those that it has heard from.
+    count: u16,
+}
 
 impl Writer {
     pub(super) async fn write_bases(&self) {
@@ -56,34 +73,25 @@ impl Writer {
             self.progress.set(shard, Some(begun));
             begun
         });
-        self.describe_count(base.count()).await?;
-        let founded = self.parts.shard_table.founded();
         let (mut number, mut bytes, mut chunks, mut body) = (0, 0, Chunks::new(), Vec::new());
         // Erasures since the last base have no marker if their entries were never archived, or by a program before release 0.1.0.
         let since_micros = before.base.map_or(0, |before| before.micros.saturating_sub(SKEW_MICROS));
-        let mut read = (Parts::new(shard), Erasures::default(), Mentions::default());
+        let (parts, erasures, mentions) = (Parts::new(shard), Erasures::default(), Mentions::default());
+        let founded = self.parts.shard_table.founded();
+        let mut search = Search { shard, founded, since_micros, parts, erasures, mentions, count: base.count() };
         let mut next = reader.next_chunk().await?;
         while let Some(chunk) = next {
             chunks.push(chunk.len());
             body.extend_from_slice(&chunk);
-            let search = move || {
-                let (parts, erasures, mentions) = &mut read;
-                for part in parts.take(&chunk)? {
-                    erasures.add_stored(&part, since_micros);
-                    mentions.part(shard, founded, &part);
-                }
-                // Its state may be in this chunk, and its events in the next.
-                parts.entity().into_iter().for_each(|entity| mentions.entity(entity.as_str()));
-                Ok::<_, store::Error>(read)
-            };
-            read = seams.spawner.blocking(search).await?;
+            search = seams.spawner.blocking(move || search.take(&chunk).map(|()| search)).await?;
             next = reader.next_chunk().await?;
             if next.is_none() || body.len() >= OBJECT_BYTES {
                 let (name, chunks) = (base.part(number, next.is_none()), std::mem::take(&mut chunks));
                 bytes += body.len() as u64;
-                self.put_marker(&mut read.1).await?;
+                self.describe_count(search.count).await?;
+                self.put_marker(&mut search.erasures).await?;
                 self.location.put(&name, chunks, std::mem::take(&mut body)).await?;
-                self.index(name, std::mem::take(&mut read.2)).await;
+                self.index(name, std::mem::take(&mut search.mentions)).await;
                 number += 1;
             }
         }
@@ -99,5 +107,22 @@ impl Writer {
         let mut parts = self.location.list(&names::bases_of(shard)).await?;
         parts.retain(|name| Base::parse(name).is_some_and(|(base, ..)| base.taken_micros == taken_micros));
         Ok(self.location.delete(parts).await?)
+    }
+}
+
+impl Search {
+    fn take(&mut self, chunk: &Bytes) -> Result<(), store::Error> {
+        for part in self.parts.take(chunk)? {
+            self.erasures.add_stored(&part, self.since_micros);
+            self.mentions.part(self.shard, self.founded, &part);
+            if let Part::Agenda(AgendaChange { key, row: Some(row) }) = &part
+                && let Some((from, _)) = read_received(key, row)
+            {
+                self.count = self.count.max(count_of_sender(self.founded, from));
+            }
+        }
+        // Its state may be in this chunk, and its events in the next.
+        self.parts.entity().into_iter().for_each(|entity| self.mentions.entity(entity.as_str()));
+        Ok(())
     }
 }

@@ -6,7 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use berth_node_shard::table::Replica;
-use berth_shared::part::Part;
+use berth_node_storage::journal::{Entry, Payload};
+use berth_shared::part::{Part, PartId};
 
 use super::{Failed, Writer};
 use crate::coverage::stored_count;
@@ -15,7 +16,8 @@ use crate::positions::Position;
 
 impl Writer {
     /// Raises the count in the object `cluster`. It comes before the first entry or base of that count, so that no restore takes a
-    /// half for the whole shard.
+    /// half for the whole shard. It also comes before a message that a half has delivered: the receiver then refuses the sender's
+    /// ancestors, so a restore must split the sender even if that split was never archived.
     pub(super) async fn describe_count(&self, count: u16) -> Result<(), Failed> {
         if count > self.described_count.load(Ordering::Relaxed) {
             self.write_cluster(count).await?;
@@ -56,4 +58,18 @@ impl Writer {
         let index = head.created.filter(|created| *created >= purged)?;
         Some(Position { incarnation, after: index, index, count, ..Position::default() })
     }
+}
+
+/// The count of the part that has delivered a message, as objects store it.
+pub(super) fn count_of_sender(founded: u16, from: PartId) -> u16 {
+    stored_count(Part::of_id(founded, from))
+}
+
+/// The highest count among the senders of the messages that these entries receive.
+pub(super) fn count_of_senders(founded: u16, entries: &[Entry]) -> u16 {
+    let records = entries.iter().flat_map(|entry| match &entry.payload {
+        Payload::Batch(batch) => batch.records(),
+        Payload::Blank | Payload::Membership(_) => &[],
+    });
+    records.filter_map(|record| Some(record.received()?.from)).max().map_or(0, |from| count_of_sender(founded, from))
 }

@@ -10,6 +10,7 @@ use berth_shared::ids::{LogIndex, ShardId};
 use berth_shared::seam::BootInstant;
 
 use super::audit::Audits;
+use super::halves::count_of_senders;
 use super::{Failed, LOOK_INTERVAL, OBJECT_BYTES, Parts, Writer};
 use crate::coverage::stored_count;
 use crate::erasures::Erasures;
@@ -36,6 +37,8 @@ struct Draft {
     mentions: Mentions,
     stretches: Vec<Stretch>,
     body: Vec<u8>,
+    /// The highest count of its shards, and of those that they have heard from.
+    count: u16,
     /// The last entry, the bytes and the count of each shard in the draft.
     reached: Vec<(ShardId, LogIndex, u64, u16)>,
 }
@@ -185,6 +188,7 @@ impl Writer {
             if !has_erasures || shard_table.get(shard).is_none_or(|now| !Arc::ptr_eq(&now, hosted)) {
                 return Ok(false);
             }
+            draft.count = draft.count.max(count).max(count_of_senders(shard_table.founded(), &entries));
             draft.mentions.entries(shard, &entries);
             let rows = journal::rows::write(shard, &entries);
             let is_last = last.log_id.index == applied;
@@ -210,7 +214,7 @@ impl Writer {
         if draft.stretches.is_empty() {
             return Ok(());
         }
-        self.describe_count(draft.stretches.iter().map(|stretch| stretch.count).max().unwrap_or(0)).await?;
+        self.describe_count(draft.count).await?;
         self.put_marker(&mut draft.erasures).await?;
         let next = Draft::new(Log { part: draft.log.part + 1, ..draft.log });
         let Draft { log, mentions, stretches, body, reached, .. } = std::mem::replace(draft, next);
@@ -226,7 +230,7 @@ impl Writer {
 impl Draft {
     fn new(log: Log) -> Self {
         let (erasures, mentions) = (Erasures::default(), Mentions::default());
-        Self { log, erasures, mentions, stretches: Vec::new(), body: Vec::new(), reached: Vec::new() }
+        Self { log, erasures, mentions, stretches: Vec::new(), body: Vec::new(), count: 0, reached: Vec::new() }
     }
 }
 
