@@ -37,7 +37,7 @@ async def progress(trial: ElasticTrial) -> dict[str, Any]:
 
 async def ask_to_split(trial: ElasticTrial, shards: int) -> None:
     """Repeats the request while the cluster version does not allow it yet."""
-    with contextlib.closing(wire.Pool(*trial.chance.choice(trial.cluster.gateways).admin)) as pool:
+    with contextlib.closing(wire.Pool(*trial.some_node().admin)) as pool:
         answer = await clients.until_answered(pool, "POST", ROUTE, {"to": shards, "confirm": True})
     if answer.status != 200:
         raise Stuck(f"POST {ROUTE}: {answer.status} {answer.raw[:300]!r}")

@@ -356,7 +356,9 @@ impl Stage {
         let (_, mut uppers) = self.shard.apply_split(self.next_log_id(term), &batch, kept).await.unwrap();
         drop(paused);
         let (store, residency, seams) = (self.store.clone(), self.residency.clone(), self.seams.clone());
-        Self::around(uppers.remove(0), Options::default().executor, store, residency, seams)
+        let upper = Self::around(uppers.remove(0), Options::default().executor, store, residency, seams);
+        // It has inherited the keys of earlier requests.
+        Self { last_request: self.last_request.load(Ordering::Relaxed).into(), ..upper }
     }
 
     /// The shard as a node's table has it.
