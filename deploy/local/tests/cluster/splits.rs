@@ -15,9 +15,6 @@ use crate::client::{Connection, TIMEOUT};
 use crate::program::{Local, eventually};
 
 const SETTINGS: &str = "
-[node.cluster]
-shards = 2
-
 [[node.indexes]]
 kind = 'counter'
 on = ['value']
