@@ -14,13 +14,14 @@ use crate::majority::ON_MAJORITY;
 use crate::plan::directed::{after, knob, lose, millis};
 use crate::plan::{Action, FOLLOWERS, OWNER, Plan, Scheduled, Stop, Traffic, Trigger};
 use crate::script;
+use crate::watch::DURABLE;
 
 const LOWER: ShardId = ShardId(0);
 const UPPER: ShardId = ShardId(1);
 const SERVES: &str = "a majority of the voters serves";
 
 pub(in crate::planted) fn start_half_before_checkpoint() -> Exposure {
-    (directed!(power_cut_after_split), ON_MAJORITY)
+    (directed!(power_cut_after_split), DURABLE)
 }
 
 pub(in crate::planted) fn snapshot_during_hold() -> Exposure {
