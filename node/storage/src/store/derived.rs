@@ -17,12 +17,12 @@ use berth_shared::key::hash_of;
 use berth_types::index::row::UNREADABLE;
 use berth_types::index::{FIELDS_MAX, Value};
 
+use super::Error;
 use super::file::Bytes;
 use super::layout::{self, GENERATION_BYTES};
 use super::model::Prefix;
 use super::place::split_name;
 use super::tables::Table;
-use super::Error;
 
 const FEED: u8 = 1;
 const INDEX: u8 = 2;

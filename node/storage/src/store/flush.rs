@@ -84,7 +84,8 @@ async fn write(shared: &Arc<Shared>, layer: Arc<Layer>) -> Result<(), Error> {
 /// are not in the journal, but what the journal was given about them is: the vote for the sender, and the removal of entries
 /// that conflict with them.
 async fn checkpoint(shared: &Arc<Shared>) -> Result<(), Error> {
-    let CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed } = shared.queue.lock().begin_checkpoint();
+    let CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed } =
+        shared.queue.lock().begin_checkpoint();
     let replacements = Replacements {
         heads: requests.iter().map(|request| (request.shard, request.head.clone())).collect(),
         splits: requests.iter().filter_map(|request| request.halves.clone()).collect(),

@@ -114,7 +114,8 @@ impl Slice {
     }
 
     fn copy(&mut self, kind: Table, key: &[u8], row: &[u8], to: Prefix) -> Result<(), Error> {
-        let (version, fields) = layout::open(kind, key, row).map_err(|error| Error::damaged(kind.name(), key, error))?;
+        let (version, fields) =
+            layout::open(kind, key, row).map_err(|error| Error::damaged(kind.name(), key, error))?;
         let key = to.key(&key[GENERATION_BYTES..]);
         self.bytes += key.len() + row.len();
         self.rows.push(FileRow { kind, row: layout::close(kind, &key, version, fields), key });

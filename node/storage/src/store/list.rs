@@ -119,7 +119,8 @@ fn in_layer(layer: &Layer, shard: ShardId, span: &Span, after: &str, rows_max: u
     let following = layer.entities.range::<str, _>((start, Bound::Unbounded));
     let mut wanted = following.take_while(|(key, _)| key.kind() == span.kind && key.id().starts_with(&span.prefix));
     let taken = wanted.by_ref().take(rows_max);
-    let entities: Vec<_> = taken.map(|(key, pending)| (key.id().to_owned(), pending.version, pending.deleted)).collect();
+    let entities: Vec<_> =
+        taken.map(|(key, pending)| (key.id().to_owned(), pending.version, pending.deleted)).collect();
     let cut_after = wanted.next().and(entities.last()).map(|(id, ..)| id.clone());
     Found { rows: entities.len(), entities, cut_after }
 }

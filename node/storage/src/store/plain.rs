@@ -15,7 +15,7 @@ use super::place::{self, Place};
 use super::queue::Queue;
 use super::read::View;
 use super::tables::Table;
-use super::{Error, Store};
+use super::{Error, Store, sweep};
 
 /// Selects rows of a plain table, in the order of their keys.
 #[derive(Clone, Copy, Debug)]
@@ -167,7 +167,8 @@ impl<'a> Scan<'a> {
                 }
                 let (key, row) = row?;
                 let own = &key.value()[GENERATION_BYTES..];
-                if place.is_foreign(self.table, own) {
+                // A shard's own prefix has the mark of a sweep between its first split and the publication of that.
+                if place.is_foreign(self.table, own) || sweep::is_mark(self.table, own) {
                     continue;
                 }
                 let content = layout::decode_plain(self.table, key.value(), row.value());

@@ -47,7 +47,8 @@ impl Store {
         let source = loop {
             // Created before the check, so that progress in between is not missed.
             let (progress, shared) = (self.shared.progress.notified(), self.shared.clone());
-            let source = spawner.blocking(move || Source::open(shared.begin_read()?, shard, number, has_derived)).await?;
+            let source =
+                spawner.blocking(move || Source::open(shared.begin_read()?, shard, number, has_derived)).await?;
             // The head of a split is in the file before it is durable, and before anybody knows that rule S6 holds the shard.
             if !self.shared.queue.lock().is_unpublished_half(shard, &source.head)? {
                 break source;

@@ -129,7 +129,8 @@ fn check_halves(parent: &ShardHead, halves: &[Changes]) -> Result<(), SequenceEr
         return refuse("its count does not grow");
     };
     for (place, Changes { shard, head, .. }) in halves.iter().enumerate() {
-        if !head.part.is_some_and(|part| part.shard() == *shard && part.count() == lower.count() && whole.covers(part)) {
+        if !head.part.is_some_and(|part| part.shard() == *shard && part.count() == lower.count() && whole.covers(part))
+        {
             return refuse("a half is not one of its descendants at the new count");
         }
         if halves[..place].iter().any(|earlier| earlier.shard == *shard) {

@@ -131,7 +131,8 @@ impl Staging {
     pub async fn commit(self) -> Result<Installed, Error> {
         let Self { store, reservation, received, outcomes, agenda, .. } = self;
         let head = received.head().filter(|_| received.is_whole()).ok_or(SnapshotError::Unfinished)?;
-        let head = ShardHead { generation: reservation.generation, installed: head.applied, shared: None, ..head.clone() };
+        let head =
+            ShardHead { generation: reservation.generation, installed: head.applied, shared: None, ..head.clone() };
         let (shared, applied) = (store.shared.clone(), head.applied);
         let answer = shared.queue.lock().install(reservation.shard, head)?;
         shared.work.notify_one();

@@ -13,6 +13,7 @@ use redb::{Database, Durability, ReadTransaction, ReadableTable, WriteTransactio
 
 use berth_shared::part::Part;
 
+use super::Error;
 use super::derived::{self, IndexOwners};
 use super::file::{self, Bytes, Written};
 use super::generation::Cleared;
@@ -20,9 +21,8 @@ use super::layout::{self, GENERATION_BYTES, RowError};
 use super::model::Prefix;
 use super::place;
 use super::tables::Table;
-use super::Error;
 
-pub(super) const MARK_KEY: [u8; 1] = [254];
+const MARK_KEY: [u8; 1] = [254];
 
 /// Rows and bytes that one transaction reads; a single row may be larger.
 const READ_ROWS_MAX: usize = 2048;
@@ -48,6 +48,11 @@ impl Mark {
         let table = Table::of_number(*table).filter(|table| *table != Table::Shard).ok_or(invalid)?;
         Ok(Self { has_entities: *has_entities == 1, table, key: key.to_vec() })
     }
+}
+
+/// `key` is without its prefix.
+pub(super) fn is_mark(table: Table, key: &[u8]) -> bool {
+    table == Table::Segment && key == MARK_KEY
 }
 
 /// Begins a sweep, or restarts the one that is under way, in one transaction without an fsync.
@@ -121,7 +126,7 @@ impl Sweep<'_> {
                 self.bytes += key.len() + row.value().len();
                 let is_held = |hash: u64| self.held.iter().any(|part| part.contains(hash));
                 let stays = if !place::is_of_entity(table, key) {
-                    table == Table::Segment && key == MARK_KEY
+                    is_mark(table, key)
                 } else if !self.has_entities {
                     // All rows with this first byte stay, so they need not be read.
                     let Some(lane) = key.get(..1).and_then(place::successor) else { return Ok(None) };
@@ -152,7 +157,9 @@ fn write_mark(transaction: &WriteTransaction, prefix: Prefix, mark: Option<&Mark
     let mut table = transaction.open_table(Table::Segment.definition()).map_err(redb::Error::from)?;
     let (key, written) = (prefix.key(&MARK_KEY), &mut Written::default());
     match mark {
-        Some(mark) => file::insert(&mut table, written, &key, &layout::encode_plain(Table::Segment, &key, &mark.encode())),
+        Some(mark) => {
+            file::insert(&mut table, written, &key, &layout::encode_plain(Table::Segment, &key, &mark.encode()))
+        }
         None => file::remove(&mut table, written, &key),
     }
 }

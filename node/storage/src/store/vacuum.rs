@@ -185,8 +185,7 @@ async fn copy(shared: &Arc<Shared>) -> Result<(), Error> {
             loop {
                 let (clock, work) = (&shared.seams.clock, shared.clone());
                 let began = clock.now();
-                let copied =
-                    spawner.blocking(move || work.copy_slice(&reading, after).map(|next| (reading, next)));
+                let copied = spawner.blocking(move || work.copy_slice(&reading, after).map(|next| (reading, next)));
                 let (again, next) = copied.await?;
                 let Some(next) = next else { break };
                 (reading, after) = (again, next);

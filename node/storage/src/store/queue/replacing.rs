@@ -75,7 +75,12 @@ impl Queue {
 
     /// Requests that `halves`, whose generations are staged, take the place of `parent`. This happens with the next checkpoint,
     /// which is due at once. They take no changes until [`Self::publish_all`].
-    pub(in super::super) fn split(&mut self, shard: ShardId, parent: &ShardHead, halves: Layer) -> Result<Answer, Error> {
+    pub(in super::super) fn split(
+        &mut self,
+        shard: ShardId,
+        parent: &ShardHead,
+        halves: Layer,
+    ) -> Result<Answer, Error> {
         self.check_open()?;
         let refuse = |reason| Err(SequenceError::Split { shard, reason }.into());
         if self.heads.get(&shard).is_some_and(|head| head != parent) {

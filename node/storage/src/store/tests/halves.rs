@@ -262,7 +262,8 @@ async fn run(seed: u64, config: Config, operations: u64, tally: &mut Tally) -> R
 async fn halves_keep_their_own_rows_through_power_cuts() {
     let mut tally = Tally::default();
     for seed in 0..40 {
-        let config = Config { flush_bytes: 6_000, checkpoint_interval: Duration::from_millis(200), ..Fatal::default().config() };
+        let config =
+            Config { flush_bytes: 6_000, checkpoint_interval: Duration::from_millis(200), ..Fatal::default().config() };
         let ran = run(seed, config, 40 + seed * 20, &mut tally).await;
         ran.unwrap_or_else(|wrong| panic!("seed {seed}, after the power cut: {wrong}"));
     }
@@ -275,7 +276,13 @@ async fn halves_keep_their_own_rows_while_the_file_is_copied() {
     let mut tally = Tally::default();
     for seed in 100..110 {
         let (vacuum_interval, checkpoint_interval) = (Duration::from_millis(5), Duration::from_millis(10));
-        let config = Config { vacuum_interval, checkpoint_interval, vacuum_bytes_min: 0, vacuum_factor: 0, ..Config::default() };
+        let config = Config {
+            vacuum_interval,
+            checkpoint_interval,
+            vacuum_bytes_min: 0,
+            vacuum_factor: 0,
+            ..Fatal::default().config()
+        };
         let ran = run(seed, config, u64::from(u32::MAX), &mut tally).await;
         ran.unwrap_or_else(|wrong| panic!("seed {seed}, after the power cut: {wrong}"));
     }

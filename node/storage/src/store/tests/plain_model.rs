@@ -23,7 +23,9 @@ pub(super) struct PlainModel {
 
 /// The entities that have plain rows.
 fn entities() -> impl Iterator<Item = EntityKey> {
-    ["cart", "counter"].into_iter().flat_map(|kind| (0..12).map(move |id| EntityKey::new(kind, &id.to_string()).unwrap()))
+    ["cart", "counter"]
+        .into_iter()
+        .flat_map(|kind| (0..12).map(move |id| EntityKey::new(kind, &id.to_string()).unwrap()))
 }
 
 impl PlainModel {
@@ -71,7 +73,8 @@ impl PlainModel {
     /// Replaces the entity's rows in the two indexes of its kind, which have one and two values.
     fn index(&mut self, changes: &mut Changes, entity: &EntityKey, random: &SeededRandom) {
         let is_listed = |table: Table, key: &Bytes| table == Table::Derived && key[0] == 2;
-        let old = self.rows.iter().filter(|((table, key), (of, _))| is_listed(*table, key) && of.as_ref() == Some(entity));
+        let old =
+            self.rows.iter().filter(|((table, key), (of, _))| is_listed(*table, key) && of.as_ref() == Some(entity));
         for key in old.map(|((_, key), _)| key.clone()).collect::<Vec<_>>() {
             self.set(changes, Table::Derived, key, Some(entity), None);
         }
@@ -79,7 +82,11 @@ impl PlainModel {
         for values in 1..=2 {
             // Null, false, true and a text; or else the mark of an unreadable entity.
             let value = |_| [&[1][..], &[2], &[3], b"\x07ab\0"][(random.next_u64() % 4) as usize];
-            let on = if random.next_u64().is_multiple_of(6) { vec![0] } else { (0..values).flat_map(value).copied().collect() };
+            let on = if random.next_u64().is_multiple_of(6) {
+                vec![0]
+            } else {
+                (0..values).flat_map(value).copied().collect()
+            };
             let hash = (entity.kind().len() as u64 * 10 + values).to_be_bytes();
             let key = [&[2], &hash[..], &on, entity.id().as_bytes()].concat();
             list.extend([&(key.len() as u16).to_le_bytes()[..], &key].concat());
@@ -102,7 +109,10 @@ impl PlainModel {
                 changes.rows.extend(expired.removal());
             }
             1 => {
-                let keys = self.rows.iter_mut().filter(|((table, _), (of, _))| *table == Table::Key && of.as_ref() == Some(entity));
+                let keys = self
+                    .rows
+                    .iter_mut()
+                    .filter(|((table, _), (of, _))| *table == Table::Key && of.as_ref() == Some(entity));
                 keys.for_each(|(_, (_, row))| *row = keys::erased(row).unwrap());
                 changes.rows.push(RowChange::EraseReplies(entity.clone()));
             }
@@ -156,8 +166,10 @@ impl PlainModel {
 
         // Expired keys stay for a while, and a scan may have replies from before an erasure.
         let names = in_pages(store, shard, Table::Key).into_iter().map(|(key, _)| key);
-        let names: Vec<_> = names.filter(|key| self.segments.iter().any(|live| key.starts_with(&live.prefix()))).collect();
-        let rows = store.keys(shard, &names).unwrap().into_iter().map(|row| row.map(|row| row.encode()).unwrap_or_default());
+        let names: Vec<_> =
+            names.filter(|key| self.segments.iter().any(|live| key.starts_with(&live.prefix()))).collect();
+        let rows =
+            store.keys(shard, &names).unwrap().into_iter().map(|row| row.map(|row| row.encode()).unwrap_or_default());
         same(Table::Key, names.into_iter().zip(rows).collect())?;
 
         let view = store.shard_view(shard).unwrap();
@@ -191,7 +203,8 @@ fn in_pages(store: &Store, shard: ShardId, table: Table) -> Rows {
     let mut rows = Rows::new();
     loop {
         let after = rows.last().map(|(key, _)| key.clone()).unwrap_or_default();
-        let page = store.rows(shard, Scan { table, prefix: &[], after: &after, limit: 7, bytes_max: usize::MAX }).unwrap();
+        let page =
+            store.rows(shard, Scan { table, prefix: &[], after: &after, limit: 7, bytes_max: usize::MAX }).unwrap();
         let is_last = page.len() < 7;
         rows.extend(page);
         if is_last {

@@ -205,20 +205,23 @@ async fn listings_and_snapshots_pass_foreign_rows_in_bounded_steps() {
 #[tokio::test(start_paused = true)]
 async fn a_sweep_continues_after_a_power_cut() {
     let disk = SimulatedDisk::new();
-    let store = filled(&disk, 1500, 1).await;
+    let store = filled(&disk, 2000, 1).await;
     split(&store, 2).await.publish();
     pass(Duration::from_secs(1)).await;
     let whole = store.stored_bytes().await.unwrap().unwrap();
     store.delete(SHARD).await.unwrap();
     assert_eq!(store.stored_bytes().now_or_never().unwrap().unwrap(), None, "rows of the deleted half are left");
+    for _ in (0..1000).take_while(|_| rows_in_file(&store, Table::Entity) == 4000) {
+        tokio::task::yield_now().await;
+    }
     store.checkpoint().await.unwrap();
 
     let store = open_with(&disk.power_cut(1), idle_config()).await;
     let left = rows_in_file(&store, Table::Entity) + rows_in_file(&store, Table::Events);
-    assert!((3001..6000).contains(&left), "the power was cut in the middle of the sweep: {left} rows");
+    assert!((4001..8000).contains(&left), "the power was cut in the middle of the sweep: {left} rows");
     pass(Duration::from_secs(1)).await;
-    assert_eq!((rows_in_file(&store, Table::Entity), rows_in_file(&store, Table::Events)), (1500, 1500));
-    let ids: Vec<_> = ids_in(parts()[1], "b").take(1500).map(|id| key(&id)).collect();
+    assert_eq!((rows_in_file(&store, Table::Entity), rows_in_file(&store, Table::Events)), (2000, 2000));
+    let ids: Vec<_> = ids_in(parts()[1], "b").take(2000).map(|id| key(&id)).collect();
     assert!(store.entities(UPPER, &ids).unwrap().iter().all(Option::is_some));
     let half = store.stored_bytes().await.unwrap().unwrap();
     assert!((whole / 4..whole * 3 / 4).contains(&half), "{half} of {whole} bytes");
