@@ -10,7 +10,7 @@ use super::{Exposure, directed};
 use crate::client::{Answer, Client};
 use crate::cluster::{NODES, gateway_address, gateway_name, node_name};
 use crate::history::Violation;
-use crate::plan::derived::Derived;
+use crate::plan::derived::{Derived, Reader};
 use crate::plan::directed::{after, knob, millis, withhold};
 use crate::plan::{Action, IT, OWNER, Plan, Traffic, Trigger};
 use crate::script;
@@ -29,7 +29,7 @@ pub(in crate::planted) fn half_forgets_keys() -> Exposure {
 }
 
 pub(in crate::planted) fn half_time_below_parent() -> Exposure {
-    (directed!(split_ahead_of_clocks), crate::check::feed::IN_ORDER)
+    (directed!(split_ahead_of_clocks), crate::check::feed::LOSS_IS_TOLD)
 }
 
 /// The owner keeps its lease while its disk delays the split. The followers found the upper half, of which only the second gateway
@@ -41,7 +41,7 @@ fn owner_applies_split_last(seed: u64) -> Plan {
     plan.pause_clients(400..heal_at);
     plan.at(400, withhold(&gateway_name(0), Traffic::Pushes, heal_at - 400));
     let slow = |pause_max| Action::SlowDisk { host: IT.to_owned(), pause_max: millis(pause_max) };
-    let then = [after(0, slow(knob("pause", 1500))), after(knob("slow", 2500), slow(1))];
+    let then = [after(0, slow(knob("pause", 4000))), after(knob("slow", 2500), slow(1))];
     plan.on(400, Trigger::step(SplitStep::Apply).by(OWNER), then);
     plan.split(500, 2);
     plan.at(0, Action::Script(script!(read_at_former_owner)));
@@ -81,12 +81,14 @@ async fn repeat_at_upper_half(mut client: Client) -> Result<(), Violation> {
     }
 }
 
-/// All clocks step back before the split, so the shard's time and the cursors of the feed are ahead of them.
+/// All clocks step back before the split, so the shard's time and the reader's cursor are ahead of them. A half that starts
+/// earlier takes that cursor for one from a lost history.
 fn split_ahead_of_clocks(seed: u64) -> Plan {
-    let mut plan = Plan { derived: Some(Derived::default()), ..Plan::calm(seed, knob("heal", 1500)) };
+    let derived = Derived { readers: vec![Reader::TICKETS], queries_percent: 0, ..Derived::default() };
+    let mut plan = Plan { derived: Some(derived), ..Plan::calm(seed, knob("heal", 1500)) };
     plan.ending.settling = millis(500);
     for host in (0..NODES).map(node_name) {
-        plan.at(400, Action::SetWallClock { host, offset_micros: -1000 * knob("step", 700).cast_signed() });
+        plan.at(400, Action::SetWallClock { host, offset_micros: -1000 * knob("step", 4000).cast_signed() });
     }
     plan.split(400, 2);
     plan

@@ -22,6 +22,12 @@ async fn apply_split(shard: &Shard, log: &mut Log) -> Arc<Shard> {
     shard.apply_split(LogId { term: 1, index: log.index }, &batch, kept).await.unwrap().1.remove(0)
 }
 
+/// Each half sees the other's changes only once they are in the file.
+async fn check_both(lower: &Replica, upper: &Replica) -> bool {
+    lower.store.checkpoint().await.unwrap();
+    lower.check() && upper.check()
+}
+
 impl Replica {
     /// Has three counters in each half.
     async fn of_both_halves(declared: Declared) -> Self {
@@ -53,16 +59,16 @@ impl Replica {
 async fn both_halves_stay_complete_without_a_backfill() {
     let mut lower = Replica::of_both_halves(ALL).await;
     let mut upper = lower.split().await;
-    assert!(lower.check() && upper.check() && !upper.shard.is_building());
+    assert!(check_both(&lower, &upper).await && !upper.shard.is_building());
     upper.run(&[(&ids(1, 1)[0], Add(1))]).await;
-    assert!(lower.check() && upper.check(), "each has a mark of its own");
+    assert!(check_both(&lower, &upper).await, "each has a mark of its own");
     lower.run(&[(&ids(0, 1)[0], Erase)]).await;
     for half in [&mut lower, &mut upper] {
         half.reopen(ALL);
         assert!(half.check());
         half.finish_backfill().await;
     }
-    assert!(lower.check() && upper.check());
+    assert!(check_both(&lower, &upper).await);
     let mut moved = Replica::new(ALL).await;
     moved.shard = open_shard(upper.shard.id(), &moved.store, &moved.seams, Registry::built_in(), ALL, 1 << 20);
     moved.install(&upper, true).await;
@@ -80,8 +86,9 @@ async fn a_build_that_is_under_way_ends_in_both_halves() {
         let upper = lower.split().await;
         // With no step before the split, the upper half sweeps after the lower one has built its rows.
         lower.finish_backfill().await;
+        lower.store.checkpoint().await.unwrap();
         upper.finish_backfill().await;
-        assert!(lower.check() && upper.check(), "after {steps} steps");
+        assert!(check_both(&lower, &upper).await, "after {steps} steps");
     }
 }
 
@@ -93,7 +100,7 @@ async fn each_half_sweeps_only_its_own_rows() {
         let mut upper = lower.split().await;
         lower.reopen(kept);
         lower.finish_backfill().await;
-        assert!(lower.check() && upper.check());
+        assert!(check_both(&lower, &upper).await);
         upper.reopen(kept);
         upper.finish_backfill().await;
         let rows = upper.rows().into_iter().filter(|(key, _)| key[0] < 5).count();
@@ -102,7 +109,7 @@ async fn each_half_sweeps_only_its_own_rows() {
         upper.run(&[(&ids(1, 1)[0], Add(1))]).await;
         upper.reopen(ALL);
         upper.finish_backfill().await;
-        assert!(lower.check() && upper.check());
+        assert!(check_both(&lower, &upper).await);
     }
 }
 
@@ -125,7 +132,7 @@ async fn a_backfill_step_from_before_the_split_writes_nothing() {
             let upper = lower.with_upper(upper, log);
             lower.finish_backfill().await;
             upper.finish_backfill().await;
-            assert!(lower.check() && upper.check(), "{declared:?} after {reads} reads");
+            assert!(check_both(&lower, &upper).await, "{declared:?} after {reads} reads");
         }
     }
 }
@@ -141,7 +148,7 @@ async fn trimming_that_spans_the_split_spares_the_other_half() {
         let trim = async { drop(shard.trim_histories(KIND, Retention::Last(4), String::new()).await.unwrap()) };
         interleave(trim, reads, async { upper = Some(apply_split(shard, log).await) }).await;
         let upper = lower.with_upper(upper.unwrap(), lower.log.clone());
-        assert!(lower.check() && upper.check(), "after {reads} reads");
+        assert!(check_both(&lower, &upper).await, "after {reads} reads");
         outcomes.push((upper.feed().len(), upper.horizon()));
     }
     outcomes.dedup();
@@ -159,6 +166,7 @@ async fn a_purge_is_finished_by_the_half_of_its_entity() {
     let upper = lower.split().await;
     let rows = upper.rows().len();
     assert_eq!(lower.finish_backfill().await, 1);
+    lower.store.checkpoint().await.unwrap();
     assert!(rows > 500 && upper.rows().len() == rows, "{rows}");
     upper.finish_backfill().await;
     assert!(upper.check());
