@@ -6,11 +6,13 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use berth_shared::auth::{AUDIT, About, Guard, Role, Target};
+use berth_shared::config::is_loopback;
 use berth_shared::http_port::origin::Origins;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -128,8 +130,15 @@ async fn hashes(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
     json(&admin.connections.gather().await.hashes(shards))
 }
 
-async fn split(State(admin): State<Arc<Admin>>, uri: Uri, body: Result<Bytes, BytesRejection>) -> Response {
+async fn split(State(admin): State<Arc<Admin>>, parts: Parts, body: Result<Bytes, BytesRejection>) -> Response {
+    let (may_confirm, uri) = (!admin.guard.is_off() || is_loopback(guard::about(&parts).from), parts.uri);
     let result = match SplitRequest::parse(&body.unwrap_or_default()) {
+        // Operators may have opened this port to monitoring, because nothing else on it changes anything.
+        Ok(request) if request.confirm && !may_confirm => {
+            let why = "without admin_auth, a gateway starts a split only for callers on its own machine. Configure credentials, \
+                       or use the admin port of a node; nothing was done";
+            return admin.problem(Problem::out_of_scope(why.to_owned()), &uri);
+        }
         Ok(request) => admin.connections.split(request).await,
         Err(refusal) => Err(refusal),
     };

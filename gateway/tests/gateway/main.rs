@@ -14,6 +14,7 @@ mod names;
 mod process;
 mod replacement;
 mod scripted_node;
+mod split_route;
 mod splits;
 mod telemetry;
 mod tokens;
