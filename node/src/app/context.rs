@@ -193,6 +193,7 @@ impl Node {
         let incarnations = Arc::new(seams.spawner.blocking(move || Incarnations::open(&*disk, table)).await);
         notices.of_too_few_shards(identity.node, &plans);
         notices.of_stuck_replicas(&shard_table);
+        notices.of_held_replicas(&shard_table);
         notices.of_incarnations(&incarnations);
         notices.of_lost_quorums(&shard_table, &self.admin_url);
         notices.of_installation(config.bootstrap().installation, cluster);
@@ -229,7 +230,7 @@ impl Node {
         let stored_identity = Arc::new(StoredIdentity::new(&self.disk, identity.clone()));
         Ok(Arc::new(NodeContext {
             is_integrated: AtomicBool::new(false),
-            new_halves: NewHalves::new(shards, seams.clone()),
+            new_halves: NewHalves::new(seams.clone()),
             stored_size: StoredSize::default(),
             outlook: observe::outlook(&self.metrics, &shard_table),
             disk_is_low,

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::part::Part;
 use berth_shared::report::NodeState;
 use berth_shared::seam::{BootInstant, Seams};
 use parking_lot::Mutex;
@@ -32,26 +33,29 @@ const ORPHANED_AFTER: Duration = Duration::from_secs(10);
 /// Time that a new half has to start and find its owner.
 const HALF_STARTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Remembers when this node first noticed each shard that a split has created, so that a split does not make it unready.
+/// Remembers when this node first noticed each shard that a split has created. Such a half does not count for readiness at first,
+/// or a node would never be ready while many shards split one after another.
 #[derive(Debug)]
 pub(crate) struct NewHalves {
-    founded: u16,
-    /// Bounded by the number of shards.
-    noticed: Mutex<BTreeMap<ShardId, BootInstant>>,
+    /// `None` for a half that the node had at its start, which must catch up like any replica. Bounded by the number of shards.
+    noticed: Mutex<BTreeMap<ShardId, Option<BootInstant>>>,
     seams: Seams,
 }
 
 impl NewHalves {
-    pub(crate) fn new(founded: u16, seams: Seams) -> Self {
-        Self { founded, noticed: Mutex::default(), seams }
+    pub(crate) fn new(seams: Seams) -> Self {
+        Self { noticed: Mutex::default(), seams }
     }
 
     fn is_starting(&self, shard: ShardId) -> bool {
-        if shard.0 < self.founded || shard == SYSTEM_SHARD {
-            return false;
-        }
         let now = self.seams.clock.now();
-        now.since(*self.noticed.lock().entry(shard).or_insert(now)) < HALF_STARTS_WITHIN
+        let noticed = *self.noticed.lock().entry(shard).or_insert(Some(now));
+        noticed.is_some_and(|noticed| now.since(noticed) < HALF_STARTS_WITHIN)
+    }
+
+    /// Notes the replicas that were on the disk at the start.
+    pub(crate) fn note_stored(&self, shards: &[ShardId]) {
+        self.noticed.lock().extend(shards.iter().map(|shard| (*shard, None)));
     }
 }
 
@@ -62,14 +66,21 @@ pub(crate) fn serves(context: &NodeContext) -> bool {
     let (node, plan) = (context.identity.node, context.plans.newest());
     let is_planned =
         |shard: ShardId| plan.as_ref().is_none_or(|plan| plan.replicas_of(shard).any(|member| member.node == node));
-    let is_integrated = context.is_integrated.load(Ordering::Relaxed);
-    let is_needed = |shard: ShardId| !(context.new_halves.is_starting(shard) && is_integrated) && is_planned(shard);
+    let is_needed = |shard: ShardId| !is_splitting_off(context, shard) && is_planned(shard);
     let serves = |hosted: &Arc<Replica>| {
         !is_needed(hosted.shard.id()) || hosted.group.is_serving() || !hosted.group.status().voters.contains(&node)
     };
     let is_rebuilt = |shard| context.shard_table.any(shard).is_some_and(|hosted| hosted.group.is_serving());
     !context.groups.is_any_missed(|shard| is_needed(shard) && !is_rebuilt(shard))
         && context.shard_table.all().iter().chain(&context.shard_table.system()).all(serves)
+}
+
+/// True if `shard` is a new half of a shard that has a replica here.
+fn is_splitting_off(context: &NodeContext, shard: ShardId) -> bool {
+    let parent = Part::first_of(context.shard_table.founded(), shard).and_then(Part::parent);
+    parent.is_some_and(|parent| {
+        context.new_halves.is_starting(shard) && context.shard_table.get(parent.shard()).is_some()
+    })
 }
 
 /// Marks the node as integrated once it has its replicas: after its start, and whenever a plan has dropped it. Runs until dropped.
@@ -150,14 +161,17 @@ fn obstacle(context: &NodeContext, plan: &Plan, is_new: bool) -> Option<String> 
     if is_new { unsettled(node, plan, &members) } else { outdated(node, plan, &members) }
 }
 
-/// The planned shards in which this node has no vote. Halves of shards that have yet to split are not among them.
+/// The planned shards in which this node has no vote. Halves that do not exist yet, or are just starting, are not among them.
 fn lacking(context: &NodeContext, plan: &Plan) -> Vec<ShardId> {
     let node = context.identity.node;
     let is_voter =
         |shard: ShardId| context.shard_table.any(shard).is_some_and(|h| h.group.status().voters.contains(&node));
     let existing = context.gossip.members().borrow().existing(plan.founded());
     let exists = |shard: ShardId| shard == SYSTEM_SHARD || existing.part(shard).is_some();
-    plan.hosted_by(node).into_iter().filter(|shard| exists(*shard) && !is_voter(*shard)).collect()
+    plan.hosted_by(node)
+        .into_iter()
+        .filter(|shard| exists(*shard) && !is_voter(*shard) && !is_splitting_off(context, *shard))
+        .collect()
 }
 
 fn has_owner(shard: ShardId, members: &Members) -> bool {
@@ -274,6 +288,16 @@ mod tests {
         };
         assert_eq!(obstacle(&[]), None, "no shard has split yet");
         assert_eq!(obstacle(&[(1, 12)]).as_deref(), Some("1 shards have no owner"), "nobody leads shard 7");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_half_that_is_new_here_gets_time_to_start() {
+        let seams = Seams::simulated(1);
+        let halves = NewHalves::new(seams.clone());
+        halves.note_stored(&[ShardId(6)]);
+        assert!(!halves.is_starting(ShardId(6)) && halves.is_starting(ShardId(7)));
+        seams.spawner.sleep(HALF_STARTS_WITHIN).await;
+        assert!(!halves.is_starting(ShardId(7)) && halves.is_starting(ShardId(8)));
     }
 
     #[test]

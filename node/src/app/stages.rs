@@ -332,6 +332,7 @@ impl Node {
             self.forget_restored(context).await?;
         }
         let shards = replica_files::replicas(&context.journal, &context.store);
+        context.new_halves.note_stored(&shards);
         // Concurrently, so that their first votes and entries share journal commits.
         try_join_all(shards.iter().map(|shard| context.replicas.open(*shard, &[], false))).await?;
         Ok(())

@@ -92,6 +92,18 @@ impl Notices {
         }
     }
 
+    pub(crate) fn of_held_replicas(&self, shard_table: &Arc<ShardTable>) {
+        let table = shard_table.clone();
+        self.0.lock().push(Box::new(move || {
+            let is_leaderless = |half: &ShardId| table.get(*half).is_some_and(|half| half.group.status().leader.is_none());
+            let (shard, half) = table.all().iter().find_map(|hosted| Some((hosted.shard.id(), hosted.group.is_held().filter(is_leaderless)?)))?;
+            Some(format!(
+                "its replica of shard {shard} keeps its log and its members until shard {half}, which was split off it, has a \
+                 quorum. If that lasts, start the missing nodes or run `berth recover`"
+            ))
+        }));
+    }
+
     pub(crate) fn of_too_few_shards(&self, node: NodeId, plans: &Plans) {
         let plans = plans.clone();
         self.0.lock().push(Box::new(move || {
