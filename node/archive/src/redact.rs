@@ -147,3 +147,24 @@ impl Messages {
         self
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_node_storage::record::SENT_LANE;
+
+    use super::*;
+
+    #[test]
+    fn a_message_is_settled_only_in_the_halves_that_hold_its_sender() {
+        // With 64 shards at the founding, this sender is in shard 19 up to the count 128, and then in shard 147.
+        let row = r#"{"from":"cart/alice","version":1,"place":0,"to":"cart/bob","command":"c","body":7,"left":1}"#;
+        let key = Bytes::from([&[SENT_LANE, 0, 0][..], &MessageNumber::new(0, 5, 0).0.to_be_bytes()].concat());
+        let change = AgendaChange { key: key.clone(), row: Some(row.into()) };
+        let erasures: Erasures = serde_json::from_str(r#"{"cart/alice":9}"#).unwrap();
+        let goes = |removed_in| {
+            let settled = Messages::Settled(BTreeSet::from([(ShardId(removed_in), key.clone())])).final_removals();
+            Redactor::new(&erasures, (64, 256), settled).message(ShardId(19), &change).is_some()
+        };
+        assert_eq!([19, 147, 83, 211, 20].map(goes), [true, true, false, false, false]);
+    }
+}

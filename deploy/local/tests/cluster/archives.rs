@@ -1,7 +1,8 @@
 //! The commands `verify` and `restore`, on stored archives that every release must restore.
 //!
 //! In each, `counter/c` got 5 and then 2 under the keys `first` and `second`, and `document/diary` a secret in between. The file
-//! `between` has a time after that. The first count is in a base. `key` is there if the archive is encrypted.
+//! `between` has a time after that. The first count is in a base. `key` is there if the archive is encrypted. In the
+//! sample `split`, the two shards split after that time.
 #![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
 
 use std::fs;
@@ -31,7 +32,8 @@ async fn restores(name: &str) -> String {
         from.extend(["--key-file", &key]);
     }
     let verify = [&["verify"], &from[..]].concat();
-    assert!(printed(&verify).await.ends_with("2 of 2 shards are whole"));
+    let shards = if name == "split" { 4 } else { 2 };
+    assert!(printed(&verify).await.ends_with(&format!("{shards} of {shards} shards are whole")));
 
     let restore = [&["restore", "--nodes", "1", "--data", &data], &from[..]].concat();
     assert!(printed(&restore).await.starts_with("Restored."));
@@ -52,7 +54,7 @@ async fn restores(name: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn archives_of_an_earlier_release_are_restored() {
     // Side by side, because most of the time is spent waiting for elections.
-    for diary in join_all(["a866063", "a866063-encrypted", "indexed"].map(restores)).await {
+    for diary in join_all(["a866063", "a866063-encrypted", "indexed", "split"].map(restores)).await {
         assert!(diary.contains("secret"), "{diary}");
     }
 }

@@ -1,6 +1,7 @@
 //! Data stored by earlier releases opens completely, with the responses that each release gave. `tests/released` has a folder
 //! per release, named for its commit, with archives of a data directory (`data`) and of the responses (`expected.json`): one
 //! from a cluster that was stopped, one from a cluster that was killed during writes. Its settings files are beside them.
+//! The folder `split` has a cluster that was founded with two shards, took writes between two doublings, and was killed.
 #![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
 
 use std::fmt::Write;
@@ -105,7 +106,9 @@ async fn start(data: &Path, seams: &Seams) -> (Vec<app::Handle>, berth_gateway::
 #[tokio::test(start_paused = true)]
 async fn data_of_earlier_programs_opens_whole() {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    for archive in ["2963196/stopped.tar.zst", "2963196/killed.tar.zst"] {
+    let samples =
+        [("2963196/stopped.tar.zst", None), ("2963196/killed.tar.zst", None), ("split/killed.tar.zst", Some(8))];
+    for (archive, count) in samples {
         let folder = tempfile::tempdir().unwrap();
         unpack(&released.join(archive), folder.path());
         let expected = fs::read(folder.path().join("expected.json")).unwrap();
@@ -115,6 +118,8 @@ async fn data_of_earlier_programs_opens_whole() {
             let seams = Seams::simulated(seed);
             let (nodes, gateway) = start(&folder.path().join("data"), &seams).await;
             check(&mut Connection::open(&seams, "http://gateway:80").await, &expected).await;
+            let counts = nodes.iter().flat_map(app::Handle::parts).map(berth_shared::part::Part::count);
+            assert!(count.is_none_or(|count| counts.eq([count; 8 * NODES as usize])), "{archive}");
             gateway.shutdown().await;
             for node in nodes {
                 node.shutdown().await.unwrap();

@@ -277,6 +277,43 @@ async fn entities_stay_erased_whichever_half_they_go_to() {
     }
 }
 
+/// Outcomes from before cluster version 9 do not name their entities, so both halves inherit all of them.
+#[tokio::test(start_paused = true)]
+async fn inherited_outcomes_answer_retries_and_are_erased_in_both_halves() {
+    const AMOUNT: &str = "7350918264";
+    let (seams, folder) = (Seams::simulated(49), tempfile::tempdir().unwrap());
+    let (archive, disk) = (folder.path(), SimulatedDisk::new());
+    let config = config("updated", 1, 1, archive);
+    let mut old = config.clone();
+    old.peer.versions.newest = 8;
+    let nodes = one_shard(&old, &disk, &seams).await;
+    let client = Routed { nodes: &nodes, seams: &seams };
+    let is_lower = |id: &String| Part::of_hash(1, 2, key("account", id).hash64()).shard() == ShardId(0);
+    let id = (0..100).map(|number| format!("e{number}")).find(is_lower).unwrap();
+    client.run(Call::new("account", &id, "open", "{}", "1")).await;
+    client.run(Call::new("account", &id, "deposit", &format!(r#"{{"amountCents":{AMOUNT}}}"#), "2")).await;
+    end(nodes).await;
+    let nodes = alone(&config, &disk, &seams).await;
+    let client = Routed { nodes: &nodes, seams: &seams };
+    client.split(2).await;
+    pass(3, &seams).await;
+    client.run(Call::new("account", &id, "erase", "", "erase")).await;
+    end(nodes).await;
+
+    let mut divided = successor("divided", 1, archive);
+    divided.cluster.shards = Some(3);
+    let nodes = restored(divided, Restore::Latest, 3, &seams).await;
+    let client = Routed { nodes: &nodes, seams: &seams };
+    assert_eq!([client.count(1).await, client.count(2).await], [IDS, 0]);
+    end(nodes).await;
+
+    assert!(files(archive, "bases/00001").iter().any(|base| has(base, AMOUNT)));
+    for hours in [0, 27] {
+        maintain_at(now(&seams).as_micros() + (hours * HOUR).as_micros() as u64, 100 * HOUR, archive, &seams).await;
+    }
+    assert!(!files_in(archive).iter().any(|file| has(file, AMOUNT)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_restored_cluster_splits_again_and_falls_back_on_its_ancestor() {
     let (seams, folder) = (Seams::simulated(47), tempfile::tempdir().unwrap());
