@@ -143,6 +143,15 @@ impl Position {
 }
 
 impl Progress {
+    /// Keeps the positions that this node stored before it started. Otherwise it would overwrite them, and a shard whose next owner
+    /// is elected later would begin anew, with a gap in its history.
+    pub(super) fn resume(&self, stored: Stored) {
+        let mut places = self.0.lock();
+        for (shard, position) in stored {
+            places.entry(ShardId(shard)).or_default().position.get_or_insert(position);
+        }
+    }
+
     /// Notes which shards this node owns.
     pub(super) fn own(&self, owned: &[ShardId]) {
         let mut places = self.0.lock();

@@ -135,3 +135,13 @@ fn a_base_from_before_a_split_is_not_replaced() {
     let half = Base { half: berth_shared::part::Part::new(4, 8, SHARD), ..base(0, 10, 3 * HOUR) };
     assert_eq!(progress.based(&half, 1 << 30, &progress.get(SHARD).unwrap(), KEEP), None);
 }
+
+#[test]
+fn positions_from_before_a_restart_are_stored_again() {
+    let before = begun();
+    take_base(&before, 5, 9);
+    let after = Progress::default();
+    after.own(&[ShardId(4)]);
+    after.resume(before.stored(6));
+    assert_eq!((after.stored(6), after.duties()), (before.stored(6), vec![ShardId(4)]));
+}

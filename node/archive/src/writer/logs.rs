@@ -28,6 +28,8 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 pub(super) struct Rounds {
     /// The positions that the archive has, and since when.
     stored: Option<(Stored, BootInstant)>,
+    /// True once the positions were read that this node stored before it started.
+    has_resumed: bool,
     audits: Audits,
 }
 
@@ -82,7 +84,7 @@ impl Writer {
     pub(super) async fn round(&self, rounds: &mut Rounds, is_last: bool) -> Result<(), Failed> {
         let Parts { seams, activity, lag, node, shard_table, .. } = &self.parts;
         self.look();
-        if self.take_over().await? {
+        if self.take_over(rounds).await? {
             rounds.audits.demand();
         }
         self.look_for_writes().await;
@@ -135,10 +137,18 @@ impl Writer {
     }
 
     /// Continues from where former owners were. Returns whether there was a shard to take over.
-    async fn take_over(&self) -> Result<bool, Failed> {
+    async fn take_over(&self, rounds: &mut Rounds) -> Result<bool, Failed> {
         let new = self.progress.to_take_over();
         if new.is_empty() {
             return Ok(false);
+        }
+        if !rounds.has_resumed {
+            match self.location.get::<Stored>(&names::positions(self.parts.node)).await {
+                Ok((stored, _)) => self.progress.resume(stored),
+                Err(error) if error.is_of_object() => {}
+                Err(error) => return Err(error.into()),
+            }
+            rounds.has_resumed = true;
         }
         let furthest = Positions::read(&self.location).await?.furthest();
         for shard in new {
