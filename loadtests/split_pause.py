@@ -15,6 +15,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import statistics
@@ -39,6 +40,7 @@ WRITE_INTERVAL_SECONDS = 0.02
 # Clients write for this long before and after each doubling.
 MARGIN_SECONDS = 0.5
 METRIC = "berth_node_split_pause_seconds"
+BUCKET = re.compile(METRIC + r'_bucket\{.*\ble="(?P<bound>[^"]+)".*\} (?P<pauses>\d+)')
 
 
 @dataclass
@@ -57,8 +59,8 @@ class Pauses:
     def add_metrics(self, cluster: Cluster) -> None:
         for node in NODES:
             for line in ask(cluster.port + 4 + node, "GET", "/metrics")[2].decode().splitlines():
-                if line.startswith(f"{METRIC}_bucket"):
-                    self.buckets[float(line.split('le="')[1].split('"')[0])] += int(float(line.split()[-1]))
+                if bucket := BUCKET.fullmatch(line):
+                    self.buckets[float(bucket["bound"])] += int(bucket["pauses"])
             self.seconds += cluster.metric(node, f"{METRIC}_sum")
 
     def report(self, entities: int) -> None:
