@@ -93,7 +93,7 @@ impl Executor {
             incarnation,
             time_micros,
             handled: envelope,
-            shards: self.config.shards,
+            part: self.shard.part(),
             trace: command.answer.sampled_trace(),
         };
         let mut rows = command.settled_with(None);

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 
 use berth_node_storage::record::{AgendaChange, Fingerprint, MessageNumber, Received, Scope};
-use berth_shared::ids::{RequestId, ShardId};
+use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
+use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 
 use crate::executor::command::Command;
@@ -27,8 +28,8 @@ pub struct Speculation {
     /// Bounded by batches in flight × records per batch.
     running: HashMap<Scope, Running>,
     in_flight: VecDeque<BatchNumber>,
-    /// The last message of each shard that is decided and not applied yet.
-    received: HashMap<ShardId, (BatchNumber, MessageNumber)>,
+    /// The last message of each part that is decided and not applied yet.
+    received: HashMap<PartId, (BatchNumber, MessageNumber)>,
     /// Parked and due rows of the agenda that are changed in flight: the last batch that does so, and whether they exist then.
     rows: BTreeMap<Bytes, (BatchNumber, bool)>,
     /// Keys of each batch in flight, to be released together.
@@ -67,7 +68,7 @@ impl Speculation {
     }
 
     /// The last message of `from` that is decided ahead.
-    pub fn received(&self, from: ShardId) -> Option<MessageNumber> {
+    pub fn received(&self, from: PartId) -> Option<MessageNumber> {
         self.received.get(&from).map(|(_, number)| *number)
     }
 
