@@ -67,7 +67,7 @@ async fn latest_conserves_money_while_transfers_are_under_way() {
         losses.push((left_by_a_loss(folder.path()), numbers.end));
     }
     pass(1, &seams).await;
-    futures_util::future::join_all(nodes.into_iter().map(async |node| node.shutdown().await.unwrap())).await;
+    end_together(nodes).await;
     for (archive, started) in losses {
         let (cents, completed) = audit(archive.path(), started, &seams).await;
         assert_eq!(cents, ACCOUNTS * CENTS);

@@ -75,6 +75,10 @@ async fn end(nodes: Vec<app::Handle>) {
     }
 }
 
+async fn end_together(nodes: Vec<app::Handle>) {
+    futures_util::future::try_join_all(nodes.into_iter().map(app::Handle::shutdown)).await.unwrap();
+}
+
 /// Calls every node until the owner answers.
 struct Client<'a> {
     nodes: &'a [app::Handle],

@@ -70,7 +70,7 @@ async fn grow(archive: &Path, seams: &Seams) -> Grown {
     tokio::join!(writing, splitting);
     assert_eq!((client.audit(steps.get()).await, client.shards()), (steps.get(), 8));
     let truth = client.histories(steps.get()).await;
-    futures_util::future::join_all(nodes.into_iter().map(async |node| node.shutdown().await.unwrap())).await;
+    end_together(nodes).await;
     Grown { truth, steps: steps.get(), times, losses }
 }
 
@@ -336,7 +336,7 @@ async fn a_restored_cluster_splits_again_and_falls_back_on_its_ancestor() {
     count(client, 4).await;
     pass(6, &seams).await;
     let truth = client.histories(0).await;
-    futures_util::future::join_all(nodes.into_iter().map(async |node| node.shutdown().await.unwrap())).await;
+    end_together(nodes).await;
     matches(archive, at(in_first), &truth, 2, &seams).await;
     matches(archive, at(in_second), &truth, 4, &seams).await;
     let nodes = restored(successor("third", 1, archive), Restore::Latest, 4, &seams).await;
