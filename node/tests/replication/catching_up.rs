@@ -15,7 +15,7 @@ async fn compact(cluster: &Cluster, place: usize) {
 }
 
 /// Three members, led by the first. The last one is down, and lacks entries that the leader's log no longer has.
-async fn one_is_far_behind() -> Cluster {
+pub(crate) async fn one_is_far_behind() -> Cluster {
     let mut cluster = Cluster::led_by_the_first(3).await;
     cluster.increment("a", 5).await;
     cluster.agree().await;

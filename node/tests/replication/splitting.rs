@@ -11,6 +11,7 @@ use berth_node::shard::group::{ChangeError, Group};
 use berth_node::shard::maintenance::split::{self, propose};
 use berth_shared::ids::{ReplicaId, ShardId};
 
+use crate::catching_up::one_is_far_behind;
 use crate::cluster::{Cluster, SHARD};
 
 const UPPER: ShardId = ShardId(1);
@@ -119,10 +120,7 @@ async fn the_hold_survives_a_restart_and_ends_with_the_upper_half() {
 
 #[tokio::test(start_paused = true)]
 async fn no_snapshot_is_sent_during_the_hold() {
-    let mut cluster = Cluster::led_by_the_first(3).await;
-    cluster.stop(2).await;
-    cluster.increment("a", 50).await;
-    assert!(cluster.try_to_purge(0).await && cluster.log_begins(0) > 10, "the log no longer reaches the third voter");
+    let mut cluster = one_is_far_behind().await;
     assert_eq!(cluster.split().await, Err(split::Error::NotReached(cluster.id(2))), "rule S2 avoids this situation");
     cluster.force_split().await;
     cluster.run(2).await;
