@@ -68,7 +68,7 @@ pub struct Known {
     pub cluster: ClusterId,
     /// The number of shards with which the cluster was founded.
     pub shards: u16,
-    /// The latest term that any node knows of the shard or its relatives. It is later than the replica's if that has missed a
+    /// The latest term that any node knows of the shard, its ancestors or its descendants. It is later than the replica's if that has missed a
     /// recovery.
     pub term: Term,
     /// The split that the replica has missed, if any. Its time is set by the recovery.

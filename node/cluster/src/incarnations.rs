@@ -94,7 +94,7 @@ impl Incarnations {
         *self.owners.lock() = RecoveredOwners::of(members, self.shard_table.founded());
     }
 
-    /// A term of the latest incarnation among the shards that descend from the same founding shard as `shard`.
+    /// A term of the latest incarnation among `shard`, its ancestors and its descendants.
     pub fn latest_in_family(&self, shard: ShardId) -> Term {
         if shard == SYSTEM_SHARD {
             return self.latest(shard);
@@ -102,7 +102,7 @@ impl Incarnations {
         let founded = self.shard_table.founded();
         let mut known: Vec<ShardId> = self.terms.lock().keys().copied().map(ShardId).collect();
         known.extend(self.shard_table.all().iter().map(|hosted| hosted.shard.id()));
-        let family = known.into_iter().filter(|other| other.0 % founded == shard.0 % founded);
+        let family = known.into_iter().filter(|other| are_in_line(founded, *other, shard));
         family.map(|other| self.latest(other)).max().unwrap_or(0)
     }
 
@@ -190,6 +190,13 @@ impl RecoveredOwners {
             (is_of_earlier_incarnation(term, *later) && held.covers(part)).then_some((shard, *node))
         })
     }
+}
+
+/// True if one of the shards descends from the other, or they are the same. Siblings do not count, because recovering a
+/// thousand of them would then use up a thousand blocks of terms.
+pub fn are_in_line(founded: u16, one: ShardId, other: ShardId) -> bool {
+    let firsts = Part::first_of(founded, one).zip(Part::first_of(founded, other));
+    one == other || firsts.is_some_and(|(one, other)| one.overlaps(other))
 }
 
 /// The other shards from which `part` descends.

@@ -58,7 +58,12 @@ impl Founder {
         let (id, part) = (shard.id(), shard.part());
         let replica = self.journal.replica(id).unwrap_or(ReplicaId(self.node.0));
         let members = decode_membership(&shard.machine().head().membership.bytes)?;
-        let is_voter = members.voter_ids().any(|voter| voter == replica.0);
+        // A recovery gives the replica a new id before it has applied the rest of its log.
+        let is_recovered = |vote: Vote| vote.replica == replica && is_of_earlier_incarnation(log_id.term, vote.term);
+        let is_voter = match self.journal.vote(id).is_some_and(is_recovered) {
+            true => members.voter_ids().any(|voter| node_of(&members, ReplicaId(voter)) == Some(self.node)),
+            false => members.voter_ids().any(|voter| voter == replica.0),
+        };
         let uppers = uppers.iter().map(|upper| upper.shard());
         let halves: Vec<ShardId> = uppers.filter(|half| is_voter && self.reserve(shard, *half, log_id.term)).collect();
         let has_run = |half: &ShardId| self.journal.vote(*half).is_some_and(|vote| vote.term > log_id.term);

@@ -82,6 +82,18 @@ pub fn cannot_elect(voters: &[NodeId], holdings: &[(NodeId, Holding)]) -> bool {
     seeing.iter().all(is_voter) && blind.into_iter().filter(is_voter).count() * 2 >= voters.len().max(1)
 }
 
+/// Corrects replicas that see a quorum only because their list of voters is outdated: they count connected nodes that have left
+/// the group. `holdings` are those of all nodes that answered, and start with this node's, whose replica knows `voters`.
+pub fn discount_outdated(voters: &[NodeId], holdings: &mut [(NodeId, Holding)]) {
+    let present = holdings.iter().filter(|(node, _)| voters.contains(node)).count();
+    let Some((us, ours)) = holdings.first().copied().filter(|_| present * 2 <= voters.len()) else { return };
+    for (node, holding) in holdings {
+        if *node == us || (!voters.contains(node) && holding.last < ours.last) {
+            holding.sees_quorum = false;
+        }
+    }
+}
+
 /// Returns the phrase that confirms a recovery. It is valid for one replica in its current state only, and only as long as the
 /// recovery has the same effect on other shards.
 pub fn phrase(shard: ShardId, node: NodeId, last: LogId, halves: &Halves) -> String {
@@ -186,6 +198,18 @@ mod tests {
         assert!(cannot_elect(&voters, &of(&[(1, false), (2, false), (3, true)])));
         assert!(!cannot_elect(&voters, &of(&[(1, false), (3, true)])), "the silent one may vote");
         assert!(!cannot_elect(&voters, &of(&[(1, false), (2, false), (4, true)])), "the voters may have changed");
+    }
+
+    #[test]
+    fn a_quorum_of_former_voters_does_not_count() {
+        let seeing = |held: &[(u64, u64)]| -> Vec<bool> {
+            let of = |(node, index): &(u64, u64)| (NodeId(*node), Holding { sees_quorum: true, ..holding(1, *index) });
+            let mut holdings: Vec<_> = held.iter().map(of).collect();
+            discount_outdated(&[1, 2, 3].map(NodeId), &mut holdings);
+            holdings.iter().map(|(_, holding)| holding.sees_quorum).collect()
+        };
+        assert_eq!(seeing(&[(1, 5), (2, 4), (7, 3)]), [true, true, true]);
+        assert_eq!(seeing(&[(1, 5), (7, 3), (8, 6)]), [false, false, true], "a later member knows better");
     }
 
     #[test]

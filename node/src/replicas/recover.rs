@@ -16,13 +16,13 @@ use berth_shared::recovery_view::{AbandonedShard, LostShard, MessageRisks, Other
 use berth_shared::seam::Seams;
 
 use crate::admin::recovery::{Refusal, path_name};
-use crate::cluster::incarnations::Incarnations;
+use crate::cluster::incarnations::{Incarnations, are_in_line};
 use crate::error::Error;
 use crate::journal::Journal;
 use crate::links::Links;
 use crate::recovery::halves::{Family, Halves};
 use crate::recovery::messages::{self, Positions};
-use crate::recovery::survey::{Holding, Obstacle, UnsplitHolding, cannot_elect, obstacle, phrase};
+use crate::recovery::survey::{Holding, Obstacle, UnsplitHolding, cannot_elect, discount_outdated, obstacle, phrase};
 use crate::recovery::{self, Known, Survivor, founder};
 use crate::replicas::{Replicas, sees_quorum};
 use crate::service::owners::Owners;
@@ -129,8 +129,9 @@ pub(crate) async fn recover(
         return Err(Refusal::Confirm(expected));
     }
     let term = context.incarnations.latest_anywhere_in_family(&context.links.peers, shard, seams).await;
-    let term = asked.family(context, shard).iter().map(|(_, holding)| holding.last.term).fold(term, u64::max);
     let shards = context.links.shard_table.founded();
+    let in_line = asked.family(context, shard).iter().filter(|(_, other)| are_in_line(shards, other.shard, shard));
+    let term = in_line.map(|(_, holding)| holding.last.term).fold(term, u64::max);
     let known = Known { cluster: context.cluster, shards, term, split: halves.split.clone() };
     match context.replicas.recover(shard, &context.address, last, known).await {
         Ok(Some(recovered)) => Ok(RecoveredView {
@@ -158,6 +159,9 @@ async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Foun
     let has_owner = hosted.group.is_serving() || leader_among(context, shard, |_| true).is_some();
     if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
+    }
+    if !has_owner {
+        discount_outdated(&hosted.group.status().voters, &mut holdings);
     }
     let led_by_silent = leader_among(context, shard, |node| asked.silent.contains(&node));
     let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent);

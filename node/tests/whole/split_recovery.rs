@@ -17,26 +17,26 @@ use crate::splitting::{PowerCuts, one_shard};
 impl Cluster {
     /// Recovers what the running nodes offer until they list nothing more, and returns what they offered.
     async fn recover_everything(&self) -> Vec<LostShard> {
-        let mut recovered = Vec::new();
+        let (mut recovered, mut listed) = (Vec::new(), Vec::new());
         for _ in 0..5 {
             self.pass(3).await;
-            let mut is_anything_lost = false;
+            listed.clear();
             for place in (0..self.machines.len()).filter(|place| self.machines[*place].node.is_some()) {
                 let view: RecoveryView =
                     serde_json::from_value(self.admin(place, "GET", "/v1/recovery", "").await).unwrap();
-                is_anything_lost |= !view.shards.is_empty();
+                listed.extend(view.shards.clone());
                 for lost in view.shards.into_iter().filter(|lost| lost.confirm.is_some()) {
                     let (path, body) = (format!("/v1/recovery/{}", lost.shard), json!({ "confirm": lost.confirm }));
-                    if self.admin(place, "POST", &path, &body.to_string()).await["incarnation"].is_number() {
-                        recovered.push(lost);
-                    }
+                    let answer = self.admin(place, "POST", &path, &body.to_string()).await;
+                    println!("node {place} recovers {lost:?}: {answer}");
+                    recovered.extend(answer["incarnation"].is_number().then_some(lost));
                 }
             }
-            if !is_anything_lost {
+            if listed.is_empty() {
                 return recovered;
             }
         }
-        panic!("shards still lack a quorum after {recovered:#?}")
+        panic!("shards still lack a quorum: {listed:?}")
     }
 
     async fn stop_all(&mut self) {
@@ -164,5 +164,5 @@ async fn a_survivor_from_any_step_of_a_split_is_recovered() {
         cluster.expect_next("after", |_| 2).await;
     }
     assert!(created(&recovered).contains(&1), "one survivor predates the split: {recovered:#?}");
-    assert!(recovered.iter().any(|lost| lost.shard == "1"), "one has it: {recovered:#?}");
+    assert!(recovered.iter().any(|lost| lost.pending_halves == [1]), "one has it in its log: {recovered:#?}");
 }

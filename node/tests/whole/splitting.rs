@@ -72,7 +72,8 @@ impl Cluster {
             }
             self.seams.spawner.sleep(Duration::from_millis(10)).await;
         }
-        panic!("no node runs {call:?}")
+        let state: Vec<_> = self.running().map(|node| (node.parts(), node.report())).collect();
+        panic!("no node runs {call:?}: {state:?}")
     }
 
     /// Increments a counter under a client's key.

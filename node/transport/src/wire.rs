@@ -66,7 +66,7 @@ pub enum NodeRequest<'a> {
     /// Like `Holdings`, with each replica's part, and for all shards that descend from the same founding shard as one of these.
     /// Since version 11, like the next two.
     FamilyHoldings { shards: Vec<ShardId> },
-    /// Like `Incarnation`, for the latest among all shards that descend from the same founding shard as this one.
+    /// Like `Incarnation`, for the latest among the shard, its ancestors and its descendants.
     FamilyIncarnation { shard: ShardId },
     /// Like `Members`, but the answer is a pair with the shard's [`berth_shared::part::Part`].
     MembersAndPart { shard: ShardId },

@@ -190,7 +190,10 @@ impl Cluster {
         stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
-        serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+        match answer.split_once("\r\n\r\n").unwrap().1 {
+            "" => Value::Null,
+            body => serde_json::from_str(body).unwrap(),
+        }
     }
 
     pub(crate) async fn view(&self, place: usize) -> Value {
