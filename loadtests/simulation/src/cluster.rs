@@ -50,11 +50,6 @@ pub fn admin_address(number: usize) -> String {
     format!("{}:{ADMIN_PORT}", node_name(number))
 }
 
-/// Address of a gateway for operators.
-pub fn gateway_admin_address(number: usize) -> String {
-    format!("{}:{ADMIN_PORT}", gateway_name(number))
-}
-
 /// Node settings that differ between runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -134,7 +129,7 @@ pub async fn start_node(
 pub async fn start_gateway(number: usize, seams: Seams) -> anyhow::Result<berth_gateway::Handle> {
     let config = berth_gateway::Config {
         listen: gateway_address(number),
-        admin_listen: gateway_admin_address(number),
+        admin_listen: format!("{}:{ADMIN_PORT}", gateway_name(number)),
         nodes: (0..NODES).map(peer_address).collect(),
         ..berth_gateway::Config::default()
     };

@@ -42,7 +42,7 @@ struct Arguments {
     /// Leaves the doublings out of the plans of the seeds.
     #[arg(long, conflicts_with = "planted")]
     no_splits: bool,
-    /// Changes a number that a directed plan reads with `knob`.
+    /// Changes a number that a plan reads with `knob`.
     #[arg(long, value_name = "NAME=NUMBER", value_parser = parse_knob, value_delimiter = ',')]
     set: Vec<(String, u64)>,
     /// Prints each plan with its numbered actions, and runs nothing.

@@ -73,7 +73,7 @@ pub fn cases() -> Vec<Case> {
 
 /// All directed plans, each once.
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
-    let plans = cases().into_iter().map(|case| case.plan).chain([splits::plain()]);
+    let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain());
     plans.map(|plan| (plan.name, plan)).collect()
 }
 

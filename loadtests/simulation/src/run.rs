@@ -93,7 +93,9 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     departures.extend(run.departures.borrow().iter().map(|(_, departure)| departure.clone()));
     history.observed = run.observer.finish(departures, run.changes, run.reports);
     history.observed.shards = check::splits::count(&run.parts, history.splits);
-    history.observed.changes.doubled = (history.observed.shards / plan.shards).max(1).ilog2().into();
+    // A recovery may undo a doubling, whose plans the former members still show.
+    let most = history.observed.shards.max(plan.shards * (1 + u16::from(plan.early_split.is_some())));
+    history.observed.changes.doubled = (most / plan.shards).ilog2().into();
     let (faults, situations) = (run.faults, run.situations.take());
     // Dropped before the world, which the destructors of its processes use.
     drop(run.sim);
@@ -121,7 +123,7 @@ fn host_names(plan: &Plan) -> Vec<String> {
     names.push(CLIENTS.to_owned());
     names.extend(plan.loss.iter().flat_map(|_| recovery::HOSTS.map(str::to_owned)));
     names.extend(plan.derived.iter().map(|_| derived::INSPECTOR.to_owned()));
-    names.extend([scripts::HOST, recovery::SPLITTER].map(str::to_owned));
+    names.push(scripts::HOST.to_owned());
     names
 }
 

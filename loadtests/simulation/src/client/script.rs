@@ -8,7 +8,6 @@ use serde_json::json;
 use super::Client;
 use super::http::Connection;
 use crate::check::splits::COMPLETES;
-use crate::cluster;
 use crate::history::Violation;
 
 /// Pause after a request to split was refused or not answered.
@@ -42,16 +41,14 @@ impl Client {
         self.seams.spawner.sleep(until.saturating_sub(self.host.elapsed())).await;
     }
 
-    /// Asks for `to` shards until the cluster accepts, or fails after `patience`. It asks a gateway first, and then any of the first
-    /// `nodes` nodes.
-    pub async fn split(&mut self, to: u16, nodes: usize, patience: Duration) -> Result<(), Violation> {
+    /// Asks these admin addresses in turn for `to` shards until one accepts, or fails after `patience`.
+    pub async fn split(&mut self, to: u16, admins: &[String], patience: Duration) -> Result<(), Violation> {
         let (until, before) = (self.host.elapsed() + patience, self.current);
         self.history.lock().splits.ask(to);
         let body = json!({ "to": to, "confirm": true }).to_string();
-        let mut address = cluster::gateway_admin_address(0);
+        let mut admins = admins.iter().cycle();
         loop {
-            self.connect(address);
-            address = cluster::admin_address(self.draw(nodes as u64) as usize);
+            self.connect(admins.next().expect("a cluster has nodes").clone());
             let patience = Duration::from_secs(1);
             let connection = &mut self.connections[self.current];
             let headers = [("content-type", "application/json")];

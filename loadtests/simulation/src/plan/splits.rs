@@ -3,11 +3,16 @@
 use std::time::Duration;
 
 use berth_shared::ids::ShardId;
+use berth_shared::key;
 use berth_shared::seam::simulation::{Phase, SplitStep};
+use serde_json::json;
 
-use super::directed::{after, millis};
-use super::{ANOTHER, Action, Draw, Filter, How, IT, Plan, Scheduled, Traffic, Trigger, strikes};
+use super::directed::{MACHINE, after, knob, lose, millis};
+use super::{ANOTHER, Action, Draw, Filter, How, IT, Plan, Scheduled, Stop, Traffic, Trigger, strikes};
+use crate::client::Client;
 use crate::cluster::{NODES, gateway_name, node_name};
+use crate::history::Violation;
+use crate::script;
 
 /// The number of shards at the founding, and after each doubling. They are few, because the cost of a run grows with them.
 const COUNTS: [&[u16]; 7] = [&[1, 2], &[1, 2, 4], &[1, 2, 4], &[1, 4], &[2, 4], &[2, 4, 8], &[3, 6]];
@@ -29,6 +34,10 @@ pub enum EarlySplit {
     Complete,
     /// The survivor ends this long after it was accepted, and the others complete it if they can.
     Interrupted(Duration),
+    /// The same, but the survivor ends as soon as its journal has the first split entry, which it has not applied then.
+    Logged,
+    /// The survivor ends first. The plan's last machine takes its place, and the doubling is complete before the loss.
+    Missed,
 }
 
 /// Adds doublings to most plans. Only if `may_break` does it add faults.
@@ -43,9 +52,14 @@ pub(super) fn draw(draw: &mut Draw, plan: &mut Plan, may_break: bool) {
     let counts = if plan.founders < NODES { COUNTS[0] } else { draw.one_of(&COUNTS) };
     plan.shards = counts[0];
     let mut doublings = counts.windows(2).peekable();
-    if plan.loss.is_some() && draw.chance(70) {
+    if plan.loss.is_some() && draw.chance(85) {
         let interrupted = EarlySplit::Interrupted(draw.millis(0..400));
-        plan.early_split = Some(if draw.chance(70) { interrupted } else { EarlySplit::Complete });
+        match draw.below(7) {
+            0 => plan.early_split = Some(EarlySplit::Complete),
+            1 | 2 => plan.early_split = Some(interrupted),
+            3 | 4 => plan.early_split = Some(EarlySplit::Logged),
+            _ => missed_doubling(draw, plan),
+        }
         doublings.next_if(|pair| pair[1] == 2 * pair[0]);
     }
     let last = plan.heal_at.saturating_sub(Duration::from_secs(2)).as_millis() as u64;
@@ -54,11 +68,35 @@ pub(super) fn draw(draw: &mut Draw, plan: &mut Plan, may_break: bool) {
         // The second often follows so closely that a replica can miss both.
         let is_soon = !at.is_zero() && draw.chance(50);
         at += draw.millis(1..if is_soon { 500 } else { last.saturating_sub(at.as_millis() as u64).max(2) });
-        for _ in 0..if may_break { draw.below(4) } else { 0 } {
-            let action = aim(draw, plan, pair[0]);
+        for _ in 0..if may_break { draw.below(knob("aims", 6).max(1)) } else { 0 } {
+            // One request may ask for two doublings.
+            let count = draw.one_of(&[pair[0], pair[1] / 2]);
+            let action = aim(draw, plan, count);
+            plan.schedule(at, action);
+        }
+        if may_break && draw.chance(knob("missed", 20)) {
+            let action = miss_split(draw);
             plan.schedule(at, action);
         }
         plan.schedule(at, Action::Split { to: pair[1] });
+    }
+}
+
+/// The recovery goes back to before a doubling, and the former members return with the halves.
+fn missed_doubling(draw: &mut Draw, plan: &mut Plan) {
+    let Some(survivor) = plan.loss.as_ref().map(|loss| node_name(loss.survivor)) else { return };
+    (plan.early_split, plan.replace_after) = (Some(EarlySplit::Missed), Duration::from_secs(3));
+    plan.machines.push(MACHINE);
+    let starts = plan.actions.iter().filter(|scheduled| matches!(scheduled.action, Action::Start { .. }));
+    let back_at = starts.map(|scheduled| scheduled.at).min().unwrap_or_default();
+    plan.schedule(back_at, Action::Start { host: node_name(NODES) });
+    if draw.chance(60) {
+        plan.schedule(back_at, Action::Isolate { host: survivor, how: How::Held, lasts: draw.millis(700..3000) });
+    }
+    // A new gateway learns of the recovered shards first, and of the halves afterwards.
+    if draw.chance(50) {
+        plan.schedule(Duration::ZERO, Action::Stop { host: gateway_name(0), how: Stop::Kill });
+        plan.schedule(millis(10), Action::Start { host: gateway_name(0) });
     }
 }
 
@@ -118,6 +156,27 @@ fn aim(draw: &mut Draw, plan: &Plan, count: u16) -> Action {
         _ => vec![after(0, Action::Withhold(filter(gateway_name(0), Traffic::Pushes, false)))],
     };
     Action::On { trigger, then }
+}
+
+/// A voter misses the split of the first shard, and the others purge the entry, so that it passes the split by a snapshot.
+fn miss_split(draw: &mut Draw) -> Action {
+    let (shard, lasts) = (ShardId(0), 1000 + draw.below(3000));
+    let mut then = vec![after(0, lose(ANOTHER, Traffic::Raft(shard), lasts))];
+    // An owner keeps the log for a voter that it has heard lately.
+    then.extend(restart(draw, ANOTHER.to_owned(), 0, lasts));
+    then.push(after(draw.below(500), Action::Script(script!(fill_first_log))));
+    Action::On { trigger: Trigger::step(SplitStep::Propose).of(shard), then }
+}
+
+/// Writes more than a journal holds to the first shard. Whether each write succeeds does not matter.
+async fn fill_first_log(mut client: Client) -> Result<(), Violation> {
+    let is_first = |id: &String| key::shard_of_hash(key::hash_of(b"document", id.as_bytes()), 16) == ShardId(0);
+    let id = (0..1000).map(|number| format!("large-{number}")).find(is_first).unwrap_or_default();
+    for number in 0..knob("large", 7) {
+        let body = json!({ "value": format!("{number}{}", "x".repeat(200_000)) }).to_string();
+        drop(client.send("POST", &format!("/v1/entities/document/{id}/put"), &[], &body).await);
+    }
+    Ok(())
 }
 
 fn restart(draw: &mut Draw, host: String, delay: u64, down: u64) -> [Scheduled; 2] {

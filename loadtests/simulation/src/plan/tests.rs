@@ -77,6 +77,7 @@ fn every_kind_of_fault_is_drawn() {
         "Elected",
         "Isolate",
         "RestoreDisk",
+        "fill_first_log",
         "phase: Split",
         "traffic: Raft",
         "traffic: Pushes",
@@ -92,7 +93,8 @@ fn most_plans_split_and_keep_their_other_faults() {
         let mut plan = Plan::new(seed);
         let is_split = |scheduled: &Scheduled| matches!(scheduled.action, Action::Split { .. });
         splitting += usize::from(plan.early_split.is_some() || plan.actions.iter().any(is_split));
-        if plan.actions.iter().any(|scheduled| matches!(scheduled.action, Action::CopyDisk { .. })) {
+        let has_copy = plan.actions.iter().any(|scheduled| matches!(scheduled.action, Action::CopyDisk { .. }));
+        if has_copy || plan.early_split == Some(EarlySplit::Missed) {
             continue;
         }
         plan.actions.retain(|scheduled| !is_split(scheduled) && !matches!(scheduled.action, Action::On { .. }));

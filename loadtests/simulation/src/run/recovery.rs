@@ -9,15 +9,13 @@ use berth_shared::report::{NodeReport, NodeState, ReplicaReport};
 use super::Run;
 use crate::check;
 use crate::client::Client;
-use crate::cluster::{self, NODES, node_name};
+use crate::cluster::{self, node_name};
 use crate::history::{Changes, History, Violation};
 use crate::majority::Majority;
 use crate::plan::{Action, EarlySplit, Loss};
 
 /// Hosts of the clients that open accounts, make the lost history, and recover. Turmoil runs one client per host.
 pub(super) const HOSTS: [&str; 3] = ["opener", "sender", "operator"];
-/// Host of the operator who doubles the shards before the loss.
-pub(super) const SPLITTER: &str = "splitter";
 /// Time limit for each of these clients.
 const CLIENT_MAX: Duration = Duration::from_secs(60);
 /// Time limit for the new cluster to come to rest, and then for its nodes to get ready.
@@ -46,15 +44,26 @@ impl Run<'_> {
             }
             self.step()?;
         }
-        self.split_early()?;
+        self.split_early(loss.survivor)?;
         self.act(&Action::Stop { host: survivor.clone(), how })?;
+        if self.plan.early_split == Some(EarlySplit::Missed) {
+            self.act(&Action::Join { host: node_name(self.plan.machines.len() - 1) })?;
+            self.split(2 * self.plan.shards);
+            self.come_to_rest(RESTING_MAX)?;
+            self.count("recoveries from before a doubling");
+        }
         self.run_client(sender, gateway, async move |mut client| {
             if has_feed {
                 client.read_what_is_lost().await;
             }
             client.send_what_is_lost(transfers).await;
         })?;
-        for host in (0..NODES).map(node_name).filter(|host| *host != survivor) {
+        self.step_until(|run| run.scripts.running() == 0)?;
+        if self.plan.early_split != Some(EarlySplit::Complete) {
+            // The recovery may lose the plan that has the doubling.
+            self.history.lock().splits.accepted = self.plan.shards;
+        }
+        for host in (0..self.plan.machines.len()).map(node_name).filter(|host| *host != survivor) {
             self.act(&Action::Stop { host, how })?;
         }
         self.end_lost_history()?;
@@ -82,26 +91,47 @@ impl Run<'_> {
     }
 
     /// Doubles the shards, if the plan says so, and returns when the survivor is to end.
-    fn split_early(&mut self) -> Result<(), Violation> {
+    fn split_early(&mut self, survivor: usize) -> Result<(), Violation> {
         let (Some(early), to) = (self.plan.early_split, 2 * self.plan.shards) else { return Ok(()) };
-        self.run_client(SPLITTER, cluster::admin_address(0), async move |mut client| {
-            // A refusal shows below.
-            let _ = client.split(to, NODES, CLIENT_MAX / 2).await;
-        })?;
-        if self.history.lock().splits.accepted < to {
-            return Err(Violation::new(check::splits::COMPLETES, "a healthy cluster refuses to split"));
+        if early == EarlySplit::Missed {
+            return Ok(());
         }
-        let lasts = match early {
-            EarlySplit::Complete => self.come_to_rest(RESTING_MAX).map(|()| SYNCING)?,
-            EarlySplit::Interrupted(lasts) => {
-                // The recovery may lose the plan that has the doubling.
-                self.history.lock().splits.accepted = self.plan.shards;
-                self.count("recoveries in the middle of a doubling");
-                lasts
+        self.split(to);
+        let is_accepted = |run: &Self| run.history.lock().splits.accepted == to;
+        match early {
+            EarlySplit::Complete | EarlySplit::Missed => {
+                self.come_to_rest(RESTING_MAX)?;
+                return self.step_for(SYNCING);
             }
-        };
-        let until = self.sim.elapsed() + lasts;
-        while self.sim.elapsed() < until {
+            EarlySplit::Interrupted(lasts) => {
+                self.step_until(is_accepted)?;
+                self.step_for(lasts)?;
+                self.count("recoveries in the middle of a doubling");
+            }
+            EarlySplit::Logged => {
+                self.step_until(|run| run.splitting.proposed().is_some())?;
+                let shard = self.splitting.proposed().expect("it was just awaited");
+                // The owner has applied all before the entry.
+                let replicas = self.reports.iter().flat_map(|report| &report.replicas);
+                let before = replicas.filter(|replica| replica.shard == shard).map(|replica| replica.applied).max();
+                self.step_until(|run| run.watches[survivor].may_have_held(shard, before.unwrap_or(0) + 1))?;
+                self.count("recoveries with a split in the unapplied log");
+            }
+        }
+        Ok(())
+    }
+
+    fn step_for(&mut self, length: Duration) -> Result<(), Violation> {
+        let until = self.sim.elapsed() + length;
+        self.step_until(|run| run.sim.elapsed() >= until)
+    }
+
+    fn step_until(&mut self, is_reached: impl Fn(&Self) -> bool) -> Result<(), Violation> {
+        let until = self.sim.elapsed() + RESTING_MAX;
+        while !is_reached(self) {
+            if self.sim.elapsed() > until {
+                return Err(Violation::new(check::splits::COMPLETES, "a healthy cluster does not split"));
+            }
             self.step()?;
         }
         Ok(())

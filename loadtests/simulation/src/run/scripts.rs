@@ -37,9 +37,15 @@ impl Scripts {
 
 impl Run<'_> {
     pub(super) fn split(&mut self, to: u16) {
-        let (nodes, ending) = (self.plan.machines.len(), self.plan.ending);
+        let ending = self.plan.ending;
+        let mut nodes: Vec<usize> = (0..self.plan.machines.len()).collect();
+        // Running nodes first, because a request to another one takes a second to fail.
+        nodes.sort_by_key(|number| self.nodes.borrow()[*number].is_none());
+        let admins: Vec<String> = nodes.into_iter().map(cluster::admin_address).collect();
         let patience = (self.heal_at + ending.settling + ending.timeout).saturating_sub(self.sim.elapsed());
-        self.start_script(Box::new(move |mut client| Box::pin(async move { client.split(to, nodes, patience).await })));
+        self.start_script(Box::new(move |mut client| {
+            Box::pin(async move { client.split(to, &admins, patience).await })
+        }));
     }
 
     pub(super) fn start_script(&mut self, work: Work) {

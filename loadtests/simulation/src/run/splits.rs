@@ -33,6 +33,13 @@ pub(super) struct Splitting {
     elected: BTreeSet<ShardId>,
 }
 
+impl Splitting {
+    /// A shard whose split was proposed, if there is one.
+    pub(super) fn proposed(&self) -> Option<ShardId> {
+        self.proposers.first().map(|(_, part)| part.shard())
+    }
+}
+
 impl Run<'_> {
     /// Fires the triggers for the steps that nodes have reached in the last tick.
     pub(super) fn note_split_steps(&mut self) {

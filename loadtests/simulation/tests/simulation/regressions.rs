@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use berth_simulation::plan::directed::{MACHINE, after, cuts, millis};
 use berth_simulation::plan::{Action, Cut, FOLLOWERS, How, OWNER, Plan, Stop};
+use berth_simulation::planted::directed_plans;
 use berth_simulation::simulate_plan;
 use berth_simulation::situation::Situation;
 
@@ -19,6 +20,29 @@ fn assert_survives(situation: Situation, plan: impl Fn(u64) -> Plan) {
         report.situations.contains(&situation)
     });
     assert!(is_reached, "no seed reaches {situation:?}");
+}
+
+/// Runs a named plan, which must keep every promise and have the fault.
+fn assert_survives_fault(fault: &str, plan: &str) {
+    let report = simulate_plan(directed_plans()[plan].of_seed(1), false).unwrap();
+    assert_eq!(report.violations, []);
+    assert!(report.faults.contains_key(fault), "{:?}", report.faults);
+}
+
+/// The recovery gives the replica a new id, and it must still found the upper half.
+#[test]
+fn a_recovery_applies_a_logged_split() {
+    assert_survives_fault("recoveries with a split in the unapplied log", "recovery_with_logged_split");
+}
+
+#[test]
+fn a_gateway_forgets_the_halves_that_a_recovery_has_undone() {
+    assert_survives_fault("recoveries from before a doubling", "recovery_before_doubling");
+}
+
+#[test]
+fn halves_from_before_a_recovery_get_no_commands() {
+    assert_survives_fault("recovered shards that a former member owned again", "former_halves_return");
 }
 
 /// It must not conclude that it hosts nothing, and end while its groups count on it.
