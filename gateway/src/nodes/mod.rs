@@ -1,6 +1,7 @@
 //! Connections to nodes: one data connection per address, from the configuration, the members that nodes report, and the shard
 //! map. Also holds the snapshot of the map that requests are routed by.
 
+mod count;
 mod inquiry;
 mod members;
 mod polls;
@@ -203,6 +204,7 @@ impl Connections {
         seams.spawner.spawn(pushes::listen(Arc::downgrade(&connections), pushed));
         seams.spawner.spawn(seeds::follow(Arc::downgrade(&connections), changes));
         seams.spawner.spawn(watch::watch(Arc::downgrade(&connections), seams.clone()));
+        seams.spawner.spawn(count::remind(Arc::downgrade(&connections), seams.clone()));
         if connections.config.installation.is_some() {
             seams.spawner.spawn(successor::follow(Arc::downgrade(&connections), seams.clone()));
         }

@@ -80,7 +80,7 @@ impl Connections {
         }
     }
 
-    async fn ask_splits(&self, client: &Client, ask: Ask, time: Duration) -> Option<Answer> {
+    pub(super) async fn ask_splits(&self, client: &Client, ask: Ask, time: Duration) -> Option<Answer> {
         let request = peer::encode(&Request::Splits(ask)).ok().filter(|_| knows_splits(client))?;
         let answer = client.call(request, self.seams.clock.now() + time).await.ok()?;
         let Ok(Response::Splits(answer)) = peer::decode(&answer) else { return None };
