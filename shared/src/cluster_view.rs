@@ -265,7 +265,7 @@ impl Gathered {
 
     fn why(&self, placed: &ShardView, shards: u16) -> String {
         let GroupView { owner, replicas, term, .. } = &placed.group;
-        let hashed = format!("the hash of kind/id falls into range {} of {shards}", placed.shard);
+        let hashed = format!("the hash of kind/id belongs to shard {} of {shards}", placed.shard);
         if replicas.is_empty() {
             return format!("{hashed}, and no node that answered has a replica of that shard");
         }

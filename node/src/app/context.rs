@@ -71,6 +71,8 @@ pub(crate) struct NodeContext {
     pub(crate) is_integrated: AtomicBool,
     pub(crate) new_halves: NewHalves,
     pub(crate) stored_size: StoredSize,
+    /// Held by the planner while it answers a request for more shards.
+    pub(crate) split_turn: tokio::sync::Mutex<()>,
     /// The planner's last outlook on automatic splits. It counts only while this node leads the system shard.
     pub(crate) outlook: watch::Sender<Option<Outlook>>,
     /// True if this node's disk is nearly full.
@@ -232,6 +234,7 @@ impl Node {
             is_integrated: AtomicBool::new(false),
             new_halves: NewHalves::new(seams.clone()),
             stored_size: StoredSize::default(),
+            split_turn: tokio::sync::Mutex::default(),
             outlook: observe::outlook(&self.metrics, &shard_table),
             disk_is_low,
             notices,

@@ -21,6 +21,8 @@ use crate::transport::wire::NodeRequest;
 
 /// Time limit for the planner's answer.
 const FORWARD_MAX: Duration = Duration::from_secs(7);
+/// Time limit for earlier requests to end.
+const TURN_MAX: Duration = Duration::from_secs(1);
 
 /// The function with which the node's service answers gateways and other nodes.
 pub(crate) fn answerer(
@@ -94,6 +96,9 @@ async fn as_planner(
     request: SplitRequest,
     seams: &Seams,
 ) -> Result<SplitView, Refusal> {
+    // One request at a time, so that the second of two equal ones finds the plan of the first.
+    let is_busy = || Refusal::Unavailable("another request for more shards is still running; try again".to_owned());
+    let _turn = seams.spawner.timeout(TURN_MAX, context.split_turn.lock()).await.ok_or_else(is_busy)?;
     let plan = system::applied_plan(&system.shard).await.ok().flatten().ok_or_else(no_planner)?;
     let members = context.gossip.members().borrow().clone();
     if context.plans.epoch() > plan.epoch || members.count_max(plan.founded()) > plan.shards() {
@@ -104,7 +109,7 @@ async fn as_planner(
         return Err(too_old(context, seams).await);
     }
     if let Some(doubled) = doubled.filter(|_| view.outcome == Outcome::Started) {
-        let reason = "an operator asked for them";
+        let reason = "an operator or a gateway asked for them";
         let adopted = system::adopt(&doubled, reason, &system.mailbox, system.shard.registry(), seams).await;
         adopted.map_err(|error| unknown_outcome(&error))?;
         tracing::info!(epoch = doubled.epoch, from = view.from, to = view.to, "the plan has more shards: {reason}");

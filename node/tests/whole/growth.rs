@@ -69,6 +69,15 @@ async fn data_doubles_the_shards_until_they_are_small_enough() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn of_equal_requests_at_once_one_starts_the_split_and_all_succeed() {
+    let cluster = Cluster::start(1, |_| {}).await;
+    let ask = async || cluster.admin(0, "POST", "/v1/cluster/split", r#"{"to": 6, "confirm": true}"#).await;
+    let answers: [_; 3] = tokio::join!(ask(), ask(), ask()).into();
+    let count = |outcome: &str| answers.iter().filter(|answer| answer["outcome"] == outcome).count();
+    assert_eq!((count("started"), count("already-planned")), (1, 2), "{answers:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_split_is_refused_until_the_last_older_program_is_updated() {
     let older = Versions { newest: ClusterVersion::SPLITS.0 - 1, ..Versions::default() };
     let mut cluster = Cluster::start(2, |config| config.peer.versions = older).await;

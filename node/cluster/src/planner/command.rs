@@ -13,6 +13,8 @@ use crate::plan::Plan;
 pub const SHARDS_ADVISED_MAX: u16 = 4096;
 /// Above this number of shards, a cursor for the whole feed can be too long for a URL.
 const SHARDS_IN_URL_MAX: u16 = 256;
+/// More shards for each node are probably a mistake.
+const SHARDS_PER_NODE_MAX: usize = 32;
 
 /// Returns the answer to `request`, and the plan that it asks for unless `plan` has that many shards already.
 pub fn judge(request: SplitRequest, plan: &Plan, members: &Members) -> Result<(SplitView, Option<Plan>), Refusal> {
@@ -45,9 +47,11 @@ fn unreachable(plan: &Plan, to: u64) -> String {
     let (founded, from) = (plan.founded(), plan.shards());
     let higher: Vec<String> = part::counts(from).skip(1).map(|count| count.to_string()).collect();
     if to < from.into() {
+        let except = format!(". Do not choose the founding number, {founded}, because that keeps all {from}");
         format!(
-            "the cluster has {from} shards, and shards cannot merge. To get fewer, restore its archive into a new cluster with \
-             a cluster.shards other than {founded}"
+            "the cluster's plan has {from} shards, and shards cannot merge. To get fewer, restore its archive into a new cluster \
+             with a lower cluster.shards{}",
+            if plan.is_doubled() { &except } else { "" }
         )
     } else if higher.is_empty() {
         format!("the cluster has {from} shards, and another doubling would exceed the limit of {SHARDS_MAX}")
@@ -76,5 +80,9 @@ fn warnings(to: u16, plan: &Plan, members: &Members) -> Vec<String> {
     let long_cursors = (to > SHARDS_IN_URL_MAX).then(|| {
         format!("with more than {SHARDS_IN_URL_MAX} shards, feed cursors can outgrow URLs, so read the feed with POST")
     });
-    plan.members().iter().filter_map(of_node).chain(long_cursors).chain(too_many).collect()
+    let per_node = usize::from(to) / plan.members().len().max(1);
+    let crowded = (per_node > SHARDS_PER_NODE_MAX).then(|| {
+        format!("each node is to own {per_node} shards, where a few are best: each costs memory and processor time, even when idle")
+    });
+    plan.members().iter().filter_map(of_node).chain(crowded).chain(long_cursors).chain(too_many).collect()
 }

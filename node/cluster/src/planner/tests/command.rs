@@ -43,7 +43,7 @@ fn absent_nodes_full_disks_and_long_cursors_are_warned_of() {
     cluster.silence(1);
     cluster.facts(2).disk_is_low = true;
     let view = ask(&cluster, 6144, true).unwrap();
-    let expected = ["n2:1 is away", "n3:1 is short of disk", "with POST", "consumer groups"];
+    let expected = ["n2:1 is away", "n3:1 is short of disk", "own 2048 shards", "with POST", "consumer groups"];
     assert_eq!((view.outcome, view.warnings.len()), (Outcome::Started, expected.len()));
     assert!(view.warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{view:?}");
     assert_eq!(ask(&cluster, 6, true).unwrap().warnings, [""; 0], "nothing is left to wait");
