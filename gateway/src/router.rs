@@ -1,7 +1,7 @@
 //! Routes requests: key → shard → owner, by the known shard map. A key goes to the last shard on its path that is known to
 //! exist, and a node that has split that shard names the next one. Pure.
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, SHARDS_MAX};
 use berth_shared::shard_map::{ShardMap, ShardOwner};
@@ -53,6 +53,14 @@ impl Table {
     /// Merges one owner, and returns whether it is news.
     pub(crate) fn learn_owner(&mut self, owner: ShardOwner) -> bool {
         self.shards().is_some_and(|founded| self.learn(founded, vec![owner]).is_ok_and(|news| !news.is_empty()))
+    }
+
+    /// Takes in recovered parts, and returns the shards that have lost their owners. `None` if nothing is new.
+    pub(crate) fn learn_recoveries(&mut self, parts: &[(Part, Term)]) -> Option<Vec<ShardId>> {
+        let founded = parts.first()?.0.founded();
+        let map = self.map.get_or_insert_with(|| ShardMap::new(founded));
+        let news: Vec<_> = parts.iter().filter_map(|(part, term)| map.learn_recovery(*part, *term)).collect();
+        (!news.is_empty()).then(|| news.concat())
     }
 
     /// Takes in that a shard exists, which may have no owner yet.

@@ -12,8 +12,8 @@ pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
 
 use crate::cluster_version::VersionReport;
 use crate::feed;
-use crate::ids::{LogIndex, RequestId, ShardId, Version};
-use crate::part::PartId;
+use crate::ids::{LogIndex, RequestId, ShardId, Term, Version};
+use crate::part::{Part, PartId};
 use crate::problem::Code;
 use crate::query;
 use crate::report::{Member, NodeReport};
@@ -318,4 +318,7 @@ pub enum Push {
     Members { members: Vec<Member> },
     /// Shards with a readable replica on this node, and the node's zone, if configured. Replaces the previous message from this node.
     Replicas { shards: u16, readable: ShardSet, zone: Option<String> },
+    /// Parts that this node owns after a recovery or restore, each with the first term of its incarnation. Earlier owners of
+    /// their keys are void. Sent before the node names itself as their owner. Since version 11.
+    Recovered { parts: Vec<(Part, Term)> },
 }

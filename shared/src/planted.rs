@@ -110,10 +110,12 @@ pub enum Bug {
     PruneAncestorBase,
     /// An upper half does not continue its parent's time.
     HalfTimeBelowParent,
+    /// A gateway sends requests to a half whose keys a recovered ancestor holds.
+    FollowOutlivedHalf,
 }
 
 impl Bug {
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -163,6 +165,7 @@ impl Bug {
         Self::RecoveryRecreatesLivingHalf,
         Self::PruneAncestorBase,
         Self::HalfTimeBelowParent,
+        Self::FollowOutlivedHalf,
     ];
 
     /// Name on a command line.
@@ -217,6 +220,7 @@ impl Bug {
             Self::RecoveryRecreatesLivingHalf => "recovery-recreates-living-half",
             Self::PruneAncestorBase => "prune-ancestor-base",
             Self::HalfTimeBelowParent => "half-time-below-parent",
+            Self::FollowOutlivedHalf => "follow-outlived-half",
         }
     }
 }

@@ -1,12 +1,15 @@
 //! The known shards of a cluster and their owners. Newer owners, by (term, index), replace older ones. Pure.
 //!
 //! Splits are never undone, so the map only grows. A shard that exists proves every split that has led to it, so news may arrive
-//! in any order.
+//! in any order. The exception is a half that returns after its ancestor was recovered from before the split: it is ignored.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{LogIndex, NodeId, ShardId, Term};
 use crate::part::Part;
+use crate::planted::{self, Bug};
 
 /// One row of the shard map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,8 @@ pub struct ShardMap {
     shards: Vec<Option<Known>>,
     /// Number of shards that are known to exist.
     known: u16,
+    /// Parts that were recovered, each with the first term that counts for its keys.
+    recovered: BTreeMap<Part, Term>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +47,7 @@ impl ShardMap {
     /// The map of a cluster that was founded with `founded` shards, from 1 to [`crate::part::SHARDS_MAX`].
     pub fn new(founded: u16) -> Self {
         let shards = Part::all(founded, founded).map(|part| Some(Known { part, owner: None })).collect();
-        Self { founded, shards, known: founded }
+        Self { founded, shards, known: founded, recovered: BTreeMap::new() }
     }
 
     /// The number of shards with which the cluster was founded.
@@ -107,7 +112,10 @@ impl ShardMap {
 
     /// Takes in that the shard of `owner` exists, and `owner` if it is newer than the known one. True if the map changed.
     pub fn learn(&mut self, owner: ShardOwner) -> bool {
-        self.learn_shard(owner.shard);
+        if owner.term < self.first_term(owner.shard) {
+            return false;
+        }
+        self.grow_to(owner.shard);
         let Some(Some(Known { owner: slot, .. })) = self.shards.get_mut(usize::from(owner.shard.0)) else {
             return false;
         };
@@ -118,8 +126,36 @@ impl ShardMap {
         newer
     }
 
-    /// Takes in that `shard` exists, unless the cluster cannot have it. True if the map changed.
+    /// Takes in that `part` holds all its keys from `term` on, and returns the shards whose owners are void because of that.
+    /// `None` if it is no news.
+    pub fn learn_recovery(&mut self, part: Part, term: Term) -> Option<Vec<ShardId>> {
+        let is_known = self.recovered.get(&part).is_some_and(|known| *known >= term);
+        if is_known || part.founded() != self.founded || planted::is(Bug::FollowOutlivedHalf) {
+            return None;
+        }
+        self.recovered.insert(part, term);
+        let mut void = Vec::new();
+        for half in part.at(self.count()).skip(1) {
+            if let Some(Some(known)) = self.shards.get_mut(usize::from(half.shard().0)) {
+                void.extend(known.owner.take_if(|owner| owner.term < term).map(|owner| owner.shard));
+            }
+        }
+        Some(void)
+    }
+
+    /// The first term in which an owner of `shard` counts. It is 0 unless the shard descends from a recovered part.
+    fn first_term(&self, shard: ShardId) -> Term {
+        let ancestors = Part::first_of(self.founded, shard).into_iter().flat_map(|first| first.lineage().skip(1));
+        ancestors.filter_map(|part| self.recovered.get(&part)).copied().max().unwrap_or(0)
+    }
+
+    /// Takes in that `shard` exists, unless the cluster cannot have it, or only its term can tell whether it counts. True if
+    /// the map changed.
     pub fn learn_shard(&mut self, shard: ShardId) -> bool {
+        self.first_term(shard) == 0 && self.grow_to(shard)
+    }
+
+    fn grow_to(&mut self, shard: ShardId) -> bool {
         self.get(shard).is_none() && Part::first_of(self.founded, shard).is_some_and(|part| self.learn_part(part))
     }
 
@@ -151,6 +187,20 @@ mod tests {
 
     fn owner(node: u64, term: Term, index: LogIndex) -> ShardOwner {
         ShardOwner { shard: ShardId(1), node: NodeId(node), address: format!("n{node}:1"), term, index }
+    }
+
+    #[test]
+    fn halves_from_before_a_recovery_of_their_keys_are_ignored() {
+        let half = |shard, term| ShardOwner { shard: ShardId(shard), ..owner(1, term, 1) };
+        let mut map = ShardMap::new(1);
+        assert!(map.learn(half(1, 3)) && map.learn(half(2, 3)));
+        let recovered = Part::new(1, 2, ShardId(0)).unwrap();
+        assert_eq!(map.learn_recovery(recovered, 100), Some(vec![ShardId(2)]));
+        assert_eq!(map.learn_recovery(recovered, 100), None);
+        assert!(!map.learn(half(2, 99)) && !map.learn(half(4, 99)) && !map.learn_shard(ShardId(4)));
+        assert_eq!((map.count(), map.owner(ShardId(2))), (4, None));
+        assert!(map.learn(half(1, 4)) && map.learn(half(3, 5)), "these had split off before the recovered part");
+        assert!(map.learn(half(2, 101)) && map.learn(half(4, 102)), "these are of the new incarnation");
     }
 
     #[test]

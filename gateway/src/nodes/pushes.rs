@@ -55,6 +55,9 @@ impl Connections {
                     Ok(snapshot.hear_replicas(&pushed.from, shards, readable, is_near))
                 });
             }
+            Ok(Push::Recovered { parts }) => self.change_as_told(&pushed.from, |snapshot| {
+                Ok(Arc::make_mut(&mut snapshot.table).learn_recoveries(&parts).map_or(Change::Nothing, Change::Owners))
+            }),
             Err(_) => {
                 self.metrics.map_refusals.increment();
                 tracing::error!(node = %pushed.from, "a node sent an unknown message");

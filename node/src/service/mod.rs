@@ -190,7 +190,7 @@ impl Handler for Service {
     fn connected(&self, peer: &Arc<Identity>, class: Class, pushes: PushSender) {
         if peer.role == Role::Gateway && class == Class::Data {
             self.versions.gateway_connected(&pushes, peer.versions.supported());
-            self.owners.listen(pushes);
+            self.owners.listen(pushes, peer.versions.supported());
         }
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::message::Push;
 use berth_shared::part::Part;
@@ -20,6 +21,7 @@ use berth_shared::shard_set::ShardSet;
 
 use crate::shard::Shard;
 use crate::shard::group::Group;
+use crate::shard::state::incarnation::first_term_of;
 
 /// Interval at which all notifications to gateways are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,6 +58,10 @@ struct State {
     readable: ShardSet,
     /// Subscribed gateways. Bounded by the connections that the server accepts.
     listeners: Vec<PushSender>,
+    /// Those of them that know of splits.
+    split_listeners: Vec<PushSender>,
+    /// The latest recovered part of each shard that this node has owned, with the first term of its incarnation.
+    recovered: BTreeMap<ShardId, (Part, Term)>,
 }
 
 impl Owners {
@@ -139,9 +145,16 @@ impl Owners {
     }
 
     /// Subscribes a gateway that has just connected: sends it the current state, and every change from then on.
-    pub fn listen(&self, pushes: PushSender) {
+    pub fn listen(&self, pushes: PushSender, supported: ClusterVersion) {
         let mut state = self.state.lock();
         state.listeners.retain(|listener| !listener.is_closed());
+        if supported >= ClusterVersion::SPLITS {
+            state.split_listeners.retain(|listener| !listener.is_closed());
+            if let Some(push) = encode_recovered(state.recovered.values().copied().collect()) {
+                pushes.send(push);
+            }
+            state.split_listeners.push(pushes.clone());
+        }
         let said = [encode_members(&state), self.encode_owned(state.owned.clone()), self.encode_readable(&state)];
         for push in said.into_iter().flatten() {
             pushes.send(push);
@@ -165,6 +178,7 @@ impl Owners {
                 continue;
             }
             told = now;
+            state.tell_recovered(state.recovered.values().copied().collect());
             let said = [encode_members(&state), self.encode_owned(state.owned.clone()), self.encode_readable(&state)];
             said.into_iter().for_each(|push| state.tell(push));
         }
@@ -255,6 +269,12 @@ impl Owners {
         let owner = ShardOwner { shard: shard.id(), node: self.node, address: self.address.clone(), term, index };
         state.owned.push(owner.clone());
         state.terms_led += 1;
+        // An owner has applied the split with which its recovery ends (rule W3).
+        if first_term_of(term) > 0 {
+            let recovered = (shard.part(), first_term_of(term));
+            state.recovered.insert(shard.id(), recovered);
+            state.tell_recovered(vec![recovered]);
+        }
         state.tell(self.encode_owned(vec![owner]));
     }
 
@@ -266,6 +286,13 @@ impl Owners {
 impl State {
     fn members(&self) -> Vec<Member> {
         self.addresses.iter().map(|(node, address)| Member { node: *node, address: address.clone() }).collect()
+    }
+
+    fn tell_recovered(&self, parts: Vec<(Part, Term)>) {
+        let Some(push) = encode_recovered(parts) else { return };
+        for listener in &self.split_listeners {
+            listener.send(push.clone());
+        }
     }
 
     fn tell(&mut self, push: Option<Bytes>) {
@@ -283,6 +310,10 @@ fn addresses(members: &[Member]) -> BTreeMap<NodeId, String> {
 
 fn encode_members(state: &State) -> Option<Bytes> {
     encode(&Push::Members { members: state.members() })
+}
+
+fn encode_recovered(parts: Vec<(Part, Term)>) -> Option<Bytes> {
+    if parts.is_empty() { None } else { encode(&Push::Recovered { parts }) }
 }
 
 fn encode(push: &Push) -> Option<Bytes> {

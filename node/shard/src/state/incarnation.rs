@@ -18,6 +18,11 @@ pub fn first_term_after(seen: Term) -> Term {
     (block(seen) + 1) << BLOCK_BITS
 }
 
+/// The first term of the incarnation that `term` belongs to.
+pub fn first_term_of(term: Term) -> Term {
+    block(term) << BLOCK_BITS
+}
+
 /// Number of recoveries between the incarnations of `term` and of `later`.
 pub fn recoveries_between(term: Term, later: Term) -> u32 {
     u32::try_from(block(later).saturating_sub(block(term))).unwrap_or(u32::MAX)
