@@ -113,7 +113,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::ReadAfterProposingSplit => splits::machine::read_after_proposing_split(),
         Bug::HalfForgetsKeys => splits::machine::half_forgets_keys(),
         Bug::HalfTimeBelowParent => splits::machine::half_time_below_parent(),
-        Bug::FollowOutlivedHalf => (splits::plain()[3], "durable"),
+        Bug::FollowOutlivedHalf => splits::follow_outlived_half(),
         Bug::StartHalfBeforeCheckpoint => splits::raft::start_half_before_checkpoint(),
         Bug::SnapshotDuringHold => splits::raft::snapshot_during_hold(),
         Bug::NeverOpenMissedHalf => splits::raft::never_open_missed_half(),

@@ -87,6 +87,8 @@ fn missed_doubling(draw: &mut Draw, plan: &mut Plan) {
     let Some(survivor) = plan.loss.as_ref().map(|loss| node_name(loss.survivor)) else { return };
     (plan.early_split, plan.replace_after) = (Some(EarlySplit::Missed), Duration::from_secs(3));
     plan.machines.push(MACHINE);
+    // A gateway that knows the lost halves takes up to ten seconds to ask for them again.
+    plan.heal_at += Duration::from_secs(2);
     let starts = plan.actions.iter().filter(|scheduled| matches!(scheduled.action, Action::Start { .. }));
     let back_at = starts.map(|scheduled| scheduled.at).min().unwrap_or_default();
     plan.schedule(back_at, Action::Start { host: node_name(NODES) });

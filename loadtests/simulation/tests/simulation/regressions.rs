@@ -36,13 +36,8 @@ fn a_recovery_applies_a_logged_split() {
 }
 
 #[test]
-fn a_gateway_forgets_the_halves_that_a_recovery_has_undone() {
+fn a_doubling_that_a_recovery_has_undone_is_repeated() {
     assert_survives_fault("recoveries from before a doubling", "recovery_before_doubling");
-}
-
-#[test]
-fn halves_from_before_a_recovery_get_no_commands() {
-    assert_survives_fault("recovered shards that a former member owned again", "former_halves_return");
 }
 
 /// It must not conclude that it hosts nothing, and end while its groups count on it.

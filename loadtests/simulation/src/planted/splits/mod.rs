@@ -26,13 +26,12 @@ macro_rules! directed {
 use directed;
 
 /// Plans that can be run by name, whether or not a bug needs them.
-pub(super) fn plain() -> [Directed; 4] {
-    [
-        directed!(doubling),
-        directed!(recovery_with_logged_split),
-        directed!(recovery_before_doubling),
-        directed!(former_halves_return),
-    ]
+pub(super) fn plain() -> [Directed; 3] {
+    [directed!(doubling), directed!(recovery_with_logged_split), directed!(recovery_before_doubling)]
+}
+
+pub(super) fn follow_outlived_half() -> Exposure {
+    (directed!(former_halves_return), "durable")
 }
 
 /// One shard splits while clients write and read.
@@ -47,10 +46,11 @@ fn recovery_with_logged_split(seed: u64) -> Plan {
     recovered(seed, EarlySplit::Logged, 500)
 }
 
-/// The survivor has missed a doubling that the gateway knows of. The former members stay away until the clients have written to
-/// all keys.
+/// The survivor has missed a doubling that the gateway knows of. The former members stay away, and the gateway has to ask for the
+/// doubling again, which takes it up to ten seconds.
 fn recovery_before_doubling(seed: u64) -> Plan {
-    let mut plan = recovered(seed, EarlySplit::Missed, knob("heal", 8000));
+    let mut plan = recovered(seed, EarlySplit::Missed, knob("heal", 11_000));
+    plan.style.pause = millis(100);
     // Requests must succeed before the former members can have elected anybody.
     plan.ending.settling = millis(knob("settling", 0));
     plan
