@@ -242,6 +242,8 @@ struct Shared {
     retired: Mutex<Vec<File>>,
     /// Locked while a slice is copied, so only in blocking work.
     preparations: Mutex<split::Preparations>,
+    /// Held while a split is prepared, so that no other one is called ready while rows are still being copied.
+    preparing: tokio::sync::Mutex<()>,
     /// The last count of the file's pages.
     usage: Mutex<Option<usage::Usage>>,
     gate: GateSwitch,
@@ -409,6 +411,7 @@ impl Shared {
             copy: Mutex::default(),
             retired: Mutex::default(),
             preparations: Mutex::default(),
+            preparing: tokio::sync::Mutex::default(),
             usage: Mutex::default(),
             gate,
             work: Notify::new(),

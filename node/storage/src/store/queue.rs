@@ -149,6 +149,11 @@ impl Queue {
         self.bytes() as u64 + self.dirty_bytes.min(config.cache_bytes as u64)
     }
 
+    /// Bytes of the changes that the next checkpoint would make durable.
+    pub(super) fn unsynced_bytes(&self) -> u64 {
+        self.bytes() as u64 + self.dirty_bytes
+    }
+
     /// Bytes of all changes so far.
     pub(super) fn bytes_queued(&self) -> u64 {
         self.taken_bytes + self.filling.bytes as u64
@@ -171,8 +176,13 @@ impl Queue {
         Ok(was_idle || (was_small && self.filling.bytes >= enough(config)))
     }
 
+    /// False while the shard is being split, deleted or replaced by a snapshot.
+    pub(super) fn takes_changes(&self, shard: ShardId) -> bool {
+        !self.generations.is_installing(shard) && !self.frozen.contains(&shard)
+    }
+
     fn check_follows(&self, changes: &Changes) -> Result<(), SequenceError> {
-        if self.generations.is_installing(changes.shard) || self.frozen.contains(&changes.shard) {
+        if !self.takes_changes(changes.shard) {
             return Err(SequenceError::Installing(changes.shard));
         }
         if let Some(before) = self.heads.get(&changes.shard) {

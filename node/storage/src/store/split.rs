@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
 use super::layer::{self, Layer, SequenceError};
@@ -17,6 +18,9 @@ use super::{Error, Shared, Store, inheritance};
 
 /// A preparation that was not renewed for this long is discarded.
 const PREPARATION_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Changes that a preparation may leave to the split's own checkpoint. Scattered rows take many times their size in pages.
+const UNSYNCED_BYTES_MAX: u64 = 256 << 10;
 
 /// A split that is on disk, but not yet visible to readers. See [`Self::publish`].
 pub struct Divided {
@@ -34,6 +38,8 @@ struct Preparation {
     from: Prefix,
     /// Staged generations. They are not [`Reservation`]s, because those would keep the store alive.
     to: Vec<Prefix>,
+    /// True once the upper half, which is copied last, has caught up.
+    is_complete: bool,
     renewed: BootInstant,
 }
 
@@ -44,20 +50,32 @@ struct Frozen<'a> {
 }
 
 impl Store {
-    /// Shortens a later [`Self::split`] of `shard` into `halves`: copies its outcomes and filters while it goes on taking changes,
-    /// and then makes everything durable. A cancelled or repeated call keeps what was copied. Copies that are not used within ten
-    /// minutes are removed.
+    /// Shortens a later [`Self::split`] of `shard` into `halves`: copies its outcomes and filters while it goes on taking
+    /// changes, and runs a checkpoint if much is not durable yet. A cancelled or repeated call keeps what was copied. Copies
+    /// that are not used within ten minutes are removed.
+    ///
+    /// It does the same for the other shards of that count, which split next. Otherwise their copying would delay the splits
+    /// that are under way by then, and the more so the more keys there are.
     pub async fn prepare_split(&self, shard: ShardId, halves: &[ShardId]) -> Result<(), Error> {
+        let _turn = self.shared.preparing.lock().await;
         self.bring_to_file(shard).await?;
-        for half in halves.iter().copied() {
+        let (spawner, shared) = (self.shared.seams.spawner, self.shared.clone());
+        let count = halves.iter().map(|half| half.0.saturating_sub(shard.0)).max().unwrap_or(0);
+        let others = spawner.blocking(move || shared.unprepared_beside(shard, count)).await;
+        let others = others.into_iter().flat_map(|other| [(other, other), (other, ShardId(other.0 + count))]);
+        for (shard, half) in others.chain(halves.iter().map(|half| (shard, *half))).collect::<Vec<_>>() {
             loop {
                 let shared = self.shared.clone();
-                if !self.shared.seams.spawner.blocking(move || shared.prepare_slice(shard, half)).await? {
+                if !spawner.blocking(move || shared.prepare_slice(shard, half)).await? {
                     break;
                 }
             }
         }
-        self.checkpoint().await.map(drop)
+        // The checkpoints of other shards' splits would have to wait for this one, so it must be worth its syncs.
+        if self.shared.queue.lock().unsynced_bytes() > UNSYNCED_BYTES_MAX {
+            self.checkpoint().await?;
+        }
+        Ok(())
     }
 
     /// Splits the shard of `lower`, and returns when all halves are durable, which is after the journal has flushed everything it
@@ -168,14 +186,29 @@ impl Shared {
         let Some(Place { own: from, .. }) = self.queue.lock().place(shard) else { return Ok(false) };
         preparations.discard(self, |preparation| preparation.from.shard == shard && preparation.from != from);
         let renewed = self.seams.clock.now();
-        let preparation = preparations.0.entry(shard).or_insert(Preparation { from, to: Vec::new(), renewed });
+        let new = Preparation { from, to: Vec::new(), is_complete: false, renewed };
+        let preparation = preparations.0.entry(shard).or_insert(new);
         preparation.renewed = renewed;
         let to = preparation.to.iter().copied().find(|prefix| prefix.shard == half).unwrap_or_else(|| {
             let to = self.queue.lock().reserve_generation(half);
             preparation.to.push(to);
             to
         });
-        inheritance::catch_up(self, from, to)
+        let has_more = inheritance::catch_up(self, from, to)?;
+        preparation.is_complete |= !has_more && half != shard;
+        Ok(has_more)
+    }
+
+    /// The other shards that are at `count` like `shard`, and whose split is not prepared. Blocks.
+    fn unprepared_beside(&self, shard: ShardId, count: u16) -> Vec<ShardId> {
+        let (preparations, queue) = (self.preparations.lock(), self.queue.lock());
+        let count_of = |shard| queue.head(shard).and_then(|head| head.part).map(Part::count);
+        let is_prepared = |other| preparations.0.get(&other).is_some_and(|preparation| preparation.is_complete);
+        let mut shards = queue.shards();
+        shards.retain(|&other| other != shard && other.0 < count && count_of(other) == count_of(shard));
+        // A split that is under way has taken its preparation.
+        shards.retain(|&other| !is_prepared(other) && queue.takes_changes(other));
+        shards
     }
 
     /// Discards the preparations that no split has followed. Blocks.

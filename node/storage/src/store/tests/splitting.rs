@@ -177,6 +177,24 @@ async fn a_prepared_split_copies_only_what_has_changed_since() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_preparation_copies_for_all_shards_of_its_count() {
+    let store = filled(&SimulatedDisk::new(), 1, 1).await;
+    add_window(&store, 0).await;
+    store.write(Changes { shard: ShardId(1), ..changes(1, Vec::new()) }).await.unwrap();
+    store.prepare_split(ShardId(1), &[ShardId(1), ShardId(5)]).await.unwrap();
+    assert_eq!(rows_in_file(&store, Table::Outcome), 300);
+
+    store.checkpoint().await.unwrap();
+    let before = (growth(&store), store.statistics().checkpoints);
+    store.prepare_split(SHARD, &[SHARD, UPPER]).await.unwrap();
+    assert_eq!((growth(&store), store.statistics().checkpoints), before, "nothing delays the split of shard 1");
+
+    let _divided = split(&store, 9).await;
+    store.prepare_split(ShardId(1), &[ShardId(1), ShardId(5)]).await.unwrap();
+    assert_eq!(rows_in_file(&store, Table::Outcome), 300, "a shard that is splitting is not prepared again");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_preparation_without_a_split_is_removed() {
     let store = filled(&SimulatedDisk::new(), 1, 1).await;
     add_window(&store, 0).await;
