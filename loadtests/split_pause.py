@@ -142,20 +142,29 @@ def copy_disks(source: str, target: str) -> None:
         subprocess.run(["sync", *Path(f"{target}/{node}").rglob("*")], check=True)
 
 
+def fill(cluster: Cluster, entities: int, saved: str) -> None:
+    """Writes the entities, and copies the nodes' folders to `saved`."""
+    began = time.monotonic()
+    cluster.add(((f"{number:07}", "fill") for number in range(entities)), 256, lambda *_: None)
+    print(f"{entities:,} entities were written in {time.monotonic() - began:.0f} s", flush=True)
+    # Frozen and not killed, so that the first round finds the entities in memory.
+    for node in NODES:
+        cluster.processes[node].send_signal(signal.SIGSTOP)
+    copy_disks(cluster.folder, f"{saved}.partial")
+    os.rename(f"{saved}.partial", saved)
+    for node in NODES:
+        cluster.processes[node].send_signal(signal.SIGCONT)
+
+
 def measure(options: argparse.Namespace, entities: int, counters: dict[int, str]) -> Pauses:
     pauses = Pauses()
     with running_cluster(options.programs, options.port, SETTINGS) as cluster:
-        began, saved = time.monotonic(), f"{cluster.folder}/saved"
-        cluster.add(((f"{number:07}", "fill") for number in range(entities)), 256, lambda *_: None)
-        print(f"{entities:,} entities were written in {time.monotonic() - began:.0f} s", flush=True)
-        # Frozen and not killed, so that the first round finds the entities in memory.
-        for node in NODES:
-            cluster.processes[node].send_signal(signal.SIGSTOP)
-        copy_disks(cluster.folder, saved)
-        for node in NODES:
-            cluster.processes[node].send_signal(signal.SIGCONT)
+        saved = f"{options.data or cluster.folder}/saved-{entities}"
+        is_kept = os.path.isdir(saved)
+        if not is_kept:
+            fill(cluster, entities, saved)
         for number in range(1, options.rounds + 1):
-            if number > 1:
+            if number > 1 or is_kept:
                 cluster.kill(*NODES, GATEWAY)
                 copy_disks(saved, cluster.folder)
                 cluster.start(*NODES, GATEWAY)
@@ -177,6 +186,7 @@ def main() -> None:
     parser.add_argument("--entities", type=int, default=1_000_000, help="the larger number (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=6, help="each has 18 splits (default: %(default)s)")
     parser.add_argument("--port", type=int, default=18760, help="first of eight ports (default: %(default)s)")
+    parser.add_argument("--data", help="folder that keeps the filled disks for later runs with the same --port")
     options = parser.parse_args()
     if options.entities < 10 or options.rounds < 1:
         parser.error("--entities must be at least 10, and --rounds at least 1")
