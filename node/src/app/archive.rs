@@ -166,6 +166,10 @@ impl Node {
         tracing::info!(shards = shards.len(), url = source.url(), "restoring shards from the archive");
         self.mark(context, |identity| identity.is_restoring = true).await?;
         if count > founded {
+            tracing::info!(
+                "the cluster gets {count} shards, because the archived one was founded with {founded} and has split. For another \
+                 number, restore with a cluster.shards other than {founded}"
+            );
             self.require_version(context, ClusterVersion::SPLITS).await?;
         }
         let target = Target {
