@@ -132,7 +132,8 @@ async fn hashes(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 
 async fn split(State(admin): State<Arc<Admin>>, parts: Parts, body: Result<Bytes, BytesRejection>) -> Response {
     let (may_confirm, uri) = (!admin.guard.is_off() || is_loopback(guard::about(&parts).from), parts.uri);
-    let result = match SplitRequest::parse(&body.unwrap_or_default()) {
+    let body = body.map_err(|rejection| Refusal::Invalid(rejection.body_text()));
+    let result = match body.and_then(|body| SplitRequest::parse(&body)) {
         // Operators may have opened this port to monitoring, because nothing else on it changes anything.
         Ok(request) if request.confirm && !may_confirm => {
             let why = "without admin_auth, a gateway starts a split only for callers on its own machine. Configure credentials, \

@@ -116,6 +116,8 @@ spec:
               value: {{ int . | quote }}
             {{- end }}
             {{- with .Values.cluster.shardSize }}
+            {{- $bytes := include "berth.bytes" . | int64 }}
+            {{- if or (lt $bytes 1048576) (gt $bytes 1099511627776) }}{{ fail (printf "cluster.shardSize: %s is not allowed; allowed are 1MiB to 1TiB" .) }}{{ end }}
             - name: BERTH_CLUSTER__SHARD_SIZE
               value: {{ quote . }}
             {{- end }}

@@ -152,7 +152,8 @@ async fn drain(State(admin): State<Admin>) -> Response {
 }
 
 async fn split(State(admin): State<Admin>, uri: Uri, body: Result<Bytes, BytesRejection>) -> Response {
-    let result = match SplitRequest::parse(&body.unwrap_or_default()) {
+    let body = body.map_err(|rejection| Refusal::Invalid(rejection.body_text()));
+    let result = match body.and_then(|body| SplitRequest::parse(&body)) {
         Ok(request) => (admin.split)(request).await,
         Err(refusal) => Err(refusal),
     };

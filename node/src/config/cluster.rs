@@ -50,7 +50,7 @@ pub struct ClusterConfig {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case", expecting = r#""auto" and "manual""#)]
 pub enum SplitMode {
     Auto,
     /// Only `berth split` doubles the shards.

@@ -25,7 +25,7 @@ use crate::recovery::survey::{ADMIN_PORT_IS, Named};
 use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
 use crate::shard::state::residency::{KeyFigures, Residency};
-use crate::shard::table::ShardTable;
+use crate::shard::table::{Replica, ShardTable};
 
 type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
@@ -95,8 +95,9 @@ impl Notices {
     pub(crate) fn of_held_replicas(&self, shard_table: &Arc<ShardTable>) {
         let table = shard_table.clone();
         self.0.lock().push(Box::new(move || {
-            let is_leaderless = |half: &ShardId| table.get(*half).is_some_and(|half| half.group.status().leader.is_none());
-            let (shard, half) = table.all().iter().find_map(|hosted| Some((hosted.shard.id(), hosted.group.is_held().filter(is_leaderless)?)))?;
+            let lacks_quorum = |half: &ShardId| table.get(*half).is_some_and(|half| !sees_quorum(&half));
+            let held = |hosted: &Arc<Replica>| Some((hosted.shard.id(), hosted.group.is_held().filter(lacks_quorum)?));
+            let (shard, half) = table.all().iter().find_map(held)?;
             Some(format!(
                 "its replica of shard {shard} keeps its log and its members until shard {half}, which was split off it, has a \
                  quorum. If that lasts, start the missing nodes or run `berth recover`"

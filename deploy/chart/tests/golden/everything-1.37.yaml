@@ -982,10 +982,10 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The cluster needs more shards, and does not split by itself.
-            description: For 6 hours the cluster has needed more shards, but it was not healthy and unchanged for long enough to split.
+            description: For 6 hours the cluster has needed more shards. It splits only after it has been healthy and unchanged for cluster.split_after.
             runbook: >-
-              Run `berth status`, which names the obstacle under "Automatic split". Remove it, or run `berth split`. If you want no more shards, set
-              cluster.split to "manual".
+              Run `berth status`, which names the obstacle under "Automatic split", or the time left if cluster.split_after is that long. Remove the
+              obstacle, or run `berth split`. If you want no more shards, set cluster.split to "manual".
         - alert: BerthDiskFills
           expr: berth_node_disk_free_bytes{namespace="default", service="berth-nodes"} < 2e9
           for: 5m

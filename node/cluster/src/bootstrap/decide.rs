@@ -403,6 +403,9 @@ impl fmt::Display for Obstacle {
                     let end = if rows.peek().is_some() { "," } else { "" };
                     write!(f, " {key} is {theirs} there and {ours} here{end}")?;
                 }
+                if our_shards != their_shards {
+                    f.write_str(". Splits do not change cluster.shards, and a node that joins does not need it")?;
+                }
                 Ok(())
             }
             Self::SeveralShardCounts { first, second } => write!(

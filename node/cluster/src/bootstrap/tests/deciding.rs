@@ -375,7 +375,9 @@ fn what_stands_in_the_way_is_named() {
     let other = three.seen(&three.b);
     three.settings.shards = Some(64);
     let Decision::Wait(why) = three.decide_with(|seen| _ = seen.insert("b:1".to_owned(), other)) else { panic!() };
-    assert_eq!(why[1].to_string(), "b:1 is configured differently: cluster.shards is 32 there and 64 here");
+    assert!(
+        why[1].to_string().starts_with("b:1 is configured differently: cluster.shards is 32 there and 64 here. Splits")
+    );
 
     let copy = three.seen(&Identity::fresh(NodeId(1), "b:1"));
     let Decision::Wait(why) = three.decide_with(|seen| _ = seen.insert("b:1".to_owned(), copy)) else { panic!() };
