@@ -1,8 +1,8 @@
 //! The directed plan for the bug of splits in the recovery of a lost quorum.
 
-use berth_shared::part::Part;
 use berth_shared::ids::ShardId;
 use berth_shared::key;
+use berth_shared::part::Part;
 
 use super::{Exposure, directed};
 use crate::client::Client;
