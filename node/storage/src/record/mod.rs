@@ -56,9 +56,8 @@ use berth_shared::key::EntityKey;
 use berth_shared::telemetry::Traceparent;
 
 pub use agenda::{
-    DUE_LANE, ERASED_LANE, PARKED_LANE, SENT_LANE, agenda_entity, agenda_entity_hash, is_shared_lane,
-    Agenda, AgendaChange, Delivery, MEMORY_LANE_MAX, MessageNumber, RECEIVED_LANE, Received, read_received,
-    received_row,
+    Agenda, AgendaChange, DUE_LANE, Delivery, ERASED_LANE, MEMORY_LANE_MAX, MessageNumber, PARKED_LANE, RECEIVED_LANE,
+    Received, SENT_LANE, agenda_entity, agenda_entity_hash, is_shared_lane, read_received, received_row,
 };
 pub use berth_shared::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
