@@ -162,7 +162,7 @@ struct Run<'a> {
     nodes: Slots<Option<Rc<app::Handle>>>,
     gateways: Slots<Option<berth_gateway::Handle>>,
     /// Simulated gossip between the nodes.
-    gossip: Simulated,
+    gossip: Rc<RefCell<Simulated>>,
     cuts: Vec<Cut>,
     /// Hosts that have been added to the simulation.
     there: BTreeSet<String>,
@@ -234,7 +234,7 @@ impl<'a> Run<'a> {
             outlived_owners: BTreeSet::new(),
             nodes: Rc::new(RefCell::new((0..nodes).map(|_| None).collect())),
             gateways: Rc::new(RefCell::new((0..plan.gateways).map(|_| None).collect())),
-            gossip: Simulated::default(),
+            gossip: Rc::default(),
             cuts: Vec::new(),
             there: BTreeSet::new(),
             leaving: Rc::default(),

@@ -47,7 +47,7 @@ impl Run<'_> {
 
     pub(super) fn cut_gossip(&mut self, name: &str, is_cut: bool) {
         let Some(number) = self.node_number(name) else { return };
-        self.gossip.set_cut(&cluster::peer_address(number), is_cut);
+        self.gossip.borrow().set_cut(&cluster::peer_address(number), is_cut);
         if is_cut {
             self.goes_away(name);
         } else {

@@ -31,7 +31,7 @@ impl Run<'_> {
         let declares = self.declares.clone();
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
-            let (world, name, host, gossip) = (world.clone(), name.clone(), host.clone(), gossip.clone());
+            let (world, name, host, gossip) = (world.clone(), name.clone(), host.clone(), gossip.borrow().clone());
             let (disk, nodes) = (disks.borrow()[number].clone(), nodes.clone());
             let (failing, rotten) = (failing.clone(), rotten.clone());
             let (leaving, departures, situations) = (leaving.clone(), departures.clone(), situations.clone());

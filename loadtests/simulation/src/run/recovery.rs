@@ -66,6 +66,10 @@ impl Run<'_> {
         for host in (0..self.plan.machines.len()).map(node_name).filter(|host| *host != survivor) {
             self.act(&Action::Stop { host, how })?;
         }
+        if self.plan.early_split == Some(EarlySplit::Missed) {
+            // Real gossip ends with the last node. The simulated one would tell the survivor of the doubling.
+            drop(self.gossip.take());
+        }
         self.end_lost_history()?;
         self.act(&Action::Strike { host: survivor.clone(), strikes: loss.strikes.clone() })?;
         self.act(&Action::Start { host: survivor })?;
