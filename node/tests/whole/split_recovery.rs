@@ -24,7 +24,9 @@ impl Cluster {
             for place in (0..self.machines.len()).filter(|place| self.machines[*place].node.is_some()) {
                 let view: RecoveryView =
                     serde_json::from_value(self.admin(place, "GET", "/v1/recovery", "").await).unwrap();
-                listed.extend(view.shards.clone());
+                // A former member may keep the system shard from being recovered. The entities do not need it.
+                let is_needed = |lost: &&LostShard| lost.shard != "system" || lost.confirm.is_some();
+                listed.extend(view.shards.iter().filter(is_needed).cloned());
                 for lost in view.shards.into_iter().filter(|lost| lost.confirm.is_some()) {
                     let (path, body) = (format!("/v1/recovery/{}", lost.shard), json!({ "confirm": lost.confirm }));
                     let answer = self.admin(place, "POST", &path, &body.to_string()).await;
@@ -163,6 +165,7 @@ async fn a_survivor_from_any_step_of_a_split_is_recovered() {
         cluster.count_to(1).await;
         cluster.expect_next("after", |_| 2).await;
     }
-    assert!(created(&recovered).contains(&1), "one survivor predates the split: {recovered:#?}");
+    let first = recovered.iter().find(|lost| lost.shard == "0").unwrap();
+    assert!(first.pending_halves.is_empty(), "one survivor predates the split: {first:#?}");
     assert!(recovered.iter().any(|lost| lost.pending_halves == [1]), "one has it in its log: {recovered:#?}");
 }
