@@ -89,6 +89,10 @@ impl Planner {
                     self.restore(&plan).await;
                     pause = RETRY_PAUSE;
                 }
+                Ok(Some(plan)) if self.rival_epoch(&plan).is_some() => {
+                    self.renumber(&plan).await;
+                    pause = RETRY_PAUSE;
+                }
                 Ok(Some(plan)) => {
                     let (proposal, outlook) = self.decide(&mut decider, &mut growth, &plan);
                     tell(&mut told, decider.concerns());
@@ -128,6 +132,26 @@ impl Planner {
         match system::restore(&newest, &self.mailbox, &self.registry, &self.seams).await {
             Ok(()) => tracing::warn!(known, epoch, "a plan that members follow is in force again"),
             Err(error) => tracing::debug!(known, epoch, "a plan that members follow is not put in force: {error}"),
+        }
+    }
+
+    /// The highest epoch of a plan from before a recovery that has fewer shards, and no lower epoch, than the one in force. This
+    /// node refuses such a plan, and its followers refuse the one in force.
+    fn rival_epoch(&self, in_force: &Plan) -> Option<u64> {
+        let members = self.members.borrow().clone();
+        let facts = members.iter().map(|member| &member.facts);
+        let smaller = facts.filter(|facts| facts.splits.planned.unwrap_or(in_force.founded()) < in_force.shards());
+        smaller.map(|facts| facts.plan).filter(|epoch| *epoch >= in_force.epoch).max()
+    }
+
+    /// Gives the plan in force an epoch above that of its rival.
+    async fn renumber(&self, in_force: &Plan) {
+        let Some(rival) = self.rival_epoch(in_force) else { return };
+        let mut plan = in_force.clone();
+        plan.epoch = rival + 1;
+        match system::restore(&plan, &self.mailbox, &self.registry, &self.seams).await {
+            Ok(()) => tracing::warn!(rival, "members follow a plan from before a recovery, which is now replaced"),
+            Err(error) => tracing::debug!(rival, "a plan from before a recovery is not replaced: {error}"),
         }
     }
 
