@@ -21,22 +21,30 @@ use crate::record::SENT_LANE;
 const SLICE_ROWS_MAX: usize = 4096;
 const SLICE_BYTES_MAX: usize = 1 << 20;
 
-/// Brings the outcomes and filters under `to` one slice closer to those under `from`. Returns whether more may be left to do.
-pub(super) fn catch_up(shared: &Shared, from: Prefix, to: Prefix) -> Result<bool, Error> {
+/// The result of copying one slice.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Copied {
+    pub(super) bytes: u64,
+    /// True if more may be left to do.
+    pub(super) has_more: bool,
+}
+
+/// Brings the outcomes and filters under `to` one slice closer to those under `from`.
+pub(super) fn catch_up(shared: &Shared, from: Prefix, to: Prefix) -> Result<Copied, Error> {
     let (reading, mut slice) = (shared.begin_read()?, Slice::default());
     for lane in Lane::ALL.map(|lane| lane as u8) {
         slice.catch_up(&reading, Table::Outcome, &[lane], from, to)?;
         slice.catch_up(&reading, Table::Segment, &[FILTER, lane], from, to)?;
     }
-    let is_full = slice.is_full();
+    let copied = Copied { bytes: slice.bytes as u64, has_more: slice.is_full() };
     slice.write(shared, to)?;
-    Ok(is_full)
+    Ok(copied)
 }
 
 /// Copies everything that `to` still lacks. The rows under `from` must not change meanwhile. Messages to send go only to the
 /// half that keeps the shard's id, because the store cannot tell who sent them.
 pub(super) fn complete(shared: &Shared, from: Prefix, to: Prefix) -> Result<(), Error> {
-    while catch_up(shared, from, to)? {}
+    while catch_up(shared, from, to)?.has_more {}
     let is_copied = |table: Table, key: &[u8]| match (table, key.first()) {
         (Table::Segment, Some(&FILTER)) => false,
         (Table::Agenda, Some(&SENT_LANE)) => to.shard == from.shard,

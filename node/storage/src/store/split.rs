@@ -10,11 +10,12 @@ use berth_shared::ids::ShardId;
 use berth_shared::part::Part;
 use berth_shared::seam::BootInstant;
 
+use super::inheritance::{self, Copied};
 use super::layer::{self, Layer, SequenceError};
 use super::model::{Changes, Prefix, ShardHead};
 use super::place::Place;
 use super::staging::Reservation;
-use super::{Error, Shared, Store, inheritance};
+use super::{Error, Shared, Store};
 
 /// A preparation that was not renewed for this long is discarded.
 const PREPARATION_LIFETIME: Duration = Duration::from_secs(600);
@@ -63,10 +64,18 @@ impl Store {
         let count = halves.iter().map(|half| half.0.saturating_sub(shard.0)).max().unwrap_or(0);
         let others = spawner.blocking(move || shared.unprepared_beside(shard, count)).await;
         let others = others.into_iter().flat_map(|other| [(other, other), (other, ShardId(other.0 + count))]);
+        let mut unsynced = 0;
         for (shard, half) in others.chain(halves.iter().map(|half| (shard, *half))).collect::<Vec<_>>() {
             loop {
                 let shared = self.shared.clone();
-                if !spawner.blocking(move || shared.prepare_slice(shard, half)).await? {
+                let copied = spawner.blocking(move || shared.prepare_slice(shard, half)).await?;
+                unsynced += copied.bytes;
+                // One sync of all copies would keep the disk from the journal for a time that grows with the number of keys.
+                if unsynced > UNSYNCED_BYTES_MAX {
+                    self.checkpoint().await?;
+                    unsynced = 0;
+                }
+                if !copied.has_more {
                     break;
                 }
             }
@@ -179,11 +188,11 @@ fn reserve(shared: &Arc<Shared>, from: Prefix, halves: &[ShardId]) -> Vec<Reserv
 }
 
 impl Shared {
-    /// Copies one slice for a half. Returns whether more may be left to do.
-    fn prepare_slice(&self, shard: ShardId, half: ShardId) -> Result<bool, Error> {
+    /// Copies one slice for a half.
+    fn prepare_slice(&self, shard: ShardId, half: ShardId) -> Result<Copied, Error> {
         // Held throughout, so that no split takes a generation to which a slice is being written.
         let mut preparations = self.preparations.lock();
-        let Some(Place { own: from, .. }) = self.queue.lock().place(shard) else { return Ok(false) };
+        let Some(Place { own: from, .. }) = self.queue.lock().place(shard) else { return Ok(Copied::default()) };
         preparations.discard(self, |preparation| preparation.from.shard == shard && preparation.from != from);
         let renewed = self.seams.clock.now();
         let new = Preparation { from, to: Vec::new(), is_complete: false, renewed };
@@ -194,9 +203,9 @@ impl Shared {
             preparation.to.push(to);
             to
         });
-        let has_more = inheritance::catch_up(self, from, to)?;
-        preparation.is_complete |= !has_more && half != shard;
-        Ok(has_more)
+        let copied = inheritance::catch_up(self, from, to)?;
+        preparation.is_complete |= !copied.has_more && half != shard;
+        Ok(copied)
     }
 
     /// The other shards that are at `count` like `shard`, and whose split is not prepared. Blocks.
