@@ -1,0 +1,367 @@
+// Sends requests: it chooses the gateway, adds the credential and the session, limits the time, and retries.
+
+import { BerthError, checkOptions, messageOf } from "./errors.js";
+import { parseJson } from "./json.js";
+import { Failure, Retry } from "./retry.js";
+import { Session } from "./session.js";
+
+/** @typedef {import("./index.js").Options} Options */
+/** @typedef {import("./index.js").Problem} Problem */
+/** @typedef {[name: string, value: string | number | undefined]} Parameter It is left out if its value is undefined. */
+/**
+ * @typedef {object} Call
+ * @property {"GET" | "POST" | "DELETE"} method
+ * @property {string[]} path The segments after /v1, not yet encoded.
+ * @property {Parameter[]} [query]
+ * @property {Record<string, string>} [headers]
+ * @property {string} [body]
+ * @property {string} [idempotencyKey] Only calls that change something have one.
+ * @property {string} [consistency]
+ * @property {number} [waitMs] How long the gateway waits for events, on top of all time limits.
+ */
+/** @typedef {{ status: number, headers: Headers, text: string }} Answer */
+/**
+ * Reads a successful response. `extend` restarts the time limit with a new duration.
+ * @template T
+ * @typedef {(response: Response, extend: (ms: number) => void) => Promise<T>} Consume
+ */
+
+export const CALL_OPTIONS = ["signal", "deadlineMs", "attemptMs"];
+export const READ_OPTIONS = [...CALL_OPTIONS, "consistency"];
+/** Bounds an answer, and a message of a stream. */
+export const TEXT_LENGTH_MAX = 64 * 1024 * 1024;
+/** What an answer may take beyond the time that its gateway was given. */
+const GRACE_MS = 1000;
+/** A timer with a longer delay fires at once. */
+const TIMER_MAX_MS = 2 ** 31 - 1;
+const RETRY_AFTER_MAX_MS = 3_600_000;
+/** The errors of Node.js before a connection exists. Browsers do not tell these from a lost answer. */
+const UNREACHED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+
+export class Transport {
+  #options;
+  #addresses;
+  /** The index of the address in use. */
+  #current = 0;
+  /** @type {Promise<string | undefined> | undefined} The token function's result, which all requests share until a 401. */
+  #token;
+  #closing = new AbortController();
+
+  /** @param {Options} options */
+  constructor(options) {
+    checkOptions(options, ["url", "token", "headers", "session", "deadlineMs", "attemptMs", "attemptsMax", "fetch"]);
+    this.#options = options;
+    this.#addresses = [options.url].flat().map(parseAddress);
+    if (this.#addresses.length === 0) throw new TypeError("url must have at least one address");
+    this.deadlineMs = positive("deadlineMs", options.deadlineMs ?? 30_000);
+    this.attemptMs = positive("attemptMs", options.attemptMs ?? 5000);
+    this.attemptsMax = positive("attemptsMax", options.attemptsMax ?? 16);
+    this.session = new Session(options.session);
+  }
+
+  close() {
+    this.#closing.abort(new BerthError("the client is closed"));
+  }
+
+  /**
+   * Returns a controller that is aborted with `signal` or when the client is closed. Abort it when its work is done.
+   * @param {AbortSignal | undefined} signal
+   */
+  scope(signal) {
+    return controllerUnder([signal, this.#closing.signal]);
+  }
+
+  /** @param {number} attemptsMax */
+  newRetry(attemptsMax) {
+    return new Retry(attemptsMax, this.#addresses.length);
+  }
+
+  /**
+   * Makes attempts until there is an answer, a refusal that will not change, or no time left.
+   * @param {Call} call
+   * @param {import("./index.js").CallOptions} options
+   * @returns {Promise<Answer>}
+   */
+  async call(call, options) {
+    const deadlineMs = positive("deadlineMs", options.deadlineMs ?? this.deadlineMs);
+    const attemptMs = positive("attemptMs", options.attemptMs ?? this.attemptMs);
+    const deadline = performance.now() + deadlineMs + (call.waitMs ?? 0);
+    const retry = this.newRetry(this.attemptsMax);
+    const scope = this.scope(options.signal);
+    try {
+      for (;;) {
+        scope.signal.throwIfAborted();
+        const limits = { signal: scope.signal, attemptMs, remainingMs: deadline - performance.now() };
+        const outcome = await this.attempt(call, limits, readAnswer);
+        if (!(outcome instanceof Failure)) return outcome;
+        const pause = retry.judge(outcome, deadline - performance.now());
+        scope.signal.throwIfAborted();
+        if (pause === undefined) throw outcome.toError();
+        await sleep(pause, scope.signal);
+      }
+    } catch (error) {
+      throw retry.conclude(error, call.idempotencyKey);
+    } finally {
+      scope.abort(DONE);
+    }
+  }
+
+  /**
+   * Makes one attempt at the address in use. It throws only what another attempt cannot mend.
+   * @template T
+   * @param {Call} call
+   * @param {{ signal: AbortSignal, attemptMs: number, remainingMs: number }} limits
+   * @param {Consume<T>} consume
+   * @returns {Promise<T | Failure>}
+   */
+  async attempt(call, { signal, attemptMs, remainingMs }, consume) {
+    const index = this.#current;
+    const controller = controllerUnder([signal]);
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let timer;
+    const extend = (/** @type {number} */ ms) => {
+      clearTimeout(timer);
+      timer = setTimeout(() => controller.abort(new Error("the time limit has passed")), Math.min(ms, TIMER_MAX_MS));
+    };
+    extend(Math.min(attemptMs + GRACE_MS + (call.waitMs ?? 0), remainingMs));
+    try {
+      const seconds = Math.min(Math.max(Math.ceil(Math.min(attemptMs, remainingMs) / 1000), 1), 30);
+      const send = await this.#prepare(call, this.#addresses[index], seconds, controller.signal);
+      return await send((response) => consume(response, extend));
+    } catch (error) {
+      if (!(error instanceof Failure)) throw error;
+      // A command in progress takes as long at any gateway.
+      const isSuspect = error.isRetryable && error.problem?.code !== "in-progress" && !signal.aborted;
+      if (isSuspect && this.#current === index) this.#current = (index + 1) % this.#addresses.length;
+      return error;
+    } finally {
+      clearTimeout(timer);
+      controller.abort(DONE);
+    }
+  }
+
+  /**
+   * Builds the request, and returns the function that sends it.
+   * @param {Call} call
+   * @param {string} address
+   * @param {number} seconds The time that the gateway gets.
+   * @param {AbortSignal} signal
+   */
+  async #prepare(call, address, seconds, signal) {
+    const { headers: own, fetch: send = fetch } = this.#options;
+    const { token, source } = await this.#credential(signal);
+    const carried = this.session.carry();
+    const headers = headersOf({
+      ...(typeof own === "function" ? own() : own),
+      accept: "application/json",
+      authorization: token ? `Bearer ${token}` : undefined,
+      "berth-session": carried.token,
+      "content-type": call.body === undefined ? undefined : "application/json",
+      prefer: call.waitMs ? undefined : `wait=${seconds}`,
+      ...call.headers,
+    });
+    const url = urlOf(address, call, this.session.isWhole);
+    /** @type {<T>(consume: (response: Response) => Promise<T>) => Promise<T>} */
+    return async (consume) => {
+      try {
+        // A redirect that was followed could turn a command into a read.
+        const { method, body } = call;
+        const response = await send(url, { method, headers, body, signal, cache: "no-store", redirect: "manual" });
+        this.session.answered(carried, response.headers.get("berth-session"));
+        if (response.ok) return await consume(response);
+        const failure = refusalOf(await readAnswer(response));
+        failure.renewsToken = response.status === 401 && source !== undefined;
+        if (failure.renewsToken && this.#token === source) this.#token = undefined;
+        throw failure;
+      } catch (error) {
+        throw error instanceof Failure ? error : brokenOff(address, error);
+      }
+    };
+  }
+
+  /** @param {AbortSignal} signal */
+  async #credential(signal) {
+    const { token } = this.#options;
+    if (typeof token !== "function") return { token };
+    const source = (this.#token ??= (async () => token())());
+    try {
+      const aborted = new Promise((_, reject) => onAbort(signal, () => reject(signal.reason)));
+      return { token: await Promise.race([source, aborted]), source };
+    } catch (error) {
+      if (this.#token === source) this.#token = undefined;
+      throw new Failure("unreached", `the token function has failed: ${messageOf(error)}`, error);
+    }
+  }
+}
+
+/**
+ * Parses the JSON object of an answer. `member` tells Berth's answer from that of another server at the same address.
+ * @param {string} text
+ * @param {string} member
+ * @returns {any}
+ */
+export function objectOf(text, member) {
+  const value = objectOrNothing(text);
+  if (value !== undefined && member in value) return value;
+  throw new BerthError("the answer does not come from a Berth gateway; check the client's url");
+}
+
+/**
+ * Passes the text of a response to `receive`, piece by piece.
+ * @param {Response} response
+ * @param {(piece: string) => void} receive
+ */
+export async function readPieces(response, receive) {
+  if (response.body === null) return;
+  const reader = response.body.getReader();
+  const decoder = new TextDecoder();
+  for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    receive(decoder.decode(read.value, { stream: true }));
+  }
+}
+
+/** @param {Response} response */
+export async function readAnswer(response) {
+  let text = "";
+  await readPieces(response, (piece) => {
+    text += piece;
+    if (text.length > TEXT_LENGTH_MAX) throw new Error("the answer is longer than 64 MiB");
+  });
+  return { status: response.status, headers: response.headers, text };
+}
+
+/**
+ * Resolves after `ms`, or as soon as the signal is aborted.
+ * @param {number} ms
+ * @param {AbortSignal} signal
+ * @returns {Promise<void>}
+ */
+export function sleep(ms, signal) {
+  return new Promise((resolve) => {
+    const timer = setTimeout(() => {
+      forget();
+      resolve();
+    }, ms);
+    const forget = onAbort(signal, () => {
+      clearTimeout(timer);
+      resolve();
+    });
+  });
+}
+
+/** The reason with which finished work is aborted. It saves creating an exception for each request. */
+const DONE = new Error("the request is finished");
+/** @type {WeakMap<AbortSignal, Set<() => void>>} One listener serves each signal, because Node.js warns of more than ten. */
+const waiting = new WeakMap();
+
+/**
+ * Calls `callback` once the signal is aborted, and returns a function that cancels this.
+ * @param {AbortSignal} signal
+ * @param {() => void} callback
+ * @returns {() => void}
+ */
+export function onAbort(signal, callback) {
+  if (signal.aborted) {
+    callback();
+    return () => {};
+  }
+  const callbacks = waiting.get(signal) ?? new Set();
+  if (!waiting.has(signal)) {
+    waiting.set(signal, callbacks);
+    signal.addEventListener("abort", () => callbacks.forEach((each) => each()), { once: true });
+  }
+  callbacks.add(callback);
+  return () => callbacks.delete(callback);
+}
+
+/** @param {(AbortSignal | undefined)[]} parents */
+function controllerUnder(parents) {
+  const controller = new AbortController();
+  for (const parent of parents) {
+    if (parent) onAbort(controller.signal, onAbort(parent, () => controller.abort(parent.reason)));
+  }
+  return controller;
+}
+
+/** @param {unknown} text */
+function parseAddress(text) {
+  try {
+    const url = new URL(typeof text === "string" ? text : "invalid:", globalThis.location?.href);
+    const isPlain = !url.username && !url.password && !url.search && !url.hash;
+    if (isPlain && ["http:", "https:"].includes(url.protocol)) return url.href.replace(/\/+$/, "");
+  } catch {
+    // The error below does not quote the address, which may have a password.
+  }
+  throw new TypeError('url must be the address of a gateway, such as "http://localhost:8080", without a password or query');
+}
+
+/**
+ * @param {string} name
+ * @param {number} value
+ */
+function positive(name, value) {
+  if (typeof value === "number" && value > 0) return value;
+  throw new TypeError(`${name} must be a positive number`);
+}
+
+/**
+ * @param {string} address
+ * @param {Call} call
+ * @param {boolean} isSessionWhole
+ */
+function urlOf(address, call, isSessionWhole) {
+  // The default is a read from the owner, which has all that the session has seen.
+  const consistency = call.consistency === "session" && !isSessionWhole ? undefined : call.consistency;
+  /** @type {Parameter[]} */
+  const parameters = [...(call.query ?? []), ["consistency", consistency]];
+  const query = parameters.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${encodeURIComponent(value)}`));
+  return `${address}/v1/${call.path.map(encodeURIComponent).join("/")}${query.length > 0 ? "?" : ""}${query.join("&")}`;
+}
+
+/** @param {Record<string, string | undefined>} values */
+function headersOf(values) {
+  const headers = new Headers();
+  for (const [name, value] of Object.entries(values)) {
+    if (value === undefined) continue;
+    // The error of `Headers` would quote the value, which may be a secret.
+    if (!/^[ -~]*$/.test(String(value).trim())) throw new TypeError(`the header ${name} must be one line of ASCII`);
+    headers.set(name, value);
+  }
+  return headers;
+}
+
+/** @param {string} text */
+function objectOrNothing(text) {
+  try {
+    const value = parseJson(text);
+    return typeof value === "object" && value !== null ? /** @type {Record<string, unknown>} */ (value) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {Answer} answer */
+function refusalOf({ status, headers, text }) {
+  const isProblem = headers.get("content-type")?.startsWith("application/problem+json");
+  const document = isProblem ? objectOrNothing(text) : undefined;
+  // Browsers show a redirect as status 0.
+  const detail = status < 400 ? "the answer is a redirect" : "the answer does not come from a gateway's API";
+  const failure = Failure.refused({ detail: `${detail}; check the client's url and any proxy`, ...document, status });
+  const seconds = headers.get("retry-after") ?? "";
+  if (/^\d+$/.test(seconds)) failure.retryAfterMs = Math.min(Number(seconds) * 1000, RETRY_AFTER_MAX_MS);
+  return failure;
+}
+
+/**
+ * @param {string} address
+ * @param {any} error
+ */
+function brokenOff(address, error) {
+  const code = error?.cause?.code;
+  const page = globalThis.location?.origin;
+  // A browser reports a refused origin like a network failure.
+  const mayBeRefused = page !== undefined && page !== new URL(address).origin && error instanceof TypeError;
+  const hint = mayBeRefused ? `; if the gateway is running, check that cors_origins or --cors-origin allows ${page}` : "";
+  const message = `no answer from ${address}: ${code ?? messageOf(error)}${hint}`;
+  return new Failure(UNREACHED.includes(code) ? "unreached" : "lost", message, error);
+}

@@ -1,0 +1,171 @@
+// The calls on one entity: commands, deletion, state and history.
+
+import { CALL_OPTIONS, READ_OPTIONS, objectOf } from "./call.js";
+import { RefusedError, UnknownOutcomeError, checkName, checkOptions } from "./errors.js";
+import { randomHex, stringifyJson } from "./json.js";
+import { timeText } from "./query.js";
+import { FOLLOW_OPTIONS, poll } from "./stream.js";
+
+/** @typedef {import("./call.js").Call} Call */
+/** @typedef {import("./call.js").Transport} Transport */
+/** @typedef {import("./index.js").EntityMethods} EntityMethods */
+/** @typedef {import("./index.js").WriteOptions} WriteOptions */
+
+const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "ifVersion", "ifExists"];
+const ID_BYTES_MAX = 512;
+
+/**
+ * @param {Transport} transport
+ * @param {import("./watch.js").Watches} watches
+ * @param {string} kind
+ * @param {string} id
+ * @returns {EntityMethods}
+ */
+export function entityOf(transport, watches, kind, id) {
+  const path = ["entities", checkName("kind", kind), checkId(id)];
+  return {
+    kind,
+    id,
+    execute: (command, body, options = {}) => execute(transport, path, command, body, options),
+    delete: (options = {}) => remove(transport, path, options),
+    async get(options = {}) {
+      checkOptions(options, [...READ_OPTIONS, "version", "at"]);
+      const query = Object.entries({ version: options.version, at: timeText(options.at) });
+      return read(transport, { method: "GET", path, query }, options, "version");
+    },
+    async history(options = {}) {
+      checkOptions(options, [...READ_OPTIONS, "after", "limit"]);
+      const query = Object.entries({ after: options.after, limit: options.limit });
+      const page = await read(transport, { method: "GET", path: [...path, "events"], query }, options, "events");
+      return { events: page?.events ?? [], next: page?.next ?? null };
+    },
+    follow: (options = {}) => follow(transport, path, options),
+    watch: (listener, options = {}) => watches.add(kind, id, listener, options),
+  };
+}
+
+/**
+ * @param {Transport} transport
+ * @param {string[]} path
+ * @param {string} command
+ * @param {unknown} body
+ * @param {WriteOptions} options
+ * @returns {Promise<import("./index.js").Result>}
+ */
+async function execute(transport, path, command, body, options) {
+  checkOptions(options, WRITE_OPTIONS);
+  if (command === "events") throw new TypeError('"events" is not a command; use history() or follow()');
+  const { idempotencyKey, headers } = writing(options);
+  const target = { path: [...path, checkName("command", command)], body: stringifyJson(body ?? {}) };
+  let answer;
+  try {
+    answer = await transport.call({ method: "POST", ...target, headers, idempotencyKey }, options);
+  } catch (error) {
+    if (!(error instanceof RefusedError && error.code === "rejected")) throw error;
+    return { ok: false, rejected: error.problem.reason ?? "rejected", detail: error.problem.detail, idempotencyKey };
+  }
+  try {
+    const { version, reply, state } = objectOf(answer.text, "version");
+    return { ok: true, version, reply, state, idempotencyKey, replayed: isReplayed(answer) };
+  } catch (error) {
+    throw new UnknownOutcomeError(idempotencyKey, error);
+  }
+}
+
+/**
+ * @param {Transport} transport
+ * @param {string[]} path
+ * @param {WriteOptions & { erase?: boolean }} options
+ * @returns {Promise<import("./index.js").Written>}
+ */
+async function remove(transport, path, options) {
+  checkOptions(options, [...WRITE_OPTIONS, "erase"]);
+  const { idempotencyKey, headers } = writing(options);
+  const query = Object.entries({ erase: options.erase === undefined ? undefined : String(options.erase) });
+  const answer = await transport.call({ method: "DELETE", path, query, headers, idempotencyKey }, options);
+  const version = /^(?:W\/)?"(\d+)"$/.exec(answer.headers.get("etag") ?? "")?.[1];
+  if (answer.status !== 204 || version === undefined) {
+    throw new UnknownOutcomeError(idempotencyKey, "the answer does not come from a Berth gateway");
+  }
+  return { version: Number(version), idempotencyKey, replayed: isReplayed(answer) };
+}
+
+/**
+ * Returns the answer's object, or null if there is no entity to read.
+ * @param {Transport} transport
+ * @param {Call} call
+ * @param {import("./index.js").ReadOptions} options
+ * @param {string} member
+ */
+async function read(transport, call, options, member) {
+  try {
+    return objectOf((await transport.call({ ...call, consistency: options.consistency }, options)).text, member);
+  } catch (error) {
+    if (error instanceof RefusedError && (error.code === "deleted" || hasNoEvents(error.problem))) return null;
+    throw error;
+  }
+}
+
+/**
+ * This uses long polls, because the event stream renames types if the gateway has a prefix for CloudEvents.
+ * @param {Transport} transport
+ * @param {string[]} path
+ * @param {import("./index.js").FollowOptions & { after?: number }} options
+ * @returns {AsyncGenerator<import("./index.js").HistoryEvent, void>}
+ */
+async function* follow(transport, path, options) {
+  checkOptions(options, [...FOLLOW_OPTIONS, "after"]);
+  let after = options.after ?? 0;
+  /** @type {(wait: number) => Call} */
+  const next = (wait) => ({ method: "GET", path: [...path, "events"], query: Object.entries({ after, wait }) });
+  // An entity that had events and has none now was lost in a recovery, which the caller must hear of.
+  for await (const text of poll(transport, next, options, (problem) => after === 0 && hasNoEvents(problem))) {
+    for (const event of objectOf(text, "events").events) {
+      if (options.signal?.aborted) return;
+      after = event.version;
+      yield event;
+    }
+  }
+}
+
+/**
+ * Returns the key and the headers that all attempts of a change share.
+ * @param {WriteOptions} options
+ */
+function writing({ idempotencyKey = randomHex(), ifVersion, ifExists }) {
+  if (typeof idempotencyKey !== "string" || !/^[ -~]{1,255}$/.test(idempotencyKey)) {
+    throw new TypeError("idempotencyKey must have 1 to 255 printable ASCII characters");
+  }
+  /** @type {Record<string, string>} */
+  const headers = { "idempotency-key": `"${idempotencyKey.replace(/["\\]/g, "\\$&")}"` };
+  if (ifVersion !== undefined && ifExists !== undefined) throw new TypeError("give either ifVersion or ifExists");
+  if (ifVersion !== undefined) headers["if-match"] = `"${ifVersion}"`;
+  if (ifExists !== undefined) headers[ifExists ? "if-match" : "if-none-match"] = "*";
+  return { idempotencyKey, headers };
+}
+
+/**
+ * The code alone does not tell: it also stands for an unknown path, and for a past state that retention has removed.
+ * @param {import("./index.js").Problem} problem
+ */
+function hasNoEvents({ code, detail }) {
+  return code === "not-found" && detail.startsWith("the entity has no events");
+}
+
+/** @param {import("./call.js").Answer} answer */
+function isReplayed({ headers }) {
+  return headers.get("idempotency-replayed") === "true";
+}
+
+/**
+ * The gateway has the same rules, but `fetch` would resolve "." and ".." to another path before it could refuse them.
+ * @param {unknown} id
+ */
+function checkId(id) {
+  if (typeof id !== "string") throw new TypeError(`an id must be a string, but this is of the type ${typeof id}`);
+  if (id === "" || id === "." || id === "..") throw new TypeError(`"${id}" is not allowed as an id`);
+  if (/[\p{Control}\p{Surrogate}]/u.test(id) || new TextEncoder().encode(id).length > ID_BYTES_MAX) {
+    throw new TypeError(`an id must be valid Unicode without control characters, and at most ${ID_BYTES_MAX} bytes long`);
+  }
+  return id;
+}

@@ -1,0 +1,81 @@
+// The errors that callers see, and the checks of their arguments.
+
+export class BerthError extends Error {
+  name = "BerthError";
+}
+
+export class RefusedError extends BerthError {
+  name = "RefusedError";
+
+  /** @param {import("./index.js").Problem} problem */
+  constructor(problem) {
+    super(describe(problem));
+    this.status = problem.status;
+    this.code = problem.code;
+    this.problem = problem;
+  }
+}
+
+export class UnavailableError extends BerthError {
+  name = "UnavailableError";
+}
+
+export class UnknownOutcomeError extends BerthError {
+  name = "UnknownOutcomeError";
+
+  /**
+   * @param {string} idempotencyKey
+   * @param {unknown} cause
+   */
+  constructor(idempotencyKey, cause) {
+    const remedy = `repeat it with the idempotency key ${idempotencyKey} to get its outcome`;
+    super(`the command may have been applied (${messageOf(cause)}); ${remedy}`, { cause });
+    this.idempotencyKey = idempotencyKey;
+  }
+}
+
+/** @param {import("./index.js").Problem} problem */
+export function describe({ status, code, detail, errors }) {
+  const places = Array.isArray(errors) ? errors.map((error) => `\n  ${error.pointer || "the body"}: ${error.detail}`) : [];
+  return `${status}${code === undefined ? "" : ` ${code}`}: ${detail}${places.join("")}`;
+}
+
+/** @param {unknown} error */
+export function messageOf(error) {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/**
+ * Runs a caller's callback. Its exception is reported as uncaught, so that it cannot break a connection that others share.
+ * @param {() => void} callback
+ */
+export function isolate(callback) {
+  try {
+    callback();
+  } catch (error) {
+    queueMicrotask(() => {
+      throw error;
+    });
+  }
+}
+
+/**
+ * Refuses unknown options, because a misspelled condition or key would otherwise be ignored.
+ * @param {object} options
+ * @param {readonly string[]} known
+ */
+export function checkOptions(options, known) {
+  if (typeof options !== "object" || options === null) throw new TypeError("the options must be an object");
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw new TypeError(`unknown option "${unknown}"; the options are ${known.join(", ")}`);
+}
+
+/**
+ * Returns the name of a kind or a command if it is valid.
+ * @param {string} what
+ * @param {unknown} name
+ */
+export function checkName(what, name) {
+  if (typeof name === "string" && /^[a-z][a-z0-9-]{0,63}$/.test(name)) return name;
+  throw new TypeError(`"${name}" is not the name of a ${what}; use up to 64 lowercase letters, digits and hyphens`);
+}

@@ -1,0 +1,373 @@
+// The public interface of the Berth client. `berth types` generates the `Kinds` that make it specific to a cluster.
+
+/** Creates a client. Nothing is sent until the first call. */
+export function connect<Kinds extends KindsShape<Kinds> = AnyKinds>(options: Options): Berth<Kinds>;
+
+/** Like `JSON.parse`, but an integer beyond ±2^53 becomes a `bigint` instead of being rounded. */
+export function parseJson(text: string): unknown;
+
+/** Like `JSON.stringify`, but it writes a `bigint` as an integer, and refuses NaN, infinities, maps and sets. */
+export function stringifyJson(value: unknown, indent?: number): string;
+
+export interface Options {
+  /** The address of a gateway. With several, each is used until it fails. In a page, it may be relative. */
+  url: string | readonly string[];
+  /** An API key or token. A function is called for the first request, and again after each 401. */
+  token?: string | (() => string | undefined | Promise<string | undefined>);
+  /** Further headers for every request. */
+  headers?: Record<string, string> | (() => Record<string, string>);
+  /** The `sessionToken` of another client, whose session this one continues. */
+  session?: string;
+  /** The time for a call with all its attempts. The default is 30,000. */
+  deadlineMs?: number;
+  /** The time that a gateway gets for one attempt. The default is 5,000. */
+  attemptMs?: number;
+  /** The default is 16. */
+  attemptsMax?: number;
+  /** Replaces the global `fetch`. */
+  fetch?: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+// Kinds
+
+export interface KindShape {
+  state: unknown;
+  reply: unknown;
+  /** The body of each command. */
+  commands: object;
+  /** The data of each type of event. */
+  events: object;
+}
+
+export type KindsShape<Kinds> = { [Name in keyof Kinds]: KindShape };
+
+export interface AnyKind {
+  state: unknown;
+  reply: unknown;
+  commands: Record<string, unknown>;
+  events: Record<string, unknown>;
+}
+
+/** The kinds of a client without generated types. */
+export type AnyKinds = Record<string, AnyKind>;
+
+export type JsonSchema = boolean | { [keyword: string]: unknown };
+
+export interface KindDescription {
+  kind: string;
+  state: JsonSchema;
+  reply: JsonSchema;
+  commands: Record<string, JsonSchema>;
+  events: Record<string, JsonSchema>;
+}
+
+// The client
+
+/** A client, with a shortcut for each kind: `berth.seat("a12")` is `berth.entity("seat", "a12")`. */
+export type Berth<Kinds extends KindsShape<Kinds> = AnyKinds> = Client<Kinds> & {
+  [Name in keyof Kinds & string as Shortcut<Name, keyof Client<Kinds>>]: (id: string) => Entity<Kinds[Name]>;
+};
+
+export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
+  /** Names an entity. Nothing is sent. */
+  entity<Name extends keyof Kinds & string>(kind: Name, id: string): Entity<Kinds[Name]>;
+  /** Describes the kinds that the caller may see. */
+  kinds(options?: CallOptions): Promise<KindDescription[]>;
+  /** Reads one page of a listing, or of a query if there is `where` or `order`. */
+  query<Name extends keyof Kinds & string>(kind: Name, query?: Query & ReadOptions): Promise<Page<Kinds[Name]>>;
+  /** Reads all pages of a listing or query. */
+  queryAll<Name extends keyof Kinds & string>(
+    kind: Name,
+    query?: Query & ReadOptions,
+  ): AsyncGenerator<Listed<Kinds[Name]>, void>;
+  /** Reports the first page of a query whenever it changes. It takes a connection of its own. */
+  watchQuery<Name extends keyof Kinds & string>(
+    kind: Name,
+    query: Omit<Query, "cursor" | "prefix">,
+    listener: (page: Page<Kinds[Name]>) => void,
+    options?: WatchOptions,
+  ): Stop;
+  totals(kind: keyof Kinds & string, query?: TotalsQuery & ReadOptions): Promise<Totals>;
+  /** Reports totals whenever they change. It takes a connection of its own. */
+  watchTotals(
+    kind: keyof Kinds & string,
+    query: TotalsQuery,
+    listener: (totals: Totals) => void,
+    options?: WatchOptions,
+  ): Stop;
+  /** Reads one page of the change feed. */
+  feed<Name extends keyof Kinds & string = keyof Kinds & string>(
+    query?: FeedQuery<Name> & CallOptions & { waitSeconds?: number },
+  ): Promise<FeedPage<Kinds, Name>>;
+  /** Yields the pages of the change feed that have events, and the first that is caught up. It waits through outages. */
+  followFeed<Name extends keyof Kinds & string = keyof Kinds & string>(
+    query?: FeedQuery<Name> & FollowOptions,
+  ): AsyncGenerator<FeedPage<Kinds, Name>, void>;
+  /** The token of all that this client's calls have seen. Undefined before the first answer, and if answers have overlapped. */
+  readonly sessionToken: string | undefined;
+  /** Ends all calls, watches and iterations of this client. */
+  close(): void;
+}
+
+/** An entity, with a shortcut for each command: `cart.addItem(body)` is `cart.execute("add-item", body)`. */
+export type Entity<Kind extends KindShape = AnyKind> = EntityMethods<Kind> & {
+  [Name in keyof Kind["commands"] & string as Shortcut<Name, keyof EntityMethods<Kind>>]: (
+    ...rest: CommandArguments<Kind["commands"][Name]>
+  ) => Promise<Result<Kind>>;
+};
+
+export interface EntityMethods<Kind extends KindShape = AnyKind> {
+  readonly kind: string;
+  readonly id: string;
+  /** Runs a command. All attempts share one idempotency key, so it has at most one effect. */
+  execute<Name extends keyof Kind["commands"] & string>(
+    command: Name,
+    ...rest: CommandArguments<Kind["commands"][Name]>
+  ): Promise<Result<Kind>>;
+  /** Reads the current state, or a past one. The result is null if the entity does not exist or is deleted. */
+  get(options?: ReadOptions & { version?: number; at?: Date | string }): Promise<Snapshot<Kind> | null>;
+  /** Deletes the entity. `erase` also removes its history. */
+  delete(options?: WriteOptions & { erase?: boolean }): Promise<Written>;
+  /** Reads one page of the history. */
+  history(options?: ReadOptions & { after?: number; limit?: number }): Promise<HistoryPage<Kind>>;
+  /** Yields each event after the version `after` once, including future ones. It takes a connection of its own. */
+  follow(options?: FollowOptions & { after?: number }): AsyncGenerator<HistoryEvent<Kind>, void>;
+  /** Reports the current state, and then newer ones. Versions may be skipped. Up to 256 entities share a connection. */
+  watch(listener: (update: Update<Kind>) => void, options?: WatchOptions): Stop;
+}
+
+// Options of calls
+
+export interface CallOptions {
+  signal?: AbortSignal;
+  /** Replaces the client's `deadlineMs`. */
+  deadlineMs?: number;
+  /** Replaces the client's `attemptMs`, for example for slow totals. */
+  attemptMs?: number;
+}
+
+export interface ReadOptions extends CallOptions {
+  consistency?: "linearizable" | "strict" | "session" | "stale";
+}
+
+export interface WriteOptions extends CallOptions {
+  /** By default, each call has a random key. Pass the key of an `UnknownOutcomeError` to learn the outcome. */
+  idempotencyKey?: string;
+  /** Requires this version. Otherwise the call throws a `RefusedError` with the code `version-mismatch`. */
+  ifVersion?: number;
+  /** Requires that the entity exists (true), or that it does not (false). */
+  ifExists?: boolean;
+}
+
+export interface FollowOptions {
+  /** Ends the iteration without an error. */
+  signal?: AbortSignal;
+  /** Called with true when the stream is open, and with false and the cause while the client reconnects. */
+  onStatus?: (connected: boolean, cause?: BerthError) => void;
+}
+
+export interface WatchOptions extends FollowOptions {
+  /** Called once if the watch cannot continue, for example without a role. By default, the error is thrown as uncaught. */
+  onError?: (error: Error) => void;
+}
+
+/** Ends a watch. */
+export type Stop = () => void;
+
+// Results
+
+export interface Snapshot<Kind extends KindShape = AnyKind> {
+  kind: string;
+  id: string;
+  version: number;
+  state: Kind["state"];
+}
+
+export interface Written {
+  version: number;
+  idempotencyKey: string;
+  /** True if this is the stored outcome of an earlier attempt. */
+  replayed: boolean;
+}
+
+export interface Accepted<Kind extends KindShape = AnyKind> extends Written {
+  ok: true;
+  rejected?: undefined;
+  reply: Kind["reply"];
+  /** The state after the command. A replayed outcome may lack it. */
+  state?: Kind["state"];
+}
+
+export interface Rejected {
+  ok: false;
+  /** The kind's reason, such as "insufficient-funds". */
+  rejected: string;
+  detail: string;
+  idempotencyKey: string;
+}
+
+export type Result<Kind extends KindShape = AnyKind> = Accepted<Kind> | Rejected;
+
+/** An entity that has never existed has version 0. A deleted one has the version of its deletion. */
+export type Update<Kind extends KindShape = AnyKind> = { kind: string; id: string; version: number } & (
+  | { exists: true; state: Kind["state"] }
+  | { exists: false; state?: undefined }
+);
+
+export type HistoryEvent<Kind extends KindShape = AnyKind> = {
+  version: number;
+  time: string;
+  /** This and the next two need the role `audit`. */
+  principal?: string;
+  causation?: string;
+  traceparent?: string;
+} & (
+  | { [Type in keyof Kind["events"] & string]: { type: Type; data: Kind["events"][Type] } }[keyof Kind["events"] & string]
+  | { type: "berth-summary"; data: Kind["state"] }
+  | { type: "berth-deleted"; data: { erased?: true; earlierEventsRemoved?: true } }
+);
+
+export interface HistoryPage<Kind extends KindShape = AnyKind> {
+  events: HistoryEvent<Kind>[];
+  /** The `after` of the next page, or null on the last one. */
+  next: number | null;
+}
+
+// Queries
+
+export type Value = string | number | bigint | boolean | null;
+export type Condition = readonly [
+  field: string,
+  operator: "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "prefix",
+  value: Value | Date,
+];
+
+export interface Query {
+  where?: readonly Condition[];
+  /** A field, with a leading "-" for descending order. */
+  order?: string;
+  /** The beginning of the ids, in a listing without `where` and `order`. */
+  prefix?: string;
+  /** The size of a page: 1 to 1,000, by default 100. */
+  limit?: number;
+  cursor?: string;
+  /** Adds each entity's state. */
+  states?: boolean;
+}
+
+export interface Listed<Kind extends KindShape = AnyKind> {
+  id: string;
+  version: number;
+  /** In a query, the fields of the index that was used. */
+  fields?: Record<string, Value>;
+  state?: Kind["state"];
+}
+
+export interface Page<Kind extends KindShape = AnyKind> {
+  entities: Listed<Kind>[];
+  /** The `cursor` of the next page, or null on the last one. */
+  next: string | null;
+  /** The number of entities that are left out because their states cannot be read. */
+  unreadable?: number;
+}
+
+export interface TotalsQuery {
+  where?: readonly Condition[];
+  group?: readonly string[];
+  sum?: readonly string[];
+  min?: readonly string[];
+  max?: readonly string[];
+}
+
+export interface Totals {
+  groups: {
+    key: Record<string, Value>;
+    count: number;
+    sum?: Record<string, number | bigint | null>;
+    min?: Record<string, Value>;
+    max?: Record<string, Value>;
+  }[];
+  unreadable?: number;
+}
+
+// The change feed
+
+export interface FeedQuery<Name extends string = string> {
+  /** All kinds by default. */
+  kinds?: readonly Name[];
+  prefix?: string;
+  view?: "events" | "states";
+  /** "start" (the default), "now", or a past time. It is ignored if there is a cursor. */
+  from?: Date | string;
+  cursor?: string;
+  limit?: number;
+  /** One of several equal parts, such as "3/16". */
+  partition?: string;
+}
+
+export type FeedEvent<Kinds extends KindsShape<Kinds> = AnyKinds, Name extends keyof Kinds = keyof Kinds> = {
+  [Each in Name]: { kind: Each; id: string } & HistoryEvent<Kinds[Each]>;
+}[Name];
+
+export interface FeedPage<Kinds extends KindsShape<Kinds> = AnyKinds, Name extends keyof Kinds = keyof Kinds> {
+  events: FeedEvent<Kinds, Name>[];
+  /** The position after this page. It never expires. */
+  cursor: string;
+  caughtUp: boolean;
+}
+
+// Errors. A mistake in the arguments is a `TypeError`, and nothing is sent.
+
+/** A problem document (RFC 9457). An answer of a proxy has only `status` and `detail`. */
+export interface Problem {
+  status: number;
+  detail: string;
+  code?: string;
+  title?: string;
+  traceId?: string;
+  reason?: string;
+  currentVersion?: number;
+  errors?: { pointer: string; detail: string }[];
+  /** With `history-changed`: the time up to which events have survived, and the cursor to continue with. */
+  time?: string;
+  resume?: string;
+}
+
+export class BerthError extends Error {}
+
+/** The gateway has refused the request. A command was not applied. */
+export class RefusedError extends BerthError {
+  constructor(problem: Problem);
+  readonly status: number;
+  readonly code: string | undefined;
+  readonly problem: Problem;
+}
+
+/** No gateway has answered in time. A command was not applied. */
+export class UnavailableError extends BerthError {}
+
+/** The command may have been applied. Repeat it with this `idempotencyKey` to get its outcome. */
+export class UnknownOutcomeError extends BerthError {
+  constructor(idempotencyKey: string, cause: unknown);
+  readonly idempotencyKey: string;
+}
+
+// Helpers of the types above
+
+/** The body may be left out if it has no required field. */
+type CommandArguments<Body> = [Record<string, never>] extends [Body]
+  ? {} extends Body
+    ? [body?: Body, options?: WriteOptions]
+    : [body: Body, options?: WriteOptions]
+  : [body: Body, options?: WriteOptions];
+
+/** The name in camel case, unless a method or JavaScript itself uses that. */
+type Shortcut<Name extends string, Taken> = string extends Name ? never : Exclude<Camel<Name>, Taken | Reserved>;
+type Reserved = "then" | "toJSON" | keyof Object;
+type Camel<Name extends string> = Name extends `${infer Head}-${infer First}${infer Rest}`
+  ? First extends Uppercase<First>
+    ? `${Head}-${Camel<`${First}${Rest}`>}`
+    : `${Head}${Uppercase<First>}${Camel<Rest>}`
+  : Name;
+
+export {};

@@ -1,0 +1,116 @@
+// Listings, queries and totals, once or live.
+
+import { READ_OPTIONS, objectOf } from "./call.js";
+import { checkName, checkOptions, isolate } from "./errors.js";
+import { stringifyJson } from "./json.js";
+import { WATCH_OPTIONS, fail, listen } from "./stream.js";
+
+/** @typedef {import("./call.js").Call} Call */
+/** @typedef {import("./call.js").Parameter} Parameter */
+/** @typedef {import("./call.js").Transport} Transport */
+/** @typedef {import("./index.js").ReadOptions} ReadOptions */
+
+const AGGREGATES = /** @type {const} */ (["group", "sum", "min", "max"]);
+
+/**
+ * @param {string} kind
+ * @param {import("./index.js").Query & ReadOptions} query
+ * @returns {Call}
+ */
+export function queryCall(kind, query) {
+  checkOptions(query, ["where", "order", "prefix", "limit", "cursor", "states", ...READ_OPTIONS]);
+  const { where, order, prefix, limit, cursor, states, consistency } = query;
+  const others = Object.entries({ order, prefix, limit, cursor, include: states ? "state" : undefined });
+  return { method: "GET", path: ["entities", checkName("kind", kind)], query: [...conditions(where), ...others], consistency };
+}
+
+/**
+ * @param {string} kind
+ * @param {import("./index.js").TotalsQuery & ReadOptions} query
+ * @returns {Call}
+ */
+export function totalsCall(kind, query) {
+  checkOptions(query, ["where", ...AGGREGATES, ...READ_OPTIONS]);
+  const parameters = conditions(query.where);
+  for (const name of AGGREGATES) {
+    for (const field of [query[name] ?? []].flat()) parameters.push([name, field]);
+  }
+  return { method: "GET", path: ["totals", checkName("kind", kind)], query: parameters, consistency: query.consistency };
+}
+
+/**
+ * @param {Transport} transport
+ * @param {string} kind
+ * @param {import("./index.js").Query & ReadOptions} query
+ * @returns {AsyncGenerator<import("./index.js").Listed, void>}
+ */
+export async function* queryAll(transport, kind, query) {
+  let { cursor } = query;
+  do {
+    const page = objectOf((await transport.call(queryCall(kind, { ...query, cursor }), query)).text, "entities");
+    yield* page.entities;
+    cursor = page.next ?? undefined;
+  } while (cursor !== undefined);
+}
+
+/**
+ * Reports the answer to a call whenever it changes.
+ * @param {Transport} transport
+ * @param {Call} call
+ * @param {string} member A member that each answer has.
+ * @param {(answer: any) => void} listener
+ * @param {import("./index.js").WatchOptions} options
+ * @returns {import("./index.js").Stop}
+ */
+export function watchAnswer(transport, call, member, listener, options) {
+  checkOptions(options, WATCH_OPTIONS);
+  if (typeof listener !== "function") throw new TypeError("a live query needs a function that receives the answers");
+  const scope = transport.scope(options.signal);
+  let last = "";
+  const receive = (/** @type {string} */ data) => {
+    // Each new connection begins with the current answer.
+    if (data === last) return;
+    const answer = objectOf(data, member);
+    last = data;
+    isolate(() => listener(answer));
+  };
+  listen(transport, () => call, receive, { signal: scope.signal, onStatus: options.onStatus }).catch((error) => {
+    scope.abort();
+    fail(options, error);
+  });
+  return () => scope.abort();
+}
+
+/**
+ * Writes a time with six decimals, as a `Timestamp` in a state has, so that the two compare as text.
+ * @param {Date | string | undefined} time
+ */
+export function timeText(time) {
+  return time instanceof Date ? time.toISOString().replace("Z", "000Z") : time;
+}
+
+/**
+ * @param {readonly import("./index.js").Condition[]} [where]
+ * @returns {Parameter[]}
+ */
+function conditions(where = []) {
+  if (!Array.isArray(where) || !where.every((condition) => Array.isArray(condition) && condition.length === 3)) {
+    throw new TypeError('where must be a list of conditions, such as [["status", "eq", "open"]]');
+  }
+  return where.map(([field, operator, value]) => ["where", `${field}:${operator}:${valueText(value)}`]);
+}
+
+/**
+ * The gateway reads a value as JSON if it can, so text such as "123" needs quotes. Other text has none, as times require.
+ * @param {import("./index.js").Value | Date} value
+ */
+function valueText(value) {
+  if (value instanceof Date) return timeText(value);
+  if (typeof value !== "string") return stringifyJson(value);
+  try {
+    JSON.parse(value);
+    return JSON.stringify(value);
+  } catch {
+    return value;
+  }
+}

@@ -1,0 +1,117 @@
+// Decides whether and when to retry, and what is known about a command in the end. The rules are those of the Rust client in
+// shared/client. This module does no I/O.
+
+import { RefusedError, UnavailableError, UnknownOutcomeError, describe } from "./errors.js";
+
+/** @typedef {import("./index.js").Problem} Problem */
+
+const PAUSE_FIRST_MS = 50;
+const PAUSE_MAX_MS = 2000;
+const RETRYABLE = ["overloaded", "unavailable", "unknown-outcome", "in-progress", "request-timeout", "building"];
+/** These are decided after the check of the key, so they also tell what became of earlier attempts. */
+const SETTLED = ["version-mismatch", "rejected", "key-reused", "not-found", "too-large"];
+/** These only say that the attempt that they answer was not applied, although their status may also come from a proxy. */
+const NOT_APPLIED = ["overloaded", "unavailable", "in-progress", "request-timeout", "building", "internal"];
+
+/** An attempt that brought no result. */
+export class Failure extends Error {
+  /** @type {Problem | undefined} */
+  problem;
+  retryAfterMs = 0;
+  /** True after a 401 if the next attempt will ask for a new token. */
+  renewsToken = false;
+
+  /**
+   * @param {"unreached" | "lost" | "refused"} kind After "unreached", nothing was sent. After "lost", anything may have been.
+   * @param {string} message
+   * @param {unknown} [cause]
+   */
+  constructor(kind, message, cause) {
+    super(message, { cause });
+    this.kind = kind;
+  }
+
+  /** @param {Problem} problem */
+  static refused(problem) {
+    const failure = new Failure("refused", describe(problem));
+    failure.problem = problem;
+    return failure;
+  }
+
+  get isRetryable() {
+    if (this.problem === undefined) return true;
+    const { code, status } = this.problem;
+    return code === undefined ? [408, 425, 429, 500, 502, 503, 504].includes(status) : RETRYABLE.includes(code);
+  }
+
+  /** A proxy that gives up on a gateway sends the same 503 as one that never reached it, so only Berth's codes are trusted. */
+  get leavesUnknown() {
+    if (this.problem === undefined) return this.kind === "lost";
+    const { code = "", status } = this.problem;
+    return !NOT_APPLIED.includes(code) && (status >= 500 || [408, 409, 425, 429].includes(status));
+  }
+
+  /** The error for a call that was not applied. */
+  toError() {
+    return this.problem ? new RefusedError(this.problem) : new UnavailableError(this.message, { cause: this.cause });
+  }
+}
+
+/** The failed attempts of one call, or of one stream since it last worked. */
+export class Retry {
+  #attempts = 0;
+  #hasRenewed = false;
+  /** True if an attempt may have been applied. */
+  #isUnknown = false;
+  #attemptsMax;
+  /** The number of further addresses to try without a pause. */
+  #unpaused;
+
+  /**
+   * @param {number} attemptsMax
+   * @param {number} addresses
+   */
+  constructor(attemptsMax, addresses) {
+    this.#attemptsMax = attemptsMax;
+    this.#unpaused = addresses - 1;
+  }
+
+  /**
+   * Returns the milliseconds until the next attempt, or undefined to give up.
+   * @param {Failure} failure
+   * @param {number} remainingMs
+   */
+  judge(failure, remainingMs) {
+    this.#isUnknown ||= failure.leavesUnknown;
+    // A 401 right after a renewal is final.
+    this.#hasRenewed = failure.renewsToken && !this.#hasRenewed;
+    if (this.#hasRenewed && remainingMs > 0) return 0;
+    this.#attempts += 1;
+    if (!failure.isRetryable || this.#attempts >= this.#attemptsMax) return undefined;
+    let pause = failure.retryAfterMs + backoff(this.#attempts);
+    if (failure.kind === "unreached" && this.#unpaused > 0) {
+      this.#unpaused -= 1;
+      pause = 0;
+    }
+    return pause < remainingMs ? pause : undefined;
+  }
+
+  /**
+   * Returns what the caller is told when `error` ends a call.
+   * @param {unknown} error
+   * @param {string | undefined} idempotencyKey
+   */
+  conclude(error, idempotencyKey) {
+    const isSettled = error instanceof RefusedError && SETTLED.includes(error.code ?? "");
+    if (idempotencyKey === undefined || !this.#isUnknown || isSettled) return error;
+    return new UnknownOutcomeError(idempotencyKey, error);
+  }
+}
+
+/**
+ * Exponential backoff with full jitter, so that clients that failed together do not return together.
+ * @param {number} attempts
+ */
+function backoff(attempts) {
+  return Math.random() * Math.min(PAUSE_FIRST_MS * 2 ** Math.min(attempts - 1, 16), PAUSE_MAX_MS);
+}
