@@ -94,8 +94,9 @@ function fieldOf(parameter) {
     if (parameter.in === "path" && parameter.example !== undefined) field.value = placeholder;
   }
   const where = parameter.in === "path" ? "" : ` (${parameter.in})`;
-  return element("label", {}, element("span", {}, parameter.name + where), field,
-    element("small", {}, ...prose(parameter.description)));
+  // The description tells programs to percent-encode an id, which here would encode it twice.
+  const about = attributes.name === "path:id" ? "Any text. This form encodes it." : parameter.description;
+  return element("label", {}, element("span", {}, parameter.name + where), field, element("small", {}, ...prose(about)));
 }
 
 // Builds the request from the fields of a form.
@@ -126,11 +127,11 @@ async function send(request, output, controller) {
   const response = await fetch(request, { signal: controller.signal });
   const time = Math.round(performance.now() - started);
   const status = element("p", { class: response.ok ? "good" : "bad" },
-    `${response.status} ${response.statusText}, headers after ${time} ms`);
+    `${response.status} ${response.statusText} after ${time} ms`);
   const headers = element("dl");
   response.headers.forEach((value, name) => headers.append(element("dt", {}, name), element("dd", {}, value)));
   const shown = element("pre", { tabindex: "0", "aria-label": "Body of the answer" });
-  output.replaceChildren(status, headers, shown);
+  output.replaceChildren(status, shown, element("details", {}, element("summary", {}, "Response headers"), headers));
   const isJson = /json/.test(response.headers.get("content-type") || "");
   const decoder = new TextDecoder();
   let text = "";
@@ -154,23 +155,28 @@ function schemaBlock(title, schema) {
     element("pre", { tabindex: "0" }, JSON.stringify(resolve(schema), null, 2)));
 }
 
-function fill(container, path, method, operation, shared) {
+// Builds the form that sends a call, with the response below it. Headers are folded away, because few calls need any.
+function formOf(path, method, operation, shared) {
   const parameters = [...shared, ...(operation.parameters || [])].map(resolve);
   parameters.sort((one, other) => PLACES.indexOf(one.in) - PLACES.indexOf(other.in));
   const form = element("form");
   const content = operation.requestBody && resolve(operation.requestBody).content["application/json"];
-  const answers = Object.entries(operation.responses || {}).map(([status, answer]) => [status, resolve(answer)]);
-  const types = Object.keys((answers.find(([status]) => status === "200") || ["", {}])[1].content || {});
+  const types = Object.keys(resolve((operation.responses || {})["200"]).content || {});
   const accept = types.length > 1
     ? element("select", {}, ...types.map((type) => element("option", { value: type }, type))) : null;
   let body = null;
-  if (operation.description) container.append(element("p", {}, ...prose(operation.description)));
-  form.append(element("h3", {}, "Request"), element("div", { class: "fields" }, ...parameters.map(fieldOf),
+  const headers = parameters.filter((parameter) => parameter.in === "header");
+  form.append(element("div", { class: "fields" }, ...parameters.filter((one) => !headers.includes(one)).map(fieldOf),
     accept && element("label", {}, "Accept (header)", accept)));
   if (content) {
     body = element("textarea", { spellcheck: "false" });
     body.value = JSON.stringify(example(content.schema || {}), null, 2);
     form.append(element("label", {}, "Body", body), schemaBlock("Schema of the body", content.schema || {}));
+    body.rows = Math.min(body.value.split("\n").length, 16);
+  }
+  if (headers.length > 0) {
+    form.append(element("details", {}, element("summary", {}, "Request headers"),
+      element("div", { class: "fields" }, ...headers.map(fieldOf))));
   }
   const stop = element("button", { type: "button", hidden: true }, "Stop");
   const output = element("div", { role: "status", "aria-live": "polite" });
@@ -187,7 +193,13 @@ function fill(container, path, method, operation, shared) {
     }
     stop.hidden = true;
   });
-  container.append(form, element("h3", {}, "Answers"));
+  return form;
+}
+
+function fill(container, path, method, operation, shared) {
+  const answers = Object.entries(operation.responses || {}).map(([status, answer]) => [status, resolve(answer)]);
+  if (operation.description) container.append(element("p", {}, ...prose(operation.description)));
+  container.append(element("h3", {}, "Request"), formOf(path, method, operation, shared), element("h3", {}, "Answers"));
   const list = element("dl");
   for (const [status, answer] of answers) {
     const schema = Object.values(answer.content || {})[0];
@@ -209,7 +221,41 @@ function operationBlock(path, method, operation, shared) {
   return block;
 }
 
+// Shows a command of one of the cluster's kinds, ready to send. If the caller may see none, it shows the list of kinds.
+function firstCall() {
+  const commands = Object.keys(api.paths).filter((path) => /^\/v1\/entities\/(?!berth-)[\w-]+\/\{id\}\/[\w-]+$/.test(path)
+    && api.paths[path].post && !path.endsWith("/events"));
+  const path = commands.find((one) => one.endsWith("/counter/{id}/add")) || commands[0] || "/v1/kinds";
+  const method = commands.length > 0 ? "post" : "get";
+  const form = formOf(path, method, api.paths[path][method], api.paths[path].parameters || []);
+  const curl = element("pre", { tabindex: "0", "aria-label": "The same call with curl" });
+  const update = () => { curl.textContent = curlOf(form, path, method); };
+  form.addEventListener("input", update);
+  update();
+  const about = commands.length > 0
+    ? "Send a command. It changes a real entity, which is created by its first event." : "List the kinds of this cluster.";
+  return [element("h2", {}, "A first call"), element("p", {}, about),
+    element("div", { class: "first" },
+      element("p", {}, element("span", { class: "method" }, method.toUpperCase()), element("span", { class: "path" }, path)), form),
+    element("p", {}, "The same from a terminal:"), curl];
+}
+
+// Writes the call of a form for a POSIX shell. The credential is left out, because the text is meant to be copied.
+function curlOf(form, path, method) {
+  const quoted = (word) => `'${word.replaceAll("'", "'\\''")}'`;
+  const id = form.elements["path:id"], body = form.querySelector("textarea");
+  const url = new URL(`.${id ? path.replace("{id}", encodeURIComponent(id.value)) : path}`, document.baseURI);
+  const words = [`curl -X ${method.toUpperCase()} ${quoted(url.href)}`];
+  if (byId("credential").value) words.push('-H "authorization: Bearer $TOKEN"');
+  for (const field of form.querySelectorAll("[name^='header:']")) {
+    if (field.value !== "") words.push(`-H ${quoted(`${field.name.slice("header:".length)}: ${field.value}`)}`);
+  }
+  if (body) words.push(`-H 'content-type: application/json' -d ${quoted(body.value.replace(/\s*\n\s*/g, ""))}`);
+  return words.join(" \\\n  ");
+}
+
 function show() {
+  byId("first").replaceChildren(...firstCall());
   document.title = `${api.info.title}: the API`;
   byId("version").textContent = api.info.version;
   byId("description").replaceChildren(...prose(api.info.description));
@@ -221,7 +267,7 @@ function show() {
       if (section) section.append(operationBlock(path, method, item[method], item.parameters || []));
     }
   }
-  byId("operations").replaceChildren(byId("state"), ...sections.values());
+  byId("operations").replaceChildren(...sections.values());
   filter();
 }
 
@@ -237,7 +283,7 @@ function filter() {
     section.hidden = found === 0;
     count += found;
   }
-  byId("state").textContent = `${count} operations`;
+  byId("state").textContent = `${count} ${count === 1 ? "call" : "calls"}`;
 }
 
 async function load() {
