@@ -1,4 +1,5 @@
 //! The admin port: liveness, readiness, metrics, the cluster views built from the nodes' reports, and splits. Not for clients.
+//! The paths of the console never get here.
 
 use std::sync::Arc;
 
@@ -114,10 +115,15 @@ async fn metrics(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 }
 
 async fn cluster(State(admin): State<Arc<Admin>>) -> Response {
-    let faults = [&admin.public_guard, &admin.guard].into_iter().flat_map(|guard| guard.faults());
-    let replaced = admin.connections.replacement().map(|replacement| replacement.to_string());
-    let notices = replaced.into_iter().chain(faults.map(|fault| fault.to_string()));
+    let notices = notices(&admin.connections, [&admin.public_guard, &admin.guard]);
     json(&admin.connections.gather().await.cluster().with_notices(notices))
+}
+
+/// The gateway's notices about itself.
+pub(crate) fn notices(connections: &Connections, guards: [&Arc<Guard>; 2]) -> Vec<String> {
+    let faults = guards.into_iter().flat_map(|guard| guard.faults());
+    let replaced = connections.replacement().map(|replacement| replacement.to_string());
+    replaced.into_iter().chain(faults.map(|fault| fault.to_string())).collect()
 }
 
 async fn shards(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
@@ -175,7 +181,13 @@ fn json(view: &impl Serialize) -> Response {
 }
 
 async fn unknown_path(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
-    admin.problem(Problem::new(Code::NotFound, "nothing is served at this path"), &uri)
+    admin.problem(
+        Problem::new(
+            Code::NotFound,
+            "nothing is served at this path; /console/ shows the cluster, and the API is on the public port",
+        ),
+        &uri,
+    )
 }
 
 async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {

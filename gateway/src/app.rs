@@ -1,9 +1,11 @@
 //! Wires the gateway's modules together.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{self, Guard};
+use berth_shared::config::is_loopback;
 use berth_shared::http_port;
 use berth_shared::http_port::origin::Origins;
 use berth_shared::ids::ClusterId;
@@ -13,23 +15,25 @@ use berth_shared::telemetry::{self, Tracing};
 use berth_shared::tls::PortTls;
 use berth_shared::watched;
 use futures_util::future::BoxFuture;
-use http::Request;
+use http::{Request, Response};
 use http_body_util::Either;
 use hyper::body::Incoming;
 use tower::ServiceExt;
 
 use crate::admin::{self, Admin};
 use crate::admission::{self, Admission};
-use crate::api::Api;
 use crate::api::openapi::OpenApi;
+use crate::api::{self, Api};
 use crate::config::Config;
-use crate::edge::Edge;
+use crate::console::{self, Access, Console, Overview};
+use crate::edge::{self, Edge};
 use crate::forward::Forward;
 use crate::grpc::{self, Grpc};
 use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
 use crate::operations::streams::Streams;
+use crate::operations::watch::Watches;
 use crate::readiness::Readiness;
 
 /// Connection limit of the admin port, which only operators and their tools use.
@@ -66,6 +70,8 @@ pub enum Error {
 pub struct Handle {
     public: http_port::Handle,
     admin: http_port::Handle,
+    console: String,
+    docs: String,
     readiness: Readiness,
     streams: Streams,
     seams: Seams,
@@ -106,15 +112,10 @@ async fn begin(
     let readiness = Readiness::new(guards.public.clone(), connections.routable());
     observe(&connections, &metrics);
 
-    let (attempt_timeout, leave_delay) = (config.attempt_timeout.0, config.leave_delay.0);
+    let forward =
+        Forward::new(connections.clone(), seams.clone(), config.attempt_timeout.0, metrics.clone(), admission.clone());
     let operations = Arc::new(Operations {
-        forward: Arc::new(Forward::new(
-            connections.clone(),
-            seams.clone(),
-            attempt_timeout,
-            metrics.clone(),
-            admission.clone(),
-        )),
+        forward: Arc::new(forward),
         admission,
         rates: config.rate_limit.rates(),
         guard: guards.public.clone(),
@@ -124,49 +125,94 @@ async fn begin(
         tracing,
         metrics: metrics.clone(),
     });
-    let api = Arc::new(Api {
-        operations: operations.clone(),
-        origins: Origins::new(&config.origins()),
-        openapi: OpenApi::default(),
-        cloud_events: config.cloud_events.clone(),
-    });
-    let edge = Arc::new(Edge::new(&config.origins()));
-    let grpc = Arc::new(Grpc::new(operations, readiness.clone())?);
-    let answer = move |request: Request<Incoming>| {
-        let (edge, api, grpc) = (edge.clone(), api.clone(), grpc.clone());
-        // The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
-        async move {
-            if grpc::is_asked(&request) {
-                Box::pin(grpc.answer(request)).await.map(Either::Right)
-            } else {
-                edge.answer(request, |request| Box::pin(api.answer(request))).await.map(Either::Left)
-            }
-        }
+    let api = api(&config, operations.clone());
+    let access = Access {
+        admin: guards.admin.clone(),
+        public: guards.public.clone(),
+        is_exposed: !is_loopback(&config.admin_listen),
+        has_admin_tls: admin_tls.is_some(),
+        has_public_tls: tls.is_some(),
+        public_port: public.local_address().ok().and_then(|address| address.rsplit(':').next()?.parse().ok()),
     };
-    let admin_registry = metrics.registry().clone();
+    let overview = Overview::new(
+        connections.clone(),
+        [guards.public.clone(), guards.admin.clone()],
+        metrics.clone(),
+        seams.clone(),
+    );
+    let console = Arc::new(Console { api: api.clone(), access, overview });
+    let (edge, grpc) = (Arc::new(Edge::new(&config.origins())), Arc::new(Grpc::new(operations, readiness.clone())?));
+    let answer = move |request| answer_public(edge.clone(), api.clone(), grpc.clone(), request);
     let router = admin::router(Admin {
         readiness: readiness.clone(),
-        metrics: admin_registry,
+        metrics: metrics.registry().clone(),
         connections,
         guard: guards.admin,
         public_guard: guards.public,
         metrics_open: config.admin_metrics_open,
         seams: seams.clone(),
     });
-    let answer_admin = move |request: Request<Incoming>| {
-        let router = router.clone();
-        async move { router.oneshot(request).await.unwrap_or_else(|never| match never {}) }
-    };
+    let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
     let listen_error = |address: String| move |source| Error::Listen { address, source };
-    let limits = port_config(&config, tls);
+    let (has_tls, has_admin_tls, limits) = (tls.is_some(), admin_tls.is_some(), port_config(&config, tls));
     let admin_limits = http_port::Config { connections_max: ADMIN_CONNECTIONS_MAX, tls: admin_tls, ..limits.clone() };
     let public = http_port::serve(public, limits, &seams, metrics.connections.clone(), answer)
         .map_err(listen_error(config.listen))?;
     let admin = http_port::serve(admin, admin_limits, &seams, telemetry::Gauge::default(), answer_admin)
         .map_err(listen_error(config.admin_listen))?;
-    tracing::info!(public = public.address(), admin = admin.address(), "gateway ready for requests");
-    Ok(Handle { public, admin, readiness, streams, seams, leave_delay })
+    let (console, docs) = (url(admin.address(), has_admin_tls, console::PATH), url(public.address(), has_tls, "/docs"));
+    tracing::info!(public = public.address(), admin = admin.address(), console, docs, "gateway ready for requests");
+    Ok(Handle { public, admin, console, docs, readiness, streams, seams, leave_delay: config.leave_delay.0 })
+}
+
+fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Connections>> {
+    let (forward, seams) = (operations.forward.clone(), operations.seams.clone());
+    let watches = Watches::new(forward, seams, config.watched_entities_max, config.watch_polls_max());
+    let help = "Different entities that clients of /v1/watch follow.";
+    operations.metrics.registry().observed_gauge("berth_gateway_watched_entities", help, &[], watches.counter());
+    Arc::new(Api {
+        operations,
+        origins: Origins::new(&config.origins()),
+        openapi: OpenApi::default(),
+        watches,
+        cloud_events: config.cloud_events.clone(),
+    })
+}
+
+/// The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
+async fn answer_public(
+    edge: Arc<Edge>,
+    api: Arc<Api<Connections>>,
+    grpc: Arc<Grpc<Connections>>,
+    request: Request<Incoming>,
+) -> Response<Either<edge::Body<api::Body>, tonic::body::Body>> {
+    if grpc::is_asked(&request) {
+        Box::pin(grpc.answer(request)).await.map(Either::Right)
+    } else {
+        edge.answer(request, |request| Box::pin(api.answer(request))).await.map(Either::Left)
+    }
+}
+
+async fn answer_admin(
+    console: Arc<Console>,
+    router: axum::Router,
+    request: Request<Incoming>,
+) -> axum::response::Response {
+    if console::is_asked(request.uri().path()) {
+        Box::pin(console.answer(request)).await.map(axum::body::Body::new)
+    } else {
+        router.oneshot(request).await.unwrap_or_else(|never| match never {})
+    }
+}
+
+/// The address of a page, for a browser on this machine.
+fn url(listening: &str, has_tls: bool, path: &str) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    match listening.parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_unspecified() => format!("{scheme}://localhost:{}{path}", address.port()),
+        _ => format!("{scheme}://{listening}{path}"),
+    }
 }
 
 impl Handle {
@@ -178,6 +224,16 @@ impl Handle {
     /// `host:port` of the admin port.
     pub fn admin_address(&self) -> &str {
         self.admin.address()
+    }
+
+    /// The address of the console, for a browser on this machine.
+    pub fn console_url(&self) -> &str {
+        &self.console
+    }
+
+    /// Likewise, of the API's documentation.
+    pub fn docs_url(&self) -> &str {
+        &self.docs
     }
 
     /// Returns whether requests can be routed: every shard has a known owner, and not all nodes are lost.
@@ -278,7 +334,7 @@ fn nodes_config(config: &Config) -> nodes::Config {
         credential: config.peer.credential(),
         zone: config.zone.clone(),
         installation: config.cluster_id.as_deref().map(ClusterId::of_installation),
-        polls_max: config.streams_max,
+        polls_max: config.streams_max + config.watch_polls_max(),
         client,
     }
 }

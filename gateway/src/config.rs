@@ -45,6 +45,8 @@ pub struct Config {
     pub streams_max: usize,
     /// Maximum number of waiting feeds and live queries, which also count towards `streams_max`; excess requests get 429.
     pub watches_max: usize,
+    /// Maximum number of different entities that clients of `POST /v1/watch` follow; excess requests get 429.
+    pub watched_entities_max: usize,
     /// Maximum number of client connections; further ones wait to be accepted.
     pub connections_max: usize,
     /// Time limit for receiving a request's headers, and for a connection that is idle between requests.
@@ -135,6 +137,7 @@ impl Default for Config {
             entity_share: 4,
             streams_max: 4096,
             watches_max: 256,
+            watched_entities_max: 32_768,
             connections_max: 16_384,
             header_timeout: HumanDuration::from_secs(30),
             body_timeout: HumanDuration::from_secs(10),
@@ -176,6 +179,11 @@ impl Config {
         self.cors_origins.iter().filter_map(|origin| as_sent(origin)).collect()
     }
 
+    /// Limit on the long polls for watched entities, which come on top of those of `streams_max`.
+    pub(crate) fn watch_polls_max(&self) -> usize {
+        self.streams_max.div_ceil(2)
+    }
+
     /// Checks the bounds and the latency target of the adaptive limit.
     fn check_adaptive_limit(&self) -> Result<(), config::Error> {
         for (key, most) in
@@ -208,6 +216,7 @@ impl Validate for Config {
         config::within("in_flight_per_node_max", self.in_flight_per_node_max, 1..=1_000_000)?;
         config::within("streams_max", self.streams_max, 1..=1_000_000)?;
         config::within("watches_max", self.watches_max, 1..=1_000_000)?;
+        config::within("watched_entities_max", self.watched_entities_max, 1..=1_000_000)?;
         config::within("connections_max", self.connections_max, 1..=1_000_000)?;
         let (shortest, longest) = (HumanDuration::from_millis(100), HumanDuration::from_secs(600));
         for (key, duration) in [

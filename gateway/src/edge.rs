@@ -7,6 +7,7 @@ use berth_shared::http_port::origin::ANY_ORIGIN;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Either;
+use parking_lot::Mutex;
 use tower::{Layer, ServiceExt, service_fn, util};
 use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
@@ -15,19 +16,24 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use crate::api::prefer::PREFERENCE_APPLIED;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION, IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
+use crate::operations::sequence::BERTH_SEQUENCE;
 
 /// Shorter bodies are not compressed.
 const COMPRESSED_BYTES_MIN: u64 = 1025;
+/// Limit on the refused origins that are logged, each once, and on their length.
+const LOGGED_ORIGINS_MAX: usize = 32;
+const ORIGIN_BYTES_MAX: usize = 300;
 /// Time that browsers may cache a preflight response.
 const MAX_AGE: Duration = Duration::from_hours(1);
 /// Request headers of the API that a page may send.
-const REQUEST_HEADERS: [HeaderName; 11] = [
+const REQUEST_HEADERS: [HeaderName; 12] = [
     header::ACCEPT,
     header::AUTHORIZATION,
     header::CONTENT_TYPE,
     header::IF_MATCH,
     header::IF_NONE_MATCH,
     IDEMPOTENCY_KEY,
+    BERTH_SEQUENCE,
     BERTH_SESSION,
     HeaderName::from_static("prefer"),
     HeaderName::from_static("last-event-id"),
@@ -54,12 +60,15 @@ const ANSWER_HEADERS: [HeaderName; 13] = [
 /// A response body, compressed or not.
 pub(crate) type Body<B> = Either<CompressionBody<B>, B>;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Edge {
     /// `None` if no origin may call. Without CORS headers, browsers deny access.
     cors: Option<CorsLayer>,
     /// Set if responses depend on `Origin`.
     varies_by_origin: bool,
+    allowed: Vec<String>,
+    /// The refused origins that were logged, at most [`LOGGED_ORIGINS_MAX`].
+    logged: Mutex<Vec<HeaderValue>>,
     compression: CompressionLayer<And<SizeAbove, NotForContentType>>,
 }
 
@@ -83,7 +92,32 @@ impl Edge {
             // Events must be sent at once, and not when a compression block is full.
             .compress_when(SizeAbove::new(COMPRESSED_BYTES_MIN).and(NotForContentType::SSE));
         let allows_any = !origins.is_empty();
-        Self { cors: allows_any.then_some(cors), varies_by_origin: allows_any && !is_any, compression }
+        Self {
+            cors: allows_any.then_some(cors),
+            varies_by_origin: allows_any && !is_any,
+            allowed: origins.to_vec(),
+            logged: Mutex::default(),
+            compression,
+        }
+    }
+
+    /// Logs the remedy when a page of another origin calls in vain. The browser hides the response from the page and its developer.
+    fn note_refused_origin(&self, headers: &HeaderMap) {
+        let Some(origin) = headers.get(header::ORIGIN) else { return };
+        let is_foreign = headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+            || headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site");
+        if !is_foreign || self.allowed.iter().any(|allowed| allowed == ANY_ORIGIN || origin == allowed.as_str()) {
+            return;
+        }
+        let mut logged = self.logged.lock();
+        if logged.len() < LOGGED_ORIGINS_MAX && origin.len() <= ORIGIN_BYTES_MAX && !logged.contains(origin) {
+            // A copy, because the value shares a connection's buffer.
+            logged.extend(HeaderValue::from_bytes(origin.as_bytes()));
+            tracing::warn!(
+                "a page of {origin:?} may not call this gateway; to allow it, add its origin to cors_origins, or start berth \
+                 with --cors-origin"
+            );
+        }
     }
 
     pub(crate) async fn answer<A, F, I, B>(&self, mut request: Request<I>, mut answer: A) -> Response<Body<B>>
@@ -93,6 +127,9 @@ impl Edge {
         B: hyper::body::Body + Default,
     {
         let (crosses, takes_gzip) = (crosses(&request), takes_gzip(request.headers()));
+        if crosses {
+            self.note_refused_origin(request.headers());
+        }
         let is_head = request.method() == Method::HEAD;
         let service = service_fn(|request| {
             let answered = answer(request);

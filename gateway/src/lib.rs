@@ -3,7 +3,7 @@
 //!
 //! `http_port` of the shared crate (connections) → `edge` (CORS, compression) → `api` (paths, headers, responses), or `grpc` in
 //! place of both → `operations` (rules that both share) → `admission` (limits) → `forward` (attempts and their verdicts) →
-//! `router` (key → shard → owner) → `nodes` (peer connections).
+//! `router` (key → shard → owner) → `nodes` (peer connections). The admin port is served by `admin` and `console`.
 //!
 //! [`grpc::protobuf`] is the public interface. Everything else is public for this repository only, and changes freely.
 
@@ -12,6 +12,7 @@ mod admission;
 mod api;
 mod app;
 mod config;
+mod console;
 mod edge;
 mod forward;
 pub mod grpc;
@@ -20,6 +21,7 @@ mod nodes;
 mod operations;
 mod readiness;
 mod router;
+mod traffic;
 
 #[cfg(test)]
 #[path = "../../loadtests/fuzz/replay.rs"]

@@ -8,6 +8,7 @@ use http::StatusCode;
 
 use crate::admission::{Admission, LimitReached};
 use crate::operations::streams::Streams;
+use crate::traffic::{Outcome, Traffic};
 
 /// Counter of requests refused by authentication or authorization, by port and reason.
 pub(crate) const REFUSALS: &str = "berth_gateway_auth_refusals_total";
@@ -24,6 +25,7 @@ pub(crate) enum Route {
     Query,
     Totals,
     Feed,
+    Watch,
     Kinds,
     /// The OpenAPI document, and the page that shows it.
     Description,
@@ -42,7 +44,7 @@ pub(crate) enum CallResult {
     Unknown,
 }
 
-const ROUTES: [Route; 11] = [
+const ROUTES: [Route; 12] = [
     Route::Command,
     Route::Delete,
     Route::State,
@@ -51,6 +53,7 @@ const ROUTES: [Route; 11] = [
     Route::Query,
     Route::Totals,
     Route::Feed,
+    Route::Watch,
     Route::Kinds,
     Route::Description,
     Route::Other,
@@ -66,8 +69,8 @@ const CALL_RESULTS: [(CallResult, &str); 7] = [
 ];
 const LIMITS: [(LimitReached, &str); 2] = [(LimitReached::Gateway, "gateway"), (LimitReached::Entity, "entity")];
 /// Every status that the gateway returns. A missing one would be counted as the last.
-const STATUSES: [u16; 21] =
-    [200, 204, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 429, 431, 503, 504, 500];
+const STATUSES: [u16; 22] =
+    [200, 204, 302, 304, 400, 401, 403, 404, 405, 406, 408, 409, 410, 412, 413, 415, 422, 429, 431, 503, 504, 500];
 
 #[derive(Debug)]
 pub(crate) struct Metrics {
@@ -85,6 +88,10 @@ pub(crate) struct Metrics {
     pub(crate) streams_cut: Counter,
     /// Refusals of an index that was chosen for a query.
     pub(crate) index_misses: Counter,
+    /// Commands and deletions, for the console.
+    pub(crate) commands: Traffic,
+    /// Reads that never wait for news, likewise.
+    pub(crate) reads: Traffic,
 }
 
 impl Route {
@@ -98,6 +105,7 @@ impl Route {
             Self::Listing | Self::Query => "GET /v1/entities/{kind}",
             Self::Totals => "GET /v1/totals/{kind}",
             Self::Feed => "GET /v1/feed",
+            Self::Watch => "POST /v1/watch",
             Self::Kinds => "GET /v1/kinds",
             Self::Description => "GET /openapi.json",
             Self::Other => "other",
@@ -119,6 +127,7 @@ impl Route {
             Self::Query => "query",
             Self::Totals => "totals",
             Self::Feed => "feed",
+            Self::Watch => "watch",
             Self::Kinds => "kinds",
             Self::Description => "description",
             Self::Other => "other",
@@ -174,6 +183,8 @@ impl Metrics {
                 "Attempts at queries and totals whose index some owner lacked or was still building.",
                 &[],
             ),
+            commands: Traffic::default(),
+            reads: Traffic::default(),
             registry,
         }
     }
@@ -190,6 +201,16 @@ impl Metrics {
         });
         counter.increment();
         self.durations[route as usize].record_duration(duration);
+        let outcome = match status {
+            StatusCode::TOO_MANY_REQUESTS => Outcome::Overloaded,
+            _ if status.is_server_error() => Outcome::Failed,
+            _ => Outcome::Answered,
+        };
+        match route {
+            Route::Command | Route::Delete => self.commands.count(outcome, duration),
+            Route::State | Route::Listing | Route::Query | Route::Totals => self.reads.count(outcome, duration),
+            _ => {}
+        }
     }
 
     pub(crate) fn count_limit_reached(&self, limit: LimitReached) {

@@ -181,6 +181,15 @@ pub(crate) fn json_response(json: Bytes) -> Response<Body> {
     response
 }
 
+/// A temporary redirect. `location` is relative, so that it also works behind a proxy that adds a prefix to paths.
+pub(crate) fn redirect(location: &'static str) -> Response<Body> {
+    let mut response = Response::new(Body::new(Bytes::from(format!("See {location}\n"))));
+    *response.status_mut() = StatusCode::FOUND;
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(location));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
 /// Adds the staleness to the response of a stale read.
 pub(crate) fn with_lag(mut response: Response<Body>, lag: Option<Lag>) -> Response<Body> {
     if let Some(lag) = lag {

@@ -14,6 +14,7 @@ use crate::operations::body;
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, is_idempotency_key, trace_context, tracestate};
 use crate::operations::listing::cursor;
 use crate::operations::query::fuzz as planning;
+use crate::operations::sequence;
 
 /// Parses a request path. The resource has one fully encoded path, which must parse to the same resource.
 pub fn path(data: &[u8]) {
@@ -45,7 +46,7 @@ pub fn query(data: &[u8]) {
     if let Ok((page, _)) = query::history(text) {
         assert!((1..=1000).contains(&page.limit), "{text:?}");
     }
-    let _ = listing::parse("cart", text);
+    let _ = (listing::parse("cart", text), query::is_sequenced(text, false), query::is_sequenced(text, true));
     if let Ok(request) = queries::parse_query("cart", text) {
         planning::query(&request);
     }
@@ -99,6 +100,11 @@ pub fn headers(data: &[u8]) {
         let key = idempotency_key::read(written.to_str().unwrap_or_default());
         assert!(is_idempotency_key(&key), "{written:?}");
     }
+    // Any line is also tried as a sequence number.
+    for sequence in headers.values().filter_map(|value| sequence::parse(value).ok()) {
+        let written = HeaderValue::try_from(format!("{};n={}", sequence.sender, sequence.number)).ok();
+        assert_eq!(written.as_ref().and_then(|written| sequence::parse(written).ok()), Some(sequence));
+    }
     let _ = condition::Untagged::parse(&headers);
     if let Ok(Precondition::Versions(versions) | Precondition::Except { versions, .. }) =
         condition::precondition(&headers)
@@ -114,8 +120,9 @@ pub fn headers(data: &[u8]) {
     let _ = (header::last_event_id(&headers), header::session(&headers), edge::takes_gzip(&headers));
 }
 
-/// Checks the nesting of a command's body. The limit is exact for valid JSON.
+/// Parses the body of a watch, and checks the nesting of a command's body. The limit is exact for valid JSON.
 pub fn body(data: &[u8]) {
+    let _ = super::watch::Request::parse(data);
     let is_accepted = body::check_depth(data).is_ok();
     // This JSON parser accepts twice the depth.
     if let Ok(value) = serde_json::from_slice(data) {

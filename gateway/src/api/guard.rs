@@ -5,7 +5,7 @@ use http::Method;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 
-use super::path::{EVENTS, Resource};
+use super::path::{EVENTS, Resource, SLASH_HINT};
 use super::query;
 use crate::operations::guard::{about, authenticate, authorize};
 use crate::operations::problem::Problem;
@@ -44,12 +44,15 @@ pub(super) fn authorize_request(
     }
     let is_history = matches!(resource, Resource::Command(_, command) if command == EVENTS);
     let role = match &parts.method {
-        _ if reads(parts) || is_history || *resource == Resource::Feed => Role::Read,
+        _ if reads(parts) || is_history || matches!(resource, Resource::Feed | Resource::Watch) => Role::Read,
         // A parameter that is not understood is refused later.
         &Method::DELETE if query::deletion(parts.uri.query()).unwrap_or(false) => Role::Erase,
         _ => Role::Write,
     };
-    authorize(guard, principal, role, target(resource), &about(parts))
+    // `cart/a/b` may have been meant as the entity `a/b`, on which the caller may have the role.
+    let may_be_id = matches!(resource, Resource::Command(..)) && !is_history && parts.method != Method::POST;
+    let authorized = authorize(guard, principal, role, target(resource), &about(parts));
+    authorized.map_err(|problem| if may_be_id { problem.with_hint(SLASH_HINT) } else { problem })
 }
 
 fn reads(parts: &Parts) -> bool {
@@ -59,13 +62,15 @@ fn reads(parts: &Parts) -> bool {
 /// Returns whether a request needs no credential. Browsers send preflights without one, and learn only methods. They cannot send
 /// one for the documentation page either, which says nothing about this cluster.
 fn is_for_everybody(parts: &Parts, resource: Option<&Resource<'_>>) -> bool {
-    parts.method == Method::OPTIONS || matches!(resource, Some(Resource::Docs(_)))
+    parts.method == Method::OPTIONS || matches!(resource, Some(Resource::Docs(_) | Resource::Root))
 }
 
 /// The target on which a role is needed. Collections need a role on anything, and omit what the caller may not see.
 fn target<'a>(resource: &'a Resource<'_>) -> Target<'a> {
     match resource {
-        Resource::Feed | Resource::Kinds | Resource::OpenApi | Resource::Docs(_) => Target::Anything,
+        Resource::Feed | Resource::Watch | Resource::Kinds | Resource::OpenApi | Resource::Docs(_) | Resource::Root => {
+            Target::Anything
+        }
         Resource::Entity(key) | Resource::Command(key, _) => Target::Entity(key),
         Resource::Listing(kind) | Resource::Totals(kind) | Resource::Kind(kind) => Target::Kind(kind),
     }

@@ -10,6 +10,7 @@ mod feed;
 pub mod fuzz;
 mod guard;
 mod header;
+mod kinds;
 mod listing;
 mod live;
 pub(crate) mod openapi;
@@ -20,8 +21,8 @@ pub(crate) mod prefer;
 mod problem;
 mod queries;
 mod query;
+mod watch;
 
-use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,17 +30,15 @@ use std::time::Duration;
 use berth_shared::auth::{self, Principal, Target};
 use berth_shared::http_port::origin::Origins;
 use berth_shared::key::EntityKey;
-use berth_shared::message::Response as Reply;
-use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{Role, TraceContext};
 use bytes::Bytes;
 use http::header::{self as names, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use serde_json::value::RawValue;
 use tracing::Instrument;
 
+pub(crate) use self::answer::{json_response, redirect};
 pub(crate) use self::outgoing::Body;
 
 use self::condition::Untagged;
@@ -55,9 +54,9 @@ use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::guard::{check_framing, check_host};
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED, check_size, trace_context, tracestate};
-use crate::operations::kinds::Named;
 use crate::operations::problem::Problem;
-use crate::operations::{self, BAD_NODE_RESPONSE, HistoryRequest, Operations, StateRequest};
+use crate::operations::watch::Watches;
+use crate::operations::{self, HistoryRequest, Operations, StateRequest};
 
 /// Serves the requests of the public port. Holds no state of any client.
 #[derive(Debug)]
@@ -66,6 +65,7 @@ pub(crate) struct Api<N> {
     /// Other origins whose pages may send commands.
     pub(crate) origins: Origins,
     pub(crate) openapi: OpenApi,
+    pub(crate) watches: Watches<N>,
     /// CloudEvents attributes of live histories.
     pub(crate) cloud_events: CloudEventsConfig,
 }
@@ -150,6 +150,7 @@ impl<N: Nodes> Api<N> {
         let checked = check_size(&parts.uri, &parts.headers)
             .and_then(|()| check_host(parts))
             .and_then(|()| check_framing(parts))
+            .and_then(|()| check_protocol(parts))
             .and_then(|()| {
                 if !self.origins.refuse(parts) {
                     return Ok(());
@@ -189,6 +190,10 @@ impl<N: Nodes> Api<N> {
             Resource::Docs(file) if reads(method) => {
                 query::none(parts.uri.query())?;
                 Ok(uncached(file.answer()))
+            }
+            Resource::Root if reads(method) => Ok(uncached(redirect("docs"))),
+            Resource::Watch if method == Method::POST => {
+                Box::pin(self.watch(parts, body, principal, traceparent)).await
             }
             Resource::Feed if reads(method) || method == Method::POST => {
                 let conditions = Untagged::parse(&parts.headers)?;
@@ -254,9 +259,10 @@ impl<N: Nodes> Api<N> {
         B: hyper::body::Body<Data = Bytes> + Unpin,
     {
         let began = self.operations.seams.clock.now();
+        let is_sequenced = query::is_sequenced(parts.uri.query(), !matches!(action, Action::Run(_)))?;
+        let sequence = header::sequence(&parts.headers, is_sequenced)?;
         // The response to a deletion must not have a body, so any `Accept` will do.
         if matches!(action, Action::Run(_)) {
-            query::none(parts.uri.query())?;
             accept::check_json(&parts.headers)?;
         }
         let preferences = Preferences::of(&parts.headers);
@@ -280,6 +286,7 @@ impl<N: Nodes> Api<N> {
             body: &body,
             precondition,
             idempotency_key: clients_key,
+            sequence,
             wants_state: !preferences.minimal && matches!(action, Action::Run(_)),
             // The deadline counts from the request's headers, and not from the end of its body.
             time: preferences.deadline().saturating_sub(self.operations.seams.clock.now().since(began)),
@@ -376,37 +383,6 @@ impl<N: Nodes> Api<N> {
             None => at_once,
         }
     }
-
-    /// Returns `one` kind, or all that the caller may see.
-    async fn kinds(&self, one: Option<&str>, parts: &Parts, principal: &Principal) -> Result<Response<Body>, Problem> {
-        query::none(parts.uri.query())?;
-        accept::check_json(&parts.headers)?;
-        let preferences = Preferences::of(&parts.headers);
-        let _permit = self.operations.admit()?;
-        let reply = self.operations.forward.kinds(preferences.deadline()).await.map_err(Problem::given_up)?;
-        let response = match reply.response() {
-            Reply::Kinds { json } => match one {
-                None => {
-                    let shown = visible_kinds(json, principal)
-                        .map_err(|_| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE))?;
-                    Ok(answer::json_response([b"{\"kinds\":", &*shown, b"}"].concat().into()))
-                }
-                Some(kind) => kind_of(json, kind),
-            },
-            Reply::Refused(refusal) => Err(Problem::refused(&refusal)),
-            _ => Err(Problem::new(Code::Unavailable, BAD_NODE_RESPONSE)),
-        };
-        Ok(uncached(response?))
-    }
-
-    /// Returns the OpenAPI document, with the kinds that the caller may see.
-    async fn openapi(&self, parts: &Parts, principal: &Principal) -> Result<Response<Body>, Problem> {
-        query::none(parts.uri.query())?;
-        accept::check_json(&parts.headers)?;
-        let preferences = Preferences::of(&parts.headers);
-        let _permit = self.operations.admit()?;
-        Ok(uncached(self.openapi.answer(&self.operations.forward, preferences.deadline(), principal).await?))
-    }
 }
 
 fn route(parts: &Parts, resource: &Resource<'_>) -> Route {
@@ -418,40 +394,26 @@ fn route(parts: &Parts, resource: &Resource<'_>) -> Route {
         Resource::Listing(_) => Route::Listing,
         Resource::Totals(_) => Route::Totals,
         Resource::Feed => Route::Feed,
+        Resource::Watch => Route::Watch,
         Resource::Command(_, command) if command == EVENTS => Route::Events,
         Resource::Command(..) if method == Method::POST => Route::Command,
         Resource::Kinds | Resource::Kind(_) => Route::Kinds,
-        Resource::OpenApi | Resource::Docs(_) => Route::Description,
+        Resource::OpenApi | Resource::Docs(_) | Resource::Root => Route::Description,
         Resource::Command(..) => Route::Other,
     }
 }
 
-/// Filters the nodes' array of descriptions for the kinds that the caller may read, at least in part.
-fn visible_kinds<'a>(json: &'a [u8], principal: &Principal) -> serde_json::Result<Cow<'a, [u8]>> {
-    if principal.grants.allow(auth::Role::Read, Target::Everything) {
-        return Ok(json.into());
+/// Refuses gRPC-Web, which would otherwise be told that its path is unknown.
+fn check_protocol(parts: &Parts) -> Result<(), Problem> {
+    const GRPC_WEB: &[u8] = b"application/grpc-web";
+    let begin = parts.headers.get(names::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..GRPC_WEB.len()));
+    if !begin.is_some_and(|begin| begin.eq_ignore_ascii_case(GRPC_WEB)) {
+        return Ok(());
     }
-    let mut visible: Vec<&RawValue> = Vec::new();
-    for description in serde_json::from_slice::<Vec<&RawValue>>(json)? {
-        let named: Named = serde_json::from_str(description.get())?;
-        if principal.grants.allow(auth::Role::Read, Target::Kind(&named.kind)) {
-            visible.push(description);
-        }
-    }
-    serde_json::to_vec(&visible).map(Cow::from)
-}
-
-/// Selects the description of one kind from the nodes' array.
-fn kind_of(json: &[u8], kind: &str) -> Result<Response<Body>, Problem> {
-    let bad_response = |_| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
-    let descriptions: Vec<&RawValue> = serde_json::from_slice(json).map_err(bad_response)?;
-    for description in descriptions {
-        let named: Named = serde_json::from_str(description.get()).map_err(bad_response)?;
-        if named.kind == kind {
-            return Ok(answer::json_response(Bytes::copy_from_slice(description.get().as_bytes())));
-        }
-    }
-    Err(Problem::new(Code::UnknownKind, "there is no such kind"))
+    Err(Problem::unsupported_media_type(
+        "gRPC-Web is not supported. This port speaks REST with JSON (see /docs), and gRPC over HTTP/2. In a browser, use the \
+         TypeScript client, or a proxy that translates gRPC-Web",
+    ))
 }
 
 fn reads(method: &Method) -> bool {

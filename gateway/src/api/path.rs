@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 
-use super::docs;
+use super::{docs, watch};
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
 
@@ -22,6 +22,8 @@ pub(crate) enum Resource<'a> {
     Totals(Cow<'a, str>),
     /// `/v1/feed`
     Feed,
+    /// `/v1/watch`
+    Watch,
     /// `/v1/kinds`
     Kinds,
     /// `/v1/kinds/{kind}`
@@ -30,12 +32,15 @@ pub(crate) enum Resource<'a> {
     OpenApi,
     /// `/docs` and its files
     Docs(docs::File),
+    /// `/`, which leads to `/docs`
+    Root,
 }
 
 /// Last path segment of an entity's history, where POST makes a token for it. No command has this name.
 pub(crate) const EVENTS: &str = "events";
 
 pub(super) const SLASH_HINT: &str = "if the id contains a slash, write it as %2F";
+const CONSOLE_ELSEWHERE: &str = "the console is on the gateway's admin port, which is 8090 by default";
 
 impl<'a> Resource<'a> {
     pub(crate) fn parse(path: &'a str) -> Result<Self, Problem> {
@@ -45,11 +50,13 @@ impl<'a> Resource<'a> {
         if let Some(kind) = path.strip_prefix("/v1/totals/").filter(|kind| !kind.contains('/')) {
             return Ok(Self::Totals(parse_kind(kind)?));
         }
-        if path == "/v1/feed" {
-            return Ok(Self::Feed);
-        }
-        if path == "/openapi.json" {
-            return Ok(Self::OpenApi);
+        match path {
+            "/" => return Ok(Self::Root),
+            "/v1/feed" => return Ok(Self::Feed),
+            watch::PATH => return Ok(Self::Watch),
+            "/openapi.json" => return Ok(Self::OpenApi),
+            "/console" | "/console/" => return Err(Problem::new(Code::NotFound, CONSOLE_ELSEWHERE)),
+            _ => {}
         }
         if let Some(file) = docs::File::parse(path) {
             return Ok(Self::Docs(file));
@@ -92,11 +99,15 @@ impl<'a> Resource<'a> {
         match self {
             Self::Command(_, command) if command == EVENTS => "GET, HEAD, OPTIONS, POST",
             Self::Feed => "GET, HEAD, OPTIONS, POST",
-            Self::Command(..) => "OPTIONS, POST",
+            Self::Command(..) | Self::Watch => "OPTIONS, POST",
             Self::Entity(_) => "DELETE, GET, HEAD, OPTIONS",
-            Self::Listing(_) | Self::Totals(_) | Self::Kinds | Self::Kind(_) | Self::OpenApi | Self::Docs(_) => {
-                "GET, HEAD, OPTIONS"
-            }
+            Self::Listing(_)
+            | Self::Totals(_)
+            | Self::Kinds
+            | Self::Kind(_)
+            | Self::OpenApi
+            | Self::Docs(_)
+            | Self::Root => "GET, HEAD, OPTIONS",
         }
     }
 }
@@ -187,7 +198,7 @@ mod tests {
         assert_eq!(parse("/docs/script.js"), Ok(Resource::Docs(docs::File::Script)));
         for path in [
             "",
-            "/",
+            "/console/",
             "*",
             "/docs/",
             "/docs/x",

@@ -84,6 +84,7 @@ fn status_and_title(code: ProblemCode) -> (StatusCode, &'static str) {
         ProblemCode::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "Request timeout"),
         ProblemCode::Unauthenticated { .. } => (StatusCode::UNAUTHORIZED, "Unauthenticated"),
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => (StatusCode::FORBIDDEN, "Forbidden"),
+        ProblemCode::NotHandled => (StatusCode::CONFLICT, "Conflict"),
     }
 }
 
@@ -106,7 +107,7 @@ fn shared_status_and_title(code: Code) -> (StatusCode, &'static str) {
         Code::Rejected => (StatusCode::UNPROCESSABLE_ENTITY, "Rejected"),
         Code::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "Idempotency key reused"),
         Code::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "Overloaded"),
-        Code::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
+        Code::Unavailable | Code::NeedsUpdate => (StatusCode::SERVICE_UNAVAILABLE, "Unavailable"),
         Code::UnknownOutcome => (StatusCode::GATEWAY_TIMEOUT, "Unknown outcome"),
         Code::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "Internal error"),
         Code::Building => (StatusCode::SERVICE_UNAVAILABLE, "Building"),
@@ -114,6 +115,7 @@ fn shared_status_and_title(code: Code) -> (StatusCode, &'static str) {
         Code::NoIndex => (StatusCode::BAD_REQUEST, "No index"),
         Code::TooBroad => (StatusCode::UNPROCESSABLE_ENTITY, "Too broad"),
         Code::NoFeed => (StatusCode::BAD_REQUEST, "No feed"),
+        Code::Repeated => (StatusCode::CONFLICT, "Repeated sequence number"),
     }
 }
 
@@ -164,6 +166,6 @@ mod tests {
     fn statuses_are_those_of_the_contract() {
         let statuses = Code::ALL.map(|code| shared_status_and_title(code).0.as_u16());
         assert_eq!(statuses[..15], [400, 404, 404, 404, 410, 409, 412, 413, 422, 422, 429, 503, 504, 500, 400]);
-        assert_eq!(statuses[15..], [503, 410, 400, 422, 400]);
+        assert_eq!(statuses[15..], [503, 410, 400, 422, 400, 409, 503]);
     }
 }

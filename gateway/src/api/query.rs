@@ -22,6 +22,8 @@ pub(crate) const WAIT_SECONDS_MAX: u64 = 30;
 
 /// Parameter with a credential (RFC 6750, 2.3).
 const ACCESS_TOKEN: &str = "access_token";
+/// Parameter that demands `Berth-Sequence`. Older gateways, which would ignore that header, refuse it.
+const SEQUENCED: &str = "sequenced";
 
 /// Parses the parameters of a history: those of a page, and `lastEventId` for clients that cannot send `Last-Event-ID`.
 pub(crate) fn history(query: Option<&str>) -> Result<(Page, Option<Version>), Problem> {
@@ -66,11 +68,24 @@ pub(crate) fn state(query: Option<&str>) -> Result<Consistency, Problem> {
 
 /// Parses the parameter of a deletion: whether it erases.
 pub(crate) fn deletion(query: Option<&str>) -> Result<bool, Problem> {
-    let [erase] = parameters(query, ["erase"])?;
+    let [erase, _] = parameters(query, ["erase", SEQUENCED])?;
     match erase.as_deref() {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
         Some(_) => Err(Problem::invalid("erase must be true or false")),
+    }
+}
+
+/// Parses the parameters of a command or a deletion, and returns whether the request must have a sequence number.
+pub(crate) fn is_sequenced(query: Option<&str>, is_deletion: bool) -> Result<bool, Problem> {
+    let sequenced = match is_deletion {
+        true => parameters(query, ["erase", SEQUENCED]).map(|[_, sequenced]| sequenced)?,
+        false => parameters(query, [SEQUENCED]).map(|[sequenced]| sequenced)?,
+    };
+    match sequenced.as_deref() {
+        None | Some("false") => Ok(false),
+        Some("true") => Ok(true),
+        Some(_) => Err(Problem::invalid("sequenced must be true or false")),
     }
 }
 
@@ -127,7 +142,7 @@ fn unknown(name: &str) -> Problem {
     match name {
         "consistency" | "after" | "limit" | "wait" | "version" | "at" | "prefix" | "cursor" | "lastEventId"
         | "where" | "order" | "include" | "group" | "sum" | "min" | "max" | "kind" | "from" | "partition" | "view"
-        | ACCESS_TOKEN => Problem::invalid(format!("the parameter {name} does not apply here")),
+        | ACCESS_TOKEN | SEQUENCED => Problem::invalid(format!("the parameter {name} does not apply here")),
         _ => Problem::invalid("the query has an unknown parameter; /docs lists the supported ones"),
     }
 }

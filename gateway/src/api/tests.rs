@@ -13,6 +13,7 @@ mod queries;
 mod reading;
 mod refusing;
 mod retrying;
+mod sequences;
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,11 +21,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use berth_shared::auth::Guard;
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::message::Response as Reply;
 use berth_shared::message::{
     Consistency, Event, Execute, Executed, KeyOrigin, Listed, Precondition, ReadPosition, Refusal, Request as Question,
 };
 use berth_shared::part::PartId;
 use berth_shared::peer;
+use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::session::{Requirement, Token};
 use berth_shared::shard_map::ShardOwner;
@@ -47,6 +50,8 @@ use crate::router::Table;
 const CLUSTER: ClusterId = ClusterId(7);
 const SEEN: ReadPosition = ReadPosition { incarnation: 1, index: 42 };
 const WATCHES_MAX: usize = 4;
+const WATCHED_MAX: usize = 300;
+const WATCH_POLLS_MAX: usize = 200;
 const ALICE: &str = "/v1/entities/counter/alice";
 const ADD: &str = "/v1/entities/counter/alice/add";
 
@@ -236,6 +241,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         metrics,
     };
     Api {
+        watches: Watches::new(operations.forward.clone(), operations.seams.clone(), WATCHED_MAX, WATCH_POLLS_MAX),
         operations: Arc::new(operations),
         origins: Origins::new(&[]),
         openapi: OpenApi::default(),

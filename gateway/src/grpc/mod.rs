@@ -17,6 +17,7 @@ mod status;
 mod stream;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_shared::auth::{self, Principal};
 use berth_shared::seam::BootInstant;
@@ -27,6 +28,7 @@ use http::{HeaderMap, HeaderName, Request, Response, Version, header as names};
 use http_body_util::Full;
 use tonic::body::Body;
 use tonic::service::Routes;
+use tonic::{Code, Status};
 use tower::ServiceExt;
 use tracing::Instrument;
 
@@ -46,6 +48,7 @@ use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::problem::Problem;
 use crate::operations::{Operations, guard, header};
 use crate::readiness::Readiness;
+use crate::traffic::Outcome;
 
 /// Invalid descriptors of the services, which only a broken build can cause.
 pub use tonic_reflection::server::Error;
@@ -131,12 +134,30 @@ impl<N: Nodes> Grpc<N> {
         if let (Some(rates), Some(quota)) = (&self.operations.rates, quota) {
             rates.show(quota, response.headers_mut());
         }
-        self.counts.count(method, &response, seams.clock.now().since(started));
+        let duration = seams.clock.now().since(started);
+        self.counts.count(method, &response, duration);
+        self.count_traffic(method, response.headers(), duration);
         trace.answered(response.status());
         if let Some(code) = status::fault(response.headers()) {
             trace.failed(code);
         }
         response
+    }
+
+    /// Counts commands and reads for the console.
+    fn count_traffic(&self, method: Method, headers: &HeaderMap, duration: Duration) {
+        let code = headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
+        let outcome = match code {
+            Some(Code::ResourceExhausted) => Outcome::Overloaded,
+            _ if status::fault(headers).is_some() => Outcome::Failed,
+            _ => Outcome::Answered,
+        };
+        let metrics = &self.operations.metrics;
+        match method {
+            Method::Execute | Method::Delete | Method::Erase => metrics.commands.count(outcome, duration),
+            Method::Get | Method::List | Method::Query | Method::Totals => metrics.reads.count(outcome, duration),
+            _ => {}
+        }
     }
 
     /// Authenticates and rate-limits a call. Returns the caller and its remaining quota. Health is free, as OPTIONS is in REST.

@@ -9,6 +9,7 @@ use berth_shared::peer::client::NotSent;
 use berth_shared::peer::{self, Client};
 use berth_shared::report::NodeReport;
 use berth_shared::split_view::{Answer, Ask, Refusal, SplitRequest, SplitView};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::{Connections, Nodes};
@@ -21,13 +22,26 @@ const SPLIT_TIME: Duration = Duration::from_secs(8);
 impl Connections {
     /// Asks every known node at once. Nodes that do not answer in time, or belong to another cluster, have no report.
     pub(crate) async fn gather(&self) -> Gathered {
+        self.gather_waiting(true).await
+    }
+
+    /// Like [`Self::gather`], but does not wait for a connection to a node, so that a dead one causes no delay.
+    pub(crate) async fn gather_connected(&self) -> Gathered {
+        self.gather_waiting(false).await
+    }
+
+    async fn gather_waiting(&self, awaits_connections: bool) -> Gathered {
         let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
         let asked = clients.iter().map(|client| async {
             let (report, notices, version) = (self.report_of(client), self.notices_of(client), self.version_of(client));
-            (
-                client.address(),
-                tokio::join!(report, notices, version, self.ask_splits(client, Ask::Report, GATHER_TIME)),
-            )
+            let answers =
+                async { tokio::join!(report, notices, version, self.ask_splits(client, Ask::Report, GATHER_TIME)) };
+            // A refused connection fails at once, with the reason as a notice.
+            let answers = match awaits_connections || client.peer().is_some() {
+                true => answers.await,
+                false => answers.now_or_never().unwrap_or_default(),
+            };
+            (client.address(), answers)
         });
         let mut gathered = Gathered { notices: self.refusal.lock().iter().cloned().collect(), ..Gathered::default() };
         for (address, (report, notices, version, splits)) in join_all(asked).await {

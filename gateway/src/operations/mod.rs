@@ -2,6 +2,7 @@
 //! protocol; each formats its own responses.
 
 pub(crate) mod body;
+pub(crate) mod credential;
 mod execute;
 pub(crate) mod feed;
 pub(crate) mod groups;
@@ -15,8 +16,10 @@ pub(crate) mod problem;
 pub(crate) mod query;
 mod read;
 pub(crate) mod replica;
+pub(crate) mod sequence;
 pub(crate) mod session;
 pub(crate) mod streams;
+pub(crate) mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -68,6 +68,8 @@ pub(crate) enum ProblemCode {
     },
     /// The request comes from a page that may not call.
     CrossOrigin,
+    /// A retry or a drop has left a message parked. Only the console has it.
+    NotHandled,
 }
 
 /// Default delay before a retry.
@@ -108,6 +110,10 @@ impl Problem {
             "this origin is not allowed; add it to the gateway's cors_origins, or start berth \
             with --cors-origin. Nothing was applied",
         )
+    }
+
+    pub(crate) fn not_handled(detail: &'static str) -> Self {
+        Self::of(ProblemCode::NotHandled, detail)
     }
 
     /// The problem for a refusal by the port's guard.
@@ -273,7 +279,8 @@ impl From<Failure> for Problem {
 impl ProblemCode {
     /// Default delay before a retry, if a retry makes sense.
     pub(crate) fn retry_after(self) -> Option<Duration> {
-        matches!(self, Self::Shared(Code::Overloaded | Code::Unavailable | Code::Building)).then_some(RETRY_AFTER)
+        matches!(self, Self::Shared(Code::Overloaded | Code::Unavailable | Code::Building | Code::NeedsUpdate))
+            .then_some(RETRY_AFTER)
     }
 
     pub(crate) fn as_str(self) -> &'static str {
@@ -286,6 +293,7 @@ impl ProblemCode {
             Self::RequestTimeout => "request-timeout",
             Self::Unauthenticated { .. } => "unauthenticated",
             Self::Forbidden { .. } | Self::CrossOrigin => "forbidden",
+            Self::NotHandled => "not-handled",
         }
     }
 }

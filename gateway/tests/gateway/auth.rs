@@ -12,8 +12,8 @@ use crate::{ADD, ADMIN, ALICE, PUBLIC};
 
 /// Hashes of `reader-key`, `counter-key` and `writer-key`, as `sha256sum` prints them.
 pub(crate) const READER: &str = "sha256:ec4408df15da46b328f6f3246fa723d0aa6cb0f0a0dd9c4626080ab1b02aa3b2";
-const COUNTER: &str = "sha256:edbd7968212204de4f16847e8aa622c26329f5f074698dc93879d21fdb01711b";
-const WRITER: &str = "sha256:3aec1946afb01344ae0065f3b123820a2144e455c13e5816dbd439e6634f7f26";
+pub(crate) const COUNTER: &str = "sha256:edbd7968212204de4f16847e8aa622c26329f5f074698dc93879d21fdb01711b";
+pub(crate) const WRITER: &str = "sha256:3aec1946afb01344ae0065f3b123820a2144e455c13e5816dbd439e6634f7f26";
 
 pub(crate) fn key(name: &str, hash: &str, role: &str) -> ApiKey {
     ApiKey { name: name.to_owned(), hash: hash.to_owned(), roles: vec![role.to_owned()] }

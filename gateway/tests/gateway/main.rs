@@ -3,8 +3,10 @@
 mod auth;
 mod certificates;
 mod closed;
+mod console;
 mod edge;
 mod encryption;
+mod entities;
 mod failover;
 mod faulty_network;
 mod grpc;
@@ -18,6 +20,7 @@ mod split_route;
 mod splits;
 mod telemetry;
 mod tokens;
+mod watch;
 
 use std::time::Duration;
 

@@ -43,7 +43,10 @@ fn the_program_serves_until_it_is_asked_to_end() {
         .unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let started = lines.by_ref().map_while(Result::ok).find(|line| line.contains("gateway ready for requests"));
-    assert!(started.is_some());
+    let started: serde_json::Value = serde_json::from_str(&started.unwrap()).unwrap();
+    for (page, port, path) in [("console", "admin", "/console/"), ("docs", "public", "/docs")] {
+        assert_eq!(started[page], format!("http://{}{path}", started[port].as_str().unwrap()));
+    }
     let ended = Command::new("kill").arg(child.id().to_string()).status();
     assert!(ended.unwrap().success());
     assert!(child.wait().unwrap().success());

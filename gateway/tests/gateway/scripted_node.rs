@@ -21,6 +21,8 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use crate::entities::Entities;
+
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 pub(crate) const SHARDS: u16 = 4;
 /// Size of the data of an event in [`Does::Tell`].
@@ -49,6 +51,8 @@ pub(crate) enum Does {
     ServeAndHang(Arc<Replicated>),
     /// Answers with what the function returns. A long poll of the feed is answered at the end of its wait.
     Say(Saying),
+    /// Serves the reads and long polls of these entities, and answers everything else successfully.
+    Keep(Arc<Entities>),
 }
 
 /// Function from a request to the encoded response.
@@ -305,6 +309,10 @@ impl Handler for Script {
             Does::Tell(last) => tell(incoming, last),
             Does::Abandon => drop(incoming),
             Does::Say(saying) => self.say(&saying, incoming),
+            Does::Keep(entities) => match peer::decode(&incoming.payload).unwrap() {
+                Request::Read { .. } | Request::Events { .. } => drop(self.spawner.spawn(entities.serve(incoming))),
+                _ => answer(incoming),
+            },
             Does::Hang => self.hanging.lock().push(incoming),
             Does::HangWaits => match peer::decode(&incoming.payload).unwrap() {
                 Request::Events { wait_millis: 1.., .. } => self.hanging.lock().push(incoming),
@@ -397,7 +405,10 @@ fn answer(incoming: Incoming) {
     let seen = ReadPosition { incarnation: 1, index: 1 };
     let request: Request<'_> = peer::decode(&incoming.payload).unwrap();
     let response = match request {
-        Request::Execute(execute) | Request::Delete(execute) | Request::Erase(execute) => {
+        Request::Execute(execute)
+        | Request::Delete(execute)
+        | Request::Erase(execute)
+        | Request::Sequenced { execute, .. } => {
             let state = execute.wants_state.then_some(b"{}".as_slice());
             Response::Executed(Executed { version: 1, reply: execute.body, state, replayed: false, seen })
         }
@@ -413,7 +424,7 @@ fn answer(incoming: Incoming) {
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
-        Request::Splits(_) => return,
+        Request::Splits(_) | Request::Agenda(_) => return,
         Request::Report | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
     };
@@ -506,7 +517,7 @@ pub(crate) async fn ask(
 pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> http::Request<Full<Bytes>> {
     let mut request = http::Request::builder().method(method).uri(path);
     // HTTP/2 has the host in the address.
-    if path.starts_with('/') {
+    if path.starts_with('/') && headers.iter().all(|(name, _)| *name != "host") {
         request = request.header("host", "gateway");
     }
     for (name, value) in headers {

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::scripted_node::{Answer, ask, node_and_gateway};
 use crate::{ALICE, PUBLIC};
 
-const PROVIDER: &str = "127.0.0.1:81";
+pub(crate) const PROVIDER: &str = "127.0.0.1:81";
 /// Minimum time between two fetches of keys that tokens cause.
 const PAUSE: Duration = Duration::from_secs(30);
 
@@ -42,9 +42,14 @@ impl Key {
     }
 
     fn token_of(&self, issuer: &str, is_named: bool) -> String {
+        self.token_until(issuer, is_named, 99_999_999_999)
+    }
+
+    /// A token that expires at this time, in seconds since 1970.
+    pub(crate) fn token_until(&self, issuer: &str, is_named: bool, expiry: u64) -> String {
         let id = if is_named { format!(r#","kid":"{}""#, self.id) } else { String::new() };
         let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA"{id}}}"#));
-        let claims = format!(r#"{{"iss":"{issuer}","aud":"berth","sub":"alice","exp":99999999999,"berth":["read"]}}"#);
+        let claims = format!(r#"{{"iss":"{issuer}","aud":"berth","sub":"alice","exp":{expiry},"berth":["read"]}}"#);
         let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(claims));
         let signature = URL_SAFE_NO_PAD.encode(self.pair.sign(signed.as_bytes()));
         format!("{signed}.{signature}")
@@ -52,7 +57,7 @@ impl Key {
 }
 
 /// Starts an identity provider whose keys can be changed.
-async fn provider(seams: &Seams) -> Arc<Mutex<Vec<String>>> {
+pub(crate) async fn provider(seams: &Seams) -> Arc<Mutex<Vec<String>>> {
     let keys = Arc::new(Mutex::new(Vec::new()));
     let mut listener = seams.network.listen(PROVIDER).await.unwrap();
     let published = keys.clone();

@@ -4,63 +4,14 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use berth_shared::agenda_view::{Answer, Ask, NOT_HANDLED, PARKED_SENT_MAX, Settled};
 use berth_shared::problem::Code;
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 
 use super::{Admin, json};
 use crate::store;
 
-/// Messages and timers of the shards that this node owns.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct AgendaView {
-    /// Pairs of shards whose deliveries have not caught up for 100 ms or more.
-    pub waiting: Vec<WaitingView>,
-    /// Messages that are set aside. Those behind them, between the same entities, wait.
-    pub parked: Vec<ParkedView>,
-    /// Number of parked messages; `parked` lists the first ones of each shard.
-    pub parked_count: usize,
-    /// The causes with the most parked messages.
-    pub parked_causes: Vec<CauseView>,
-    /// Number of messages that wait for their time.
-    pub postponed_count: usize,
-    pub postponed_causes: Vec<CauseView>,
-    /// The size of all these messages, as `shard.agenda_max` counts it.
-    pub bytes: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct CauseView {
-    /// A kind and a command, such as `account:deposit`, or `loop-` and the number of a chain that has reached a limit.
-    pub cause: String,
-    pub messages: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct WaitingView {
-    /// The shard that sends.
-    pub shard: u16,
-    /// The shard of the receivers.
-    pub to: u16,
-    /// Age of the oldest message.
-    pub seconds: u64,
-    pub messages: usize,
-    pub bytes: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ParkedView {
-    /// For the calls that try it again or drop it.
-    pub id: String,
-    /// Such as `transfer/17@1.0`: the sender, its version, and the place among the messages of that version.
-    pub message: String,
-    /// The receiver.
-    pub to: String,
-    pub command: String,
-    pub cause: String,
-}
+pub use berth_shared::agenda_view::{AgendaView, CauseView, ParkedView, WaitingView};
 
 /// Why a shard holds a message that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +37,26 @@ pub trait Agendas: Send + Sync {
 
     /// Drops all messages of a cause; `None` if this node has none.
     fn drop_cause(&self, held: Held, cause: String) -> BoxFuture<'static, Option<DroppedCause>>;
+}
+
+/// Answers a gateway, which shows the messages of all nodes in its console.
+pub(crate) async fn answer(agendas: impl Agendas, ask: Ask) -> Answer {
+    match ask {
+        Ask::Survey => {
+            let mut view = agendas.survey().await;
+            view.parked.truncate(PARKED_SENT_MAX);
+            Answer::Survey(view)
+        }
+        Ask::Settle { id, is_dropped } => Answer::Settled(match agendas.settle(id, is_dropped).await {
+            Ok(Some(true)) => Settled::Done,
+            Ok(Some(false)) => Settled::NotHandled,
+            Ok(None) => Settled::NotFound,
+            Err(error) => {
+                tracing::error!(%error, "cannot read a parked message");
+                Settled::Unreadable
+            }
+        }),
+    }
 }
 
 pub(super) async fn survey(State(admin): State<Admin>) -> Response {
@@ -146,7 +117,7 @@ async fn settle(admin: &Admin, id: String, is_dropped: bool, uri: &Uri) -> Respo
         Ok(Some(true)) => StatusCode::NO_CONTENT.into_response(),
         Ok(Some(false)) => {
             let head = (StatusCode::CONFLICT, "not-handled", "Conflict");
-            admin.problem(head, "an earlier message is parked, or the receiver still fails; see the node's log", uri)
+            admin.problem(head, NOT_HANDLED, uri)
         }
         Err(error) => {
             let head = (StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable.as_str(), "Service unavailable");

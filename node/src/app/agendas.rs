@@ -87,6 +87,11 @@ impl agenda::Agendas for Agendas {
     }
 }
 
+/// Answers the requests of gateways.
+pub(super) fn answerer(stage: watch::Receiver<Stage>, seams: Seams) -> crate::service::Agendas {
+    Arc::new(move |ask| Box::pin(agenda::answer(Agendas { stage: stage.clone(), seams: seams.clone() }, ask)))
+}
+
 /// The shard and the key of a parked message's id, if this node owns that shard. An id from before a split names an ancestor.
 fn locate(table: &ShardTable, id: &str) -> Option<(Arc<Replica>, Vec<u8>)> {
     let (shard, key) = id.split_once('-')?;

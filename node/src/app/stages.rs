@@ -303,6 +303,7 @@ impl Node {
                 Arc::new(move || notices.all())
             },
             splits: super::splits::answerer(context, &self.seams),
+            agendas: super::agendas::answerer(self.stage.subscribe(), self.seams.clone()),
             gossip: context.gossip.clone(),
             plans: context.plans.clone(),
             admit: Arc::new(move |shard, term, plan| {

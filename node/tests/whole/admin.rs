@@ -362,6 +362,26 @@ async fn an_operator_drops_the_parked_messages_of_one_cause() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_lists_retries_and_drops_parked_messages() {
+    use berth_shared::agenda_view::{Answer, Ask, Settled};
+
+    let seams = Seams::simulated(1);
+    let (node, caller) = start_sending(&seams, vec![Message::new("counter", "b", "fly", json!({}))]).await;
+    assert!(is_accepted(&caller, "1").await);
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    let ask = async |ask| match decode(&caller.request(&Request::Agenda(ask)).await.unwrap()) {
+        Response::Agenda(answer) => answer,
+        other => panic!("{other:?}"),
+    };
+    let Answer::Survey(view) = ask(Ask::Survey).await else { panic!("no survey") };
+    assert_eq!((view.parked_count, view.parked[0].to.as_str()), (1, "counter/b"));
+    for (is_dropped, settled) in [(false, Settled::NotHandled), (true, Settled::Done), (true, Settled::NotFound)] {
+        assert_eq!(ask(Ask::Settle { id: view.parked[0].id.clone(), is_dropped }).await, Answer::Settled(settled));
+    }
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn postponed_messages_are_bounded_and_shown() {
     let seams = Seams::simulated(1);
     let later = Timestamp::from_micros(seams.clock.wall_micros() + 3_600_000_000);

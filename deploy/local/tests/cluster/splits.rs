@@ -121,7 +121,7 @@ async fn resume(client: &Client, cursor: String, token: &str) -> Seen {
     resumed
 }
 
-async fn split(local: &Local, to: u16) {
+pub(crate) async fn split(local: &Local, to: u16) {
     let mut admin = Connection::open(&local.process.seams, &local.greeting.admin).await;
     let body = json!({ "to": to, "confirm": true }).to_string();
     // The request is refused until the new cluster has committed its version.

@@ -30,6 +30,7 @@ use super::{Api, query};
 use crate::forward::Page;
 use crate::nodes::Nodes;
 use crate::operations::HistoryRequest;
+use crate::operations::credential::Credential;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
 use crate::operations::problem::Problem;
 use crate::operations::replica::Lag;
@@ -75,6 +76,11 @@ impl<N: Nodes> Api<N> {
         let retry = format::retry(self.retry_after());
         let begin = [format::PING, &retry, first].concat();
         let (sender, body) = Body::live();
+        // A request through the console also has a credential of the admin port.
+        let rest = match parts.extensions.get::<Credential>() {
+            Some(credential) => rest.take_until(credential.clone().lapse(self.operations.seams.spawner)).boxed(),
+            None => rest,
+        };
         if parts.method != Method::HEAD {
             let pump = Pump {
                 path: parts.uri.path().to_owned(),

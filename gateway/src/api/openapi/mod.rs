@@ -50,7 +50,7 @@ impl OpenApi {
     ) -> Result<Response<Body>, Problem> {
         let document = self.newest(forward, deadline).await?;
         let bad_response = |_| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE);
-        let json = match super::visible_kinds(&document.kinds, principal).map_err(bad_response)? {
+        let json = match super::kinds::visible_kinds(&document.kinds, principal).map_err(bad_response)? {
             Cow::Borrowed(_) => document.json.clone(),
             Cow::Owned(kinds) => document::compose(&kinds).map_err(bad_response)?,
         };

@@ -26,6 +26,9 @@ const TAGS_PATTERN: &str = r#"^(\*|(W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)$"#;
 /// A bare key, or a string of structured fields (RFC 8941, 3.3.3).
 const KEY_PATTERN: &str = r#"^([!-~]{1,255}|"([ !#-\[\]-~]|\\["\\]){1,255}")$"#;
 
+/// A sender, bare or in quotes, and its number.
+const SEQUENCE_PATTERN: &str = r#"^([!#-+\--:<-~]{1,1024}|"[!#-+\--:<-~]{1,1024}"); *n=[0-9]+(-[0-9]+)?$"#;
+
 /// Parameters that are described once in `components/parameters`, each with a function that refers to it by name.
 macro_rules! shared {
     ($($(#[$doc:meta])* $function:ident => $name:literal, $parameter:expr;)*) => {
@@ -72,6 +75,14 @@ shared! {
          may contain blanks. Without this header the gateway generates a key and returns it.",
         text().min_length(Some(1)).max_length(Some(2 * IDEMPOTENCY_KEY_BYTES_MAX + 2)).pattern(Some(KEY_PATTERN)).build(),
         None);
+    berth_sequence => "Berth-Sequence", in_header("Berth-Sequence",
+        "`SENDER;n=OFFSET` or `SENDER;n=OFFSET-OUTPUT`. The command runs only if its number is higher than all earlier ones of \
+         this sender and credential at this entity, and needs no idempotency key. The highest number gets its outcome again, \
+         without the reply, and a lower one gets 409.",
+        text().pattern(Some(SEQUENCE_PATTERN)).format(Some(SchemaFormat::Custom("berth-sequence".into()))).build(), None);
+    sequenced => "sequenced", in_query("sequenced",
+        "Refuses the request unless `Berth-Sequence` arrives at a gateway that supports it.",
+        ObjectBuilder::new().schema_type(Type::Boolean).build());
     berth_session => "Berth-Session", in_header("Berth-Session",
         "The session token from an earlier response. Reads are then at least as recent as that response.",
         text().max_length(Some(session::TEXT_BYTES_MAX)).format(Some(SchemaFormat::Custom("berth-session".into()))).build(),

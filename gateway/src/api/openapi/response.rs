@@ -23,7 +23,7 @@ const fn refusal(status: u16, code: &'static str, when: &'static str) -> Refusal
 }
 
 /// All refusals of the API. A status may have several codes.
-pub(super) const REFUSALS: [Refusal; 26] = [
+pub(super) const REFUSALS: [Refusal; 27] = [
     refusal(400, "invalid-request", "a header, parameter, id or body is malformed; `errors` points into the body"),
     refusal(400, "no-index", "no index fits the query; `detail` has the declaration to add"),
     refusal(400, "no-feed", "the feed is not switched on for this kind"),
@@ -40,6 +40,7 @@ pub(super) const REFUSALS: [Refusal; 26] = [
     refusal(406, "not-acceptable", "`Accept` excludes every available format"),
     refusal(408, "request-timeout", "the body did not arrive in time"),
     refusal(409, "in-progress", "a request with this idempotency key is still running; this one was not applied"),
+    refusal(409, "repeated", "the sender has already used a higher `Berth-Sequence` number; this one was not applied"),
     refusal(410, "deleted", "the entity is deleted; its history is kept"),
     refusal(
         410,
@@ -147,7 +148,10 @@ pub(super) fn berth_lag() -> (&'static str, Header) {
 }
 
 pub(super) fn idempotency_key() -> (&'static str, Header) {
-    ("Idempotency-Key", header("The key that the gateway generated, if the request had none."))
+    (
+        "Idempotency-Key",
+        header("The key that the gateway generated, if the request had neither a key nor a sequence number."),
+    )
 }
 
 pub(super) fn idempotency_replayed() -> (&'static str, Header) {

@@ -172,5 +172,6 @@ pub(super) fn all() -> Map<String, Value> {
     generator.subschema_for::<Listing>();
     generator.subschema_for::<Totals>();
     super::operation::feed::add_schemas(&mut generator);
+    super::operation::watch::add_schemas(&mut generator);
     generator.take_definitions(false)
 }

@@ -10,7 +10,7 @@ async fn what_is_malformed_or_not_served_is_refused_without_asking_a_node() {
     let huge = " ".repeat(1024 * 1024 + 1);
     let wide = "x".repeat(9 * 1024);
     let cases: [Case<'_>; 44] = [
-        ("GET", "/", &[], "", 404, "not-found"),
+        ("GET", "/nowhere", &[], "", 404, "not-found"),
         ("GET", "/v1/entities/counter/alice/add/more", &[], "", 404, "not-found"),
         ("GET", "/v1/entities/Counter/alice", &[], "", 404, "unknown-kind"),
         ("GET", "/v1/entities/counter/", &[], "", 400, "invalid-request"),

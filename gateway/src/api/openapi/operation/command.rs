@@ -66,6 +66,8 @@ fn operation(arguments: RefOr<Schema>, needs_body: bool, outcome: &str) -> Opera
     let done = answers.into_iter().fold(done, |done, (name, header)| done.header(name, header));
     let operation = OperationBuilder::new()
         .parameter_ref(parameter::idempotency_key())
+        .parameter_ref(parameter::berth_sequence())
+        .parameter_ref(parameter::sequenced())
         .parameter_ref(parameter::if_match())
         .parameter_ref(parameter::if_absent())
         .parameter_ref(parameter::berth_session())

@@ -12,6 +12,7 @@ pub(super) mod state;
 mod time_travel;
 mod totals;
 mod wait;
+pub(super) mod watch;
 
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
 
@@ -26,6 +27,7 @@ pub(super) fn all() -> Paths {
     let paths = listing::add(paths);
     let paths = totals::add(paths);
     let paths = feed::add(paths);
+    let paths = watch::add(paths);
     let paths = kinds::add(paths);
     description::add(paths)
 }

@@ -1,0 +1,167 @@
+//! `POST /v1/watch`: the live states of many entities in one event stream. Browsers open only six HTTP/1.1 connections to a host,
+//! so a page cannot afford a stream per entity.
+
+use std::collections::BTreeSet;
+
+use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::ids::Version;
+use berth_shared::problem::Code;
+use berth_shared::telemetry::TraceContext;
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use http::Response;
+use http::request::Parts;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::answer::{put_json, put_number, put_text};
+use super::{Api, Body, header, live, problem, query};
+use crate::nodes::Nodes;
+use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::credential::Credential;
+use crate::operations::guard;
+use crate::operations::parse::{check_kind, entity_key};
+use crate::operations::problem::Problem;
+use crate::operations::watch::{ENTITIES_MAX, Snapshot, Wanted};
+
+pub(super) const PATH: &str = "/v1/watch";
+
+/// The entities to watch.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "WatchRequest")]
+pub(super) struct Request {
+    /// Each entity may appear once.
+    #[schemars(length(min = 1, max = ENTITIES_MAX))]
+    entities: Vec<Named>,
+}
+
+/// An entity to watch, which need not exist yet.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "WatchedEntity")]
+struct Named {
+    kind: String,
+    id: String,
+    /// The version that the client has. If it is still current, the entity's first message is left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<Version>,
+}
+
+impl Request {
+    /// Parses a body. Invalid names pass, because they must not keep a page from watching its other entities.
+    pub(super) fn parse(json: &[u8]) -> Result<Self, Problem> {
+        let example = r#"{"entities":[{"kind":"cart","id":"alice"}]}"#;
+        let request: Self = serde_json::from_slice(json)
+            .map_err(|error| Problem::invalid(format!("the body must be like {example}: {error}")))?;
+        let count = request.entities.len();
+        if !(1..=ENTITIES_MAX).contains(&count) {
+            return Err(Problem::invalid(format!(
+                "a watch takes 1 to {ENTITIES_MAX} entities, and this one has {count}; use several watches for more"
+            )));
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(place) = request.entities.iter().position(|named| !seen.insert((&named.kind, &named.id))) {
+            return Err(Problem::invalid(format!("/entities/{place} repeats an earlier entity; list each one once")));
+        }
+        Ok(request)
+    }
+}
+
+impl<N: Nodes> Api<N> {
+    /// Responds at once, and streams the states as they are read. So a shard without an owner delays only its own entities.
+    pub(super) async fn watch<B>(
+        &self,
+        parts: &Parts,
+        body: &mut B,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Result<Response<Body>, Problem>
+    where
+        B: hyper::body::Body<Data = Bytes> + Unpin,
+    {
+        let operations = &self.operations;
+        query::none(parts.uri.query())?;
+        header::check_content(&parts.headers)?;
+        // Owners serve the reads, so they satisfy every session.
+        header::session(&parts.headers)?;
+        // Before the body is read, so that bodies in memory are bounded too.
+        let _permit = operations.admit()?;
+        let json = operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
+        let request = Request::parse(&body::without_mark(&json.ok_or_else(Problem::request_timeout)??)?)?;
+        self.begin_watch(request, parts, principal, traceparent)
+    }
+
+    fn begin_watch(
+        &self,
+        request: Request,
+        parts: &Parts,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Result<Response<Body>, Problem> {
+        let permit = self.operations.enter_stream()?;
+        let trace_id = TraceContext::parse(traceparent).map_or(0, |context| context.parent.trace_id());
+        let (mut wanted, mut refusals) = (Vec::new(), Vec::new());
+        for named in &request.entities {
+            match self.admit_to_watch(named, parts, principal) {
+                Ok(entity) => wanted.push(entity),
+                Err(problem) => refusals.push(refusal(&named.kind, &named.id, problem, trace_id)),
+            }
+        }
+        let changes = self.watches.watch(wanted)?;
+        let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
+        let lapse = Credential::of(&self.operations.guard, parts, principal).lapse(self.operations.seams.spawner);
+        let pieces = stream::iter(refusals).chain(changes).take_until(lapse).boxed();
+        Ok(live::response(self.event_stream(parts, permit, &[], pieces), None, None))
+    }
+
+    fn admit_to_watch(&self, named: &Named, parts: &Parts, principal: &Principal) -> Result<Wanted, Problem> {
+        check_kind(&named.kind)?;
+        let key = entity_key(&named.kind, &named.id)?;
+        guard::authorize(&self.operations.guard, principal, Role::Read, Target::Entity(&key), &guard::about(parts))?;
+        Ok(Wanted { key, version: named.version })
+    }
+}
+
+/// `{"kind","id","version","state"?,"deleted"?}`, or a refusal.
+fn message(kind: &str, id: &str, snapshot: Snapshot, trace_id: u128) -> Bytes {
+    let mut out = begin(kind, id);
+    match snapshot {
+        Snapshot::Absent => put_number(&mut out, ",\"version\":", 0),
+        Snapshot::State(version, state) => {
+            put_number(&mut out, ",\"version\":", version);
+            out.put_slice(b",\"state\":");
+            put_json(&mut out, &state);
+        }
+        Snapshot::Deleted(version) => {
+            put_number(&mut out, ",\"version\":", version);
+            out.put_slice(b",\"deleted\":true");
+        }
+        Snapshot::Refused(Code::UnknownKind, detail) => {
+            let problem = Problem::new(Code::UnknownKind, detail).with_hint("GET /v1/kinds lists the kinds");
+            return refusal(kind, id, problem, trace_id);
+        }
+        Snapshot::Refused(code, detail) => return refusal(kind, id, Problem::new(code, detail), trace_id),
+    }
+    out.put_u8(b'}');
+    live::message("", &out)
+}
+
+/// `{"kind","id","problem"}`
+fn refusal(kind: &str, id: &str, problem: Problem, trace_id: u128) -> Bytes {
+    let mut out = begin(kind, id);
+    out.put_slice(b",\"problem\":");
+    out.put_slice(&problem::document(&problem.into_content(), PATH, trace_id));
+    out.put_u8(b'}');
+    live::message("", &out)
+}
+
+fn begin(kind: &str, id: &str) -> BytesMut {
+    let mut out = BytesMut::new();
+    out.put_slice(b"{\"kind\":\"");
+    put_text(&mut out, kind);
+    out.put_slice(b"\",\"id\":\"");
+    put_text(&mut out, id);
+    out.put_u8(b'"');
+    out
+}

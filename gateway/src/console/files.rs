@@ -1,0 +1,115 @@
+//! The files of the console and of the TypeScript client that it uses, embedded in the program. They say nothing about a cluster,
+//! so they need no credential.
+
+use bytes::Bytes;
+use http::Response;
+use http::header::{CONTENT_TYPE, HeaderValue};
+
+use super::unknown_path;
+use crate::api::Body;
+use crate::operations::problem::Problem;
+
+/// Pairs the names of files with their contents. `$folder` is relative to this file.
+macro_rules! embed {
+    ($folder:literal, [$($name:literal),* $(,)?]) => {
+        &[$(($name, include_str!(concat!($folder, $name)))),*]
+    };
+}
+
+/// Served at `/console/NAME`.
+const PAGES: &[(&str, &str)] = embed!(
+    "../../console/",
+    [
+        "api.js",
+        "cluster-map.js",
+        "cluster-model.js",
+        "cluster.css",
+        "cluster.js",
+        "command.js",
+        "consumers.js",
+        "diff.js",
+        "dom.js",
+        "entities.js",
+        "entity.css",
+        "entity.js",
+        "feed.js",
+        "fields.js",
+        "format.js",
+        "icon.svg",
+        "index.html",
+        "json.js",
+        "main.js",
+        "messages.js",
+        "notices.js",
+        "past.js",
+        "poll.js",
+        "rates.js",
+        "routes.js",
+        "sign-in.js",
+        "style.css",
+        "timeline.js"
+    ]
+);
+
+/// Served at `/console/client/NAME`.
+const CLIENT: &[(&str, &str)] = embed!(
+    "../../../shared/typescript/src/",
+    [
+        "call.js",
+        "client.js",
+        "entity.js",
+        "errors.js",
+        "feed.js",
+        "index.js",
+        "json.js",
+        "query.js",
+        "retry.js",
+        "session.js",
+        "stream.js",
+        "watch.js"
+    ]
+);
+
+/// Serves the file at `path`, which is relative to `/console/`.
+pub(super) fn answer(path: &str) -> Result<Response<Body>, Problem> {
+    let (name, content) = find(path).ok_or_else(unknown_path)?;
+    let media_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    let mut response = Response::new(Body::new(Bytes::from_static(content.as_bytes())));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    Ok(response)
+}
+
+fn find(path: &str) -> Option<(&'static str, &'static str)> {
+    let (files, name) = match path.strip_prefix("client/") {
+        Some(name) => (CLIENT, name),
+        None if path.is_empty() => (PAGES, "index.html"),
+        None => (PAGES, path),
+    };
+    files.iter().copied().find(|(known, _)| *known == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_imported_module_is_embedded() {
+        let mut imports = 0;
+        for (folder, files) in [("", PAGES), ("client/", CLIENT)] {
+            for (name, content) in files {
+                let code = content.lines().filter(|line| !line.trim_start().starts_with(['*', '/']));
+                for (_, rest) in code.filter_map(|line| line.split_once("from \"./").or(line.split_once("from './"))) {
+                    let imported = format!("{folder}{}", rest.split(['"', '\'']).next().unwrap());
+                    assert!(find(&imported).is_some(), "{folder}{name} imports {imported}; add it to this file");
+                    imports += 1;
+                }
+            }
+        }
+        assert!(imports > 0);
+    }
+}

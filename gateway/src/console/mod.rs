@@ -1,0 +1,194 @@
+//! The console on the admin port: its pages, and the calls that they make below `/console/api`. `access` decides who may make
+//! which call. Entities are served by the code of the public port, under the roles of `[auth]`, so the console adds no way to
+//! read or change one.
+
+mod access;
+mod files;
+mod messages;
+mod overview;
+
+use std::sync::Arc;
+
+use berth_shared::auth::{AUDIT, About, Principal, Role, Target};
+use berth_shared::http_port::origin::Origins;
+use berth_shared::problem::Code;
+use berth_shared::telemetry::Traceparent;
+use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, Response, Uri};
+use hyper::body::Incoming;
+use serde::Serialize;
+use serde_json::json;
+
+pub(crate) use self::access::Access;
+pub(crate) use self::overview::Overview;
+
+use self::access::Right;
+use crate::api::{Api, Body, json_response, redirect};
+use crate::nodes::Connections;
+use crate::operations::credential::Credential;
+use crate::operations::parse::check_kind;
+use crate::operations::problem::Problem;
+use crate::operations::{DEADLINE_DEFAULT, guard};
+
+/// Path of the console's page.
+pub(crate) const PATH: &str = "/console/";
+/// Prefix of the console's calls.
+const API: &str = "/console/api";
+/// The policy of `/docs`, with images. Trusted Types without any policy make the browser refuse all text that is inserted as HTML.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+#[derive(Debug)]
+pub(crate) struct Console {
+    pub(crate) api: Arc<Api<Connections>>,
+    pub(crate) access: Access,
+    pub(crate) overview: Overview,
+}
+
+/// Returns whether a path of the admin port belongs to the console.
+pub(crate) fn is_asked(path: &str) -> bool {
+    matches!(path, "/" | "/console") || path.starts_with(PATH)
+}
+
+impl Console {
+    pub(crate) async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        let (uri, (parts, body)) = (request.uri().clone(), request.into_parts());
+        let is_ambiguous = guard::check_framing(&parts).is_err();
+        let mut response = self.serve(parts, body).await.unwrap_or_else(|problem| {
+            problem.into_response(uri.path(), Traceparent::start(&*self.api.operations.seams.random).trace_id())
+        });
+        let headers = response.headers_mut();
+        let caching = if uri.path().starts_with(API) { "no-store" } else { "no-cache" };
+        for (name, value) in [
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+            (header::CACHE_CONTROL, caching),
+            (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+        ] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        if is_ambiguous {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    async fn serve(&self, parts: Parts, body: Incoming) -> Result<Response<Body>, Problem> {
+        guard::check_framing(&parts)?;
+        guard::check_host(&parts)?;
+        let path = parts.uri.path();
+        let Some(call) = path.strip_prefix(API).filter(|call| call.starts_with('/')) else {
+            check_read(&parts)?;
+            return path.strip_prefix(PATH).map_or_else(|| Ok(redirect("console/")), files::answer);
+        };
+        if Origins::new(&[]).refuse(&parts) {
+            self.access.admin.note_foreign_page(&guard::about(&parts));
+            let why = "only the console's own page may make changes through it; nothing was done";
+            return Err(Problem::out_of_scope(why.to_owned()));
+        }
+        if call.starts_with("/v1/") {
+            return self.entities(parts, body).await;
+        }
+        if let Some(id) = call.strip_prefix("/messages/") {
+            return self.settle(id, &parts).await;
+        }
+        check_read(&parts)?;
+        match call {
+            "/access" => Ok(json(&self.access.describe(&parts).await)),
+            "/overview" => {
+                self.access.require(Right::Cluster, &parts).await?;
+                Ok(json_response(self.overview.json().await))
+            }
+            "/messages" => {
+                let operator = self.access.require(Right::Cluster, &parts).await?;
+                let is_listed = self.access.allows(Right::Messages, &operator);
+                Ok(json(&messages::survey(self.connections(), &self.api.operations.seams, is_listed).await))
+            }
+            _ => self.indexes(call.strip_prefix("/indexes/").ok_or_else(unknown_path)?, &parts).await,
+        }
+    }
+
+    /// Passes a call to the API of the public port, with the second credential in place of the first.
+    async fn entities(&self, mut parts: Parts, body: Incoming) -> Result<Response<Body>, Problem> {
+        let operator = self.access.require(Right::Entities, &parts).await?;
+        // The API checks a credential that is there. For a missing one, it would name the wrong header.
+        if !parts.headers.contains_key(access::SECOND_CREDENTIAL) {
+            self.access.client(&parts).await?;
+        }
+        let target = parts.uri.path_and_query().and_then(|target| target.as_str().strip_prefix(API));
+        let mut uri = parts.uri.clone().into_parts();
+        uri.path_and_query = target.and_then(|target| target.parse().ok());
+        let uri = Uri::from_parts(uri).map_err(|_| unknown_path())?;
+        if !parts.method.is_safe() && !matches!(uri.path(), "/v1/watch" | "/v1/feed") {
+            audit(&operator, &parts);
+        }
+        // Event streams end when this credential lapses.
+        let credential = Credential::of(&self.access.admin, &parts, &operator);
+        parts.extensions.insert(credential);
+        parts.uri = uri;
+        access::use_second_credential(&mut parts.headers);
+        let mut response = Box::pin(self.api.answer(Request::from_parts(parts, body))).await;
+        // It would lead to a path of the public port.
+        response.headers_mut().remove(header::LINK);
+        Ok(response)
+    }
+
+    /// Retries or drops a parked message.
+    async fn settle(&self, id: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
+        if !matches!(parts.method, Method::POST | Method::DELETE) {
+            return Err(Problem::method_not_allowed(
+                "POST, DELETE",
+                "a message is retried with POST, and dropped with DELETE",
+            ));
+        }
+        audit(&self.access.require(Right::Messages, parts).await?, parts);
+        messages::settle(self.connections(), &self.api.operations.seams, id, parts.method == Method::DELETE).await
+    }
+
+    /// Lists the indexes of a kind, from which the console makes its search form.
+    async fn indexes(&self, kind: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
+        let operations = &self.api.operations;
+        self.access.require(Right::Entities, parts).await?;
+        let client = self.access.client(parts).await?;
+        check_kind(kind)?;
+        guard::authorize(&operations.guard, &client, Role::Read, Target::Kind(kind), &guard::about(parts))?;
+        let _permit = operations.admit()?;
+        let catalog = operations.forward.fetch_catalog(kind, operations.seams.clock.now() + DEADLINE_DEFAULT).await?;
+        let indexes = catalog.indexes.iter();
+        let indexes =
+            indexes.map(|(index, is_ready)| json!({ "fields": index.on, "include": index.with, "ready": is_ready }));
+        Ok(json(&json!({ "indexes": indexes.collect::<Vec<_>>() })))
+    }
+
+    fn connections(&self) -> &Connections {
+        self.api.operations.forward.nodes()
+    }
+}
+
+fn check_read(parts: &Parts) -> Result<(), Problem> {
+    match parts.method {
+        Method::GET | Method::HEAD => Ok(()),
+        _ => Err(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD")),
+    }
+}
+
+fn audit(operator: &Principal, parts: &Parts) {
+    let About { method, path, from } = guard::about(parts);
+    tracing::info!(target: AUDIT, principal = &*operator.name, method, path, from, "administrative request");
+}
+
+fn unknown_path() -> Problem {
+    Problem::new(Code::NotFound, "nothing is served at this path; the console is at /console/")
+}
+
+fn json(view: &impl Serialize) -> Response<Body> {
+    json_response(to_json(view))
+}
+
+fn to_json(view: &impl Serialize) -> Bytes {
+    // Text, numbers and lists always serialize.
+    serde_json::to_vec(view).unwrap_or_default().into()
+}

@@ -1,0 +1,88 @@
+//! The cluster view of the console, which every open page asks for once a second: nodes, shards and this gateway's traffic.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::auth::Guard;
+use berth_shared::cluster_view::{ClusterView, ShardView};
+use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::telemetry::LATENCY_SECONDS;
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::Mutex;
+
+use super::to_json;
+use crate::admin;
+use crate::metrics::Metrics;
+use crate::nodes::Connections;
+use crate::traffic::Traffic;
+
+/// Time for which callers share a view, so that many pages cost the nodes no more than a few.
+const AGE_MAX: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(crate) struct Overview {
+    connections: Arc<Connections>,
+    /// Of both ports, for their notices.
+    guards: [Arc<Guard>; 2],
+    metrics: Arc<Metrics>,
+    seams: Seams,
+    /// The last view, and when it was finished. It is locked while the next one is collected.
+    last: Mutex<Option<(BootInstant, Bytes)>>,
+}
+
+#[derive(Serialize)]
+struct View<'a> {
+    cluster: ClusterView,
+    shards: Vec<ShardView>,
+    conflicts: Vec<String>,
+    traffic: TrafficView<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TrafficView<'a> {
+    /// On a monotonic clock, for rates between two views.
+    at_millis: u64,
+    bounds_seconds: &'a [f64],
+    commands: &'a Traffic,
+    reads: &'a Traffic,
+}
+
+impl Overview {
+    pub(crate) fn new(
+        connections: Arc<Connections>,
+        guards: [Arc<Guard>; 2],
+        metrics: Arc<Metrics>,
+        seams: Seams,
+    ) -> Self {
+        Self { connections, guards, metrics, seams, last: Mutex::new(None) }
+    }
+
+    pub(super) async fn json(&self) -> Bytes {
+        let mut last = self.last.lock().await;
+        if let Some((_, json)) = last.as_ref().filter(|(finished, _)| self.seams.clock.now().since(*finished) < AGE_MAX)
+        {
+            return json.clone();
+        }
+        let json = self.collect().await;
+        *last = Some((self.seams.clock.now(), json.clone()));
+        json
+    }
+
+    async fn collect(&self) -> Bytes {
+        let gathered = self.connections.gather_connected().await;
+        let [public, admin] = &self.guards;
+        to_json(&View {
+            cluster: gathered.cluster().with_notices(admin::notices(&self.connections, [public, admin])),
+            shards: self.connections.shards().map(|founded| gathered.shards(founded).shards).unwrap_or_default(),
+            conflicts: gathered.conflicts().iter().map(ToString::to_string).collect(),
+            traffic: TrafficView {
+                at_millis: self.seams.clock.now().0 / 1_000_000,
+                bounds_seconds: &LATENCY_SECONDS,
+                commands: &self.metrics.commands,
+                reads: &self.metrics.reads,
+            },
+        })
+    }
+}

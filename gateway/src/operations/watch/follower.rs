@@ -1,0 +1,190 @@
+//! Follows one entity for all watches of a gateway: reads it, publishes the result, and waits for its next event. Every read and
+//! poll is routed anew, so a follower survives failovers and splits.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::seam::Seams;
+use bytes::Bytes;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::reader::Reader;
+use super::{Mark, Snapshot};
+use crate::nodes::Nodes;
+
+/// Larger states are not kept, which bounds the memory per entity. Each watch reads them when its client is ready.
+const KEPT_BYTES_MAX: usize = 4 * 1024;
+/// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Minimum time between the starts of two reads, which bounds the cost of a busy entity.
+const READ_INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// Back-off after failed reads: doubles up to the maximum.
+const PAUSE_FIRST: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Minimum time between two checks of an entity that has no long poll.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Limit on the checks of all such entities together.
+const CHECKS_PER_SECOND_MAX: u32 = 2000;
+
+/// What a follower shares with its subscriptions.
+#[derive(Debug)]
+pub(super) struct Board {
+    /// The result of the last read. Receivers are woken only if it differs from the one before.
+    news: watch::Sender<Option<News>>,
+    /// The number of the last read that has begun.
+    begun: AtomicU64,
+    /// The number of the last read that has succeeded.
+    finished: watch::Sender<u64>,
+    read_wanted: Notify,
+    pub(super) stop: CancellationToken,
+}
+
+/// The result of a read.
+#[derive(Clone, Debug)]
+pub(super) struct News {
+    /// The number of the read.
+    pub(super) round: u64,
+    pub(super) mark: Mark,
+    /// `None` for a state that is too large to keep.
+    pub(super) snapshot: Option<Snapshot>,
+}
+
+/// Limits the long polls of all followers. Nodes have room for only so many, and live histories and feeds need them too. Followers
+/// beyond the limit check their entities at intervals instead.
+#[derive(Debug)]
+pub(super) struct Waits {
+    polls: Arc<Semaphore>,
+    /// The number of followers that wait for their next check.
+    checking: AtomicU32,
+}
+
+/// Counts a follower in [`Waits::checking`] until it is dropped.
+struct Checking<'a>(&'a Waits);
+
+impl Board {
+    pub(super) fn new(stop: CancellationToken) -> Self {
+        let (news, finished) = (watch::Sender::new(None), watch::Sender::new(0));
+        Self { news, begun: AtomicU64::new(0), finished, read_wanted: Notify::new(), stop }
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<News>> {
+        self.news.subscribe()
+    }
+
+    /// Reads with a higher number begin after this call.
+    pub(super) fn round(&self) -> u64 {
+        self.begun.load(Ordering::SeqCst)
+    }
+
+    /// Makes the follower read again, because a new subscription must not begin with an old state.
+    pub(super) fn ask_for_read(&self) {
+        self.read_wanted.notify_one();
+    }
+
+    /// Waits for the result of a read with a higher number than `round`.
+    pub(super) async fn read_after(&self, round: u64) {
+        // Fails only without a sender, and `self` has one.
+        let _ = self.finished.subscribe().wait_for(|finished| *finished > round).await;
+    }
+
+    fn publish(&self, round: u64, snapshot: Snapshot) -> Mark {
+        let mark = snapshot.mark();
+        let snapshot = match snapshot {
+            Snapshot::State(_, state) if state.len() > KEPT_BYTES_MAX => None,
+            // A copy, because the state shares a connection's buffer.
+            Snapshot::State(version, state) => Some(Snapshot::State(version, Bytes::copy_from_slice(&state))),
+            other => Some(other),
+        };
+        self.news
+            .send_if_modified(|news| news.replace(News { round, mark, snapshot }).is_none_or(|old| old.mark != mark));
+        self.finished.send_replace(round);
+        mark
+    }
+}
+
+impl Waits {
+    pub(super) fn new(polls_max: usize) -> Self {
+        Self { polls: Arc::new(Semaphore::new(polls_max)), checking: AtomicU32::new(0) }
+    }
+
+    /// Waits until a follower without a long poll may check its entity. The pause is random, so that checks do not come in bursts.
+    async fn pause(&self, seams: &Seams) {
+        let checking = self.checking.fetch_add(1, Ordering::Relaxed) + 1;
+        let _counted = Checking(self);
+        let mean = CHECK_INTERVAL_MIN.max(Duration::from_secs(checking.into()) / CHECKS_PER_SECOND_MAX);
+        let percent = 75 + (seams.random.next_u64() % 51) as u32;
+        seams.spawner.sleep(mean * percent / 100).await;
+    }
+}
+
+impl Drop for Checking<'_> {
+    fn drop(&mut self) {
+        self.0.checking.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Follows an entity for ever.
+pub(super) async fn follow<N: Nodes>(
+    key: EntityKey,
+    board: Arc<Board>,
+    reader: Arc<Reader<N>>,
+    waits: Arc<Waits>,
+    seams: Seams,
+) {
+    let (mut version, mut pause, mut poll) = (0, PAUSE_FIRST, None);
+    loop {
+        let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
+        // Boxed, because most followers wait most of the time, and should be small then.
+        let Some(snapshot) = Box::pin(reader.snapshot(&key, version)).await else {
+            seams.spawner.sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+            continue;
+        };
+        pause = PAUSE_FIRST;
+        let is_refused = matches!(snapshot, Snapshot::Refused(..));
+        let mark = board.publish(round, snapshot);
+        version = if is_refused { 0 } else { mark.version };
+        tokio::select! {
+            biased;
+            () = board.read_wanted.notified() => {}
+            () = await_event(&key, version, &mut poll, &reader, &waits, &seams), if !is_refused => {}
+        }
+        let rest = READ_INTERVAL_MIN.saturating_sub(seams.clock.now().since(began));
+        if !rest.is_zero() {
+            seams.spawner.sleep(rest).await;
+        }
+    }
+}
+
+/// Returns when the entity has an event after `version`, or should be read again for another reason. A follower keeps its permit
+/// for long polls in `poll`, or busy entities would lose theirs to idle ones.
+async fn await_event<N: Nodes>(
+    key: &EntityKey,
+    version: Version,
+    poll: &mut Option<OwnedSemaphorePermit>,
+    reader: &Reader<N>,
+    waits: &Waits,
+    seams: &Seams,
+) {
+    let began = seams.clock.now();
+    while seams.clock.now().since(began) < WAIT_MAX {
+        if poll.is_none() {
+            *poll = waits.polls.clone().try_acquire_owned().ok();
+        }
+        if poll.is_some() {
+            let left = WAIT_MAX.saturating_sub(seams.clock.now().since(began));
+            if Box::pin(reader.poll(key, version, left)).await || seams.clock.now().since(began) >= WAIT_MAX {
+                return;
+            }
+            // The node has not waited, for example because it has too many long polls.
+        }
+        waits.pause(seams).await;
+        if Box::pin(reader.has_event(key, version)).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Watches: the newest states of many entities in one stream. All watches of a gateway share one follower per entity, so the
+//! nodes see one long poll however many pages show it. A watch only learns that there is news, and takes the newest state when
+//! its client is ready for it. Nothing queues up for a slow client; it skips versions.
+
+mod follower;
+mod lanes;
+mod reader;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::seam::Seams;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::follower::{Board, News, Waits};
+use self::reader::Reader;
+use super::problem::Problem;
+use crate::forward::Forward;
+use crate::nodes::Nodes;
+
+/// Limit on the entities of one watch.
+pub(crate) const ENTITIES_MAX: usize = 256;
+/// Time limit for a watch's own read of a large state, during which its other entities wait.
+const OWN_READ_TIME: Duration = Duration::from_secs(2);
+/// Pause after such a read has failed.
+const OWN_READ_PAUSE: Duration = Duration::from_secs(1);
+
+/// The followers of all watched entities of a gateway.
+#[derive(Debug)]
+pub(crate) struct Watches<N> {
+    reader: Arc<Reader<N>>,
+    waits: Arc<Waits>,
+    /// Has at most `entities_max` entries, each with at least one subscription.
+    followed: Arc<Mutex<BTreeMap<EntityKey, Followed>>>,
+    entities_max: usize,
+    seams: Seams,
+}
+
+/// An entity that a client wants to watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub(crate) key: EntityKey,
+    /// The version that the client has, and need not be sent again.
+    pub(crate) version: Option<Version>,
+}
+
+/// What an entity is at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Snapshot {
+    /// The entity has no event yet.
+    Absent,
+    /// The state is JSON.
+    State(Version, Bytes),
+    Deleted(Version),
+    /// The entity cannot be read, and a retry makes no sense.
+    Refused(Code, String),
+}
+
+#[derive(Debug)]
+struct Followed {
+    board: Arc<Board>,
+    subscriptions: usize,
+    /// Ends the follower.
+    _stop: DropGuard,
+}
+
+/// One entity of one watch.
+struct Subscription {
+    key: EntityKey,
+    board: Arc<Board>,
+    news: watch::Receiver<Option<News>>,
+    followed: Arc<Mutex<BTreeMap<EntityKey, Followed>>>,
+    /// The follower's reads up to this number may be older than what the client has seen.
+    outdated_round: u64,
+    /// The version that the client named in its request.
+    claimed: Option<Version>,
+    /// Identifies the snapshot that the client has, once the first one is known.
+    sent: Option<Mark>,
+}
+
+/// Tells snapshots apart. The version alone does not, because a recovery may reuse it for another state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Mark {
+    version: Version,
+    checksum: u32,
+}
+
+/// The subscriptions of one watch, each waiting for news.
+type Waiting = FuturesUnordered<BoxFuture<'static, (Subscription, News)>>;
+
+impl Snapshot {
+    fn mark(&self) -> Mark {
+        match self {
+            Self::Absent => Mark { version: 0, checksum: 0 },
+            Self::State(version, state) => Mark { version: *version, checksum: crc32c::crc32c(state) },
+            Self::Deleted(version) => Mark { version: *version, checksum: 0 },
+            Self::Refused(..) => Mark { version: Version::MAX, checksum: 0 },
+        }
+    }
+}
+
+impl<N: Nodes> Watches<N> {
+    /// Follows at most `entities_max` different entities, and keeps at most `polls_max` long polls waiting at the nodes.
+    pub(crate) fn new(forward: Arc<Forward<N>>, seams: Seams, entities_max: usize, polls_max: usize) -> Self {
+        let (reader, waits) = (Arc::new(Reader::new(forward)), Arc::new(Waits::new(polls_max)));
+        Self { reader, waits, followed: Arc::default(), entities_max, seams }
+    }
+
+    /// Returns a function that counts the entities that are followed.
+    pub(crate) fn counter(&self) -> impl Fn() -> f64 + Send + Sync + 'static {
+        let followed = self.followed.clone();
+        move || followed.lock().len() as f64
+    }
+
+    /// Streams a snapshot of each entity, and another whenever it has changed. The first ones include everything that was
+    /// acknowledged before this call. The stream ends once all entities are refused.
+    pub(crate) fn watch(&self, wanted: Vec<Wanted>) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
+        let waiting: Waiting = self.subscribe(wanted)?.into_iter().map(|one| one.news().boxed()).collect();
+        let state = (waiting, self.reader.clone(), self.seams.clone());
+        let changes = stream::unfold(state, |(mut waiting, reader, seams)| async move {
+            let change = next_change(&mut waiting, &reader, &seams).await?;
+            Some((change, (waiting, reader, seams)))
+        });
+        Ok(changes.boxed())
+    }
+
+    fn subscribe(&self, wanted: Vec<Wanted>) -> Result<Vec<Subscription>, Problem> {
+        let mut followed = self.followed.lock();
+        let added = wanted.iter().filter(|wanted| !followed.contains_key(&wanted.key)).count();
+        if followed.len() + added > self.entities_max {
+            let why = "this gateway has reached its limit of watched entities (watched_entities_max); try again later";
+            return Err(Problem::new(Code::Overloaded, why));
+        }
+        let subscribe = |Wanted { key, version }| {
+            let entry = followed.entry(key.clone()).or_insert_with(Followed::new);
+            entry.subscriptions += 1;
+            let (board, outdated_round) = (entry.board.clone(), entry.board.round());
+            match entry.subscriptions {
+                1 => self.start(&key, &board),
+                _ => board.ask_for_read(),
+            }
+            let (news, followed) = (board.subscribe(), self.followed.clone());
+            Subscription { key, board, news, followed, outdated_round, claimed: version, sent: None }
+        };
+        Ok(wanted.into_iter().map(subscribe).collect())
+    }
+
+    fn start(&self, key: &EntityKey, board: &Arc<Board>) {
+        let (reader, waits) = (self.reader.clone(), self.waits.clone());
+        let follow = follower::follow(key.clone(), board.clone(), reader, waits, self.seams.clone());
+        self.seams.spawner.spawn(board.stop.clone().run_until_cancelled_owned(follow));
+    }
+}
+
+impl Followed {
+    fn new() -> Self {
+        let stop = CancellationToken::new();
+        Self { board: Arc::new(Board::new(stop.clone())), subscriptions: 0, _stop: stop.drop_guard() }
+    }
+}
+
+/// Waits for the next snapshot that the client lacks. Entities take turns, so a busy one cannot starve the others.
+async fn next_change<N: Nodes>(
+    waiting: &mut Waiting,
+    reader: &Arc<Reader<N>>,
+    seams: &Seams,
+) -> Option<(EntityKey, Snapshot)> {
+    loop {
+        let (mut subscription, news) = waiting.next().await?;
+        // The news may have waited for the client, and a newer one may have come meanwhile.
+        let news = subscription.news.borrow_and_update().clone().unwrap_or(news);
+        if subscription.has(news.mark) {
+            subscription.sent = Some(news.mark);
+            waiting.push(subscription.news().boxed());
+            continue;
+        }
+        let snapshot = match news.snapshot {
+            Some(snapshot) => Some(snapshot),
+            None => subscription.read_large(reader, news.mark.version, seams).await,
+        };
+        let Some(snapshot) = snapshot else {
+            let spawner = seams.spawner;
+            waiting.push(async move { spawner.sleep(OWN_READ_PAUSE).await }.then(|()| subscription.news()).boxed());
+            continue;
+        };
+        let key = subscription.key.clone();
+        if !matches!(snapshot, Snapshot::Refused(..)) {
+            subscription.sent = Some(snapshot.mark());
+            waiting.push(subscription.news().boxed());
+        }
+        return Some((key, snapshot));
+    }
+}
+
+impl Subscription {
+    /// Waits until the follower has found something else than the client was sent, and nothing older.
+    async fn news(mut self) -> (Self, News) {
+        if self.sent.is_none() {
+            self.board.read_after(self.outdated_round).await;
+        }
+        loop {
+            let news = self.news.borrow_and_update().clone();
+            let is_new = |news: &News| match self.sent {
+                None => true,
+                Some(sent) => {
+                    news.mark.version > sent.version || (news.round > self.outdated_round && news.mark != sent)
+                }
+            };
+            if let Some(news) = news.filter(is_new) {
+                return (self, news);
+            }
+            // Fails only without a sender, which `self.board` is.
+            let _ = self.news.changed().await;
+        }
+    }
+
+    /// Returns whether the client has the snapshot with this mark.
+    fn has(&self, mark: Mark) -> bool {
+        match self.sent {
+            Some(sent) => sent == mark,
+            None => mark.version != Version::MAX && self.claimed == Some(mark.version),
+        }
+    }
+
+    /// Reads a state that is too large for the follower to keep. The read has a task of its own, because it holds permits, and a
+    /// stream is not polled while its client is slow.
+    async fn read_large<N: Nodes>(
+        &mut self,
+        reader: &Arc<Reader<N>>,
+        near: Version,
+        seams: &Seams,
+    ) -> Option<Snapshot> {
+        let (reader, key, spawner) = (reader.clone(), self.key.clone(), seams.spawner);
+        let read = spawner.spawn(async move { spawner.timeout(OWN_READ_TIME, reader.snapshot(&key, near)).await });
+        let snapshot = read.await.ok()???;
+        self.outdated_round = self.board.round();
+        Some(snapshot)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut followed = self.followed.lock();
+        let Some(entry) = followed.get_mut(&self.key) else { return };
+        entry.subscriptions -= 1;
+        if entry.subscriptions == 0 {
+            followed.remove(&self.key);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The reads and polls of watches. All go to the owner, and none is repeated here once its time is over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::message::{Consistency, Response, TOMBSTONE};
+use berth_shared::problem::Code;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Snapshot;
+use super::lanes::Lanes;
+use crate::forward::{Forward, Page, Reply};
+use crate::nodes::Nodes;
+
+/// Concurrent reads per node: a quarter of the default for `in_flight_min`, which leaves the rest to commands.
+const READS_PER_NODE_MAX: usize = 16;
+/// Concurrent reads per shard, so that a shard without a quorum does not take all the turns of its node.
+const READS_PER_SHARD_MAX: usize = 2;
+/// Time limit of a read, once it has its turn.
+const READ_TIME: Duration = Duration::from_secs(2);
+/// Additional time for the response to a long poll.
+const POLL_GRACE: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Reader<N> {
+    forward: Arc<Forward<N>>,
+    shards: Lanes<Option<ShardId>>,
+    /// By the address of the owner.
+    nodes: Lanes<Option<String>>,
+}
+
+impl<N: Nodes> Reader<N> {
+    pub(super) fn new(forward: Arc<Forward<N>>) -> Self {
+        Self { forward, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
+    }
+
+    /// Reads an entity whose version is probably `near` or a little higher. `None` if the read should be repeated.
+    pub(super) async fn snapshot(&self, key: &EntityKey, near: Version) -> Option<Snapshot> {
+        let _turn = self.turn(key).await;
+        let reply = self.forward.read(key, Consistency::Linearizable, "", READ_TIME).await.ok()?;
+        let refusal = match reply.response() {
+            Response::State { version, state, .. } => return Some(Snapshot::State(version, reply.part(state))),
+            Response::Refused(refusal) => refusal,
+            _ => return None,
+        };
+        match refusal.code {
+            Code::NotFound => Some(Snapshot::Absent),
+            Code::Deleted => self.find_tombstone(key, near).await.map(Snapshot::Deleted),
+            Code::Overloaded | Code::Unavailable | Code::UnknownOutcome => None,
+            code => Some(Snapshot::Refused(code, refusal.detail.to_owned())),
+        }
+    }
+
+    /// Returns whether the entity is known to have an event after `version`.
+    pub(super) async fn has_event(&self, key: &EntityKey, version: Version) -> bool {
+        let _turn = self.turn(key).await;
+        self.first_event(key, version, Duration::ZERO).await.is_some_and(|reply| has_events(&reply))
+    }
+
+    /// Likewise, but waits for the event up to `wait`.
+    pub(super) async fn poll(&self, key: &EntityKey, version: Version, wait: Duration) -> bool {
+        self.first_event(key, version, wait).await.is_some_and(|reply| has_events(&reply))
+    }
+
+    /// Finds the version of a deleted entity, which nodes do not send with their refusal. It searches for the end of the history,
+    /// by doubling and then halving. `None` if a read fails, or the entity is not deleted any more.
+    async fn find_tombstone(&self, key: &EntityKey, near: Version) -> Option<Version> {
+        // The version is above `low`, and at most `high`.
+        let (mut low, mut high): (Version, Option<Version>) = (0, None);
+        let mut after = near.saturating_sub(1);
+        for _ in 0..2 * Version::BITS {
+            let reply = self.first_event(key, after, Duration::ZERO).await?;
+            let Response::Events { events, next, .. } = reply.response() else { return None };
+            match (events.last(), next) {
+                (Some(event), None) => return (event.event_type == TOMBSTONE).then_some(event.version),
+                (Some(event), Some(_)) => low = event.version,
+                (None, _) => high = Some(after),
+            }
+            after = match high {
+                None => low.saturating_mul(2),
+                Some(high) if high > low => low.midpoint(high),
+                Some(_) => return None,
+            };
+        }
+        None
+    }
+
+    async fn first_event(&self, key: &EntityKey, after: Version, wait: Duration) -> Option<Reply> {
+        let page = Page { after, limit: 1, bytes_max: 1, consistency: Consistency::Linearizable, wait, is_live: true };
+        let time = if wait.is_zero() { READ_TIME } else { wait + POLL_GRACE };
+        self.forward.events(key, page, "", time).await.ok()
+    }
+
+    /// Waits until a read of `key` may begin.
+    async fn turn(&self, key: &EntityKey) -> [Option<OwnedSemaphorePermit>; 2] {
+        let shard = self.forward.nodes().table().place(key).map(|(shard, _)| shard);
+        let of_shard = self.shards.enter(shard).await;
+        // Looked up after the wait, during which the owner may have changed.
+        let owner = self.forward.nodes().table().place(key).and_then(|(_, owner)| Some(owner?.address.clone()));
+        [of_shard, self.nodes.enter(owner).await]
+    }
+}
+
+fn has_events(reply: &Reply) -> bool {
+    matches!(reply.response(), Response::Events { events, .. } if !events.is_empty())
+}
