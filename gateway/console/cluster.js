@@ -1,0 +1,179 @@
+// The cluster view: health, traffic, nodes and shards, and moves and splits as they happen. It polls the gateway.
+
+import { call, gatewayNow } from "./api.js";
+import { nodeMap, shardTable } from "./cluster-map.js";
+import { attention, changes, describeMove, namer } from "./cluster-model.js";
+import { announce, h, render } from "./dom.js";
+import { count, duration, plural, rate, time } from "./format.js";
+import { badge, card, heading, progressOf, sentence } from "./notices.js";
+import { poll } from "./poll.js";
+import { READINGS_MAX, WINDOW_SECONDS, recent, record, series } from "./rates.js";
+import { link } from "./routes.js";
+
+/**
+ * @import { Finding, Namer, Overview } from "./cluster-model.js"
+ * @import { Child } from "./dom.js"
+ * @import { Sort, Traffic } from "./rates.js"
+ * @typedef {Finding & { key: number, at: string }} Entry
+ */
+
+const POLL_MS = 1000;
+/** Counting parked messages makes every node read its store, so it is done less often. */
+const MESSAGES_POLL_MS = 5000;
+const ENTRIES_MAX = 50;
+const LINES_MAX = 8;
+
+/** These outlive the view, so that charts and activity are still there after a visit to another one. */
+const seen = { readings: /** @type {Traffic[]} */ ([]), entries: /** @type {Entry[]} */ ([]), entryCount: 0 };
+
+/** @type {import("./main.js").View} */
+export function clusterView({ root, signal }) {
+  /** @type {import("./poll.js").Loaded<Overview>} */
+  let loaded = {};
+  let parked = 0;
+  const draw = () => render(root, page(loaded, parked));
+
+  /** @type {(signal: AbortSignal) => Promise<Overview>} */
+  const overview = (signal) => call("overview", { signal });
+  poll(signal, POLL_MS, overview, (next) => {
+    if (next.data && !next.error) remember(loaded.data, next.data);
+    loaded = next;
+    draw();
+  });
+  /** @type {(signal: AbortSignal) => Promise<{ parkedCount: number }>} */
+  const messages = (signal) => call("messages", { signal });
+  poll(signal, MESSAGES_POLL_MS, messages, ({ data }) => (parked = data?.parkedCount ?? 0));
+  draw();
+  return draw;
+}
+
+/**
+ * @param {Overview | undefined} before
+ * @param {Overview} after
+ */
+function remember(before, after) {
+  seen.readings = record(seen.readings, after.traffic);
+  const found = before ? changes(before, after) : [];
+  const at = new Date(gatewayNow()).toISOString();
+  const entries = found.map((finding) => ({ ...finding, key: seen.entryCount++, at }));
+  seen.entries = [...entries, ...seen.entries].slice(0, ENTRIES_MAX);
+  const urgent = found.filter(({ tone }) => tone !== "plain");
+  if (urgent.length) announce(urgent.slice(0, 3).map(({ text }) => text).join(". "));
+}
+
+/**
+ * @param {import("./poll.js").Loaded<Overview>} loaded
+ * @param {number} parked
+ * @returns {Child}
+ */
+function page(loaded, parked) {
+  const { data: overview, error } = loaded;
+  if (!overview) return [heading("Cluster"), progressOf(loaded, "the cluster")];
+  const { cluster } = overview;
+  const name = namer(cluster.members);
+  const [commands, reads] = [recent(seen.readings, "commands"), recent(seen.readings, "reads")];
+  const total = (/** @type {"failed" | "overloaded"} */ what) => (commands?.[what] ?? 0) + (reads?.[what] ?? 0);
+  const findings = attention(overview, { parked, failed: total("failed"), overloaded: total("overloaded") });
+  const health = findings[0] ? badge(findings[0].tone, "Needs attention") : badge("good", "Healthy");
+  const facts = [cluster.cluster?.slice(0, 8), cluster.version && `cluster version ${cluster.version.committed}`, `plan ${cluster.planEpoch}`];
+  return [
+    heading("Cluster", error ? badge("plain", "Out of date") : health, h("span.facts", null, facts.filter(Boolean).join(" · "))),
+    progressOf(loaded, "the cluster"),
+    h("dl.stats", null, sizes(overview), traffic("commands", "Commands"), traffic("reads", "Reads")),
+    findings.length > 0 && attentionCard(findings),
+    h(
+      "div.columns",
+      null,
+      h("div.stack", null, nodeMap(overview, name), shardTable(overview, name)),
+      h("div.stack", null, movesCard(overview, name), activityCard()),
+    ),
+  ];
+}
+
+/** @param {Overview} overview */
+function sizes({ cluster: { members }, shards }) {
+  /** @type {(label: string, good: number, all: number, state: string) => Child} */
+  const share = (label, good, all, state) =>
+    stat(label, [h("span", { class: good < all && "error" }, count(good)), h("small", null, ` of ${count(all)}`)], state);
+  return [
+    share("Nodes", members.filter(({ answered }) => answered).length, members.length, "answering"),
+    share("Shards", shards.filter(({ owner }) => owner).length, shards.length, "with an owner"),
+  ];
+}
+
+/**
+ * @param {Sort} sort
+ * @param {string} label
+ */
+function traffic(sort, label) {
+  const points = series(seen.readings, sort);
+  const now = points.at(-1);
+  const { median = null, p99 = null } = recent(seen.readings, sort) ?? {};
+  const latency = median === null ? "–" : [duration(median), h("small", null, " median")];
+  const tail = p99 === null ? `none in the last ${WINDOW_SECONDS} s` : `p99 ${duration(p99)}`;
+  return [
+    stat(label, now ? [rate(now.perSecond), h("small", null, " /s")] : "–", "at this gateway", points.map((point) => point.perSecond)),
+    stat(`${label.slice(0, -1)} latency`, latency, tail, points.map((point) => point.median ?? 0)),
+  ];
+}
+
+/**
+ * @param {string} label
+ * @param {Child} value
+ * @param {string} note
+ * @param {number[]} [points]
+ */
+function stat(label, value, note, points) {
+  return h("div.stat", null, h("dt", null, label), h("dd.value", null, value), h("dd.muted", null, note, points && sparkline(points)));
+}
+
+/** @param {number[]} values */
+function sparkline(values) {
+  const top = Math.max(...values) || 1;
+  const width = Math.min(Math.max(values.length - 1, 10), READINGS_MAX);
+  const first = width - values.length + 1;
+  const points = values.map((value, index) => `${first + index},${(19 - (value / top) * 17).toFixed(1)}`).join(" ");
+  return h(
+    "svg.sparkline",
+    { viewBox: `0 0 ${width} 20`, preserveAspectRatio: "none", "aria-hidden": "true" },
+    values.length > 1 && [h("polygon", { points: `${first},20 ${points} ${width},20` }), h("polyline", { points })],
+  );
+}
+
+/** @param {Finding[]} findings */
+function attentionCard(findings) {
+  const lines = findings.map(({ tone, text, href }) =>
+    h("li", { key: text }, h("span.dot", { class: tone }), href ? h("a", { href }, text) : h("span", null, sentence(text))),
+  );
+  return card("Needs attention", null, h("ul.lines.findings", null, lines));
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Namer} name
+ */
+function movesCard({ cluster: { splits }, shards }, name) {
+  const moving = shards.filter((shard) => describeMove(shard, name)).toSorted((a, b) => Number(!a.move) - Number(!b.move));
+  const moves = moving.slice(0, LINES_MAX).map((shard) => {
+    const { move } = shard;
+    const copied = move?.step === "catch-up" && h("progress", { max: move.lastIndex || 1, value: move.matchedIndex, "aria-label": "Log copied" });
+    const title = h("a", { href: link(["cluster"], { shard: shard.shard }) }, `Shard ${shard.shard}`);
+    return h("li", { key: shard.shard }, title, h("span", { class: !move && "muted" }, describeMove(shard, name)), copied);
+  });
+  const split = splits && splits.shards < splits.planned && [
+    h("strong", null, "Splitting"),
+    h("span", null, `${count(splits.shards)} of ${plural(splits.planned, "shard")}`),
+    h("progress", { max: splits.planned, value: splits.shards, "aria-label": "Shards that exist" }),
+  ];
+  const delays = (splits?.waiting ?? []).slice(0, LINES_MAX).map(({ shard, reason }) => `Shard ${shard} cannot split yet: ${reason}`);
+  const notes = [splits?.policy, ...delays, moving.length > LINES_MAX && `${count(moving.length - LINES_MAX)} more shards have to move.`];
+  if (!split && !moving.length && !splits?.policy) notes.push("None in progress.");
+  const lines = [split && h("li", null, split), moves, notes.map((note) => note && h("li.muted", null, sentence(note)))];
+  return card("Moves and splits", moving.length > 0 && plural(moving.length, "shard"), h("ul.lines.moves", null, lines));
+}
+
+function activityCard() {
+  const lines = seen.entries.map(({ key, tone, text, at }) => h("li", { key }, h("span.dot", { class: tone }), h("span", null, text), time(at)));
+  const none = h("li.muted", null, "Failovers, moves and splits appear here while this view is open.");
+  return card("Activity", null, h("ul.lines.activity", null, lines.length ? lines : none));
+}

@@ -1,0 +1,130 @@
+// The card that runs a command of an entity, with a form made from the command's schema.
+
+import { berth } from "./api.js";
+import { RefusedError, UnknownOutcomeError, stringifyJson } from "./client/index.js";
+import { h, submitting, withValue } from "./dom.js";
+import { formOf, valueOf } from "./fields.js";
+import { count } from "./format.js";
+import { preview } from "./json.js";
+import { card, empty, failure, loading, sentence } from "./notices.js";
+import { attempt } from "./poll.js";
+import { current, linkHere } from "./routes.js";
+
+/**
+ * @import { JsonSchema, Result } from "./client/index.js"
+ * @import { Child } from "./dom.js"
+ * @import { Field, Violation } from "./fields.js"
+ * @import { Loaded } from "./poll.js"
+ * @typedef {Loaded<Result> & { command: string, body: unknown, violations: Violation[] }} Run
+ */
+
+/**
+ * @param {import("./entity.js").Subject} subject
+ * @returns {import("./entity.js").Card}
+ */
+export function commandCard({ entity, signal, draw, refresh }) {
+  /** @type {Loaded<Record<string, JsonSchema>>} */
+  let commands = {};
+  /** @type {Run | null} */
+  let last = null;
+  let isRunning = false;
+  let isRaw = false;
+
+  async function load() {
+    commands = await attempt(berth.kinds({ signal }).then((kinds) => kinds.find(({ kind }) => kind === entity.kind)?.commands ?? {}));
+    draw();
+  }
+
+  /** @type {(command: string, body: unknown, idempotencyKey?: string) => Promise<void>} */
+  async function run(command, body, idempotencyKey) {
+    if (isRunning) return;
+    [isRunning, last] = [true, null];
+    draw();
+    // Leaving the view does not cancel the command, because its retries are what makes it take effect once.
+    const outcome = await attempt(entity.execute(command, body, { idempotencyKey }));
+    const violations = outcome.error instanceof RefusedError ? (outcome.error.problem.errors ?? []) : [];
+    [isRunning, last] = [false, { ...outcome, command, body, violations }];
+    draw();
+  }
+
+  function view() {
+    if (!commands.data) return card("Run a command", null, commands.error ? failure(commands.error, load) : loading("commands"));
+    const names = Object.keys(commands.data);
+    const command = names.find((name) => name === current().params.get("command")) ?? names[0];
+    if (command === undefined) return card("Run a command", null, empty("This kind has no commands for clients"));
+    const form = formOf(commands.data[command], isRaw);
+    const shown = last?.command === command ? last : null;
+
+    const onsubmit = submitting((values) => {
+      /** @type {Violation[]} */
+      const violations = [];
+      const body = valueOf(form, (pointer) => String(values.get(`body${pointer}`) ?? ""), violations);
+      if (!violations.length) return run(command, body);
+      last = { command, body, violations };
+      return draw();
+    });
+    const choose = withValue((name) => {
+      history.replaceState(null, "", linkHere({ command: name }));
+      refresh();
+    });
+    const toggle = () => {
+      isRaw = !isRaw;
+      draw();
+    };
+    const chooser = h("select", { "aria-label": "Command", value: command, onchange: choose }, names.map((name) => h("option", { value: name }, name)));
+    const actions = [
+      h("button.primary", { "aria-disabled": isRunning && "true" }, `Run ${command}`),
+      h("button.quiet", { type: "button", onclick: toggle }, isRaw ? "Use the form" : "Write JSON"),
+    ];
+    const content = h("form.stack.padded", { key: command, onsubmit }, control(form, shown?.violations ?? []), h("div.row", null, actions));
+    return card("Run a command", chooser, content, h("div.outcome", { role: "status" }, shown && outcomeOf(shown, run)));
+  }
+
+  return { load, view };
+}
+
+/**
+ * @param {Field} field
+ * @param {Violation[]} violations
+ * @returns {Child}
+ */
+function control(field, violations) {
+  const { pointer, name, hint, isRequired, isNullable } = field;
+  const isOptional = !isRequired || isNullable;
+  const label = [name, isOptional && h("span.muted", null, " optional")];
+  if (field.control === "group") {
+    const content = [hint && h("p.hint", null, hint), field.fields.length > 0 && h("div.fields", null, field.fields.map((each) => control(each, violations)))];
+    return pointer ? h("fieldset", null, h("legend", null, label), content) : content;
+  }
+  const faults = violations.filter((violation) => `${violation.pointer}/`.startsWith(`${pointer}/`));
+  const id = `body${encodeURIComponent(pointer)}`;
+  const props = { id, name: `body${pointer}`, "aria-describedby": `${id}-notes`, "aria-required": String(!isOptional), "aria-invalid": faults.length > 0 && "true" };
+  const options = field.choices.map((choice) => h("option", { value: stringifyJson(choice) }, typeof choice === "string" ? choice : stringifyJson(choice)));
+  // Numbers are typed as text, because a control of type "number" rounds large integers.
+  let input = h("input", { ...props, autocomplete: "off", spellcheck: "false", placeholder: field.control });
+  if (field.control === "choice") input = h("select", props, h("option", { value: "" }, isOptional ? "Not set" : "Choose"), options);
+  if (field.control === "json") input = h("textarea", { ...props, rows: pointer ? 3 : 6, spellcheck: "false", value: field.initial });
+  const notes = h("div", { id: `${id}-notes` }, hint && h("p.hint", null, hint), faults.map(({ detail }) => h("p.error", null, sentence(detail))));
+  return h("div.field", { class: field.control === "json" && "whole" }, h("label", { for: id }, label), input, notes);
+}
+
+/**
+ * @param {Run} run
+ * @param {(command: string, body: unknown, idempotencyKey: string) => unknown} repeat
+ * @returns {Child}
+ */
+function outcomeOf({ command, body, violations, data, error }, repeat) {
+  /** @type {(tone: string, title: string, detail: Child, action?: Child) => Child} */
+  const notice = (tone, title, detail, action) => h("div.notice", { class: tone }, h("div", null, h("strong", null, title), h("p.detail", null, detail)), action);
+  if (violations.length) {
+    const details = violations.map(({ pointer, detail }) => `${pointer.slice(1) || "body"}: ${detail}`);
+    return notice("bad", "Not run, because the body is invalid", details.join("\n"));
+  }
+  if (error instanceof UnknownOutcomeError) {
+    const again = h("button", { type: "button", onclick: () => repeat(command, body, error.idempotencyKey) }, "Ask again");
+    return notice("warn", "The outcome is unknown", "The command may have been applied. Asking again cannot apply it twice, but running it again can.", again);
+  }
+  if (!data) return failure(error);
+  if (!data.ok) return notice("warn", `Rejected: ${data.rejected}`, sentence(data.detail));
+  return notice("good", `Done, at version ${count(data.version)}`, data.reply !== null && ["Reply ", preview(data.reply, 2000)]);
+}

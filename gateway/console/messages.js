@@ -1,0 +1,163 @@
+// The view of messages between entities that are parked, delayed or postponed. Parked ones can be retried and dropped.
+
+import { call } from "./api.js";
+import { RefusedError } from "./client/index.js";
+import { dialog, h, render } from "./dom.js";
+import { bytes, count, duration, plural, some } from "./format.js";
+import { badge, card, empty, explain, heading, paged, progressOf, sentence, table, verbatim } from "./notices.js";
+import { attempt, poll } from "./poll.js";
+import { current, entityLink, link, senderOf } from "./routes.js";
+import { signIn } from "./sign-in.js";
+
+/**
+ * @import { Child } from "./dom.js"
+ * @typedef {{ id: string, message: string, to: string, command: string, cause: string }} Parked
+ * @typedef {{ cause: string, messages: number }} Cause
+ * @typedef {object} Agenda
+ * @property {Parked[]} parked
+ * @property {boolean} listed
+ * @property {number} parkedCount
+ * @property {Cause[]} parkedCauses
+ * @property {number} postponedCount
+ * @property {Cause[]} postponedCauses
+ * @property {{ shard: number, to: number, seconds: number, messages: number, bytes: number }[]} waiting
+ * @property {string[]} unanswered
+ * @typedef {(message: Parked, action: "retry" | "drop") => unknown} Settle
+ */
+
+const POLL_MS = 2000;
+const ROWS_PER_PAGE = 50;
+const LINES_MAX = 20;
+
+/** @type {import("./main.js").View} */
+export function messagesView({ root, signal, access }) {
+  /** @type {import("./poll.js").Loaded<Agenda>} */
+  let loaded = {};
+  /** @type {{ tone: string, text: string } | null} */
+  let outcome = null;
+  /** Messages with a call in flight, or settled ones that a poll from before may still list. */
+  const taken = /** @type {Map<string, "busy" | "gone">} */ (new Map());
+
+  /** @type {Settle} */
+  async function settle(message, action) {
+    if (taken.has(message.id) || (action === "drop" && !(await confirmDrop(message)))) return;
+    taken.set(message.id, "busy");
+    draw();
+    const { error } = await attempt(call(`messages/${encodeURIComponent(message.id)}`, { method: action === "drop" ? "DELETE" : "POST" }));
+    const name = `${message.command} to ${message.to}`;
+    const isGone = !error || (error instanceof RefusedError && error.status === 404);
+    if (!error) outcome = { tone: "good", text: action === "drop" ? `Dropped ${name}.` : `Delivered ${name}.` };
+    else outcome = { tone: "warn", text: `Could not ${action} ${name}. ${explain(error)}` };
+    if (!error) taken.set(message.id, "gone");
+    else taken.delete(message.id);
+    draw();
+    // The button has left with its row, so the keyboard continues at the result.
+    if (isGone) document.getElementById("settled")?.focus();
+  }
+
+  function draw() {
+    const agenda = loaded.data;
+    const total = agenda && (agenda.parkedCount ? badge("warn", `${count(agenda.parkedCount)} parked`) : !agenda.unanswered.length && badge("good", "None parked"));
+    const gaps = agenda?.unanswered.length ? h("div.notice.warn", null, `Messages may be missing, because of ${some(agenda.unanswered, 3)}.`) : null;
+    const result = h("div", { id: "settled", role: "status", tabindex: -1 }, outcome && h("div.notice", { class: outcome.tone }, verbatim(outcome.text)));
+    const cards = agenda && [
+      h("div.stack", null, parkedCard(agenda, access.messages, taken, settle)),
+      h("div.stack", null, causesCard(agenda), delayedCard(agenda), postponedCard(agenda)),
+    ];
+    render(root, heading("Messages", total), progressOf(loaded, "messages"), gaps, result, h("div.columns", null, cards));
+  }
+
+  /** @type {(signal: AbortSignal) => Promise<Agenda>} */
+  const load = (signal) => call("messages", { signal });
+  poll(signal, POLL_MS, load, (next) => {
+    loaded = next;
+    for (const [id, state] of taken) if (state === "gone" && !next.data?.parked.some((each) => each.id === id)) taken.delete(id);
+    draw();
+  });
+  draw();
+  return draw;
+}
+
+/** @param {Parked} message */
+function confirmDrop({ command, to }) {
+  return dialog("Drop this message?", (draw, close) => {
+    draw(
+      h("p", null, verbatim(to), " will never run this ", h("strong", null, verbatim(command)), ". A sender that asked for an answer gets the rejection “failed”."),
+      h(
+        "div.actions",
+        null,
+        h("button", { type: "button", autofocus: true, onclick: () => close("") }, "Keep it"),
+        h("button.danger", { type: "button", onclick: () => close("drop") }, "Drop it"),
+      ),
+    );
+  });
+}
+
+/**
+ * @param {Agenda} agenda
+ * @param {import("./api.js").Verdict} verdict
+ * @param {Map<string, string>} taken
+ * @param {Settle} settle
+ */
+function parkedCard({ parked, parkedCount, listed }, verdict, taken, settle) {
+  if (!listed) {
+    const action = verdict.needs !== "configuration" && h("button", { type: "button", onclick: signIn }, "Enter credentials");
+    return card("Parked", null, empty("You can see only the numbers", sentence(verdict.detail ?? ""), action));
+  }
+  const cause = current().params.get("cause");
+  const selected = parked.filter((message) => (cause === null || message.cause === cause) && taken.get(message.id) !== "gone");
+  const { shown, pager } = paged(selected, ROWS_PER_PAGE);
+  const rows = shown.map((message) => {
+    const sender = senderOf(message.message);
+    /** @type {(label: string, action: "retry" | "drop") => Child} */
+    const button = (label, action) => {
+      const props = { type: "button", "aria-label": `${label} ${message.command} to ${message.to}`, "aria-disabled": taken.has(message.id) && "true" };
+      return h("button", { ...props, onclick: () => settle(message, action) }, label);
+    };
+    return h(
+      "tr",
+      { key: message.id },
+      h("td.id", null, sender ? h("a", { href: sender.href }, verbatim(sender.key), ` at version ${sender.version}`) : verbatim(message.message)),
+      h("td.id", null, h("a", { href: entityLink(message.to) }, verbatim(message.to))),
+      h("td", null, h("code", null, verbatim(message.command)), message.cause.startsWith("loop-") && [" ", badge("warn", "loop")]),
+      h("td.buttons", null, button("Retry", "retry"), button("Drop", "drop")),
+    );
+  });
+  const aside = [
+    parked.length < parkedCount && `The first ${count(parked.length)} of ${count(parkedCount)}`,
+    cause !== null && [verbatim(cause), h("a", { href: link(["messages"]) }, "Show all")],
+  ];
+  const advice = "A message is parked if its receiver cannot handle it. It is then retried about once a minute, until it runs or you drop it.";
+  return card("Parked", aside, rows.length ? table("Parked messages", ["From", "To", "Command", ">Actions"], rows) : empty("No parked messages", advice), pager);
+}
+
+/** @param {Agenda} agenda */
+function causesCard({ parkedCauses }) {
+  const lines = parkedCauses.slice(0, LINES_MAX).map(({ cause, messages }) => line(cause, h("a", { href: link(["messages"], { cause }) }, verbatim(cause)), count(messages)));
+  return lines.length > 0 && card("Causes", null, h("ul.lines", null, lines));
+}
+
+/** @param {Agenda} agenda */
+function delayedCard({ waiting }) {
+  const oldest = waiting.toSorted((a, b) => b.seconds - a.seconds).slice(0, LINES_MAX);
+  const lines = oldest.map((pair) =>
+    line(`${pair.shard}-${pair.to}`, `Shard ${pair.shard} to ${pair.to}`, `${plural(pair.messages, "message")}, ${bytes(pair.bytes)}, ${duration(pair.seconds)}`),
+  );
+  return card("Delayed", null, h("ul.lines", null, lines.length ? lines : h("li.muted", null, "Deliveries between shards keep up.")));
+}
+
+/** @param {Agenda} agenda */
+function postponedCard({ postponedCount, postponedCauses }) {
+  const lines = postponedCauses.slice(0, LINES_MAX).map(({ cause, messages }) => line(cause, verbatim(cause), count(messages)));
+  const none = h("li.muted", null, "No message waits for a set time.");
+  return card("Postponed", postponedCount > 0 && count(postponedCount), h("ul.lines", null, lines.length ? lines : none));
+}
+
+/**
+ * @param {string} key
+ * @param {Child} label
+ * @param {string} value
+ */
+function line(key, label, value) {
+  return h("li", { key }, h("span.grow", null, label), h("span.muted", null, value));
+}

@@ -1,0 +1,143 @@
+// The card with an entity's state: a slider through its versions, and what has changed between two of them.
+
+import { difference } from "./diff.js";
+import { h, withValue } from "./dom.js";
+import { count, time } from "./format.js";
+import { download, listing } from "./json.js";
+import { card, empty, failure, loading, step } from "./notices.js";
+import { attempt, coalesce } from "./poll.js";
+import { linkHere, numberParam } from "./routes.js";
+
+/**
+ * @import { HistoryEvent, Update } from "./client/index.js"
+ * @import { Child } from "./dom.js"
+ * @import { Subject } from "./entity.js"
+ * @typedef {{ version: number, state?: unknown, isRemoved?: boolean }} Past Without `state`, the entity did not exist.
+ * @typedef {{ after: Past, before: Past, event?: HistoryEvent, difference: import("./diff.js").Difference }} Comparison
+ */
+
+/** A busy entity, or a slider that is dragged, causes at most one round of reads in this time. */
+const PAUSE_MS = 120;
+
+/**
+ * @param {Subject} subject
+ * @returns {import("./entity.js").Card}
+ */
+export function stateCard(subject) {
+  /** @type {import("./poll.js").Loaded<Comparison>} */
+  let loaded = {};
+  /** The slider's position until it is in the URL. Browsers limit how often a page may change that. */
+  let dragged = /** @type {number | null} */ (null);
+
+  const load = coalesce(subject.signal, PAUSE_MS, async () => {
+    const { head } = subject;
+    if (dragged !== null) {
+      history.replaceState(null, "", linkHere({ version: dragged === head?.version ? null : dragged }));
+      dragged = null;
+      subject.refresh();
+    }
+    const version = numberParam("version") ?? head?.version ?? 0;
+    if (!head || version < 1 || version > head.version) return;
+    const base = Math.min(numberParam("compare") ?? version - 1, head.version);
+    // A past state changes only through an erasure or a recovery, which also change the newest version.
+    if (loaded.data?.after.version === version && loaded.data.before.version === base && loadedAt === head) return;
+    loaded = await attempt(compare(subject, head, version, base));
+    loadedAt = head;
+    subject.draw();
+  });
+  let loadedAt = /** @type {Update | null} */ (null);
+
+  /** @param {string} value */
+  function slide(value) {
+    dragged = Number(value);
+    void load();
+    subject.draw();
+  }
+
+  function view() {
+    const newest = subject.head?.version ?? 0;
+    if (newest === 0) return card("State", null, empty("No state yet", "The entity begins with the first command that writes an event."));
+    const pinned = dragged ?? numberParam("version");
+    const version = pinned ?? newest;
+    const state = loaded.data?.after.state;
+    const name = `${subject.entity.kind}-${subject.entity.id}-${loaded.data?.after.version}.json`;
+    const save = state !== undefined && h("button.quiet", { type: "button", onclick: () => download(name, state) }, "Download");
+    let content = loaded.error ? failure(loaded.error, load) : loaded.data ? comparison(loaded.data) : loading("the state");
+    if (version < 1 || version > newest) content = empty(`There is no version ${version}`, `Versions run from 1 to ${count(newest)}.`);
+    return card("State", save, controls(pinned, newest, slide), content);
+  }
+
+  return { load, view };
+}
+
+/**
+ * @param {Subject} subject
+ * @param {Update} head
+ * @param {number} version
+ * @param {number} base
+ * @returns {Promise<Comparison>}
+ */
+async function compare({ entity, signal }, head, version, base) {
+  const eventAt = async (/** @type {number} */ at) => {
+    const [event] = (await entity.history({ after: at - 1, limit: 1, signal })).events;
+    return event?.version === at ? event : undefined;
+  };
+  /** @type {(at: number) => Promise<Past>} */
+  const stateAt = async (at) => {
+    if (at === 0) return { version: at };
+    if (at === head.version) return { version: at, state: head.state };
+    // Without a state, the entity was deleted at that version, or the version has left the history.
+    return (await entity.get({ version: at, signal })) ?? { version: at, isRemoved: !(await eventAt(at)) };
+  };
+  const [after, before, event] = await Promise.all([stateAt(version), stateAt(base), eventAt(version)]);
+  return { after, before, event, difference: difference(before.isRemoved ? after.state : before.state, after.state) };
+}
+
+/**
+ * @param {number | null} pinned Null while the card follows the newest version.
+ * @param {number} newest
+ * @param {(value: string) => void} slide
+ */
+function controls(pinned, newest, slide) {
+  const version = Math.min(pinned ?? newest, newest);
+  /** @type {(label: string, name: string, value: number | null, min: number, implied: number) => Child} */
+  const field = (label, name, value, min, implied) => {
+    const onchange = withValue((text) => location.replace(linkHere({ [name]: text })));
+    // The implied value is a placeholder, so that a live update never overwrites what is being typed.
+    return h("label", null, label, h("input.version", { type: "number", min, max: newest, value: value ?? "", placeholder: implied, onchange }));
+  };
+  const valueText = `Version ${count(version)} of ${count(newest)}`;
+  return h(
+    "div.travel",
+    null,
+    h("input", { type: "range", min: 1, max: newest, value: version, "aria-label": "Past states", "aria-valuetext": valueText, oninput: withValue(slide) }),
+    h(
+      "div.row",
+      null,
+      field("Version", "version", pinned, 1, newest),
+      field("compared with", "compare", numberParam("compare"), 0, Math.max(version - 1, 0)),
+      h("span.grow", null),
+      step("Follow live", pinned !== null && linkHere({ version: null, compare: null })),
+    ),
+  );
+}
+
+/**
+ * @param {Comparison} comparison
+ * @returns {Child}
+ */
+function comparison({ after, before, event, difference: { lines, added, removed, changed } }) {
+  if (after.isRemoved) {
+    return empty(`Version ${count(after.version)} is no longer kept`, "The kind's retention or an erasure has removed it. Choose a later one.");
+  }
+  const counts = Object.entries({ changed, added, removed }).filter(([, number]) => number > 0);
+  let summary = counts.map(([word, number]) => `${count(number)} ${word}`).join(", ") || "No change";
+  summary += ` since version ${count(before.version)}`;
+  if (before.state === undefined) summary = before.isRemoved ? `Version ${count(before.version)} is no longer kept` : "Created";
+  if (after.state === undefined) summary = "Deleted";
+  const cause = event && [" after ", h("strong", null, event.type), " at ", time(event.time)];
+  return [
+    h("p.caption", null, h("span", null, `Version ${count(after.version)}`, cause), h("span.muted", null, summary)),
+    lines.length > 0 && listing(lines, `State at version ${count(after.version)}`),
+  ];
+}

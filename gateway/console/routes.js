@@ -1,0 +1,74 @@
+// The console's links. Everything that selects what a view shows is in the URL's fragment, so a link can be shared, and
+// no proxy needs to know the routes.
+
+/**
+ * @typedef {{ path: string[], params: URLSearchParams }} Route
+ * @typedef {Record<string, string | number | string[] | null | undefined>} Params
+ */
+
+/**
+ * Reads the page's URL. A path that cannot be decoded matches no view.
+ * @returns {Route}
+ */
+export function current() {
+  const [, path = "", query = ""] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
+  const params = new URLSearchParams(query);
+  try {
+    return { path: path.split("/").filter(Boolean).map(decodeURIComponent), params };
+  } catch {
+    return { path: ["?"], params };
+  }
+}
+
+/**
+ * Builds a link. It always begins with "#", whatever its parts contain.
+ * @param {string[]} path
+ * @param {Params} [params] Empty ones are left out.
+ */
+export function link(path, params = {}) {
+  const query = queryOf(params);
+  return `#/${path.map(encodeURIComponent).join("/")}${query && `?${query}`}`;
+}
+
+/**
+ * Builds a link to the current view, with some parameters changed.
+ * @param {Params} changes
+ */
+export function linkHere(changes) {
+  const { path, params } = current();
+  return link(path, { ...Object.fromEntries([...params.keys()].map((name) => [name, params.getAll(name)])), ...changes });
+}
+
+/** @param {Params} params */
+export function queryOf(params) {
+  const pairs = Object.entries(params).flatMap(([name, values]) => [values].flat().map((value) => [name, String(value ?? "")]));
+  return new URLSearchParams(pairs.filter(([, value]) => value !== "")).toString();
+}
+
+/**
+ * Reads a parameter that is a whole number.
+ * @param {string} name
+ */
+export function numberParam(name) {
+  const text = current().params.get(name) ?? "";
+  return /^\d{1,15}$/.test(text) ? Number(text) : null;
+}
+
+/**
+ * Links to the entity `kind/id`.
+ * @param {string} key
+ * @param {Params} [params]
+ */
+export function entityLink(key, params) {
+  const slash = key.indexOf("/");
+  return link(["entities", key.slice(0, slash), key.slice(slash + 1)], params);
+}
+
+/**
+ * Splits the id of a message, such as `transfer/17@2.0`, into its sender and the sender's version.
+ * @param {string} message
+ */
+export function senderOf(message) {
+  const [, key, version] = /^([^/]+\/.+)@(\d+)\.\d+$/s.exec(message) ?? [];
+  return key && version ? { key, version, href: entityLink(key, { version }) } : null;
+}
