@@ -1,4 +1,5 @@
-//! HTTP/1.1 client for admin ports: one connection, one deadline for all of its requests, and a bound on the size of a response.
+//! HTTP/1.1 client for admin ports, which `types` also uses for the public port: one connection, one deadline for all of its
+//! requests, and a bound on the size of a response.
 
 use std::fmt;
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -44,16 +45,20 @@ pub(crate) struct Address {
 /// Credential and trusted authorities for an admin port.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Access {
-    /// File with the API key or token for the admin port, if it requires one (`admin_auth` in its configuration). `-` reads it
-    /// from standard input.
+    /// File with the API key or token for the port, if it requires one (`admin_auth` for an admin port, `auth` for the REST API).
+    /// `-` reads it from standard input.
     #[arg(long, value_name = "FILE")]
     credential_file: Option<PathBuf>,
-    /// PEM file with the authorities to trust for an admin port at https://. Without it, those of the system.
+    /// PEM file with the authorities to trust for an address with https://. Without it, those of the system.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
 
 impl Access {
+    pub(crate) fn has_credential(&self) -> bool {
+        self.credential_file.is_some()
+    }
+
     async fn trust(&self, seams: &Seams) -> Result<Trust, tls::Error> {
         Trust::file_or_system(self.ca_file.as_deref(), &Environment::of_process(), seams).await
     }
@@ -81,7 +86,7 @@ fn read_standard_input() -> Result<Vec<u8>, String> {
     static LINE: OnceLock<Result<Vec<u8>, String>> = OnceLock::new();
     let read = || {
         if io::stdin().is_terminal() {
-            eprint!("Key or token for the admin port: ");
+            eprint!("Key or token: ");
         }
         let mut line = Vec::new();
         let read = io::stdin().lock().take(CREDENTIAL_BYTES_MAX).read_until(b'\n', &mut line);

@@ -6,11 +6,11 @@ use berth_node::config::ShardConfig;
 use berth_node::entity::Registry;
 use berth_shared::config::{ByteSize, Validate};
 use berth_shared::telemetry;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::cluster::Options;
 use crate::settings::Settings;
-use crate::{archive, recover, secure, split, status};
+use crate::{archive, recover, secure, split, status, types};
 
 /// Levels of log lines by default.
 pub(crate) const LOG_FILTER: &str = "warn,openraft=error,openraft::core::heartbeat=off";
@@ -46,9 +46,12 @@ pub(crate) struct Arguments {
     /// Port of the REST API; 0 picks a free port.
     #[arg(long, value_name = "P", default_value_t = 8080)]
     pub(crate) gateway_port: u16,
-    /// Port of the gateway's health and metrics; 0 picks a free port.
+    /// Port of the console, and of the gateway's health and metrics; 0 picks a free port.
     #[arg(long, value_name = "P", default_value_t = 8090)]
     pub(crate) admin_port: u16,
+    /// Port of the program's web page, by default 3000; 0 picks a free port.
+    #[arg(long, value_name = "P")]
+    pub(crate) page_port: Option<u16>,
     /// Peer port of the first node; further nodes count up from it. A node's admin port is 90 higher. 0 picks free ports.
     #[arg(long, value_name = "P", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=65_000))]
     pub(crate) node_port: u16,
@@ -68,6 +71,7 @@ pub(crate) struct Arguments {
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
     Status(status::Arguments),
+    Types(types::Arguments),
     Split(split::Arguments),
     Recover(recover::Arguments),
     Secure(secure::Arguments),
@@ -76,6 +80,12 @@ pub(crate) enum Command {
 }
 
 impl Arguments {
+    /// Parses the command line. The help shows `--page-port` only if the program has a page.
+    pub(crate) fn of_process(has_page: bool) -> Result<Self, clap::Error> {
+        let hide = |option: clap::Arg| if option.get_id() == "page_port" { option.hide(!has_page) } else { option };
+        Self::from_arg_matches(&Self::command().mut_args(hide).try_get_matches()?)
+    }
+
     pub(crate) fn options(&self, kinds: Registry, settings: Settings) -> Options {
         let Self { nodes, gateway_port, admin_port, node_port, .. } = *self;
         Options { nodes, gateway_port, admin_port, node_port, kinds, settings }
@@ -103,8 +113,6 @@ fn log_filter(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

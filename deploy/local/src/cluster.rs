@@ -90,10 +90,17 @@ impl Cluster {
         }
     }
 
-    /// The text for a user once the cluster is up: addresses, kinds, data folder, and commands to try.
-    pub(crate) fn greeting(&self, options: &Options, data: &Path, is_temporary: bool) -> String {
+    /// The address of the REST API.
+    pub(crate) fn url(&self, options: &Options) -> String {
+        url_of(&options.settings.gateway.tls, self.gateway.public_address())
+    }
+
+    /// The text for a user once the cluster is up: addresses, kinds, data folder, and commands to try. `page` is the address of
+    /// the program's own page, if it has one.
+    pub(crate) fn greeting(&self, options: &Options, data: &Path, is_temporary: bool, page: Option<&str>) -> String {
         let Settings { node, gateway } = &options.settings;
-        let url = url_of(&gateway.tls, self.gateway.public_address());
+        let url = self.url(options);
+        let page = page.map(|address| format!("  page      http://{address}\n")).unwrap_or_default();
         let admin = url_of(&gateway.admin_tls, self.gateway.admin_address());
         let nodes: Vec<_> = self.nodes.iter().map(|handle| url_of(&node.admin_tls, handle.admin_address())).collect();
         let nodes = nodes.join("\n            ");
@@ -105,8 +112,9 @@ impl Cluster {
         format!(
             "Berth is ready: {count} and a gateway in this process.
 
+{page}  console   {console}
+  docs      {docs}
   REST API  {url}
-  docs      {url}/docs
   kinds     {kinds}
   admin     {admin} (gateway: /livez /readyz /metrics; nodes below)
             {nodes}
@@ -117,6 +125,8 @@ Try:
 
 Ctrl-C stops.",
             kinds = options.kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", "),
+            console = self.gateway.console_url(),
+            docs = self.gateway.docs_url(),
             data = data.display(),
             examples = examples(&options.kinds, &url),
         )
@@ -306,7 +316,7 @@ mod tests {
         let options = Options { nodes: 1, gateway_port: 80, admin_port: 90, node_port: 7400, kinds, settings };
         let cluster = Cluster::start(&options, folder.path(), &seams, Tracing::OFF, &CancellationToken::new()).await;
         let cluster = cluster.unwrap().unwrap();
-        let greeting = cluster.greeting(&options, folder.path(), false);
+        let greeting = cluster.greeting(&options, folder.path(), false, None);
         assert!(greeting.contains("kinds     reminder\n") && !greeting.contains("counter"), "{greeting}");
 
         let mut stream = seams.network.connect(cluster.gateway.public_address()).await.unwrap();

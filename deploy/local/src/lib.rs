@@ -1,7 +1,8 @@
 //! A whole Berth cluster in one process, on loopback: some nodes and a gateway, for trying it out. It runs the same code as the
 //! separate programs; only the wiring is here.
 //!
-//! [`main_with`] is the whole public interface. The program `berth` is the same with the example kinds and indexes for them.
+//! [`main_with`] and [`main_with_page`] are the whole public interface. The program `berth` is the same with the example kinds and
+//! indexes for them.
 
 mod admin_port;
 mod archive;
@@ -12,9 +13,11 @@ mod output;
 mod recover;
 mod secure;
 mod settings;
+mod site;
 mod split;
 mod staging;
 mod status;
+mod types;
 
 use std::future::Future;
 use std::path::Path;
@@ -27,14 +30,14 @@ use berth_node::config::IndexConfig;
 use berth_node::entity::{Registry, registry};
 use berth_shared::cause::in_one_line;
 use berth_shared::seam::Seams;
-use berth_shared::{private, telemetry};
-use clap::Parser;
+use berth_shared::{http_port, private, telemetry};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use arguments::{Arguments, Command, LOG_FILTER};
 use cluster::{Cluster, Options};
 use settings::Settings;
+use site::Site;
 
 /// Time limit for tasks that still run when the cluster has stopped or failed to start.
 const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
@@ -45,18 +48,33 @@ const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
 /// An error, such as an invalid kind, is printed as one line on standard error, and the exit code reports the failure. This
 /// library does not select an allocator, because a program can have only one; `node/README.md` shows how to use Berth's.
 pub fn main_with(kinds: impl FnOnce() -> Result<Registry, registry::Error>) -> ExitCode {
-    parse_and_run(kinds, Vec::new())
+    parse_and_run(kinds, Vec::new(), None)
+}
+
+/// Like [`main_with`], and also serves a web page on `--page-port` (3000), from where it may call the gateway.
+///
+/// `files` has the name and the content of each file, such as `("index.html", include_str!("index.html"))`. Scripts get the
+/// TypeScript client and the gateway's address with `import { connect, url } from "./berth.js"`.
+pub fn main_with_page(
+    kinds: impl FnOnce() -> Result<Registry, registry::Error>,
+    files: &'static [(&'static str, &'static str)],
+) -> ExitCode {
+    parse_and_run(kinds, Vec::new(), Some(files))
 }
 
 /// The `main` of the program `berth`. Other programs do not get its indexes, because their own `cart` may have other fields.
 #[doc(hidden)]
 pub fn main_with_examples() -> ExitCode {
-    parse_and_run(|| Ok(Registry::all_examples()), settings::example_indexes())
+    parse_and_run(|| Ok(Registry::all_examples()), settings::example_indexes(), None)
 }
 
-fn parse_and_run(kinds: impl FnOnce() -> Result<Registry, registry::Error>, indexes: Vec<IndexConfig>) -> ExitCode {
-    let ended = match Arguments::try_parse() {
-        Ok(arguments) => kinds().map_err(anyhow::Error::from).and_then(|kinds| run(&arguments, kinds, indexes)),
+fn parse_and_run(
+    kinds: impl FnOnce() -> Result<Registry, registry::Error>,
+    indexes: Vec<IndexConfig>,
+    page: Option<site::Files>,
+) -> ExitCode {
+    let ended = match Arguments::of_process(page.is_some()) {
+        Ok(arguments) => kinds().map_err(anyhow::Error::from).and_then(|kinds| run(&arguments, kinds, indexes, page)),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
     };
@@ -69,19 +87,26 @@ fn parse_and_run(kinds: impl FnOnce() -> Result<Registry, registry::Error>, inde
     }
 }
 
-fn run(arguments: &Arguments, kinds: Registry, indexes: Vec<IndexConfig>) -> anyhow::Result<ExitCode> {
+fn run(
+    arguments: &Arguments,
+    kinds: Registry,
+    indexes: Vec<IndexConfig>,
+    page: Option<site::Files>,
+) -> anyhow::Result<ExitCode> {
     if let Some(command) = &arguments.command {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
+            Command::Types(arguments) => runtime.block_on(types::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Restore(_) | Command::Verify(_) => {
                 runtime.block_on(read_archive(command, kinds)).map(|()| ExitCode::SUCCESS)
             }
         };
     }
+    anyhow::ensure!(page.is_some() || arguments.page_port.is_none(), "this program has no page; remove --page-port");
     if let Some(ignored) = ignored(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
         eprintln!("berth: {ignored}");
     }
@@ -92,7 +117,7 @@ fn run(arguments: &Arguments, kinds: Registry, indexes: Vec<IndexConfig>) -> any
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-    let served = runtime.block_on(serve(arguments, &options, data));
+    let served = runtime.block_on(serve(arguments, options, data, page));
     runtime.shutdown_timeout(LEFT_OVER_MAX);
     served.map(|()| ExitCode::SUCCESS)
 }
@@ -105,7 +130,12 @@ fn ignored(variables: impl Iterator<Item = String>) -> Option<String> {
     Some(format!("a one-process cluster ignores these variables: {names}; use --config or the options in --help"))
 }
 
-async fn serve(arguments: &Arguments, options: &Options, data: &Path) -> anyhow::Result<()> {
+async fn serve(
+    arguments: &Arguments,
+    mut options: Options,
+    data: &Path,
+    page: Option<site::Files>,
+) -> anyhow::Result<()> {
     let config = telemetry::Config { filter: arguments.log.clone(), ..telemetry::Config::default() };
     let seams = Seams::system();
     let instance = telemetry::instance_at(&arguments.gateway_port.to_string());
@@ -119,8 +149,15 @@ async fn serve(arguments: &Arguments, options: &Options, data: &Path) -> anyhow:
             _ = interrupt.recv() => {}
         }
     };
+    let site = match page {
+        Some(files) => Some(Site::bind(files, arguments.page_port.unwrap_or(site::PORT_DEFAULT), &seams).await?),
+        None => None,
+    };
+    if let Some(site) = &site {
+        options.settings.gateway.cors_origins.extend(site.origins()?);
+    }
     let given_up = CancellationToken::new();
-    let mut start = pin!(Cluster::start(options, data, &seams, telemetry.tracing(), &given_up));
+    let mut start = pin!(Cluster::start(&options, data, &seams, telemetry.tracing(), &given_up));
     let started = match unless(told_to_stop(), &mut start).await {
         Some(started) => Some(started),
         None => {
@@ -130,7 +167,8 @@ async fn serve(arguments: &Arguments, options: &Options, data: &Path) -> anyhow:
         }
     };
     let Some(Some(cluster)) = started.transpose()? else { return Ok(()) };
-    say(&cluster.greeting(options, data, arguments.ephemeral));
+    let site = site.map(|site| site.serve(&cluster.url(&options), &seams)).transpose()?;
+    say(&cluster.greeting(&options, data, arguments.ephemeral, site.as_ref().map(http_port::Handle::address)));
     told_to_stop().await;
     say("stopping; press Ctrl-C again to exit without waiting for running requests");
     let Some(stopped) = unless(told_to_stop(), cluster.shutdown()).await else { return Ok(()) };
@@ -145,7 +183,7 @@ async fn read_archive(command: &Command, kinds: Registry) -> anyhow::Result<()> 
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
         Command::Verify(arguments) => archive::verify(arguments, kinds, &seams).await,
-        Command::Status(_) | Command::Split(_) | Command::Recover(_) | Command::Secure(_) => Ok(()),
+        Command::Status(_) | Command::Split(_) | Command::Recover(_) | Command::Secure(_) | Command::Types(_) => Ok(()),
     }
 }
 

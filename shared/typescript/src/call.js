@@ -164,9 +164,11 @@ export class Transport {
     /** @type {<T>(consume: (response: Response) => Promise<T>) => Promise<T>} */
     return async (consume) => {
       try {
-        // A redirect that was followed could turn a command into a read.
         const { method, body } = call;
-        const response = await send(url, { method, headers, body, signal, cache: "no-store", redirect: "manual" });
+        // Browsers cache only answers to GET, so other requests need not opt out.
+        const cache = method === "GET" ? "no-store" : "default";
+        // A redirect that was followed could turn a command into a read.
+        const response = await send(url, { method, headers, body, signal, cache, redirect: "manual" });
         this.session.answered(carried, response.headers.get("berth-session"));
         if (response.ok) return await consume(response);
         const failure = refusalOf(await readAnswer(response));

@@ -17,10 +17,14 @@ mod program;
 mod queries;
 mod released;
 mod restored_feed;
+#[path = "../../examples/seats/seat.rs"]
+mod seat;
 mod secure;
 mod split_command;
 mod splits;
 mod telemetry;
+mod types;
+mod watch;
 mod writers;
 
 use std::path::Path;
@@ -77,6 +81,8 @@ async fn the_greeting_is_true() {
     assert!(greeting.is_temporary && greeting.data.join("node-3/log.0").exists(), "{greeting:?}");
 
     assert_eq!(gateway.get(greeting.docs.strip_prefix(&greeting.url).unwrap()).await.status, 200);
+    let mut admin = Connection::open(&Seams::system(), &greeting.admin).await;
+    assert_eq!(admin.get(greeting.console.strip_prefix(&greeting.admin).unwrap()).await.status, 200);
 
     assert_eq!(greeting.nodes.len(), 3);
     eventually(async || {
@@ -170,7 +176,10 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
 
     let kinds = gateway.get("/v1/kinds").await.json();
     let names: Vec<&Value> = kinds["kinds"].as_array().unwrap().iter().map(|kind| &kind["kind"]).collect();
-    assert_eq!(names, ["account", "berth-consumer", "cart", "counter", "document", "reminder", "topic", "transfer"]);
+    assert_eq!(
+        names,
+        ["account", "berth-consumer", "berth-import", "cart", "counter", "document", "reminder", "topic", "transfer"]
+    );
     assert!(gateway.get("/v1/kinds/cart").await.json()["commands"]["add-item"].is_object());
 }
 
@@ -178,8 +187,8 @@ async fn commands_conditions_retries_and_refusals_answer_as_the_contract_says() 
 async fn refusals_name_the_remedy() {
     let mut gateway = Local::shared().await.gateway().await;
     for (method, path, body, remedy) in [
-        ("POST", "/v1/entities/boat/a/sail", "", "the kinds are: account, berth-consumer, cart"),
-        ("GET", "/v1/entities/boat", "", "the kinds are: account, berth-consumer, cart"),
+        ("POST", "/v1/entities/boat/a/sail", "", "the kinds are: account, berth-consumer, berth-import, cart"),
+        ("GET", "/v1/entities/boat", "", "the kinds are: account, berth-consumer, berth-import, cart"),
         ("GET", "/v1/entities/Cart/a", "", "GET /v1/kinds"),
         ("POST", "/v1/entities/counter/a/fly", "", "are: add, reset"),
         ("POST", "/v1/entities/reminder/a/ring", "", "internal"),
@@ -191,7 +200,7 @@ async fn refusals_name_the_remedy() {
             r#"{"to":1}"#,
             r#""pointer":"/to","detail":"unknown field; remove it"#,
         ),
-        ("GET", "/", "", "/docs"),
+        ("GET", "/nowhere", "", "/docs"),
     ] {
         let answer = gateway.try_send(method, path, &[JSON], body).await.unwrap();
         assert!(answer.status >= 400 && answer.text().contains(remedy), "{method} {path}: {answer:?}");

@@ -26,6 +26,7 @@ pub(crate) struct Local {
 pub(crate) struct Greeting {
     pub(crate) url: String,
     pub(crate) docs: String,
+    pub(crate) console: String,
     pub(crate) admin: String,
     pub(crate) nodes: Vec<String>,
     pub(crate) data: PathBuf,
@@ -45,8 +46,7 @@ pub(crate) struct Process {
 fn command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_berth"));
     command.env_clear().stdin(Stdio::null());
-    let serves =
-        !matches!(arguments.first(), Some(&"status" | &"recover" | &"restore" | &"secure" | &"split" | &"verify"));
+    let serves = arguments.first().is_none_or(|first| first.starts_with('-'));
     for port in ["--gateway-port", "--admin-port"].into_iter().filter(|_| serves) {
         if !arguments.contains(&port) {
             command.args([port, "0"]);
@@ -210,6 +210,7 @@ impl Greeting {
             match words[..] {
                 ["REST", "API", url] => url.clone_into(&mut greeting.url),
                 ["docs", url] => url.clone_into(&mut greeting.docs),
+                ["console", url] => url.clone_into(&mut greeting.console),
                 ["admin", url, ..] => url.clone_into(&mut greeting.admin),
                 [url] if url.starts_with("http://") => greeting.nodes.push(url.to_owned()),
                 ["data", path, ref rest @ ..] => {

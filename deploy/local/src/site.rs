@@ -1,0 +1,140 @@
+//! Serves the web files that a program has embedded, and the TypeScript client for them, on a loopback port of their own. That
+//! makes a kind and its page one program. The pages call the gateway directly, as they would in production.
+
+use std::future::ready;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use berth_shared::http_port;
+use berth_shared::seam::Seams;
+use berth_shared::seam::network::{self, Listener};
+use berth_shared::telemetry::Gauge;
+use bytes::Bytes;
+use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+
+/// The name and the content of each file.
+pub(crate) type Files = &'static [(&'static str, &'static str)];
+
+pub(crate) const PORT_DEFAULT: u16 = 3000;
+const INDEX: &str = "index.html";
+/// The module that exports the client and the gateway's address.
+const ENTRY: &str = "berth.js";
+
+macro_rules! client {
+    ($($name:literal),*) => {
+        &[$((concat!("berth/", $name, ".js"), include_str!(concat!("../../../shared/typescript/src/", $name, ".js")))),*]
+    };
+}
+
+const CLIENT: Files = client!(
+    "index", "client", "entity", "call", "retry", "session", "errors", "json", "stream", "watch", "feed", "query"
+);
+
+/// A port that is bound but not served yet. The gateway must know its origins before it starts, and the pages must know the
+/// gateway's address.
+pub(crate) struct Site {
+    files: Files,
+    listener: Box<dyn Listener>,
+    address: String,
+}
+
+impl Site {
+    pub(crate) async fn bind(files: Files, port: u16, seams: &Seams) -> anyhow::Result<Self> {
+        ensure!(files.iter().any(|(name, _)| *name == INDEX), "the program's web files must include {INDEX}");
+        let listener = seams.network.listen(&format!("127.0.0.1:{port}")).await;
+        let listener = listener
+            .with_context(|| format!("cannot serve the page on port {port}; choose another with --page-port"))?;
+        let address = listener.local_address()?;
+        Ok(Self { files, listener, address })
+    }
+
+    /// The origins under which a browser on this machine reaches the pages.
+    pub(crate) fn origins(&self) -> anyhow::Result<[String; 2]> {
+        let (_, port) = network::parts(&self.address)?;
+        Ok(["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}")))
+    }
+
+    /// Serves the files until the handle is dropped.
+    pub(crate) fn serve(self, gateway_url: &str, seams: &Seams) -> anyhow::Result<http_port::Handle> {
+        let url = serde_json::to_string(gateway_url)?;
+        let entry = Bytes::from(format!("export * from \"./berth/index.js\";\nexport const url = {url};\n"));
+        let timeout = Duration::from_secs(10);
+        let config = http_port::Config {
+            connections_max: 256,
+            header_timeout: timeout,
+            stall_timeout: timeout,
+            drain_timeout: timeout,
+            tls: None,
+        };
+        let files = self.files;
+        let answer =
+            move |request: Request<Incoming>| ready(respond(request.method(), request.uri().path(), files, &entry));
+        Ok(http_port::serve(self.listener, config, seams, Gauge::default(), answer)?)
+    }
+}
+
+fn respond(method: &Method, path: &str, files: Files, entry: &Bytes) -> Response<Full<Bytes>> {
+    let name = path.strip_prefix('/').filter(|name| !name.is_empty()).unwrap_or(INDEX);
+    let file = files.iter().chain(CLIENT).find(|(known, _)| *known == name);
+    let content = file.map(|(_, content)| Bytes::from(*content)).or_else(|| (name == ENTRY).then(|| entry.clone()));
+    let (status, media_type, content) = match content {
+        None => (StatusCode::NOT_FOUND, TEXT, "There is no such file. The API is on the gateway's port.\n".into()),
+        Some(content) if matches!(*method, Method::GET | Method::HEAD) => (StatusCode::OK, media_type(name), content),
+        Some(_) => (StatusCode::METHOD_NOT_ALLOWED, TEXT, "Files can only be read.\n".into()),
+    };
+    let mut response = Response::new(Full::new(content));
+    *response.status_mut() = status;
+    let headers = [
+        (CONTENT_TYPE, media_type),
+        (ALLOW, "GET, HEAD"),
+        (CACHE_CONTROL, "no-cache"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+fn media_type(name: &str) -> &'static str {
+    match name.rsplit_once('.').map(|(_, extension)| extension) {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("js" | "mjs") => "text/javascript; charset=utf-8",
+        Some("json") => "application/json",
+        Some("svg") => "image/svg+xml",
+        _ => TEXT,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_embedded_files_are_served() {
+        let answer = |method, path| {
+            let response = respond(&method, path, &[(INDEX, "<p>")], &Bytes::new());
+            (response.status().as_u16(), response.headers()[CONTENT_TYPE].to_str().unwrap().to_owned())
+        };
+        assert_eq!(answer(Method::GET, "/"), (200, "text/html; charset=utf-8".to_owned()));
+        for path in ["/berth.js", "/berth/index.js"] {
+            assert_eq!(answer(Method::GET, path), (200, "text/javascript; charset=utf-8".to_owned()));
+        }
+        assert_eq!(answer(Method::GET, "/../Cargo.toml").0, 404);
+        assert_eq!(answer(Method::POST, "/").0, 405);
+    }
+
+    #[test]
+    fn every_module_that_the_client_imports_is_embedded() {
+        for (importer, content) in CLIENT {
+            for rest in content.split("from \"./").skip(1) {
+                let name = format!("berth/{}", rest.split('"').next().unwrap());
+                assert!(CLIENT.iter().any(|(known, _)| *known == name), "{importer} imports {name}");
+            }
+        }
+    }
+}
