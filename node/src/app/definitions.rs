@@ -9,6 +9,7 @@ use super::context::NodeContext;
 use super::stages::Node;
 use crate::config::{Config, IndexConfig};
 use crate::entity::kinds::consumer::Consumer;
+use crate::entity::kinds::import::Import;
 use crate::entity::{Entity, Registry};
 use crate::maintenance::backfill::Backfill;
 use crate::maintenance::consumers;
@@ -16,9 +17,12 @@ use crate::shard::derived::{Definitions, Settings};
 
 /// Fails if the settings name a kind or a field that the program does not have.
 pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Registry, Arc<Definitions>), Error> {
-    // Consumer groups come with the feed, in every program.
+    // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
         registry = registry.add(Consumer::with_planted_bug(|| planted::is(Bug::StaleSyncMovesCursor)))?;
+    }
+    if !config.feed.kinds.is_empty() && registry.get(Import::KIND).is_none() {
+        registry = registry.add(Import)?;
     }
     for IndexConfig { kind, on, with } in &config.indexes {
         registry = registry.add_index(kind, on.clone(), with.clone())?;

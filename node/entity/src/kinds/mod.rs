@@ -7,6 +7,8 @@ pub mod cart;
 pub mod consumer;
 pub mod counter;
 pub mod document;
+#[doc(hidden)]
+pub mod import;
 pub mod reminder;
 pub mod topic;
 pub mod transfer;

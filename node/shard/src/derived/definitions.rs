@@ -12,6 +12,8 @@ use berth_node_entity::indexes::Indexes;
 
 /// The kind of consumer groups. It is never in the feed, where its commits would wake its own readers.
 const CONSUMER_KIND: &str = "berth-consumer";
+/// The kind of the ledgers of imports, which are no data of the application either.
+const IMPORT_KIND: &str = "berth-import";
 /// Stands for every kind in [`Settings::feed_kinds`].
 const ALL_KINDS: &str = "*";
 
@@ -66,12 +68,13 @@ impl Default for Settings {
 
 impl Definitions {
     pub fn new(registry: &Registry, settings: &Settings) -> Result<Arc<Self>, Error> {
-        let kinds = || registry.iter().map(|kind| kind.name()).filter(|kind| *kind != CONSUMER_KIND);
+        let kinds =
+            || registry.iter().map(|kind| kind.name()).filter(|kind| ![CONSUMER_KIND, IMPORT_KIND].contains(kind));
         for kind in settings.feed_kinds.iter().filter(|kind| *kind != ALL_KINDS) {
             if kind == CONSUMER_KIND {
                 return Err(Error::Consumers);
             }
-            if registry.get(kind).is_none() {
+            if !kinds().any(|known| known == kind) {
                 return Err(Error::UnknownKind { kind: kind.clone(), known: kinds().collect::<Vec<_>>().join(", ") });
             }
         }
@@ -107,7 +110,7 @@ impl Definitions {
     }
 
     pub fn is_in_feed(&self, kind: &str) -> bool {
-        if self.has_whole_feed { kind != CONSUMER_KIND } else { self.feed_kinds.contains(kind) }
+        if self.has_whole_feed { ![CONSUMER_KIND, IMPORT_KIND].contains(&kind) } else { self.feed_kinds.contains(kind) }
     }
 
     pub fn feed_keep(&self) -> Duration {
