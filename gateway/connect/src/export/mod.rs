@@ -1,0 +1,195 @@
+//! `berth-connect export`: writes the events or the current states of some kinds to one file, and ends. It includes everything that
+//! was acknowledged before it began, and stores no position.
+
+mod output;
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use berth_client::{Client, Code, Listed};
+use indicatif::{ProgressBar, ProgressFinish};
+use output::Output;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::Instant;
+
+use crate::driver::Json;
+use crate::files::{Format, count};
+use crate::jq::Jq;
+
+const PAGE_RECORDS: u32 = 1000;
+/// How long an export that has begun waits for a cluster that does not answer.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// The kinds to export.
+    #[arg(required = true, value_name = "KIND")]
+    kinds: Vec<String>,
+    /// Writes one record {kind, id, version, state} for each entity that exists, instead of all events.
+    #[arg(long)]
+    states: bool,
+    /// Exports only the ids that begin with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Begins at this time, such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", conflicts_with = "states")]
+    from: Option<jiff::Timestamp>,
+    /// Filters or transforms each record.
+    #[arg(long, value_name = "PROGRAM")]
+    jq: Option<String>,
+    /// The file to create or replace. Without it, the records go to standard output.
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// By default the format follows from the file's name, and is NDJSON on standard output.
+    #[arg(long)]
+    format: Option<Format>,
+    /// Begins CSV with a byte-order mark, by which Excel recognises UTF-8.
+    #[arg(long)]
+    byte_order_mark: bool,
+}
+
+struct Export {
+    jq: Option<Jq>,
+    output: Output,
+    bar: ProgressBar,
+    read: u64,
+    written: u64,
+}
+
+#[derive(Serialize)]
+struct Current<'a> {
+    kind: &'a str,
+    id: &'a str,
+    version: u64,
+    state: Value,
+}
+
+pub(crate) async fn run(mut arguments: Arguments, client: Client) -> anyhow::Result<()> {
+    arguments.kinds.sort();
+    arguments.kinds.dedup();
+    arguments.to.take_if(|to| to.as_os_str() == "-");
+    let jq = arguments.jq.as_deref().map(Jq::compile).transpose().map_err(|cause| anyhow!("--jq is wrong: {cause}"))?;
+    let output = Output::create(arguments.to.as_deref(), arguments.format()?, arguments.byte_order_mark)?;
+    for kind in &arguments.kinds {
+        client.kind(kind).await.with_context(|| format!("cannot export the kind {kind:?}"))?;
+    }
+    let shares_terminal = arguments.to.is_none() && std::io::stdout().is_terminal();
+    let bar = if shares_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let mut export = Export { jq, output, bar: bar.with_finish(ProgressFinish::AndClear), read: 0, written: 0 };
+    let (read, noun) = match arguments.states {
+        true => (export.states(&client, &arguments).await, "state"),
+        false => (export.events(&client, &arguments).await, "event"),
+    };
+    let destination = arguments.to.map_or("standard output".to_owned(), |path| path.display().to_string());
+    read.with_context(|| format!("the export to {destination} has failed"))?;
+    let Export { output, bar, read, written, .. } = export;
+    output.finish().with_context(|| format!("cannot write {destination}"))?;
+    bar.finish_and_clear();
+    eprintln!("{destination}: {} written from {}", count(written, "record"), count(read, noun));
+    Ok(())
+}
+
+impl Arguments {
+    fn format(&self) -> anyhow::Result<Format> {
+        let format = match (self.format, &self.to) {
+            (Some(format), _) => format,
+            (None, None) => Format::Ndjson,
+            (None, Some(path)) => match path.extension().map(std::ffi::OsStr::to_ascii_lowercase) {
+                Some(extension) if extension == "csv" => Format::Csv,
+                Some(extension) if extension == "ndjson" || extension == "jsonl" => Format::Ndjson,
+                _ => bail!("end the name {} with .ndjson or .csv, or give --format", path.display()),
+            },
+        };
+        if self.byte_order_mark && format != Format::Csv {
+            bail!("--byte-order-mark is only for CSV");
+        }
+        Ok(format)
+    }
+}
+
+impl Export {
+    async fn events(&mut self, client: &Client, arguments: &Arguments) -> anyhow::Result<()> {
+        let feed = arguments.kinds.iter().fold(client.feed(), berth_client::Feed::kind);
+        let mut feed = feed.prefix(&arguments.prefix).limit(PAGE_RECORDS).deadline(PATIENCE);
+        if let Some(time) = arguments.from {
+            feed = feed.from_time(time.to_string());
+        }
+        let (mut cursor, mut moved) = (String::new(), Instant::now());
+        loop {
+            let page = feed.next_raw().await?;
+            self.write(page.events)?;
+            if page.caught_up {
+                return Ok(());
+            }
+            if page.cursor != cursor {
+                (cursor, moved) = (page.cursor, Instant::now());
+            } else if moved.elapsed() > PATIENCE {
+                bail!("the feed has not advanced for a minute; a shard may have no owner");
+            }
+        }
+    }
+
+    /// Uses listings, because the feed would give an entity again whenever it changes during the export.
+    async fn states(&mut self, client: &Client, arguments: &Arguments) -> anyhow::Result<()> {
+        for kind in &arguments.kinds {
+            let list = client.list(kind).prefix(&arguments.prefix).with_states().limit(PAGE_RECORDS).deadline(PATIENCE);
+            let mut request = Some(list.clone());
+            while let Some(page) = request {
+                let (page, mut records) = (page.await?, Vec::new());
+                for entity in page.entities {
+                    records.extend(state_of(client, kind, entity).await?);
+                }
+                self.write(records)?;
+                request = page.next.map(|cursor| list.clone().cursor(cursor));
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, records: Vec<Json>) -> anyhow::Result<()> {
+        for record in records {
+            self.read += 1;
+            self.write_one(&record).with_context(|| name_of(&record))?;
+        }
+        self.bar.set_message(format!("{} written", count(self.written, "record")));
+        Ok(())
+    }
+
+    fn write_one(&mut self, record: &RawValue) -> anyhow::Result<()> {
+        let outputs = match &self.jq {
+            Some(jq) => jq.run(record).map_err(anyhow::Error::msg)?,
+            None => vec![record.to_owned()],
+        };
+        self.written += outputs.len() as u64;
+        outputs.iter().try_for_each(|output| self.output.write(output))
+    }
+}
+
+/// A listing has no state if that is null, or if it cannot be read. Only a read of the entity tells which.
+async fn state_of(client: &Client, kind: &str, entity: Listed) -> anyhow::Result<Option<Json>> {
+    let (version, state) = match entity.state {
+        Some(state) => (entity.version, state),
+        None => match client.entity(kind, &entity.id).get().deadline(PATIENCE).await {
+            Ok(found) => (found.version, found.state),
+            Err(error) if error.code() == Some(&Code::Deleted) => return Ok(None),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {kind}/{}", entity.id)),
+        },
+    };
+    Ok(Some(to_raw_value(&Current { kind, id: &entity.id, version, state })?))
+}
+
+fn name_of(record: &RawValue) -> String {
+    #[derive(Default, Deserialize)]
+    struct Head {
+        kind: String,
+        id: String,
+        version: u64,
+    }
+    let Head { kind, id, version } = serde_json::from_str(record.get()).unwrap_or_default();
+    format!("at {kind}/{id}, version {version}")
+}

@@ -1,0 +1,198 @@
+//! The source that reads a file, or the files of a folder in the order of their names. Files may be added and may grow, but what has
+//! been read must not change. The source has one partition, so that an entity's records stay in order across files.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::io;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use berth_client::Client;
+use serde::Deserialize;
+
+use super::reading::{Position, Reading, rewind};
+use super::{Delimiter, Encoding, Format, Options, blocking};
+use crate::driver::{BoxFuture, Context, Error, Invalid, Page, Reader, Reply, Source, Unfit};
+
+/// A file that has changed more recently may still be being written.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const FILES_MAX: usize = 100_000;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// A file or a folder.
+    files: PathBuf,
+    format: Option<Format>,
+    #[serde(default)]
+    encoding: Encoding,
+    delimiter: Option<Delimiter>,
+    header_line: Option<NonZeroU64>,
+    #[serde(default)]
+    columns: Vec<String>,
+}
+
+#[derive(Clone)]
+pub(super) struct Files {
+    pub(super) path: Arc<Path>,
+    pub(super) options: Arc<Options>,
+    pub(super) client: Client,
+    /// Begins the names of the files' ledgers.
+    pub(super) ledger_prefix: String,
+    pub(super) is_preview: bool,
+}
+
+/// A file's length, and the time of its last change.
+type Stamp = (u64, SystemTime);
+
+struct FolderReader {
+    files: Files,
+    /// The position that the sink has stored, which may be one page ahead of its file's ledger.
+    stored: Option<Position>,
+    current: Option<(Reading, PathBuf, Stamp)>,
+    waiting: BTreeMap<PathBuf, Stamp>,
+    finished: HashMap<PathBuf, Stamp>,
+    has_pulled: bool,
+}
+
+pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
+    let Settings { files, format, encoding, delimiter, header_line, columns } = settings;
+    // `./in/` and `in` must have the same ledgers.
+    let path: PathBuf = files.components().filter(|part| *part != std::path::Component::CurDir).collect();
+    let path = if path.as_os_str().is_empty() { files } else { path };
+    let folder = blake3::hash(path.as_os_str().as_encoded_bytes()).to_hex();
+    Ok(Box::new(Files {
+        path: path.into(),
+        options: Arc::new(Options { format, encoding, delimiter, header_line, columns }),
+        client: context.client.clone(),
+        ledger_prefix: format!("{}/{}/", context.flow, &folder[..8]),
+        is_preview: context.is_preview,
+    }))
+}
+
+impl Source for Files {
+    fn name(&self) -> String {
+        format!("files:{}", self.path.display())
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
+        Box::pin(async { self.list().await.map(drop).map_err(|cause| Invalid::new("files", cause).into()) })
+    }
+
+    fn partitions(&self) -> Reply<'_, Vec<String>> {
+        Box::pin(async { Ok(vec!["0".to_owned()]) })
+    }
+
+    fn open<'a>(&'a self, _partition: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
+        Box::pin(async move {
+            let stored = position.map(parse).transpose()?;
+            let (waiting, finished) = (BTreeMap::new(), HashMap::new());
+            let reader =
+                FolderReader { files: self.clone(), stored, current: None, waiting, finished, has_pulled: false };
+            Ok(Box::new(reader) as Box<dyn Reader>)
+        })
+    }
+
+    fn reposition<'a>(&'a self, _partition: &'a str, position: Option<&'a str>) -> Reply<'a, ()> {
+        Box::pin(async move {
+            if let Some(position) = position {
+                return parse(position)?.acknowledge(self).await;
+            }
+            for path in self.list().await.map_err(Error::Outage)?.into_keys() {
+                rewind(self, &path).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn parse(position: &str) -> Result<Position, Error> {
+    serde_json::from_str(position).map_err(|error| Error::Fatal(format!("the stored position is damaged: {error}")))
+}
+
+impl Files {
+    async fn list(&self) -> Result<BTreeMap<PathBuf, Stamp>, String> {
+        let path = self.path.clone();
+        blocking(move || list(&path)).await.map_err(|error| format!("cannot read {}: {error}", self.path.display()))
+    }
+}
+
+/// Leaves out subfolders, and the names that programs give to files which they have not finished.
+fn list(path: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
+    let metadata = fs::metadata(path)?;
+    if metadata.is_file() {
+        return Ok(BTreeMap::from([(path.to_owned(), (metadata.len(), metadata.modified()?))]));
+    }
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(path)? {
+        let path = entry?.path();
+        let is_hidden = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(['.', '_', '~']));
+        if is_hidden || path.extension().is_some_and(|extension| extension == "tmp" || extension == "part") {
+            continue;
+        }
+        match fs::metadata(&path) {
+            Ok(metadata) if metadata.is_file() => drop(files.insert(path, (metadata.len(), metadata.modified()?))),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        if files.len() > FILES_MAX {
+            return Err(io::Error::other(format!("it has more than {FILES_MAX} files; remove those that were read")));
+        }
+    }
+    Ok(files)
+}
+
+impl Reader for FolderReader {
+    fn pull(&mut self, limit: usize) -> Reply<'_, Page> {
+        Box::pin(async move {
+            if let Some(stored) = self.stored.take() {
+                stored.acknowledge(&self.files).await?;
+            }
+            let is_first = !std::mem::replace(&mut self.has_pulled, true);
+            if let Some(page) = self.next_page(limit).await? {
+                return Ok(page);
+            }
+            if !is_first {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let is_all = self.find_files().await?;
+            Ok(self.next_page(limit).await?.unwrap_or(Page { caught_up: is_all, ..Page::default() }))
+        })
+    }
+}
+
+impl FolderReader {
+    async fn next_page(&mut self, limit: usize) -> Result<Option<Page>, Error> {
+        loop {
+            if let Some((reading, path, stamp)) = self.current.take() {
+                if let Some((reading, page)) = reading.next_page(limit).await? {
+                    self.current = Some((reading, path, stamp));
+                    return Ok(Some(page));
+                }
+                self.finished.insert(path, stamp);
+            }
+            let Some((path, stamp)) = self.waiting.pop_first() else { return Ok(None) };
+            self.current = Reading::open(&self.files, &path, stamp.0).await?.map(|reading| (reading, path, stamp));
+            if self.current.is_none() {
+                // The folder has changed since it was listed, and later files must not overtake this one.
+                self.waiting.clear();
+            }
+        }
+    }
+
+    /// Queues the files that are new or have changed, up to the first one that is still being written. Returns false if there is one.
+    async fn find_files(&mut self) -> Result<bool, Error> {
+        let listed = self.files.list().await.map_err(Error::Outage)?;
+        self.finished.retain(|path, stamp| listed.get(path) == Some(stamp));
+        for (path, stamp) in listed.into_iter().filter(|(path, _)| !self.finished.contains_key(path)) {
+            if stamp.1.elapsed().is_ok_and(|age| age < QUIET_TIME) {
+                return Ok(false);
+            }
+            self.waiting.insert(path, stamp);
+        }
+        Ok(true)
+    }
+}

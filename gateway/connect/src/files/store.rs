@@ -1,0 +1,76 @@
+//! Keeps a ledger in Berth, as the entity `berth-import/NAME`. Every write is conditional on the previous one, so that a second
+//! process with the same ledger fences the first.
+
+use std::time::Duration;
+
+use berth_client::{Client, Code, Entity};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+pub(crate) const KIND: &str = "berth-import";
+const DEADLINE: Duration = Duration::from_secs(30);
+
+pub(crate) struct Store {
+    entity: Entity,
+    name: String,
+    /// The version that was last read or written. `None` while there is no ledger.
+    version: Option<u64>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("another process is importing under the same name, and has taken over")]
+    Fenced,
+    #[error(
+        "the cluster does not have the kind {KIND}, which records what has been imported; nodes have it if their release \
+         includes berth-connect and `feed.kinds` is set"
+    )]
+    NoKind,
+    #[error("{KIND}/{0} was written by another program or a later release; use another name")]
+    Foreign(String),
+    #[error("cannot keep the ledger {KIND}/{name}: {error}")]
+    Call { name: String, error: berth_client::Error },
+}
+
+impl Store {
+    pub(crate) fn new(client: &Client, name: &str) -> Self {
+        Self { entity: client.entity(KIND, name), name: name.to_owned(), version: None }
+    }
+
+    pub(crate) async fn load<L: DeserializeOwned>(&mut self) -> Result<Option<L>, Error> {
+        self.version = None;
+        let stored = match self.entity.get().await {
+            Ok(stored) => stored,
+            Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Deleted)) => return Ok(None),
+            Err(error) => return Err(self.classify(error)),
+        };
+        self.version = Some(stored.version);
+        L::deserialize(&stored.state).map(Some).map_err(|_| Error::Foreign(self.name.clone()))
+    }
+
+    /// Returns the name under which the cluster knows the caller.
+    pub(crate) async fn save(&mut self, ledger: &impl Serialize) -> Result<String, Error> {
+        let command = self.entity.execute("store", json!({ "ledger": ledger })).without_state().deadline(DEADLINE);
+        let command = match self.version {
+            Some(version) => command.if_version(version),
+            None => command.if_absent(),
+        };
+        let outcome = command.await.map_err(|error| self.classify(error))?;
+        self.version = Some(outcome.version);
+        Ok(outcome.reply["caller"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// The entity's version, which keeps rising even if the ledger is deleted. It is 0 before the first write.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.unwrap_or(0)
+    }
+
+    fn classify(&self, error: berth_client::Error) -> Error {
+        match error.code() {
+            Some(Code::VersionMismatch) => Error::Fenced,
+            Some(Code::UnknownKind) => Error::NoKind,
+            _ => Error::Call { name: self.name.clone(), error },
+        }
+    }
+}

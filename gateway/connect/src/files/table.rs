@@ -1,0 +1,133 @@
+//! Reads the rows of a CSV file as objects whose fields are named by the header. Every cell stays text, so that leading zeros, long
+//! numbers and dates are never reinterpreted.
+
+use std::collections::HashSet;
+
+use csv::StringRecord;
+use serde::Serializer;
+use serde_json::value::RawValue;
+
+use super::cells::{Found, Splitter, extent};
+use super::layout::{self, Layout};
+use super::text::{Input, Text};
+use super::{Error, Flaw, Options, Row, formula};
+
+const STRAY_QUOTE: &str =
+    "a quoted cell goes on after its closing quote; close the cell, or double the quotes inside it";
+
+/// First cells by which spreadsheets mark a row that adds up the others.
+const TOTALS: [&str; 6] = ["total", "totals", "subtotal", "grand total", "sum", "summe"];
+
+pub(super) struct Reader {
+    splitter: Splitter<Input>,
+    header: Header,
+    pub(super) layout: Layout,
+    /// True unless the user has described the table.
+    doubts_totals: bool,
+}
+
+#[derive(Default)]
+struct Header {
+    /// As in the file, where a name may be empty. Empty names at the end are left out.
+    names: Vec<String>,
+    /// The name of each column's field.
+    fields: Vec<String>,
+    /// True if the header has spaces around its delimiters. Such spaces are then removed from all rows.
+    is_padded: bool,
+}
+
+impl Reader {
+    pub(super) fn new(text: Text, options: &Options) -> Result<Self, Error> {
+        let layout = layout::recognise(text.head(), options)?;
+        let mut splitter = Splitter::new(text.into_input(), layout.delimiter);
+        for line in 1..=layout.lines_before {
+            if !splitter.skip_line()? {
+                return Err(Error::new(line, "the file ends before the header line"));
+            }
+        }
+        let found =
+            if options.columns.is_empty() || options.header_line.is_some() { splitter.advance()? } else { None };
+        let header = match found {
+            _ if !options.columns.is_empty() => Header::new(&StringRecord::from(&options.columns[..]), 1)?,
+            Some(found) if found.has_stray_quote => return Err(Error::new(found.line, STRAY_QUOTE)),
+            Some(found) => Header::new(splitter.split(found)?, found.line)?,
+            None => Header::default(),
+        };
+        let doubts_totals = options.header_line.is_none() && options.columns.is_empty();
+        Ok(Self { splitter, header, layout, doubts_totals })
+    }
+
+    /// Returns the next record that begins on line `first` or later.
+    pub(super) fn next(&mut self, first: u64) -> Result<Option<Row>, Error> {
+        while let Some(found @ Found { line, .. }) = self.splitter.advance()? {
+            if line < first {
+                continue;
+            }
+            let value = match found.has_stray_quote {
+                true => Err(STRAY_QUOTE.to_owned()),
+                false => match self.splitter.split(found)? {
+                    cells if extent(cells) == 0 || self.header.is_repeated_by(cells) => continue,
+                    cells if self.doubts_totals && !found.spans_lines && is_total(cells) => {
+                        Err("this looks like a row of totals; empty it, or give the header line if it is a record"
+                            .to_owned())
+                    }
+                    cells => self.header.object(cells),
+                },
+            };
+            let value = match value {
+                // The row has probably swallowed others, so the beginning of the next one is unknown.
+                Err(cause) if found.spans_lines => {
+                    return Err(Error::new(line, format!("a quote in this row seems not to be closed: {cause}")));
+                }
+                value => value.map_err(|cause| Flaw { cause, text: self.splitter.text() }),
+            };
+            return Ok(Some(Row { number: line, line, is_item: false, value }));
+        }
+        Ok(None)
+    }
+}
+
+fn is_total(cells: &StringRecord) -> bool {
+    let first = cells.iter().map(str::trim).find(|cell| !cell.is_empty()).unwrap_or_default().trim_end_matches(':');
+    cells.len() > 1 && TOTALS.iter().any(|word| first.eq_ignore_ascii_case(word))
+}
+
+impl Header {
+    fn new(cells: &StringRecord, line: u64) -> Result<Self, Error> {
+        let cells: Vec<&str> = cells.iter().take(extent(cells)).collect();
+        let names: Vec<String> = cells.iter().map(|cell| formula::unescape(cell.trim()).into_owned()).collect();
+        let field = |(index, name): (usize, &String)| match name.is_empty() {
+            true => format!("column{}", index + 1),
+            false => name.clone(),
+        };
+        let fields: Vec<String> = names.iter().enumerate().map(field).collect();
+        let mut seen = HashSet::new();
+        if let Some(twice) = fields.iter().find(|field| !seen.insert(*field)) {
+            let remedy = "rename one, or give the header line together with the columns";
+            return Err(Error::new(line, format!("two columns are named {twice:?}; {remedy}")));
+        }
+        let is_padded =
+            cells.len() > 1 && cells.windows(2).all(|pair| pair[0].ends_with(' ') || pair[1].starts_with(' '));
+        Ok(Self { names, fields, is_padded })
+    }
+
+    /// Files that were joined repeat their header. With one column, such a row could be data.
+    fn is_repeated_by(&self, cells: &StringRecord) -> bool {
+        self.names.len() > 1 && cells.iter().take(extent(cells)).map(str::trim).eq(&self.names)
+    }
+
+    fn object(&self, cells: &StringRecord) -> Result<Box<RawValue>, String> {
+        let (wanted, found) = (self.fields.len(), cells.len());
+        if found < wanted {
+            return Err(format!("the row has {found} of the {wanted} cells that the header names"));
+        }
+        if extent(cells) > wanted {
+            let remedy = "quote cells that contain the delimiter, name every column, or give the header line";
+            return Err(format!("the row has {} cells, but the header names {wanted}; {remedy}", extent(cells)));
+        }
+        let values = cells.iter().map(|cell| formula::unescape(if self.is_padded { cell.trim() } else { cell }));
+        let mut json = Vec::new();
+        let written = serde_json::Serializer::new(&mut json).collect_map(self.fields.iter().zip(values));
+        written.and_then(|()| serde_json::from_slice(&json)).map_err(|error| error.to_string())
+    }
+}

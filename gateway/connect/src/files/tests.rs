@@ -1,0 +1,250 @@
+//! Files as people save them, and files as we write them.
+
+use std::io::Cursor;
+use std::path::Path;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::{Columns, Draft, Encoding, Options, Rows, fuzz, write_line};
+
+/// Each record with its number. A flaw is its cause as a JSON string.
+fn read_with(name: &str, bytes: impl AsRef<[u8]>, options: &Options) -> Result<Vec<(u64, Value)>, String> {
+    let bytes = Box::new(Cursor::new(bytes.as_ref().to_vec()));
+    let mut rows = Rows::open(bytes, Path::new(name), options).map_err(|error| error.to_string())?;
+    let mut records = Vec::new();
+    while let Some(row) = rows.next(1).map_err(|error| error.to_string())? {
+        let value = row.value.map_or_else(|flaw| json!(flaw.cause), |json| serde_json::from_str(json.get()).unwrap());
+        records.push((row.number, value));
+    }
+    Ok(records)
+}
+
+fn read(name: &str, bytes: impl AsRef<[u8]>) -> Result<Vec<(u64, Value)>, String> {
+    read_with(name, bytes, &Options::default())
+}
+
+fn values(name: &str, bytes: impl AsRef<[u8]>) -> Vec<Value> {
+    let text = String::from_utf8_lossy(bytes.as_ref()).into_owned();
+    read(name, bytes).unwrap_or_else(|error| panic!("{text:?}: {error}")).into_iter().map(|(_, value)| value).collect()
+}
+
+fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(bytes).collect()
+}
+
+fn csv_of(records: &[&str]) -> String {
+    let records: Vec<&RawValue> = records.iter().map(|json| serde_json::from_str(json).unwrap()).collect();
+    let (mut columns, mut file) = (Columns::default(), Vec::new());
+    records.iter().for_each(|record| columns.add(record).unwrap());
+    columns.write(&mut file, records.into_iter().map(Ok)).unwrap();
+    String::from_utf8(file).unwrap()
+}
+
+#[test]
+fn every_way_of_saving_a_table_gives_the_same_records() {
+    let expected = [
+        json!({ "id": "007", "city": "Zürich", "price": "1,5" }),
+        json!({ "id": "12345678901234567890", "city": "🚢", "price": "2,5" }),
+    ];
+    let plain = "id;city;price\n007;Zürich;1,5\n12345678901234567890;🚢;2,5\n";
+    let commas = "id,city,price\n007,Zürich,\"1,5\"\n12345678901234567890,🚢,\"2,5\"\n";
+    let texts = [
+        plain.to_owned(),
+        commas.to_owned(),
+        plain.trim_end().to_owned(),
+        plain.replace(';', "\t"),
+        plain.replace(';', " | "),
+        plain.replace('\n', "\r\n"),
+        plain.replace('\n', "\r"),
+        plain.replace('\n', ";;\n"),
+        plain.replace('\n', "\n;;\n\n"),
+        commas.replace(",\"", ", \""),
+        format!("\u{feff}{plain}"),
+        format!("{plain}\u{1a}"),
+        format!("sep=;\n{plain}"),
+        format!("\"sep=,\"\r\n{commas}"),
+        format!("\n\n{plain}"),
+        format!("Prices, March\n\n{plain}"),
+        format!("Prices;;\n;;\n{plain}"),
+        format!("# made by hand, today\n{commas}"),
+        plain.replace("\n123", "\n\u{feff}id;city;price\n123"),
+    ];
+    for text in texts {
+        assert_eq!(values("a.csv", &text), expected, "{text:?}");
+        assert_eq!(values("a.txt", utf16(&format!("\u{feff}{text}"), u16::to_le_bytes)), expected, "{text:?}");
+    }
+    assert_eq!(values("a.csv", utf16(&format!("\u{feff}{plain}"), u16::to_be_bytes)), expected);
+    assert_eq!(values("a.csv", utf16(plain, u16::to_le_bytes)), expected);
+}
+
+#[test]
+fn a_character_may_span_two_reads() {
+    for padding in ["", " "] {
+        let text = format!("\u{feff}{padding}\"{}\"", "🚢".repeat(20_000));
+        assert_eq!(values("a.ndjson", utf16(&text, u16::to_le_bytes)), [json!("🚢".repeat(20_000))]);
+    }
+}
+
+#[test]
+fn a_record_has_the_number_of_its_first_line() {
+    let records = read("a.csv", "Title\r\nid,note\r\na,\"one\r\n\"\"two\"\"\"\r\n\r\nb, 5\" disk\r\n").unwrap();
+    let (a, b) = (json!({ "id": "a", "note": "one\r\n\"two\"" }), json!({ "id": "b", "note": " 5\" disk" }));
+    assert_eq!(records, [(3, a), (6, b)]);
+}
+
+#[test]
+fn a_column_without_a_name_is_numbered() {
+    assert_eq!(values("a.csv", ",name\n0,x\n"), [json!({ "column1": "0", "name": "x" })]);
+    assert_eq!(values("a.csv", "name\nx\n"), [json!({ "name": "x" })]);
+}
+
+#[test]
+fn a_wrong_row_does_not_affect_the_next() {
+    let records = read("a.csv", "id,n\na\nb,1,5\n\"c\"x,2\nd,3\ne,4\n").unwrap();
+    for ((line, flaw), expected) in records.iter().zip([(2, "1 of the 2 cells"), (3, "3 cells"), (4, "closing quote")])
+    {
+        assert!(*line == expected.0 && flaw.as_str().unwrap().contains(expected.1), "{line}: {flaw}");
+    }
+    assert_eq!(records[3], (5, json!({ "id": "d", "n": "3" })));
+
+    let records = read("a.ndjson", "{\"a\":1\n\n{\"a\":2}\n").unwrap();
+    assert!(records[0].1.as_str().unwrap().starts_with("this is not JSON"), "{records:?}");
+    assert_eq!(records[1], (3, json!({ "a": 2 })));
+}
+
+#[test]
+fn a_row_of_totals_is_not_a_record() {
+    let text = "id,n\na,1\nTotal:,1\n";
+    assert!(values("a.csv", text)[1].as_str().unwrap().contains("row of totals"));
+    let options = Options { header_line: 1.try_into().ok(), ..Options::default() };
+    assert_eq!(read_with("a.csv", text, &options).unwrap()[1], (3, json!({ "id": "Total:", "n": "1" })));
+}
+
+#[test]
+fn a_doubtful_file_is_refused_with_line_and_cause() {
+    let refused: [(&[u8], &str); 15] = [
+        (b"id,n,id\na,1,b\n", "line 1: two columns are named \"id\""),
+        (b"a,1\nb,2\n", "line 1: it is unclear whether this is the header"),
+        (b"Names\n\nname\nx\n", "line 1: it is unclear whether this is the header"),
+        (b"name\nMiller\nDoe, Jane\nSmith\n", "line 3: it is unclear whether this is the header"),
+        (b"a,b;c\nd,e;f\n", "line 1: both ',' and ';'"),
+        (b"id,n\na,1\nb,\"2\nc,3\n", "line 3: a quote that opens in this row is never closed"),
+        (b"id,n\na,1\nb,\"2\nc,\"3\"\n", "line 3: a quote in this row seems not to be closed"),
+        (b"id,city\na,Z\xfcrich\n", "line 2: the text is not valid UTF-8"),
+        (b"id,n\na,1\n\0\0\0", "line 3: there is a NUL character"),
+        (b"PK\x03\x04", "line 1: this is a workbook"),
+        (b"\x1f\x8b\x08\0", "line 1: this is a compressed file"),
+        (b"[\n{},\n{}\n{}]", "line 4: a comma is missing after item 2"),
+        (b"[\n{},\n{}", "line 3: the file ends before its array is closed"),
+        (b"[\n{},\n{\n\"a\":b}]", "line 4: item 2 is not JSON"),
+        (b"[\n{}]\n[{}]", "line 3: there is text after the end of the array"),
+    ];
+    for (bytes, expected) in refused {
+        let result = read("a", bytes);
+        assert!(result.as_ref().is_err_and(|error| error.starts_with(expected)), "{expected}: {result:?}");
+    }
+    assert!(read("a", vec![b'x'; 9 << 20]).unwrap_err().contains("longer than 8 MiB"));
+}
+
+#[test]
+fn options_decide_what_cannot_be_recognised() {
+    let read = |bytes: &[u8], options: Options| read_with("a.csv", bytes, &options).unwrap();
+    let (header_line, columns) = (2.try_into().ok(), vec!["a".to_owned(), "b".to_owned()]);
+    let defaults = Options::default;
+    assert_eq!(
+        read(b"\"x,y\nid,2024\na,1", Options { header_line, ..defaults() }),
+        [(3, json!({ "id": "a", "2024": "1" }))]
+    );
+    assert_eq!(read(b"1,2", Options { columns: columns.clone(), ..defaults() }), [(1, json!({ "a": "1", "b": "2" }))]);
+    assert_eq!(
+        read(b"\nx,x\n1,2", Options { header_line, columns, ..defaults() }),
+        [(3, json!({ "a": "1", "b": "2" }))]
+    );
+    let delimiter = ";".parse().ok();
+    assert_eq!(read(b"a,b;c\nd,e;f", Options { delimiter, ..defaults() }), [(2, json!({ "a,b": "d,e", "c": "f" }))]);
+    let encoding = Encoding::Windows1252;
+    assert_eq!(read(b"a\n\x80\xfc\x9f", Options { encoding, ..defaults() }), [(2, json!({ "a": "€üŸ" }))]);
+}
+
+#[test]
+fn every_way_of_saving_json_gives_the_same_records() {
+    let expected = [json!({ "a": "],\"{\\" }), json!({ "a": [1, { "b": null }] })];
+    let [one, two] = &expected;
+    let texts = [
+        format!("{one}\n{two}\n"),
+        format!("\u{feff}\r\n{one}\r\n\r\n {two}"),
+        format!("[{one},{two}]"),
+        format!("[{one},\n{two}]\n"),
+        format!("[\n  {one:#},\n  {two:#},\n]\n"),
+        format!("{one:#}\n{two:#}\n"),
+    ];
+    for text in texts {
+        assert_eq!(values("a.json", &text), expected, "{text}");
+        assert_eq!(values("a", utf16(&text, u16::to_le_bytes)), expected, "{text}");
+    }
+    assert_eq!(read("a.json", "[7, \"x\"]").unwrap(), [(1, json!(7)), (2, json!("x"))]);
+    assert_eq!(values("a.ndjson", "[1,2]\n[3]\n"), [json!([1, 2]), json!([3])]);
+}
+
+#[test]
+fn csv_has_fields_that_only_the_last_record_has() {
+    let records =
+        [r#"{"id":"a","data":{"n":-18446744073709551617}}"#, r#"{"data":{"late":{"x":1}},"data.n":true}"#, "7"];
+    let expected = [
+        r#""id","data.n","data.late","data.n (2)","value""#,
+        r#""a",-18446744073709551617,"","","""#,
+        r#""","","{""x"":1}","true","""#,
+        r#""","","","",7"#,
+    ];
+    assert_eq!(csv_of(&records).lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn no_cell_or_header_is_a_formula() {
+    let file = csv_of(&[r#"{"=a":"=1+1","b":" @x","c":"\t1","d":"x;-2","e":"'+1","f":"'x","g":["a;=1"]}"#]);
+    let expected = [
+        "\"'=a\",\"b\",\"c\",\"d\",\"e\",\"f\",\"g\"",
+        "\"'=1+1\",\"' @x\",\"'\t1\",\"x;'-2\",\"''+1\",\"'x\",\"[\"\"a;'=1\"\"]\"",
+    ];
+    assert_eq!(file.lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn an_indented_value_becomes_one_line() {
+    let mut file = Vec::new();
+    write_line(&mut file, serde_json::from_str("{\r\n\"a\":\n\"\\n\"}").unwrap()).unwrap();
+    assert_eq!(file, b"{\"a\":\"\\n\"}\n");
+}
+
+#[test]
+fn a_draft_appears_whole_or_not_at_all() {
+    let folder = tempfile::tempdir().unwrap();
+    let names = || -> Vec<String> {
+        folder.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+    };
+    drop(Draft::create(folder.path()).unwrap());
+    assert!(names().is_empty());
+
+    let mut draft = Draft::create(folder.path()).unwrap();
+    write_line(&mut draft, RawValue::NULL).unwrap();
+    assert!(names()[0].starts_with('.'));
+    draft.publish(&folder.path().join("a")).unwrap();
+    assert_eq!((names(), std::fs::read(folder.path().join("a")).unwrap()), (vec!["a".to_owned()], b"null\n".to_vec()));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn written_text_is_harmless_and_reads_back(text in "[=+@a1 '\",;\t\r\n-]{0,8}") {
+        fuzz::write(text.as_bytes());
+    }
+
+    #[test]
+    fn any_text_is_read_or_refused(text in "[a1 \",;\r\n\\[\\]{}:\u{feff}\u{1a}]{0,24}") {
+        fuzz::read(text.as_bytes());
+    }
+}

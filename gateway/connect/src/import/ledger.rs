@@ -1,0 +1,161 @@
+//! What an import knows about its file between runs: which commands took effect, which may have, and which did not. Pure.
+//!
+//! 1. A command is *claimed*, and the ledger is stored, before the command is sent. So the digests cover every command that may have
+//!    taken effect, and a file that now gives other commands can be refused.
+//! 2. Claimed commands are *in flight* until they are settled. After a crash only those are sent again, with the same sender and
+//!    numbers, which makes them harmless.
+//! 3. A command without effect is *released*, and the ledger is stored, before its entity's next command is sent. Afterwards Berth
+//!    would only say that its number has been passed.
+//! 4. A released command gets a new sender when it is claimed again, because the old one may have used or passed its number.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::digests::Digests;
+use super::scan::Selection;
+use crate::driver::OUTPUTS_MAX;
+
+/// Causes are kept for this many failures. That keeps the ledger far below the limit on states.
+const CAUSES_MAX: usize = 200;
+const CAUSE_BYTES_MAX: usize = 200;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Ledger {
+    layout: Layout,
+    /// Of the file and the options that were last found to agree with `digests`.
+    pub(super) fingerprint: String,
+    /// A digest of the name of the caller who sent the commands in flight.
+    pub(super) caller: String,
+    /// Empty until the first claim.
+    pub(super) sender: String,
+    /// The highest number that was claimed under `sender`.
+    highest: u64,
+    /// The last line that was claimed. Every command up to it is claimed, except those in `released` and `unread`.
+    claimed: u64,
+    /// The claimed commands after this line are in flight.
+    settled: u64,
+    /// The commands up to `settled` that are in flight.
+    in_flight: BTreeSet<u64>,
+    /// Commands without effect: those that failed, and those that were held back.
+    released: BTreeMap<u64, Option<Failure>>,
+    /// Lines that could not be turned into commands.
+    unread: BTreeSet<u64>,
+    /// The number of claimed commands.
+    pub(super) commands: u64,
+    pub(super) digests: Digests,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Layout {
+    #[default]
+    #[serde(rename = "import-1")]
+    First,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Failure {
+    digest: u64,
+    cause: String,
+}
+
+/// Identifies a command by its place and its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Key {
+    pub(super) line: u64,
+    pub(super) output: u16,
+    pub(super) digest: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing<'a> {
+    Unsent,
+    /// This very command has failed, with this cause. Once it is changed, it is unsent.
+    Failed(&'a str),
+    InFlight,
+    Done,
+}
+
+impl Key {
+    pub(super) fn number(self) -> u64 {
+        self.line * u64::from(OUTPUTS_MAX) + u64::from(self.output)
+    }
+}
+
+fn line_of(number: u64) -> u64 {
+    number / u64::from(OUTPUTS_MAX)
+}
+
+impl Ledger {
+    pub(super) fn standing(&self, key: Key) -> Standing<'_> {
+        match self.released.get(&key.number()) {
+            Some(Some(failure)) if failure.digest == key.digest => Standing::Failed(&failure.cause),
+            Some(_) => Standing::Unsent,
+            None if key.line > self.claimed || self.unread.contains(&key.line) => Standing::Unsent,
+            None if key.line > self.settled || self.in_flight.contains(&key.number()) => Standing::InFlight,
+            None => Standing::Done,
+        }
+    }
+
+    pub(super) fn has_commands_in_flight(&self) -> bool {
+        self.claimed > self.settled || !self.in_flight.is_empty()
+    }
+
+    pub(super) fn claimed_lines(&self) -> Selection {
+        Selection { lines: BTreeSet::new(), range: 1..=self.claimed }
+    }
+
+    pub(super) fn lines_in_flight(&self) -> Selection {
+        Selection {
+            lines: self.in_flight.iter().copied().map(line_of).collect(),
+            range: self.settled + 1..=self.claimed,
+        }
+    }
+
+    pub(super) fn open_lines(&self) -> Selection {
+        let lines = self.released.keys().copied().map(line_of).chain(self.unread.iter().copied()).collect();
+        Selection { lines, range: self.claimed + 1..=u64::MAX }
+    }
+
+    /// Forgets all lines, so that any file is welcome again. No command may be claimed.
+    pub(super) fn forget(&mut self) {
+        *self = Self { sender: std::mem::take(&mut self.sender), highest: self.highest, ..Self::default() };
+    }
+
+    /// Claims commands in ascending order, and passes lines that cannot be read. Nothing may be in flight, and the keys must include
+    /// all outputs of a line that is claimed for the first time. `new_sender` must never have been used.
+    pub(super) fn claim(&mut self, keys: &[Key], unread: &[u64], new_sender: String) {
+        if keys.first().is_some_and(|first| self.sender.is_empty() || first.number() <= self.highest) {
+            self.sender = new_sender;
+        }
+        self.unread.extend(unread.iter().filter(|line| **line > self.claimed));
+        for key in keys {
+            if key.line <= self.settled {
+                self.in_flight.insert(key.number());
+            }
+            self.released.remove(&key.number());
+            self.unread.remove(&key.line);
+            self.digests.add(key.line, key.digest);
+            self.commands += 1;
+            self.highest = key.number();
+        }
+        self.claimed = keys.iter().map(|key| key.line).chain(unread.iter().copied()).fold(self.claimed, u64::max);
+    }
+
+    /// Notes that a command in flight has had no effect. Without a cause, it has only been held back.
+    pub(super) fn release(&mut self, key: Key, cause: Option<&str>) {
+        let room = if self.released.len() < CAUSES_MAX { CAUSE_BYTES_MAX } else { 0 };
+        let shorten = |cause: &str| cause[..cause.floor_char_boundary(room)].replace(char::is_control, " ");
+        self.released.insert(key.number(), cause.map(|cause| Failure { digest: key.digest, cause: shorten(cause) }));
+        self.in_flight.remove(&key.number());
+        self.digests.remove(key.line, key.digest);
+        self.commands = self.commands.saturating_sub(1);
+    }
+
+    /// Notes that all commands in flight have taken effect, except those whose outcome is `unknown`.
+    pub(super) fn settle(&mut self, unknown: &[Key]) {
+        self.settled = self.claimed;
+        self.in_flight = unknown.iter().map(|key| key.number()).collect();
+    }
+}

@@ -1,0 +1,79 @@
+//! Begins an import: checks the file against the ledger of earlier runs, and then fences any importer that is still running. A file
+//! that is refused changes nothing.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+
+use super::digests::Digests;
+use super::ledger::{Ledger, Standing};
+use super::report::Report;
+use super::scan::Input;
+use super::target::Target;
+use crate::files::{blocking, store};
+
+/// The last write of an importer that was just killed may still arrive.
+const ATTEMPTS_MAX: u32 = 3;
+
+pub(super) async fn take_over(
+    input: &Arc<Input>,
+    name: &str,
+    target: &mut impl Target,
+    report: &Report,
+) -> anyhow::Result<Ledger> {
+    let hashed = input.clone();
+    let fingerprint = blocking(move || hashed.fingerprint()).await.context("the file cannot be read")?;
+    for _ in 0..ATTEMPTS_MAX {
+        let mut ledger = target.load().await?.unwrap_or_default();
+        if ledger.fingerprint != fingerprint {
+            match ledger.commands {
+                0 => ledger.forget(),
+                _ => verify(input, name, &ledger, report).await?,
+            }
+            ledger.fingerprint.clone_from(&fingerprint);
+        }
+        let caller = match target.save(&ledger).await {
+            Err(store::Error::Fenced) => continue,
+            caller => blake3::hash(caller?.as_bytes()).to_hex()[..16].to_owned(),
+        };
+        if ledger.has_commands_in_flight() && ledger.caller != caller {
+            bail!(
+                "an import under the name {name:?} was interrupted, and only a credential with the same name can finish it, \
+                 because Berth recognises repeated commands per caller"
+            );
+        }
+        ledger.caller = caller;
+        return Ok(ledger);
+    }
+    bail!("another process is importing under the name {name:?}")
+}
+
+/// Fails unless the file still gives every command that may have taken effect, and no other one on those lines.
+async fn verify(input: &Arc<Input>, name: &str, ledger: &Ledger, report: &Report) -> anyhow::Result<()> {
+    let (mut scan, mut digests, mut unit) = (input.scan(ledger.claimed_lines()), Digests::default(), "line");
+    while let Some(line) = scan.next().await? {
+        unit = line.place.unit();
+        for (key, _) in line.commands.iter().flatten() {
+            if matches!(ledger.standing(*key), Standing::Done | Standing::InFlight) {
+                digests.add(key.line, key.digest);
+            }
+        }
+        if line.number % 1024 == 0 {
+            report.show(scan.offset, "comparing with the earlier import");
+        }
+    }
+    let Some(lines) = digests.difference(ledger.digests.clone()) else { return Ok(()) };
+    let which = match lines.into_inner() {
+        (first, last) if first == last => format!("{unit} {first} has"),
+        (first, last) => format!("some of the {unit}s {first} to {last} have"),
+    };
+    let interrupted = match ledger.has_commands_in_flight() {
+        true => " That import was interrupted; finish it with the unchanged file to learn which lines need a repair.",
+        false => "",
+    };
+    bail!(
+        "{which} changed or moved since the import under the name {name:?}, or --jq now gives other commands. Lines that \
+         took effect must stay as and where they are, so empty a wrong line instead of removing it.{interrupted} If this is \
+         another file, give it another --name"
+    )
+}

@@ -1,0 +1,289 @@
+//! Imports into a model of Berth, which has its rules for sequence numbers and can kill the importer between any two steps.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use futures_util::future::pending;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::digests::{Digests, digest};
+use super::ledger::Ledger;
+use super::{Input, Policy, Target, import};
+use crate::commands::{Once, Order, Sent};
+use crate::files::Options;
+use crate::files::store::Error;
+
+/// A line `ENTITY,TEXT` appends the text to the entity. `bad` is rejected, and so is `late` while the entity is empty.
+const JQ: &str = r#"{kind: "list", id: .id, command: "add", body: (.text | split("+")[])}"#;
+const STOP: Policy = Policy { keep_going: false, retry: false };
+const KEEP_GOING: Policy = Policy { keep_going: true, retry: false };
+
+/// The highest number, and whether its command was rejected.
+type Latest = ((u64, u32), bool);
+
+#[derive(Default)]
+struct Model {
+    ledger: Option<Value>,
+    version: u64,
+    caller: String,
+    is_forbidden: bool,
+    lists: BTreeMap<String, String>,
+    /// By entity, caller and sender.
+    numbers: BTreeMap<(String, String, Arc<str>), Latest>,
+    requests: usize,
+    /// The importer is killed after so many more steps.
+    steps_left: Option<usize>,
+    killed: Arc<Notify>,
+}
+
+impl Model {
+    async fn step(&mut self) {
+        if self.steps_left == Some(0) {
+            self.killed.notify_one();
+            pending::<()>().await;
+        }
+        self.steps_left = self.steps_left.map(|left| left - 1);
+    }
+
+    fn execute(&mut self, order: &Order) -> Sent {
+        let Once::Sequence { sender, offset, output } = &order.once else { panic!("an import needs no keys") };
+        let [_, id, _, body] = order.command.parts();
+        let (text, number) = (body.trim_matches('"'), (*offset, *output));
+        self.requests += 1;
+        if self.is_forbidden {
+            return Sent::Stopped { cause: "forbidden".to_owned(), may_have_applied: false };
+        }
+        let row = (id.to_owned(), self.caller.clone(), sender.clone());
+        let is_rejected = match self.numbers.get(&row) {
+            Some(&(last, true)) if last == number => true,
+            Some(&(last, _)) if last >= number => return Sent::Repeated,
+            _ => text == "bad" || (text == "late" && !self.lists.contains_key(id)),
+        };
+        self.numbers.insert(row, (number, is_rejected));
+        if is_rejected {
+            return Sent::Failed("rejected".to_owned());
+        }
+        self.lists.entry(id.to_owned()).or_default().push_str(text);
+        Sent::Applied
+    }
+
+    /// `None` if the importer was killed.
+    async fn run_with(&mut self, lines: &str, jq: &str, policy: Policy) -> Option<Result<(), String>> {
+        let (input, killed) = (input(lines, jq), self.killed.clone());
+        let result = tokio::select! {
+            result = import(&input, "a.csv", policy, self) => Some(result.map_err(|error| format!("{error:#}"))),
+            () = killed.notified() => None,
+        };
+        self.steps_left = None;
+        result
+    }
+
+    async fn run(&mut self, lines: &str, policy: Policy) -> Result<(), String> {
+        self.run_with(lines, JQ, policy).await.unwrap()
+    }
+
+    /// Returns false if the import ended first.
+    async fn kill_after(&mut self, steps: usize, lines: &str, policy: Policy) -> bool {
+        self.steps_left = Some(steps);
+        self.run_with(lines, JQ, policy).await.is_none()
+    }
+
+    fn lists(&self) -> String {
+        self.lists.iter().map(|(id, list)| format!("{id}={list}")).collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl Target for Model {
+    async fn load(&mut self) -> Result<Option<Ledger>, Error> {
+        Ok(self.ledger.clone().map(|ledger| serde_json::from_value(ledger).unwrap()))
+    }
+
+    async fn save(&mut self, ledger: &Ledger) -> Result<String, Error> {
+        self.step().await;
+        (self.ledger, self.version) = (Some(serde_json::to_value(ledger).unwrap()), self.version + 1);
+        Ok(self.caller.clone())
+    }
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    async fn send(&mut self, orders: &[Order]) -> Vec<Sent> {
+        let (mut ended, mut all) = (HashSet::new(), Vec::new());
+        for order in orders {
+            self.step().await;
+            let sent = if ended.contains(&order.command.entity()) { Sent::NotSent } else { self.execute(order) };
+            if !matches!(sent, Sent::Applied | Sent::Repeated) {
+                ended.insert(order.command.entity());
+            }
+            all.push(sent);
+        }
+        all
+    }
+}
+
+/// The lines are separated by spaces, and the first one is line 2. Inputs are reused, because compiling jq takes long.
+fn input(lines: &str, jq: &str) -> Arc<Input> {
+    static INPUTS: Mutex<BTreeMap<[String; 2], Arc<Input>>> = Mutex::new(BTreeMap::new());
+    let open = || {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("id,text\n{}\n", lines.replace(' ', "\n"))).unwrap();
+        Arc::new(Input::open(file.path().to_owned(), Options::default(), Some(jq.to_owned())).unwrap())
+    };
+    INPUTS.lock().entry([lines, jq].map(str::to_owned)).or_insert_with(open).clone()
+}
+
+#[track_caller]
+fn assert_fails(result: Result<(), String>, text: &str) {
+    assert!(result.as_ref().is_err_and(|error| error.contains(text)), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_second_import_sends_only_new_lines() {
+    let mut model = Model::default();
+    model.run("a,1 b,2 a,3+4", STOP).await.unwrap();
+    model.run("a,1 b,2 a,3+4", STOP).await.unwrap();
+    model.run("\"a\",1 b,2 a,3+4 b,5", STOP).await.unwrap();
+    assert_eq!((model.lists().as_str(), model.requests), ("a=134 b=25", 5));
+    assert!(model.numbers.keys().all(|(_, _, sender)| &**sender == "a.csv"));
+}
+
+#[tokio::test]
+async fn stopping_keeps_the_order_whenever_the_importer_is_killed() {
+    let (broken, repaired) = ("a,1 b,1 a,2+bad+4 a,5 b,2 b,3 a,6", "a,1 b,1 a,2+3+4 a,5 b,2 b,3 a,6");
+    for (first, second) in (0..12).flat_map(|first| (0..12).map(move |second| (first, second))) {
+        let mut model = Model::default();
+        model.kill_after(first, broken, STOP).await;
+        assert_fails(model.run(broken, STOP).await, "stopped at a failure");
+        assert_eq!(model.lists["a"], "12");
+        model.kill_after(second, repaired, STOP).await;
+        model.run(repaired, STOP).await.unwrap();
+        assert_eq!(model.lists(), "a=123456 b=123", "killed after {first} and {second} steps");
+    }
+}
+
+#[tokio::test]
+async fn going_on_loses_no_failure_whenever_the_importer_is_killed() {
+    let (broken, repaired) = ("a,1 b,late b,1 a,bad a,2 a a,3", "a,1 b,late b,1 a,4 a,2 a,5 a,3");
+    for (first, second) in (0..20).flat_map(|first| (0..8).map(move |second| (first, second))) {
+        let mut model = Model::default();
+        model.kill_after(first, broken, KEEP_GOING).await;
+        assert_fails(model.run(broken, KEEP_GOING).await, "incomplete");
+        assert_eq!(model.lists(), "a=123 b=1");
+        model.kill_after(second, repaired, KEEP_GOING).await;
+        assert_fails(model.run(repaired, KEEP_GOING).await, "incomplete");
+        assert_eq!(model.lists(), "a=12345 b=1", "killed after {first} and {second} steps");
+        model.run(repaired, Policy { retry: true, ..STOP }).await.unwrap();
+        assert_eq!(model.lists(), "a=12345 b=1late");
+    }
+}
+
+#[tokio::test]
+async fn changed_lines_that_took_effect_are_refused() {
+    let mut model = Model::default();
+    model.run("a,1 b,2 a,3", STOP).await.unwrap();
+    let stored = model.ledger.clone();
+    for (lines, line) in [("a,1 b,9 a,3 a,4", 3), ("a,1 a,3", 3), ("a,1 b,2", 4), (" a,1 b,2 a,3", 2), ("a,1 b a,3", 3)]
+    {
+        assert_fails(model.run(lines, KEEP_GOING).await, &format!("line {line} has changed"));
+    }
+    assert_fails(model.run_with("a,1 b,2 a,3", &JQ.replace("list", "set"), STOP).await.unwrap(), "--jq now gives");
+    assert_eq!((model.requests, &model.ledger), (3, &stored));
+}
+
+#[tokio::test]
+async fn a_line_is_protected_before_it_is_sent() {
+    for steps in 0..8 {
+        let mut model = Model::default();
+        model.kill_after(steps, "a,1 b,1", STOP).await;
+        let had_effect = model.lists.contains_key("b");
+        match model.run("a,1 b,2", STOP).await {
+            Ok(()) => assert_eq!((model.lists().as_str(), had_effect), ("a=1 b=2", false)),
+            refused => assert_fails(refused, "line 3 has changed"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_line_may_be_emptied() {
+    let mut model = Model::default();
+    assert_fails(model.run("a,1 a,bad a,2 b,1", STOP).await, "stopped");
+    assert_fails(model.run("a,1 a,2 b,1", STOP).await, "empty a wrong line");
+    model.run("a,1  a,2 b,1", STOP).await.unwrap();
+    assert_eq!(model.lists(), "a=12 b=1");
+}
+
+#[tokio::test]
+async fn a_refused_credential_costs_one_request_and_leaves_no_trace() {
+    let mut model = Model { is_forbidden: true, ..Model::default() };
+    assert_fails(model.run("a,1 b,1 c,1", KEEP_GOING).await, "line 2: forbidden");
+    assert_eq!(model.requests, 1);
+    (model.is_forbidden, model.caller) = (false, "another".to_owned());
+    model.run("x,1+2", STOP).await.unwrap();
+    assert_eq!(model.lists(), "x=12");
+}
+
+#[tokio::test]
+async fn only_the_same_caller_finishes_an_interrupted_import() {
+    let mut model = Model::default();
+    assert!(model.kill_after(3, "a,1 a,2", STOP).await);
+    model.caller = "another".to_owned();
+    assert_fails(model.run("a,1 a,2", STOP).await, "a credential with the same name");
+    model.caller.clear();
+    model.run("a,1 a,2", STOP).await.unwrap();
+    assert_eq!(model.lists(), "a=12");
+}
+
+#[tokio::test]
+async fn a_deleted_ledger_frees_its_name() {
+    let mut model = Model::default();
+    model.run("a,1", STOP).await.unwrap();
+    model.ledger = None;
+    model.run("a,2", STOP).await.unwrap();
+    assert_eq!(model.lists(), "a=12");
+}
+
+#[tokio::test]
+async fn a_file_without_commands_is_no_success() {
+    assert_fails(Model::default().run("", STOP).await, "has no records");
+    assert_fails(Model::default().run_with("a,1", "select(.typo)", STOP).await.unwrap(), "--jq gives a command");
+}
+
+#[tokio::test]
+async fn a_restart_repeats_only_the_last_window() {
+    let (lines, mut model) = ((0..6000).map(|line| format!("{line},x ")).collect::<String>(), Model::default());
+    assert!(model.kill_after(5800, &lines, STOP).await);
+    model.run(&lines, STOP).await.unwrap();
+    assert!(model.lists.len() == 6000 && model.lists.values().all(|list| list == "x"));
+    assert!(model.requests <= 6000 + 600, "{}", model.requests);
+}
+
+#[test]
+fn digests_name_a_single_changed_line_among_many() {
+    let digests = |changed: &[u64]| {
+        let mut digests = Digests::default();
+        (1..=10_000).for_each(|line| digests.add(line, digest(line, if changed.contains(&line) { "b" } else { "a" })));
+        digests
+    };
+    assert_eq!(digests(&[]).difference(digests(&[])), None);
+    assert_eq!(digests(&[7777]).difference(digests(&[])), Some(7777..=7777));
+    assert_eq!(digests(&[300, 301]).difference(digests(&[])), Some(256..=511));
+}
+
+#[tokio::test]
+async fn the_stored_layout_is_pinned() {
+    let mut model = Model::default();
+    assert_fails(model.run("a,1 a,bad a", KEEP_GOING).await, "incomplete");
+    let mut stored = model.ledger.unwrap();
+    stored["fingerprint"].take();
+    let blocks = json!([[0, 0], [0, 0], [13_562_388_420_589_070_171_u64, 8_678_032_767_468_588_726_u64], [0, 0]]);
+    let expected = json!({
+        "layout": "import-1", "fingerprint": null, "caller": "af1349b9f5f9a1a6", "sender": "a.csv",
+        "highest": 3000, "claimed": 4, "settled": 4, "inFlight": [], "unread": [4], "commands": 1,
+        "released": { "3000": { "cause": "rejected", "digest": 6_576_432_229_271_796_685_u64 } },
+        "digests": { "shift": 0, "blocks": blocks },
+    });
+    assert_eq!(stored, expected);
+}

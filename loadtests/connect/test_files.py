@@ -1,0 +1,103 @@
+"""Folders of NDJSON and CSV files as sinks and sources of flows."""
+
+import contextlib
+import csv
+import json
+import os
+import sqlite3
+import unittest
+
+from connect.cluster import shared_berth
+from connect.connector import Connector
+from connect.harness import folder, unique, until
+from connect.kills import Writers, compare
+
+ADD = """steps = [{ jq = '{kind: "counter", id, command: "add", body: {by: (.by | tonumber)}}' }]"""
+
+
+def save(path, text):
+    """Makes the file appear whole, and old enough to be read at once."""
+    draft = path.with_name(".draft")
+    draft.write_text(text)
+    os.utime(draft, (0, draft.stat().st_mtime - 10))
+    draft.rename(path)
+
+
+def visible(place):
+    return sorted(path for path in place.iterdir() if not path.name.startswith("."))
+
+
+class Files(unittest.TestCase):
+    def setUp(self):
+        self.berth, self.folder, self.name = shared_berth(), folder("files"), unique("files")
+
+    def flow(self, *lines):
+        return Connector(self.berth, "\n".join([f"[flows.{self.name}]", *lines]))
+
+    def added(self):
+        return [event["data"]["by"] for event in self.berth.history("counter", self.name)]
+
+    def test_a_killed_sink_loses_nothing_and_leaves_whole_files(self):
+        def first_copies():
+            events = [json.loads(line) for path in visible(self.folder) for line in path.read_text().splitlines()]
+            return {(event["id"], event["version"]): event for event in events}.values()
+
+        with self.flow(f'from = [{{ feed = "counter", prefix = "{self.name}" }}]', f'to = {{ files = "{self.folder}" }}') as connector:
+            with Writers(self.berth, self.name) as writers:
+                until("the sink has written", lambda: len(first_copies()) > 50)
+                connector.kill()
+                connector.start()
+            histories = writers.histories()
+            until("the files have all events", lambda: compare(first_copies(), histories))
+
+    def test_json_becomes_csv_with_every_field(self):
+        save(self.folder / "a.json", '[{"a": "=1"}, {"b": {"c": 2}}]')
+        output = self.folder / "new/out"
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', f'to = {{ files = "{output}", format = "csv" }}'):
+            with until("there is a file", lambda: visible(output))[0].open(newline="") as file:
+                self.assertEqual(list(csv.DictReader(file)), [{"a": "'=1", "b.c": ""}, {"a": "", "b.c": "2"}])
+
+    def test_files_are_added_grow_and_are_repaired_but_must_not_change(self):
+        first, second = self.folder / "1.csv", self.folder / "2.ndjson"
+        save(first, f"id;by\n{self.name};1\n{self.name}\n{self.name};3\n")
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }") as connector:
+            until("the short row stops the flow", lambda: "1.csv line 3" in connector.log())
+            connector.kill()
+            self.assertEqual(self.added(), [1])
+            save(first, f"id;by\n{self.name};1\n{self.name};2\n{self.name};3\n")
+            save(second, f'{{"id": "{self.name}", "by": 4}}\n')
+            connector.start()
+            until("both files are read", lambda: self.added() == [1, 2, 3, 4])
+            save(first, first.read_text() + f"{self.name};5\n")
+            until("the new line is read", lambda: self.added() == [1, 2, 3, 4, 5])
+            save(second, f'{{"id": "{self.name}", "by": 6}}\n')
+            until("the changed file stops the flow", lambda: "2.ndjson has changed" in connector.log())
+        self.assertEqual(self.added(), [1, 2, 3, 4, 5])
+
+    def test_a_killed_source_has_one_effect_in_a_database(self):
+        for file in range(20):
+            lines = [f'{{"n": {file * 100 + line}}}' for line in range(100)]
+            save(self.folder / f"{file:02}.ndjson", "\n".join([*lines, "not JSON"] if file == 7 else lines))
+        letters, path = folder("letters"), folder("database") / "a.db"
+        with contextlib.closing(sqlite3.connect(path, timeout=60)) as database:
+            database.execute("create table numbers (n integer)")
+
+            def numbers():
+                return [n for (n,) in database.execute("select n from numbers order by rowid")]
+
+            sink = f"""to = {{ sqlite = "{path}", sql = "insert into numbers values ($1->>'n')" }}"""
+            with self.flow(f'from = [{{ files = "{self.folder}" }}]', sink, f'dead_letters = {{ folder = "{letters}" }}') as connector:
+                for count in (1, 500, 1000):
+                    until("the flow advances", lambda count=count: len(numbers()) >= count)
+                    connector.kill()
+                    connector.start()
+                until("all lines have arrived", lambda: 1999 in numbers())
+            self.assertEqual(numbers(), list(range(2000)))
+        self.assertEqual([json.loads(letter.read_text())["position"] for letter in letters.rglob("*.json")], ["07.ndjson line 101"])
+
+    def test_a_wrong_path_is_refused_at_the_start(self):
+        (self.folder / "file").touch()
+        missing = self.flow(f'from = [{{ files = "{self.folder}/typo" }}]', f'to = {{ files = "{self.folder}" }}')
+        self.assertRegex(missing.refusal(), r"from\[0\]\.files.*typo")
+        blocked = self.flow('from = [{ feed = "cart" }]', f'to = {{ files = "{self.folder}/file/out" }}')
+        self.assertRegex(blocked.refusal(), r"to\.files.*cannot write")
