@@ -338,4 +338,20 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn refused_origins_are_logged_once_and_not_without_bound() {
+        let edge = Edge::new(&[PAGE.to_owned()]);
+        let call = |origin: &str, site: &str| {
+            let request = Request::builder().header("origin", origin).header("sec-fetch-site", site).body(()).unwrap();
+            edge.note_refused_origin(request.headers());
+        };
+        call(PAGE, "cross-site");
+        call("http://localhost:8080", "same-origin");
+        call("http://localhost:3000", "same-site");
+        call("http://localhost:3000", "same-site");
+        assert_eq!(*edge.logged.lock(), ["http://localhost:3000"]);
+        (0..100).for_each(|port| call(&format!("http://localhost:{port}"), "same-site"));
+        assert_eq!(edge.logged.lock().len(), LOGGED_ORIGINS_MAX);
+    }
 }

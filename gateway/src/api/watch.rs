@@ -112,7 +112,8 @@ impl<N: Nodes> Api<N> {
         let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
         let lapse = Credential::of(&self.operations.guard, parts, principal).lapse(self.operations.seams.spawner);
         let pieces = stream::iter(refusals).chain(changes).take_until(lapse).boxed();
-        Ok(live::response(self.event_stream(parts, permit, &[], pieces), None, None))
+        // The stream needs no time limit, because its credential is checked while it runs.
+        Ok(live::response(self.event_stream_within(None, parts, permit, &[], pieces), None, None))
     }
 
     fn admit_to_watch(&self, named: &Named, parts: &Parts, principal: &Principal) -> Result<Wanted, Problem> {

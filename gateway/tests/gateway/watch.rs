@@ -154,6 +154,7 @@ async fn each_entity_is_refused_on_its_own() {
     entities.set("bob", 2, Some("\"secret\""));
     entities.set("a1", 1, Some("{}"));
     assert_eq!(watcher.versions(SECOND).await, [("a1".to_owned(), 1)].into());
+    assert!(watcher.read(400 * SECOND).await.is_empty() && !watcher.has_ended, "a valid credential keeps its stream");
 
     let mut refused = Watcher::at(&seams, PUBLIC, WATCH, &credential, &counters(0..1)).await;
     assert_eq!((refused.read(SECOND).await.len(), refused.has_ended), (1, true), "nothing is left to watch");

@@ -55,7 +55,7 @@ impl Watcher {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_continues_through_a_split_and_deletions() {
-    let local = Local::start(&["--ephemeral", "--nodes", "1", "--shards", "2"]).await;
+    let local = Local::start(&["--ephemeral", "--nodes", "1"]).await;
     let mut watcher = Watcher::open(&local).await;
     watcher.reaches(&local, &json!({ "version": 0 })).await;
     let steps = [

@@ -73,6 +73,18 @@ impl<N: Nodes> Api<N> {
 
     /// Starts the body of an event stream with the messages `first`, and continues it with `rest` in the background.
     pub(super) fn event_stream(&self, parts: &Parts, permit: StreamPermit, first: &[u8], rest: Pieces) -> Body {
+        self.event_stream_within(self.operations.life(), parts, permit, first, rest)
+    }
+
+    /// Likewise, and ends the stream after `life`.
+    pub(super) fn event_stream_within(
+        &self,
+        life: Option<Duration>,
+        parts: &Parts,
+        permit: StreamPermit,
+        first: &[u8],
+        rest: Pieces,
+    ) -> Body {
         let retry = format::retry(self.retry_after());
         let begin = [format::PING, &retry, first].concat();
         let (sender, body) = Body::live();
@@ -87,7 +99,7 @@ impl<N: Nodes> Api<N> {
                 farewell: retry,
                 sender,
                 permit,
-                life: self.operations.life(),
+                life,
                 connection: parts
                     .extensions
                     .get::<Connection>()

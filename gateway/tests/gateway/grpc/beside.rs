@@ -110,9 +110,10 @@ async fn rest_and_grpc_are_told_apart_by_what_the_request_says_it_is() {
         assert_eq!(send(get, Some(content_type)).await, grpc("5"), "{content_type}");
     }
     assert_eq!(send("/berth.v1.Entities/Nothing", Some("application/grpc")).await, grpc("12"));
-    for content_type in [None, Some("application/json"), Some("application/grpc-web"), Some("application/grpc+json")] {
+    for content_type in [None, Some("application/json"), Some("application/grpc+json")] {
         assert_eq!(send(get, content_type).await, problem(404), "{content_type:?}");
     }
+    assert_eq!(send(get, Some("application/grpc-web")).await, problem(415));
     assert_eq!(send(ADD, Some("application/grpc-web")).await, problem(415));
     // gRPC requires HTTP/2.
     let answer = ask(&seams, "POST", PUBLIC, get, &[("content-type", "application/grpc")], "").await;
