@@ -12,6 +12,7 @@
 //! | 9 | 0.1.1 | clients' idempotency keys that are stored under their entities, and looked up on disk |
 //! | 10 | 0.1.1 | requests for the feed and for queries, and derived rows in snapshots |
 //! | 11 | 0.1.1 | splits of shards. Nothing is stored in a new format before the first split |
+//! | 12 | 0.1.1 | commands with sequence numbers, and the rows that keep those numbers |
 
 use std::fmt;
 use std::sync::Arc;
@@ -59,14 +60,18 @@ impl ClusterVersion {
     pub const FEED_AND_QUERIES: Self = Self(10);
     /// Shards may split.
     pub const SPLITS: Self = Self(11);
+    /// Commands may have sequence numbers.
+    pub const SEQUENCES: Self = Self(12);
+    /// Nodes answer gateways' requests about parked messages.
+    pub const AGENDA_REQUESTS: Self = Self(12);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(11);
+    pub const NEWEST: Self = Self(12);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
-            8..=11 => "release 0.1.1 or later".to_owned(),
+            8..=12 => "release 0.1.1 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

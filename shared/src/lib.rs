@@ -2,6 +2,7 @@
 //! session tokens, configuration, telemetry, and the seams for time, randomness, tasks and sockets. It depends on no HTTP
 //! framework, storage engine or consensus library.
 
+pub mod agenda_view;
 pub mod auth;
 pub mod cause;
 pub mod cluster_version;
@@ -23,6 +24,7 @@ pub mod recovery_view;
 pub mod report;
 pub mod seam;
 pub mod seeds;
+pub mod sequence;
 pub mod session;
 pub mod shard_map;
 pub mod shard_set;

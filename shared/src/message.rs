@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
 
+use crate::agenda_view;
 use crate::cluster_version::VersionReport;
 use crate::feed;
 use crate::ids::{LogIndex, RequestId, ShardId, Term, Version};
@@ -17,6 +18,7 @@ use crate::part::{Part, PartId};
 use crate::problem::Code;
 use crate::query;
 use crate::report::{Member, NodeReport};
+use crate::sequence::Sequence;
 use crate::shard_map::ShardOwner;
 use crate::shard_set::ShardSet;
 use crate::split_view;
@@ -69,6 +71,18 @@ pub enum Request<'a> {
     ListStates(List<'a>),
     /// Answered with [`Response::Splits`]. Since version 11.
     Splits(split_view::Ask),
+    /// A command, deletion or erasure with a sequence number. Its idempotency key may be empty. Since version 12.
+    Sequenced { write: Write, execute: Execute<'a>, sequence: Sequence<'a> },
+    /// Answered with [`Response::Agenda`]. Since [`crate::cluster_version::ClusterVersion::AGENDA_REQUESTS`].
+    Agenda(agenda_view::Ask),
+}
+
+/// The operation of a [`Request::Sequenced`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Write {
+    Execute,
+    Delete,
+    Erase,
 }
 
 /// Selects one of an entity's past states.
@@ -222,6 +236,7 @@ pub enum Response<'a> {
     Query(query::Answer),
     ListedStates(query::ListedStates<'a>),
     Splits(split_view::Answer),
+    Agenda(agenda_view::Answer),
 }
 
 /// Response to [`List`].
@@ -255,7 +270,7 @@ pub struct Executed<'a> {
     /// JSON; absent if it was not requested.
     #[serde(serialize_with = "serde_bytes::serialize")]
     pub state: Option<&'a [u8]>,
-    /// True for the stored outcome of an earlier request with the same idempotency key.
+    /// True for the stored outcome of an earlier request with the same idempotency key or sequence number.
     pub replayed: bool,
     pub seen: ReadPosition,
 }

@@ -112,10 +112,12 @@ pub enum Bug {
     HalfTimeBelowParent,
     /// A gateway sends requests to a half whose keys a recovered ancestor holds.
     FollowOutlivedHalf,
+    /// A rejected command leaves no sequence number.
+    RejectionLeavesNoSequence,
 }
 
 impl Bug {
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -166,6 +168,7 @@ impl Bug {
         Self::PruneAncestorBase,
         Self::HalfTimeBelowParent,
         Self::FollowOutlivedHalf,
+        Self::RejectionLeavesNoSequence,
     ];
 
     /// Name on a command line.
@@ -221,6 +224,7 @@ impl Bug {
             Self::PruneAncestorBase => "prune-ancestor-base",
             Self::HalfTimeBelowParent => "half-time-below-parent",
             Self::FollowOutlivedHalf => "follow-outlived-half",
+            Self::RejectionLeavesNoSequence => "rejection-leaves-no-sequence",
         }
     }
 }

@@ -1,13 +1,15 @@
-//! Other request headers: idempotency key, session, content type and last event id. Pure.
+//! Other request headers: idempotency key, sequence number, session, content type and last event id. Pure.
 
 use std::borrow::Cow;
 
 use berth_shared::idempotency_key;
 use berth_shared::ids::Version;
+use berth_shared::sequence::Sequence;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, invalid_key, is_idempotency_key};
 use crate::operations::problem::Problem;
+use crate::operations::sequence;
 use crate::operations::session::Session;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -27,6 +29,16 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<HeaderValue>
         Cow::Owned(quoted) => is_idempotency_key(&quoted),
     };
     if value.to_str().is_ok_and(is_key) { Ok(Some(value.clone())) } else { Err(invalid_key()) }
+}
+
+/// The command's sequence number, if it has one.
+pub(crate) fn sequence(headers: &HeaderMap, is_required: bool) -> Result<Option<Sequence<'_>>, Problem> {
+    match sequence::of(headers)? {
+        None if is_required => Err(Problem::invalid(
+            "the request has sequenced=true but no Berth-Sequence; check that no proxy removes that header",
+        )),
+        sequence => Ok(sequence),
+    }
 }
 
 /// The client's session.

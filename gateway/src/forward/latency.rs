@@ -17,13 +17,16 @@ pub(super) struct AttemptTraits {
 /// node may have waited, the read is long by nature, or nobody has worked on it.
 pub(super) fn classify(traits: AttemptTraits, attempt: Attempt) -> Option<bool> {
     match traits.operation {
-        Operation::Command | Operation::Read if !traits.is_timed => return None,
-        Operation::Command | Operation::Read => {}
+        Operation::Command | Operation::SequencedCommand | Operation::Read if !traits.is_timed => return None,
+        Operation::Command | Operation::SequencedCommand | Operation::Read => {}
         Operation::LongRead => return None,
     }
     match attempt {
         // An immediate refusal says nothing about the latency of other requests.
-        Attempt::Refused { code: Code::Overloaded | Code::Unavailable | Code::UnknownOutcome, .. }
+        Attempt::Refused {
+            code: Code::Overloaded | Code::Unavailable | Code::NeedsUpdate | Code::UnknownOutcome,
+            ..
+        }
         | Attempt::WrongOwner
         | Attempt::NoOwner
         | Attempt::NodeBusy

@@ -2,6 +2,7 @@
 //! module sends, waits and counts.
 
 pub(crate) mod catalog;
+mod command;
 pub(crate) mod feed;
 pub(crate) mod idempotency_key;
 mod latency;
@@ -15,24 +16,22 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::ids::{RequestId, ShardId, Version};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
-use berth_shared::message::{
-    ATTEMPT_OF_RETURNED_KEY, Consistency, Execute, KeyOrigin, Moment, Precondition, Request, Response,
-};
+use berth_shared::message::{Consistency, Moment, Request, Response};
 use berth_shared::peer;
-use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::shard_map::ShardOwner;
 use bytes::Bytes;
-use http::HeaderValue;
 use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, NodePermit};
 use crate::metrics::{CallResult, Metrics};
 use crate::nodes::{CallError, Nodes};
 use crate::router::Table;
+pub(crate) use command::{Action, Command};
 use latency::AttemptTraits;
 use target::{Demand, Target, Time, at_owner_too, busy, is_at_replica};
 use verdict::{Attempt, AttemptHistory, Operation, Verdict};
@@ -43,8 +42,6 @@ const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(160);
 /// Minimum time left for an attempt. With less, the outcome could only be unknown.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(5);
-/// Buffer capacity for a request, besides its body.
-const REQUEST_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub(crate) struct Forward<N> {
@@ -62,33 +59,6 @@ pub(crate) struct Forward<N> {
     metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
     admission: Admission,
-}
-
-/// Operation on an entity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action<'a> {
-    /// A command of the entity's kind, by name.
-    Run(&'a str),
-    Delete,
-    /// Deletes the entity with its history.
-    Erase,
-}
-
-/// A command of a client.
-#[derive(Debug)]
-pub(crate) struct Command<'a> {
-    pub(crate) key: &'a EntityKey,
-    pub(crate) action: Action<'a>,
-    /// Name of the client's credential; part of the scope of idempotency keys.
-    pub(crate) principal: &'a str,
-    /// JSON.
-    pub(crate) body: &'a [u8],
-    pub(crate) precondition: Precondition,
-    /// The client's key as it was written, if it has sent one. An earlier request may have used it.
-    pub(crate) idempotency_key: Option<HeaderValue>,
-    pub(crate) wants_state: bool,
-    pub(crate) time: Duration,
-    pub(crate) traceparent: &'a str,
 }
 
 /// Response of a node that fits the request, or its refusal.
@@ -152,58 +122,6 @@ impl<N: Nodes> Forward<N> {
 
     pub(crate) fn nodes(&self) -> &N {
         &self.nodes
-    }
-
-    /// Runs a command under this idempotency key: the client's or, without one, a new one. Returns [`Response::Executed`] or
-    /// [`Response::Refused`].
-    pub(crate) async fn execute(&self, command: Command<'_>, idempotency_key: &HeaderValue) -> Result<Reply, Code> {
-        // Visible ASCII: the key was either checked or made here.
-        let idempotency_key = berth_shared::idempotency_key::read(idempotency_key.to_str().unwrap_or_default());
-        let make_other = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
-        let other = planted::is(Bug::RetryWithoutKey).then(make_other);
-        let mut execute = Execute {
-            shard: ShardId(0),
-            kind: command.key.kind(),
-            id: command.key.id(),
-            command: match command.action {
-                Action::Run(name) => name,
-                Action::Delete | Action::Erase => "",
-            },
-            body: command.body,
-            precondition: command.precondition,
-            principal: command.principal,
-            idempotency_key: &idempotency_key,
-            key_origin: idempotency_key::origin(&idempotency_key),
-            request_id: RequestId(self.seams.random.next_u128()),
-            attempt: 0,
-            wants_state: command.wants_state,
-            traceparent: command.traceparent,
-        };
-        let capacity = REQUEST_BYTES + command.body.len();
-        let encode = |shard, attempt| {
-            execute.shard = shard;
-            // A key that the client has sent counts as used before, even if a gateway made it. Refusals are then stored, so that
-            // a late earlier attempt cannot execute after them.
-            execute.attempt = match (&command.idempotency_key, execute.key_origin) {
-                (None, _) => attempt,
-                (Some(_), KeyOrigin::Gateway { .. }) => ATTEMPT_OF_RETURNED_KEY,
-                (Some(_), _) => attempt + 1,
-            };
-            if let Some(other) = other.as_ref().filter(|_| attempt > 1) {
-                execute.idempotency_key = other.to_str().unwrap_or_default();
-            }
-            // Cheap: a few references and, rarely, a list of versions.
-            let execute = execute.clone();
-            let request = match command.action {
-                Action::Run(_) => Request::Execute(execute),
-                Action::Delete => Request::Delete(execute),
-                Action::Erase => Request::Erase(execute),
-            };
-            peer::encode_with_capacity(&request, capacity).ok()
-        };
-        let fits = |response: &Response<'_>| matches!(response, Response::Executed(_));
-        let time = Time::until(self.now() + command.time);
-        self.attempt(Operation::Command, Target::Owner(command.key), time, encode, fits).await
     }
 
     /// Reads the state within `time`. Returns [`Response::State`], [`Response::Refused`], or [`Response::Stale`] with one of
@@ -388,6 +306,7 @@ impl<N: Nodes> Forward<N> {
         let asked = replica.or(asked);
         let result = match &asked {
             None => Err(Attempt::NoOwner),
+            Some(address) if let Some(attempt) = self.check_version(operation, address) => Err(attempt),
             Some(address) if time.takes_permit && !self.enter(permit, address) => Err(busy(target)),
             Some(address) => match encode(shard, attempt) {
                 None => Err(Attempt::NotExecuted),
@@ -395,6 +314,16 @@ impl<N: Nodes> Forward<N> {
             },
         };
         Call { shard, asked, traits, until, result }
+    }
+
+    /// Ends the attempt unless the node at `address` is known to understand the request. An older node would answer that a command
+    /// with a sequence number is invalid, and the client would give it up.
+    fn check_version(&self, operation: Operation, address: &str) -> Option<Attempt> {
+        if operation != Operation::SequencedCommand {
+            return None;
+        }
+        let Some(version) = self.nodes.version(address) else { return Some(Attempt::NotExecuted) };
+        (version < ClusterVersion::SEQUENCES).then_some(Attempt::Refused { code: Code::NeedsUpdate, decided: false })
     }
 
     /// Makes `permit` a permit for the node at `address`, and returns whether there is one.

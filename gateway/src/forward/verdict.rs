@@ -2,7 +2,7 @@
 //!
 //! Rule G2: once an attempt may have reached an executor without a definite refusal, only an outcome that was decided after the
 //! key check, or "unknown outcome", is returned: never a code that promises that nothing was applied. Retries are safe
-//! nevertheless, because every attempt carries the same idempotency key and request id.
+//! nevertheless, because every attempt carries the same request id, and the same idempotency key or sequence number.
 
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
@@ -11,6 +11,8 @@ use berth_shared::problem::Code;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Command,
+    /// A command with a sequence number, which older nodes cannot decode.
+    SequencedCommand,
     /// Can always be retried.
     Read,
     /// Likewise, but it gets a single long attempt: retries in between might never finish.
@@ -111,7 +113,11 @@ impl AttemptHistory {
             // This attempt was not applied.
             Code::Unavailable | Code::Building => Verdict::RetryAfterPause,
             Code::Overloaded if self.unsettled || self.waited => Verdict::RetryAfterPause,
-            Code::InProgress if self.unsettled => Verdict::RetryAfterPause,
+            // A new owner may not have heard of the committed version yet.
+            Code::InProgress | Code::NeedsUpdate if self.unsettled => Verdict::RetryAfterPause,
+            Code::NeedsUpdate => Verdict::GiveUp(code),
+            // An earlier attempt may have run before a higher number came, and its outcome is no longer kept.
+            Code::Repeated if self.unsettled => Verdict::GiveUp(Code::UnknownOutcome),
             // The node may refuse this before it looks up the key, under which an earlier attempt may still run.
             Code::InvalidRequest
             | Code::KeyExpired
@@ -144,6 +150,7 @@ impl AttemptHistory {
             | Code::Internal
             | Code::Overloaded
             | Code::InProgress
+            | Code::Repeated
             | Code::VersionMismatch
             | Code::Rejected
             | Code::KeyReused => Verdict::Deliver,
@@ -151,7 +158,8 @@ impl AttemptHistory {
     }
 
     fn unsettle(&mut self) -> Verdict {
-        self.unsettled |= self.operation == Operation::Command && !planted::is(Bug::DenyUnknownOutcome);
+        let writes = matches!(self.operation, Operation::Command | Operation::SequencedCommand);
+        self.unsettled |= writes && !planted::is(Bug::DenyUnknownOutcome);
         Verdict::RetryAfterPause
     }
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use berth_shared::auth::{About, Principal};
 use berth_shared::seam::BootInstant;
+use berth_shared::sequence::Sequence;
 use berth_shared::telemetry::Traceparent;
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
 use crate::operations::problem::Problem;
-use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
+use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum number of digits in a time-out.
@@ -30,6 +31,8 @@ pub(super) struct Call {
     began: BootInstant,
     /// The client's time-out, counted from `began`.
     timeout: Option<Duration>,
+    /// The metadata `berth-sequence`, unparsed.
+    sequence: Option<HeaderValue>,
 }
 
 impl Call {
@@ -47,7 +50,13 @@ impl Call {
             (Some(_), Some(_)) => return Err(invalid()),
         };
         let (path, from) = ("".into(), "".into());
-        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout })
+        let sequence = sequence::header(headers)?.cloned();
+        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout, sequence })
+    }
+
+    /// The sequence number of a command, if it has one.
+    pub(super) fn sequence(&self) -> Result<Option<Sequence<'_>>, Problem> {
+        self.sequence.as_ref().map(sequence::parse).transpose()
     }
 
     /// Adds the details for the log of refusals.

@@ -135,7 +135,8 @@ fn code_of(code: ProblemCode) -> Code {
             Shared::VersionMismatch | Shared::InProgress => Code::Aborted,
             Shared::Rejected | Shared::KeyReused | Shared::NoIndex | Shared::NoFeed => Code::FailedPrecondition,
             Shared::TooLarge | Shared::Overloaded => Code::ResourceExhausted,
-            Shared::Unavailable | Shared::Building => Code::Unavailable,
+            Shared::Repeated => Code::AlreadyExists,
+            Shared::Unavailable | Shared::Building | Shared::NeedsUpdate => Code::Unavailable,
             // May be returned even if the operation has completed.
             Shared::UnknownOutcome => Code::DeadlineExceeded,
             Shared::Internal => Code::Internal,
@@ -147,6 +148,7 @@ fn code_of(code: ProblemCode) -> Code {
         ProblemCode::RequestTimeout => Code::Cancelled,
         ProblemCode::Unauthenticated { .. } => Code::Unauthenticated,
         ProblemCode::Forbidden { .. } | ProblemCode::CrossOrigin => Code::PermissionDenied,
+        ProblemCode::NotHandled => Code::FailedPrecondition,
     }
 }
 

@@ -6,6 +6,7 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::message::Response;
 use berth_shared::problem::Code;
+use berth_shared::sequence;
 use bytes::Bytes;
 use http::HeaderValue;
 
@@ -24,10 +25,10 @@ pub(crate) struct Executed {
     pub(crate) reply: Bytes,
     /// JSON; `None` if it was not requested.
     pub(crate) state: Option<Bytes>,
-    /// Set for the stored outcome of an earlier request with the same idempotency key.
+    /// Set for the stored outcome of an earlier request with the same idempotency key or sequence number.
     pub(crate) replayed: bool,
     pub(crate) session: Option<HeaderValue>,
-    /// The key that the command ran under.
+    /// The key that the command ran under; empty if it had only a sequence number.
     pub(crate) idempotency_key: HeaderValue,
     /// Set if the gateway made that key.
     pub(crate) is_key_made: bool,
@@ -53,9 +54,14 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn execute(&self, command: Command<'_>, session: &Session) -> Result<Executed, Problem> {
         let (_turn, time) = self.take_turn(command.key, command.time).await?;
         let command = Command { time, ..command };
-        let is_key_made = command.idempotency_key.is_none();
-        let make_key = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
-        let idempotency_key = command.idempotency_key.clone().unwrap_or_else(make_key);
+        // A sequence number makes retries safe by itself.
+        let is_keyless = command.idempotency_key.is_none() && command.sequence.is_some();
+        let is_key_made = command.idempotency_key.is_none() && !is_keyless;
+        let idempotency_key = match &command.idempotency_key {
+            Some(key) => key.clone(),
+            None if is_keyless => HeaderValue::from_static(""),
+            None => idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()),
+        };
         let problem = match self.forward.execute(command, &idempotency_key).await {
             Ok(reply) => match reply.response() {
                 Response::Executed(executed) => {
@@ -75,9 +81,14 @@ impl<N: Nodes> Operations<N> {
                 }
                 response => self.refused(&reply, &response, session, Code::UnknownOutcome),
             },
+            Err(Code::NeedsUpdate) => Problem::new(Code::NeedsUpdate, sequence::NOT_YET),
+            Err(Code::UnknownOutcome) if is_keyless => Problem::new(
+                Code::UnknownOutcome,
+                "the command may or may not have been applied; retry with the same Berth-Sequence to get its outcome",
+            ),
             Err(code) => Problem::given_up(code),
         };
-        if is_key_made || problem.is_unknown_outcome() {
+        if is_key_made || (problem.is_unknown_outcome() && !is_keyless) {
             return Err(problem.with_idempotency_key(idempotency_key));
         }
         Err(problem)

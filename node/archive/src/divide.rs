@@ -10,7 +10,7 @@ use berth_node_shard::reads::breaks::{self, Break};
 use berth_node_shard::state::extensions::{self, Extensions};
 use berth_node_shard::state::segments::{self, Segments};
 use berth_node_shard::state::window::{CLIENT_KEY_MICROS, GATEWAY_KEY_MICROS};
-use berth_node_storage::record::{AgendaChange, RECEIVED_LANE, Status, read_received};
+use berth_node_storage::record::{AgendaChange, RECEIVED_LANE, SEQUENCE_LANE, Status, read_received};
 use berth_node_storage::store::keys::{KeyName, KeyRow};
 use berth_node_storage::store::{Changes, EntityChange, Lane, OutcomeRow, Part, Parts, RowBounds, RowChange, Store};
 use berth_shared::ids::{LogId, ShardId, Version};
@@ -114,7 +114,7 @@ pub async fn divide(
 }
 
 impl Division<'_> {
-    /// Distributes the entities and idempotency keys of one restored shard. Each key keeps the rest of its lifetime.
+    /// Distributes the entities, sequence numbers and idempotency keys of one restored shard. Each key keeps the rest of its lifetime.
     async fn distribute(&self, restored: &Restored, filling: &mut BTreeMap<ShardId, Filling>) -> Result<(), Failed> {
         let &Self { from, count, target, key_micros, time_micros } = self;
         let extensions = extensions_of(from, restored.shard)?;
@@ -137,8 +137,7 @@ impl Division<'_> {
                             filling.entities.push(change);
                         }
                     }
-                    // The agenda is divided afterwards.
-                    Part::Agenda(_) => {}
+                    Part::Agenda(change) => distribute_sequence(change, count, filling),
                     Part::Outcome(mut outcome) => {
                         let found = shards_of(&outcome, &places, key_micros);
                         let extension = extensions.of(outcome.row).0.saturating_add(time_micros - restored.time_micros);
@@ -164,7 +163,7 @@ impl Division<'_> {
                 }
             }
             for (shard, filling) in &mut *filling {
-                if !filling.entities.is_empty() || !filling.key_rows.is_empty() {
+                if !filling.entities.is_empty() || !filling.key_rows.is_empty() || !filling.agenda.is_empty() {
                     filling.segments.finish(time_micros, &mut filling.key_rows);
                     // The filters are on their way to the store, and nothing is looked up here.
                     while filling.segments.halve_sparsest() > 0 {}
@@ -174,6 +173,15 @@ impl Division<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Passes on the row of a sequence number. Every entity may have some, so they are not collected in memory like the rest of the
+/// agenda, which is divided afterwards.
+fn distribute_sequence(change: AgendaChange, count: u16, filling: &mut BTreeMap<ShardId, Filling>) {
+    let entity = agenda::entity_of(&change.key).filter(|_| change.is_sequence());
+    if let Some(filling) = entity.and_then(|entity| filling.get_mut(&entity.shard(count))) {
+        filling.agenda.push(change);
     }
 }
 
@@ -230,7 +238,9 @@ fn agenda_of(
     let &Restored { shard, part: sender, .. } = restored;
     let (mut moved, mut after) = (Vec::new(), Vec::new());
     loop {
-        let rows = from.agenda(shard, &[], &after, AGENDA_ROWS)?;
+        let mut rows = from.agenda(shard, &[], &after, AGENDA_ROWS)?;
+        // The last lane is distributed already.
+        rows.retain(|(key, _)| key.first() != Some(&SEQUENCE_LANE));
         let Some((last, _)) = rows.last() else { return Ok(moved) };
         after = last.to_vec();
         for (key, row) in rows {

@@ -362,7 +362,8 @@ impl Shard {
             self.residency.fit_filters();
         }
         self.residency.enforce();
-        if batch.records().iter().any(|record| record.agenda.is_some()) {
+        let mut agendas = batch.records().iter().filter_map(|record| record.agenda.as_ref());
+        if agendas.any(|agenda| agenda.received.is_some() || !agenda.rows.iter().all(AgendaChange::is_sequence)) {
             self.agenda_changed.notify_waiters();
         }
         if batch.incarnation().is_some() {

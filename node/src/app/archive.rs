@@ -183,7 +183,7 @@ impl Node {
             false => self.restore_divided(source, founded, &shards, &target).await?,
         };
         let until_micros = restored.iter().map(|restored| restored.time_micros).max().unwrap_or(0);
-        self.require_version_of_keys(context, &shards).await?;
+        self.require_version_of_rows(context, &shards).await?;
         for Restored { shard, last, ended, .. } in restored {
             let replica = ReplicaId(self.seams.random.next_u64());
             let only_voter = (replica, node, context.identity.address.as_str());
@@ -199,19 +199,24 @@ impl Node {
         Ok(())
     }
 
-    /// Raises the cluster version at once if the restored shards have keys on disk. Otherwise a rollback would be allowed while an
-    /// older program holds the version back, and that program would not see the keys and would run retries again.
-    async fn require_version_of_keys(&self, context: &Arc<NodeContext>, shards: &[ShardId]) -> Result<(), Error> {
-        let (store, shards) = (context.store.clone(), shards.to_vec());
-        let has_keys = move || {
-            let prefix = &store::keys::Segment::PREFIX;
-            let first = store::Scan { table: store::Table::Segment, prefix, after: &[], limit: 1, bytes_max: 1 };
-            shards
-                .iter()
-                .try_fold(false, |found, shard| store.rows(*shard, first).map(|rows| found || !rows.is_empty()))
-        };
-        if self.seams.spawner.blocking(has_keys).await? {
-            self.require_version(context, ClusterVersion::KEYS_ON_DISK).await?;
+    /// Raises the cluster version at once if the restored shards have keys on disk or sequence numbers. Otherwise a rollback would
+    /// be allowed while an older program holds the version back, and that program would not see them and would run retries again.
+    async fn require_version_of_rows(&self, context: &Arc<NodeContext>, shards: &[ShardId]) -> Result<(), Error> {
+        let formats: [(store::Table, &'static [u8], ClusterVersion); 2] = [
+            (store::Table::Segment, &store::keys::Segment::PREFIX, ClusterVersion::KEYS_ON_DISK),
+            (store::Table::Agenda, &[crate::record::SEQUENCE_LANE], ClusterVersion::SEQUENCES),
+        ];
+        for (table, prefix, version) in formats {
+            let (store, shards) = (context.store.clone(), shards.to_vec());
+            let has_rows = move || {
+                let first = store::Scan { table, prefix, after: &[], limit: 1, bytes_max: 1 };
+                shards
+                    .iter()
+                    .try_fold(false, |found, shard| store.rows(*shard, first).map(|rows| found || !rows.is_empty()))
+            };
+            if self.seams.spawner.blocking(has_rows).await? {
+                self.require_version(context, version).await?;
+            }
         }
         Ok(())
     }

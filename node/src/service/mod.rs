@@ -3,6 +3,7 @@
 
 mod answering;
 pub mod backlog;
+mod commands;
 pub mod deliveries;
 mod feed;
 mod from_nodes;
@@ -15,11 +16,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::entity_permits::{EntityPermit, EntityPermits};
-use berth_shared::idempotency_key;
+use berth_shared::agenda_view;
+use berth_shared::entity_permits::EntityPermits;
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::key::EntityKey;
-use berth_shared::message::{self, Consistency, Execute, Precondition, Refusal, Request, Response};
+use berth_shared::message::{Consistency, Refusal, Request, Response, Write};
 use berth_shared::part::{Part, PartId, SHARDS_MAX};
 use berth_shared::peer::{self, Class, Handler, Identity, Incoming, PushSender, Reply, Role};
 use berth_shared::problem::Code;
@@ -27,10 +28,8 @@ use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::shard_map::ShardOwner;
 use berth_shared::split_view;
 use berth_shared::telemetry::{self, RequestSpan, TraceContext, Tracing};
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use tokio::sync::mpsc::error::TrySendError;
 use tracing::{Instrument, Span};
 
 use crate::cluster::bootstrap::Answerer;
@@ -42,26 +41,21 @@ use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Admission;
 use crate::cluster::version::NodeVersions;
 use crate::entity::Registry;
-use crate::entity::erased::CommandError;
-use crate::entity::violations::Violation;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::raft::Groups;
-use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope};
+use crate::record::KeyOrigin;
 use crate::recovery::survey::Holding;
 use crate::report::Reporter;
-use crate::shard::executor::command::{Action, Answer, Command};
 use crate::shard::reads::polling::Poll;
 use crate::shard::table::{Replica, ShardTable};
 use answering::Answering;
-use backlog::{Backlog, Room};
+use backlog::Backlog;
 use owners::Owners;
 use past::PastRead;
 
 /// Limit on events per page.
 const EVENTS_MAX: u32 = 1000;
-/// Limit on a credential's name, which every event keeps. Gateways let in none that is longer.
-const PRINCIPAL_BYTES_MAX: usize = 8 * 1024;
 /// Limit on the wait of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Limit on the time for which a lagging replica may delay a read.
@@ -96,6 +90,7 @@ pub struct Service {
     /// Reports replicas of this node to nodes that want to recover a shard.
     pub holdings: Holdings,
     pub splits: Splits,
+    pub agendas: Agendas,
     /// Limits concurrent long polls.
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
@@ -116,6 +111,9 @@ pub type Holdings = Arc<dyn Fn(Vec<ShardId>) -> BoxFuture<'static, Vec<Holding>>
 /// Reports the progress of splits, or passes an operator's request for more shards to the planner.
 pub type Splits = Arc<dyn Fn(split_view::Ask) -> BoxFuture<'static, split_view::Answer> + Send + Sync>;
 
+/// Lists the messages of the shards that this node owns, or retries or drops a parked one.
+pub type Agendas = Arc<dyn Fn(agenda_view::Ask) -> BoxFuture<'static, agenda_view::Answer> + Send + Sync>;
+
 /// Opens a replica of the shard, if the plan assigns it to this node.
 pub type Admit = Arc<dyn Fn(ShardId, Term, Option<Arc<Plan>>) -> BoxFuture<'static, Admission> + Send + Sync>;
 
@@ -132,9 +130,12 @@ impl Handler for Service {
         }
         let Incoming { payload, deadline, reply, .. } = incoming;
         match peer::decode::<Request<'_>>(&payload) {
-            Ok(Request::Execute(execute)) => self.execute(&execute, None, deadline, reply),
-            Ok(Request::Delete(execute)) => self.execute(&execute, Some(Action::Delete), deadline, reply),
-            Ok(Request::Erase(execute)) => self.execute(&execute, Some(Action::Erase), deadline, reply),
+            Ok(Request::Execute(execute)) => self.execute(Write::Execute, &execute, None, deadline, reply),
+            Ok(Request::Delete(execute)) => self.execute(Write::Delete, &execute, None, deadline, reply),
+            Ok(Request::Erase(execute)) => self.execute(Write::Erase, &execute, None, deadline, reply),
+            Ok(Request::Sequenced { write, execute, sequence }) => {
+                self.execute(write, &execute, Some(sequence), deadline, reply);
+            }
             Ok(Request::Read { shard, kind, id, consistency, traceparent }) => {
                 let span = self.span("read", traceparent);
                 span.in_scope(|| self.read(shard, kind, id, consistency, deadline, reply));
@@ -172,6 +173,10 @@ impl Handler for Service {
                 let answer = (self.splits)(ask);
                 self.seams.spawner.spawn(async move { send(reply, &Response::Splits(answer.await)) });
             }
+            Ok(Request::Agenda(ask)) => {
+                let answer = (self.agendas)(ask);
+                self.seams.spawner.spawn(async move { send(reply, &Response::Agenda(answer.await)) });
+            }
             Ok(Request::Kinds) => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
             Ok(Request::Report) => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Ok(Request::Notices) => send(reply, &Response::Notices((self.notices)())),
@@ -196,119 +201,6 @@ impl Handler for Service {
 }
 
 impl Service {
-    /// `deletion` is set for a request that is no command of the kind.
-    fn execute(&self, execute: &Execute<'_>, deletion: Option<Action>, deadline: BootInstant, reply: Reply) {
-        let Some((key, hosted)) = self.locate(execute.shard, execute.kind, execute.id) else {
-            return self.refuse_unlocated(execute.shard, execute.kind, execute.id, reply);
-        };
-        let Some(kind) = self.registry.get(execute.kind) else {
-            return refuse(reply, Code::UnknownKind, "there is no such kind");
-        };
-        if execute.principal.len() > PRINCIPAL_BYTES_MAX {
-            return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
-        }
-        let Some(room) = self.backlog.enter(execute.body.len()) else {
-            return refuse(reply, Code::Overloaded, "the node has reached its limit of pending commands");
-        };
-        let Some(permit) = self.permits.enter(&key) else {
-            return refuse(reply, Code::Overloaded, "too many commands wait for this entity");
-        };
-        // No command has these names, so none has the fingerprint of a deletion.
-        let (name, body) = match deletion {
-            None => (execute.command, execute.body),
-            Some(Action::Erase) => (" erase", &b""[..]),
-            Some(_) => ("", &b""[..]),
-        };
-        let decoded = match deletion {
-            None if kind.is_internal(name) => {
-                return refuse(
-                    reply,
-                    Code::UnknownCommand,
-                    "the command is internal, so only messages and timers may run it; \
-                    GET /v1/kinds lists the public ones",
-                );
-            }
-            None => kind.decode(name, body).map(Action::Run),
-            Some(deletion) => Ok(deletion),
-        };
-        let action = match decoded {
-            Ok(action) => action,
-            Err(CommandError::Unknown(detail)) => return refuse(reply, Code::UnknownCommand, &detail),
-            Err(CommandError::Invalid { detail, violations }) => {
-                return refuse_body(reply, Code::InvalidRequest, &detail, &violations);
-            }
-            Err(CommandError::Failed(error)) => {
-                tracing::error!(kind = execute.kind, %error, "a kind failed to parse a command");
-                return refuse(reply, Code::Internal, "the entity's code failed; nothing was written");
-            }
-        };
-        if self.journal.is_full() {
-            return refuse(reply, Code::Overloaded, "the node's journal is full");
-        }
-        if hosted.shard.lacks_room() {
-            return refuse(
-                reply,
-                Code::Overloaded,
-                "the disks of the entity's nodes are nearly full; reads still work",
-            );
-        }
-        let request = RequestKey {
-            scope: Scope::new(execute.principal, &key, execute.idempotency_key),
-            fingerprint: Fingerprint::new(name, body, &encode_precondition(&execute.precondition)),
-            origin: match execute.key_origin {
-                KeyOrigin::Client | KeyOrigin::Internal => self.client_keys,
-                origin => origin,
-            },
-        };
-        // Only a key that may have been sent before can be known in its other spelling.
-        let other_scope = (execute.attempt > 1)
-            .then(|| Scope::new(execute.principal, &key, &idempotency_key::other_spelling(execute.idempotency_key)));
-        let answer = self.answer(execute, key.hash64(), (room, permit), reply);
-        let command = Command {
-            internal: None,
-            key,
-            kind: kind.clone(),
-            action,
-            precondition: execute.precondition.clone(),
-            principal: execute.principal.to_owned(),
-            request,
-            other_scope,
-            request_id: execute.request_id,
-            attempt: execute.attempt,
-            wants_state: execute.wants_state,
-            deadline,
-            answer,
-        };
-        match hosted.mailbox.try_send(command) {
-            Ok(()) => self.metrics.commands.increment(),
-            Err(TrySendError::Full(command)) => {
-                command.answer.refuse(Code::Overloaded, "too many commands wait for the entity's shard");
-            }
-            // The replica was deleted, or the node is stopping. Another node owns the shard, or will.
-            Err(TrySendError::Closed(command)) => command.answer.send(Response::WrongOwner { owner: None }),
-        }
-    }
-
-    /// Creates the channel for a command's answer, with a span of its own if traces are exported. The resources in `taken` are
-    /// released with the answer, or when the command is dropped.
-    fn answer(&self, execute: &Execute<'_>, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
-        let &Execute { shard, traceparent, .. } = execute;
-        let traced = self.tracing.exports().then(|| self.trace("execute", traceparent));
-        let (span, trace) = traced.map_or((Span::none(), None), |traced| (traced.span, Some(traced.traceparent)));
-        let owners = self.owners.clone();
-        let answer = Answer::new(move |response| {
-            span.in_scope(|| match response {
-                // The executor knows only that the key does not belong here.
-                Response::WrongOwner { owner: None } => {
-                    send(reply, &Response::WrongOwner { owner: owners.redirect(shard, hash) });
-                }
-                response => send(reply, &response),
-            });
-            drop(taken);
-        });
-        answer.traced(trace)
-    }
-
     /// Span of a request; disabled if traces are not exported.
     fn span(&self, name: &'static str, traceparent: &str) -> Span {
         if self.tracing.exports() { self.trace(name, traceparent).span } else { Span::none() }
@@ -427,11 +319,6 @@ impl Service {
     }
 }
 
-fn encode_precondition(precondition: &Precondition) -> Bytes {
-    // An enum of numbers always encodes.
-    peer::encode(precondition).unwrap_or_default()
-}
-
 /// The owners to which the requests for these parts should go, after this node has not answered for them.
 fn redirect(owners: &Owners, parts: &[PartId]) -> Vec<ShardOwner> {
     owners.redirect_parts(parts.iter().filter_map(|id| Part::of_id(owners.shards(), *id)))
@@ -439,16 +326,6 @@ fn redirect(owners: &Owners, parts: &[PartId]) -> Vec<ShardOwner> {
 
 fn refuse(reply: Reply, code: Code, detail: &str) {
     send(reply, &refusal(code, detail));
-}
-
-/// Refuses a command because of errors in its body.
-fn refuse_body(reply: Reply, code: Code, detail: &str, violations: &[Violation]) {
-    let mut response = refusal(code, detail);
-    if let Response::Refused(refusal) = &mut response {
-        let places = violations.iter().map(|Violation { pointer, detail }| message::Violation { pointer, detail });
-        refusal.violations.extend(places);
-    }
-    send(reply, &response);
 }
 
 fn refusal(code: Code, detail: &str) -> Response<'_> {

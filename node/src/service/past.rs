@@ -107,6 +107,7 @@ impl Service {
                 origin: KeyOrigin::Internal,
             },
             other_scope: None,
+            sequence: None,
             request_id,
             attempt: 1,
             wants_state: false,

@@ -421,6 +421,7 @@ pub(crate) fn command(seams: &Seams, registry: &Registry, number: u64, ask: &Ask
             origin,
         },
         other_scope: ask.key.map(|sent| Scope::new("", &key, &idempotency_key::other_spelling(sent))),
+        sequence: None,
         request_id: RequestId(ask.request_id.unwrap_or(1_000_000 + u128::from(number))),
         attempt: ask.attempt,
         wants_state: true,

@@ -21,9 +21,10 @@ pub struct Outcome {
     pub reply: Value,
     /// The entity's state, unless [`without_state`](crate::Execute::without_state) was asked for.
     pub state: Option<Value>,
-    /// This is the stored outcome of an earlier request with the same key: of this call or another.
+    /// This is the stored outcome of an earlier request with the same key or sequence number: of this call or another.
     #[serde(skip)]
     pub replayed: bool,
+    /// Empty if the command had only a sequence number.
     #[serde(skip)]
     pub idempotency_key: String,
 }

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::problem::Problem;
 use crate::read::Consistency;
 use crate::retry::{Failure, Next, Retry};
+use crate::sequence;
 use crate::session::Carried;
 use crate::time;
 use crate::transport::Body;
@@ -42,6 +43,8 @@ pub(crate) struct Call {
     pub(crate) body: Bytes,
     /// What a command can be sent again under.
     pub(crate) idempotency_key: Option<String>,
+    /// True for a command with a sequence number, which needs no key.
+    pub(crate) is_sequenced: bool,
     pub(crate) consistency: Consistency,
     /// Shorter or longer than the client's usual one.
     pub(crate) deadline: Option<Duration>,
@@ -73,6 +76,7 @@ impl Call {
             headers: HeaderMap::new(),
             body: Bytes::new(),
             idempotency_key: None,
+            is_sequenced: false,
             consistency: Consistency::default(),
             deadline: None,
             attempt: None,
@@ -165,6 +169,7 @@ impl Client {
             let remaining = deadline.saturating_duration_since(time::now());
             let failure = match self.attempt(call, address, remaining).await? {
                 Ok(answer) => return Ok(answer),
+                Err(failure) if call.is_sequenced => sequence::explain(failure),
                 Err(failure) => failure,
             };
             let remaining = deadline.saturating_duration_since(time::now());
@@ -174,7 +179,10 @@ impl Client {
                     pause
                 }
                 Next::Here(pause) => pause,
-                Next::GiveUp => return Err(retry.give_up(failure, call.idempotency_key.as_deref())),
+                Next::GiveUp => {
+                    let key = call.idempotency_key.as_deref().or(call.is_sequenced.then_some(""));
+                    return Err(retry.give_up(failure, key));
+                }
             };
             if !pause.is_zero() {
                 time::sleep(pause).await;

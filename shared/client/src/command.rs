@@ -1,4 +1,5 @@
-//! Calls that write: commands and deletions. All attempts of a call carry the same idempotency key, so it takes effect once.
+//! Calls that write: commands and deletions. All attempts of a call carry the same idempotency key or sequence number, so it
+//! takes effect once.
 
 use std::fmt::Write as _;
 use std::future::{Future, IntoFuture};
@@ -14,7 +15,7 @@ use crate::answer::{self, Deleted, Outcome};
 use crate::call::{Answer, Call};
 use crate::client::Client;
 use crate::error::Error;
-use crate::time;
+use crate::{sequence, time};
 
 /// A command that runs when it is awaited.
 #[derive(Clone, Debug)]
@@ -80,6 +81,25 @@ macro_rules! settings {
             self
         }
 
+        /// Numbers this write, so that it takes effect once however late it is repeated. It then needs no idempotency key.
+        ///
+        /// The entity remembers the highest number of each `sender` for ever, and runs only higher ones. Numbers are ordered by
+        /// `offset`, such as a line or a Kafka offset, and then by `output`, which counts the commands made from one record.
+        /// **Send an entity's next number only when you know the outcome of the previous one**, or it may overtake that one.
+        ///
+        /// Repeating the highest number gives its outcome again, marked as `replayed`, without the reply or the detail of a
+        /// rejection. A lower number is refused with [`Code::Repeated`](crate::Code::Repeated).
+        ///
+        /// The sender is any text of 1 to 1024 bytes. `%;,"`, blanks and bytes outside visible ASCII count three times, because
+        /// they are percent-encoded.
+        pub fn sequence(mut self, sender: &str, offset: u64, output: u32) -> Self {
+            match sequence::header(sender, offset, output) {
+                Ok(header) => change(&mut self.call, |call| sequence::attach(call, header)),
+                Err(error) => self.call = Err(error),
+            }
+            self
+        }
+
         /// Only if the entity is at this version; else it is refused with [`Code::VersionMismatch`](crate::Code).
         pub fn if_version(mut self, version: u64) -> Self {
             change(&mut self.call, |call| call.condition(&format!("\"{version}\""), ""));
@@ -130,7 +150,10 @@ async fn write<T>(
     mut call: Call,
     read: impl FnOnce(&Answer, &str) -> Result<T, Error>,
 ) -> Result<T, Error> {
-    let key = call.idempotency_key.get_or_insert_with(new_key).clone();
+    if call.idempotency_key.is_none() && !call.is_sequenced {
+        call.idempotency_key = Some(new_key());
+    }
+    let key = call.idempotency_key.clone().unwrap_or_default();
     let answer = client.call(&call).await?;
     read(&answer, &key).map_err(|error| Error::UnknownOutcome { idempotency_key: key, last: error.to_string() })
 }

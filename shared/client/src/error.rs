@@ -17,10 +17,9 @@ pub enum Error {
     },
     /// The command may or may not have been applied. The same command with this key finds out, or applies it; a stored
     /// outcome is kept for 24 hours.
-    #[error(
-        "the command may or may not have been applied ({last}); try again with the idempotency key {idempotency_key}"
-    )]
+    #[error("the command may or may not have been applied ({last}); try again with {}", remedy(.idempotency_key))]
     UnknownOutcome {
+        /// Empty if the command had only a sequence number, with which it can be sent again.
         idempotency_key: String,
         /// How the last attempt ended.
         last: String,
@@ -68,8 +67,15 @@ impl Error {
     /// The key to try a command again with whose outcome is unknown.
     pub fn idempotency_key(&self) -> Option<&str> {
         match self {
-            Self::UnknownOutcome { idempotency_key, .. } => Some(idempotency_key),
+            Self::UnknownOutcome { idempotency_key, .. } if !idempotency_key.is_empty() => Some(idempotency_key),
             _ => None,
         }
+    }
+}
+
+fn remedy(idempotency_key: &str) -> String {
+    match idempotency_key {
+        "" => "the same sequence number".to_owned(),
+        key => format!("the idempotency key {key}"),
     }
 }

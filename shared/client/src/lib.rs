@@ -23,6 +23,7 @@
 //!   [`idempotency_key`](Execute::idempotency_key) names one. So it is sent again, after pauses that grow and are drawn by
 //!   chance, and not before the time that a `Retry-After` names, until there is an outcome or the
 //!   [`deadline`](Builder::deadline) passes.
+//! - **Replays.** With a [`sequence`](Execute::sequence) number, a command takes effect once however late it is repeated.
 //! - **Failover.** With several [`address`](Builder::address)es, it goes to the next one when a gateway does not answer.
 //! - **An answer that can be trusted.** [`Error::UnknownOutcome`] is the only error after which a command may have been
 //!   applied, and it has the key to try again with. After every other one, nothing was written.
@@ -49,6 +50,7 @@ mod problem;
 mod query;
 mod read;
 mod retry;
+mod sequence;
 mod session;
 mod sse;
 mod subscription;
@@ -64,8 +66,8 @@ pub use builder::Builder;
 pub use client::{Client, Entity};
 pub use command::{Delete, Execute};
 pub use error::Error;
-pub use feed::{Feed, FeedEvent, FeedPage};
-pub use group::{Group, GroupStatus, Member, Page};
+pub use feed::{Feed, FeedEvent, FeedPage, RawFeedPage};
+pub use group::{Assignment, Group, GroupStatus, HeldPartition, ManualMember, Member, Page, Report};
 pub use live::Live;
 pub use problem::{Code, HistoryChanged, Problem, Violation};
 pub use query::{Match, Matches, Operator, Query, ReadTotals, Total, Totals};

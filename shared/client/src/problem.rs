@@ -30,7 +30,7 @@ pub struct Problem {
     pub errors: Vec<Violation>,
     /// When a retry is welcome. Only seconds are read, and at most an hour is believed.
     pub retry_after: Option<Duration>,
-    /// The stored outcome of an earlier request with the same idempotency key.
+    /// The stored outcome of an earlier request with the same idempotency key, or any repetition of a sequence number.
     pub replayed: bool,
     /// With [`Code::HistoryChanged`]: what has survived, and how to continue.
     pub history_changed: Option<HistoryChanged>,
@@ -95,6 +95,9 @@ pub enum Code {
     TooBroad,
     /// The feed is not switched on for the kind.
     NoFeed,
+    /// The sender has already used a higher [sequence number](crate::Execute::sequence) at this entity. The outcome of this
+    /// number is no longer known.
+    Repeated,
     /// One that this client does not know, or none: then it was no gateway that answered, but something on the way.
     Other(String),
 }
@@ -205,7 +208,7 @@ impl fmt::Display for Problem {
 }
 
 impl Code {
-    const KNOWN: [Self; 22] = [
+    const KNOWN: [Self; 23] = [
         Self::InvalidRequest,
         Self::Unauthenticated,
         Self::Forbidden,
@@ -228,6 +231,7 @@ impl Code {
         Self::NoIndex,
         Self::TooBroad,
         Self::NoFeed,
+        Self::Repeated,
     ];
 
     fn of(text: &str) -> Self {
@@ -259,6 +263,7 @@ impl Code {
             Self::NoIndex => "no-index",
             Self::TooBroad => "too-broad",
             Self::NoFeed => "no-feed",
+            Self::Repeated => "repeated",
             Self::Other(code) => code,
         }
     }

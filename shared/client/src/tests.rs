@@ -5,6 +5,7 @@ mod feed;
 mod groups;
 mod queries;
 mod reads;
+mod sequences;
 mod watching;
 
 use std::sync::Arc;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
@@ -84,6 +85,20 @@ impl Trust {
         let contents = watched::read_once(file, seams).await?;
         let senseless = |why| Error::Senseless { file: file.display().to_string(), why };
         Ok(Self::of(identity::authorities(&contents).map_err(senseless)?, seams)?)
+    }
+
+    /// Also presents this certificate and key, both in PEM form, to servers that ask for one.
+    pub fn with_identity(&self, certificates: &[u8], key: &[u8]) -> Result<Self, String> {
+        let identity::Identity { chain, key } = identity::Identity::parse(certificates, key)?;
+        let certified = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| error.to_string())?;
+        let mut config = self.config();
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
+        Ok(Self(Arc::new(config)))
+    }
+
+    /// The configuration, for libraries that make their own connections.
+    pub fn config(&self) -> ClientConfig {
+        ClientConfig::clone(&self.0)
     }
 
     /// Client configuration that negotiates this protocol, such as `h2`.

@@ -32,10 +32,14 @@ pub enum Code {
     TooBroad,
     /// The feed is not switched on for a kind.
     NoFeed,
+    /// The sender has already used a higher sequence number at this entity. Since protocol version 12, like the next one.
+    Repeated,
+    /// The request needs a cluster version that is not committed yet. Unlike `Unavailable`, gateways do not retry it.
+    NeedsUpdate,
 }
 
 impl Code {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 22] = [
         Self::InvalidRequest,
         Self::UnknownKind,
         Self::UnknownCommand,
@@ -56,6 +60,8 @@ impl Code {
         Self::NoIndex,
         Self::TooBroad,
         Self::NoFeed,
+        Self::Repeated,
+        Self::NeedsUpdate,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -71,7 +77,7 @@ impl Code {
             Self::Rejected => "rejected",
             Self::KeyReused => "key-reused",
             Self::Overloaded => "overloaded",
-            Self::Unavailable => "unavailable",
+            Self::Unavailable | Self::NeedsUpdate => "unavailable",
             Self::UnknownOutcome => "unknown-outcome",
             Self::Internal => "internal",
             Self::Building => "building",
@@ -79,6 +85,7 @@ impl Code {
             Self::NoIndex => "no-index",
             Self::TooBroad => "too-broad",
             Self::NoFeed => "no-feed",
+            Self::Repeated => "repeated",
         }
     }
 }

@@ -120,7 +120,7 @@ async fn grpc_and_rest_are_two_ways_to_the_same_entities() {
     let missing = GetRequest { kind, id: "nobody".to_owned(), ..Default::default() };
     assert_eq!(grpc.get(missing.clone()).await.unwrap_err().code(), Code::NotFound);
     let status = grpc.get(GetRequest { kind: "boat".to_owned(), ..missing }).await.unwrap_err();
-    assert!(status.message().contains("the kinds are: account, berth-consumer, cart"), "{status}");
+    assert!(status.message().contains("the kinds are: account, berth-consumer, berth-import, cart"), "{status}");
     drop(events);
 }
 
@@ -220,4 +220,23 @@ async fn long_numbers_are_kept_or_refused_by_both_protocols() {
     assert_eq!(rest.post("/v1/entities/transfer/t/start", &[JSON], start).await.status, 200);
     let paid = rest.get("/v1/entities/account/b/events?after=1&wait=30").await.json();
     assert_eq!(paid["events"][0]["data"]["amountCents"], 9_007_199_254_740_993_u64);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sequence_number_is_metadata_and_is_shared_with_rest() {
+    let local = Local::shared().await;
+    let mut grpc = connect(local).await;
+    let add = |sequence: &'static str| {
+        let (kind, id, command) = ("counter".to_owned(), "sequenced".to_owned(), "add".to_owned());
+        let mut request = tonic::Request::new(ExecuteRequest { kind, id, command, ..Default::default() });
+        request.metadata_mut().insert("berth-sequence", sequence.parse().unwrap());
+        request
+    };
+    let ran = grpc.execute(add("s;n=5-1")).await.unwrap().into_inner();
+    assert_eq!((ran.version, ran.replayed, ran.idempotency_key.as_str()), (1, false, ""));
+    let counter = berth_client::Client::new(&local.greeting.url).unwrap().entity("counter", "sequenced");
+    let again = counter.execute("add", ()).sequence("s", 5, 1).deadline(TIMEOUT).await.unwrap();
+    assert_eq!((again.version, again.replayed), (1, true));
+    assert_eq!(grpc.execute(add("s;n=5")).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_eq!(grpc.execute(add("s")).await.unwrap_err().code(), Code::InvalidArgument);
 }

@@ -139,6 +139,7 @@ pub(super) async fn ask(
         precondition: Precondition::None,
         principal: String::new(),
         other_scope: None,
+        sequence: None,
         request_id: RequestId(seams.random.next_u128()),
         // Marked as a retry, because another node may have sent it before.
         attempt: 2,

@@ -13,10 +13,10 @@ use crate::executor::command::{Answer, Command};
 use crate::state::window::refused_age;
 
 /// Limit on attempts that wait for one running request.
-const JOINED_MAX: usize = 64;
+pub(super) const JOINED_MAX: usize = 64;
 
 impl Executor {
-    /// Answers commands that need no decision: retries of known keys, and refusals. Returns the others.
+    /// Answers commands that need no decision: retries of known keys, repeated numbers, and refusals. Returns the others.
     pub(super) fn admit(&mut self, term: Term, command: Command, loaded: &Loaded) -> Option<Command> {
         if let Some(received) = command.received() {
             if self.is_next_message(received) {
@@ -25,6 +25,7 @@ impl Executor {
             command.answer.refuse(Code::InProgress, OUT_OF_ORDER);
             return None;
         }
+        let command = self.wait_for_sender(command)?;
         let request = command.request;
         let running = command.scopes().find(|scope| self.speculation.running(scope).is_some());
         if let Some(running) = running.and_then(|scope| self.speculation.running(&scope)) {
@@ -60,13 +61,16 @@ impl Executor {
             }
             return None;
         }
+        let command = self.check_sequence(term, command, loaded)?;
         // Timers and the like go on when the window is full. Before the cluster version lets them go without a key, they may
         // exceed its limit by those of two minutes.
-        if request.origin == KeyOrigin::Internal {
-            return Some(command);
-        }
+        if request.origin == KeyOrigin::Internal { Some(command) } else { self.admit_key(command) }
+    }
+
+    /// Refuses a command whose new key is too old, or finds no room. Returns any other.
+    fn admit_key(&mut self, command: Command) -> Option<Command> {
         let now_micros = self.next_time();
-        if let Some(detail) = refused_age(request.origin, self.time_for_key(&command, now_micros)) {
+        if let Some(detail) = refused_age(command.request.origin, self.time_for_key(&command, now_micros)) {
             command.answer.refuse(Code::KeyExpired, detail);
             return None;
         }
@@ -98,6 +102,11 @@ impl Executor {
         if fingerprint != command.request.fingerprint {
             return refuse_reused(command);
         }
+        self.answer_again(term, command, outcome, version);
+    }
+
+    /// Answers with the stored outcome of an earlier request.
+    pub(super) fn answer_again(&self, term: Term, command: Command, outcome: Outcome, version: Version) {
         if !self.group.holds_lease(term) {
             return command.answer.send(Response::WrongOwner { owner: None });
         }

@@ -10,7 +10,9 @@ use berth_shared::key::EntityKey;
 use berth_shared::message::{Executed, Precondition, ReadPosition, Refusal, Response};
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
+use berth_shared::sequence::Number;
 use berth_shared::telemetry::Traceparent;
+use bytes::Bytes;
 
 use crate::messaging::agenda::Envelope;
 use crate::messaging::internal::InternalCommand;
@@ -33,6 +35,16 @@ pub struct Command {
     pub answer: Answer,
     /// Set for a message or a timer.
     pub internal: Option<Box<InternalCommand>>,
+    /// Set if the client has numbered the command.
+    pub sequence: Option<Box<Sequence>>,
+}
+
+/// The sequence number of a command.
+#[derive(Debug)]
+pub struct Sequence {
+    /// The [key](berth_node_storage::record::SequenceRow::key) of the row that has the sender's highest number.
+    pub key: Bytes,
+    pub number: Number,
 }
 
 impl Command {

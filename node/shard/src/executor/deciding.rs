@@ -106,6 +106,9 @@ impl Executor {
         }
         let next = View { version, deleted, state: state.clone(), json: Some(json.clone()) };
         self.speculation.record(batch, &command, changed.then_some(next));
+        if let Some(sequence) = &command.sequence {
+            self.senders.record(batch, sequence.key.clone());
+        }
         if let Some(agenda) = &agenda {
             self.note_rows(batch, &agenda.rows, draft);
         }

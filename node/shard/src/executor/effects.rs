@@ -1,4 +1,5 @@
-//! The effects of an entity's decision on the agenda: the messages and the answer that it sends, and its timer.
+//! The effects of an entity's decision on the agenda: the messages and the answer that it sends, its timer, and its sequence
+//! number.
 
 use berth_node_entity::{self as entity, erased};
 use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Status};
@@ -107,6 +108,7 @@ impl Executor {
                 "it cannot say when it is due"
             })?;
         }
+        rows.extend(command.sequence_row(&verdict.outcome, version));
         let received = command.received();
         Ok((received.is_some() || !rows.is_empty()).then(|| Box::new(Agenda { received, rows })))
     }

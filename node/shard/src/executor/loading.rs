@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
-use futures_util::future::try_join3;
+use futures_util::future::try_join4;
 use hashbrown::HashMap;
 
 use super::Executor;
@@ -36,12 +36,14 @@ impl Executor {
     pub(super) async fn load(&mut self, count: usize) -> Result<Loaded, store::Error> {
         let mut keys: Vec<EntityKey> = Vec::new();
         let mut rows: Vec<RowId> = Vec::new();
+        let mut senders: Vec<Bytes> = Vec::new();
         let lookup = {
             let machine = self.shard.machine();
             let commands = self.again.iter().take(count).filter_map(Queued::command);
             let commands = commands.filter(|command| !machine.has_lost(&command.key));
             for command in commands.clone() {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
+                senders.extend(command.sequence.as_ref().map(|sequence| sequence.key.clone()));
                 let key = &command.key;
                 if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
                     keys.push(key.clone());
@@ -60,17 +62,18 @@ impl Executor {
             .filter_map(Queued::command)
             .any(|command| matches!(command.action, Action::Erase));
         let has_due = erases && !self.shard.agenda(Rows::due(), 1).await?.is_empty();
-        if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() {
+        if keys.is_empty() && rows.is_empty() && lookup.names.is_empty() && settled.is_empty() && senders.is_empty() {
             return Ok(Loaded { has_due, ..Loaded::default() });
         }
         keys.sort_unstable();
         keys.dedup();
         let shard = &self.shard;
-        let (entities, on_disk, outcomes) =
-            try_join3(shard.load(keys), shard.keys(lookup), shard.outcomes(rows.clone())).await?;
+        let (outcomes, sequences) = (shard.outcomes(rows.clone()), shard.sequence_rows(senders));
+        let (entities, on_disk, outcomes, sequences) =
+            try_join4(shard.load(keys), shard.keys(lookup), outcomes, sequences).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
         let erased = self.load_erasures(count).await?;
-        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased })
+        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences })
     }
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
@@ -102,4 +105,6 @@ pub(super) struct Loaded {
     pub(super) has_due: bool,
     /// When the receivers of parked and postponed messages were erased, if they were.
     pub(super) erased: HashMap<EntityKey, u64>,
+    /// The rows of the commands' senders. Each is current unless a record of its sender is under way.
+    pub(super) sequences: HashMap<Bytes, Option<Bytes>>,
 }

@@ -16,6 +16,8 @@ mod internal;
 mod loading;
 pub mod pause;
 pub mod queued;
+mod senders;
+mod sequences;
 pub mod speculation;
 mod timing;
 
@@ -48,6 +50,7 @@ use crate::state::machine::{After, Applied};
 use crate::state::time::{ShardTime, SharedTrust, Trust};
 use admission::refuse_expired;
 use loading::Loaded;
+use senders::Senders;
 
 /// Limit on records per batch; more wait for the next one.
 const BATCH_RECORDS_MAX: usize = 256;
@@ -126,6 +129,7 @@ pub struct Executor {
     finished_sender: mpsc::UnboundedSender<Finished>,
     term: Option<Term>,
     speculation: Speculation,
+    senders: Senders,
     /// Set while decisions wait for the batches in flight to settle, after one of them was not applied in full.
     settling: bool,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
@@ -175,6 +179,7 @@ impl Executor {
             finished_sender,
             term: None,
             speculation: Speculation::default(),
+            senders: Senders::default(),
             settling: false,
             again: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -248,7 +253,9 @@ impl Executor {
         // Joined attempts wrote nothing themselves, and their gateway remembers that an earlier attempt is unsettled.
         let joined = if self.term.is_some() { self.speculation.settle_all() } else { self.speculation.part_joined() };
         self.again.extend(joined.into_iter().map(Queued::Entity));
+        self.again.extend(self.senders.take_waiting(self.last_batch).into_iter().map(Queued::Entity));
         if self.term.is_some() {
+            self.senders = Senders::default();
             self.settling = false;
         }
     }
@@ -273,6 +280,7 @@ impl Executor {
         let joined = self.speculation.finished(batch);
         self.again.extend(again);
         self.again.extend(joined.into_iter().map(Queued::Entity));
+        self.again.extend(self.senders.finished(batch, applied.is_some()).into_iter().map(Queued::Entity));
         match applied {
             Some(applied) => self.release(batch, &applied),
             None => {
@@ -369,6 +377,10 @@ impl Executor {
         if !draft.records.is_empty() {
             self.last_batch = batch;
             self.propose(term, batch, draft).await;
+        } else if self.speculation.in_flight_len() == 0 && self.senders.has_waiting() {
+            // They wait for a batch with an unknown result, which only a later batch can settle.
+            let time_micros = self.next_time();
+            self.propose_time(term, time_micros).await;
         } else if self.is_record_overdue() {
             // Commands that write nothing keep the shard from being idle.
             self.let_time_pass().await;

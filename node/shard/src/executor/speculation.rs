@@ -74,7 +74,7 @@ impl Speculation {
 
     /// Notes that `batch` changes these rows of the agenda.
     pub fn change_rows(&mut self, batch: BatchNumber, rows: &[AgendaChange]) {
-        let own = rows.iter().filter(|change| agenda::read_sent(&change.key).is_none());
+        let own = rows.iter().filter(|change| !change.is_sequence() && agenda::read_sent(&change.key).is_none());
         self.rows.extend(own.map(|change| (change.key.clone(), (batch, change.row.is_some()))));
     }
 

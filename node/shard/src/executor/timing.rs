@@ -1,6 +1,7 @@
 //! The executor's use of clocks: the times of records, and records that only let the shard's time pass.
 
 use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::Term;
 use berth_shared::message::ATTEMPT_OF_RETURNED_KEY;
 
 use super::{BATCH_RECORDS_MAX, Draft, Executor};
@@ -85,6 +86,11 @@ impl Executor {
         if expired < least && !self.is_record_overdue() {
             return;
         }
+        self.propose_time(term, time_micros).await;
+    }
+
+    /// Proposes a record that changes nothing but the shard's time.
+    pub(super) async fn propose_time(&mut self, term: Term, time_micros: u64) {
         let number = self.seams.random.next_u128().to_le_bytes();
         let request =
             RequestKey { scope: Scope(number), fingerprint: Fingerprint(number), origin: KeyOrigin::Internal };

@@ -51,6 +51,19 @@ impl Shard {
         read.await
     }
 
+    /// Reads the rows of sequence numbers with these keys. Every key is in the result, with `None` if it has no row.
+    pub(crate) async fn sequence_rows(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Option<Bytes>>, store::Error> {
+        if keys.is_empty() {
+            return Ok(HashMap::new());
+        }
+        let (store, id) = (self.store.clone(), self.id);
+        let read = self.blocking(move || {
+            let rows = store.rows_at(id, store::Table::Agenda, &keys)?;
+            Ok(keys.into_iter().zip(rows).collect())
+        });
+        read.await
+    }
+
     /// Returns whether the front of this prefix's lane reaches further now.
     async fn extend_front(&self, prefix: &[u8]) -> Result<bool, store::Error> {
         let (origin, wanted) = {

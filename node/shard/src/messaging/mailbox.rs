@@ -134,6 +134,7 @@ impl InternalMailbox {
             principal: envelope.map(|envelope| format!("entity:{}", envelope.from)).unwrap_or_default(),
             request,
             other_scope: None,
+            sequence: None,
             request_id: RequestId(request_id),
             attempt: 1,
             wants_state: false,

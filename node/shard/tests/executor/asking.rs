@@ -18,6 +18,8 @@ pub(crate) struct Ask<'a> {
     pub(crate) body: &'a str,
     pub(crate) key: Option<&'a str>,
     pub(crate) origin: Option<KeyOrigin>,
+    /// Sender and offset.
+    pub(crate) sequence: Option<(&'a str, u64)>,
     pub(crate) request_id: Option<u128>,
     pub(crate) attempt: u32,
     pub(crate) precondition: Precondition,
@@ -34,6 +36,7 @@ impl<'a> Ask<'a> {
             body,
             key: None,
             origin: None,
+            sequence: None,
             request_id: None,
             attempt: 1,
             precondition: Precondition::None,
@@ -73,6 +76,12 @@ impl<'a> Ask<'a> {
     /// Uses a client's key.
     pub(crate) fn key(self, key: &'a str) -> Self {
         Self { key: Some(key), ..self }
+    }
+
+    /// Uses a sequence number, and no key but the client's.
+    pub(crate) fn numbered(self, sender: &'a str, offset: u64) -> Self {
+        let origin = self.key.is_none().then_some(KeyOrigin::Internal);
+        Self { sequence: Some((sender, offset)), origin, ..self }
     }
 
     pub(crate) fn origin(self, origin: KeyOrigin) -> Self {

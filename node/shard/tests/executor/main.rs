@@ -21,6 +21,7 @@ mod queries;
 mod reads;
 mod refusals;
 mod retries;
+mod sequences;
 mod split_messages;
 mod split_reads;
 mod terms;

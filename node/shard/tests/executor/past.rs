@@ -156,6 +156,7 @@ async fn pass_time(stage: &Stage, time_micros: u64) -> Pending {
             origin: KeyOrigin::Internal,
         },
         other_scope: None,
+        sequence: None,
         request_id: RequestId(u128::from(time_micros)),
         attempt: 1,
         wants_state: false,

@@ -25,12 +25,13 @@ use berth_node_shard::state::machine::{Applied, Verdict};
 use berth_node_shard::state::residency::Residency;
 use berth_node_shard::table::Replica;
 use berth_node_storage::disk::SimulatedDisk;
-use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope, Split};
+use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow, Split};
 use berth_node_storage::store::{self, Store};
 use berth_shared::idempotency_key;
 use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::seam::Seams;
+use berth_shared::sequence::Number;
 use berth_shared::telemetry::Metrics;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -411,6 +412,10 @@ impl Stage {
                 origin,
             },
             other_scope: ask.key.map(|sent| Scope::new("", &key, &idempotency_key::other_spelling(sent))),
+            sequence: ask.sequence.map(|(sender, offset)| {
+                let (key, number) = (SequenceRow::key(&key, "", sender), Number { offset, output: 0 });
+                Box::new(executor::command::Sequence { key, number })
+            }),
             request_id: RequestId(ask.request_id.unwrap_or(1_000_000 + u128::from(number))),
             attempt: ask.attempt,
             wants_state: true,

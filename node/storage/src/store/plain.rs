@@ -83,30 +83,31 @@ impl Store {
 
     /// Reads the derived rows with these keys. Use a [`ShardView`](super::ShardView) if they must agree with each other.
     pub fn derived_rows(&self, shard: ShardId, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+        self.rows_at(shard, Table::Derived, keys)
+    }
+
+    /// Reads the rows of a plain table that have these keys.
+    pub fn rows_at(&self, shard: ShardId, table: Table, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
         let look_up = |queue: &Queue, key: &Bytes| {
             let layers = [Some(queue.filling()), queue.writing().map(Arc::as_ref)].into_iter().flatten();
-            layers
-                .filter_map(|layer| layer.shard(shard)?.plain.get(&Table::Derived))
-                .find_map(|rows| rows.get(key).cloned())
+            layers.filter_map(|layer| layer.shard(shard)?.plain.get(&table)).find_map(|rows| rows.get(key).cloned())
         };
         let look = |queue: &Queue| keys.iter().map(|key| look_up(queue, key)).collect::<Vec<_>>();
         let Some(View { place, pending, transaction }) = self.view(shard, look)? else {
             return Ok(vec![None; keys.len()]);
         };
-        let table = transaction.open_table(Table::Derived.definition()).map_err(redb::Error::from)?;
+        let opened = transaction.open_table(table.definition()).map_err(redb::Error::from)?;
         let read = |(key, pending): (&Bytes, Option<Option<Bytes>>)| {
             if let Some(row) = pending {
                 return Ok(row);
             }
-            if place.is_foreign(Table::Derived, key) {
+            if place.is_foreign(table, key) {
                 return Ok(None);
             }
-            let key = place.key(Table::Derived, key);
-            let Some(row) = table.get(key.as_slice())? else { return Ok(None) };
-            let fields = layout::decode_plain(Table::Derived, &key, row.value());
-            Ok(Some(Bytes::copy_from_slice(
-                fields.map_err(|error| Error::damaged(Table::Derived.name(), &key, error))?,
-            )))
+            let key = place.key(table, key);
+            let Some(row) = opened.get(key.as_slice())? else { return Ok(None) };
+            let fields = layout::decode_plain(table, &key, row.value());
+            Ok(Some(Bytes::copy_from_slice(fields.map_err(|error| Error::damaged(table.name(), &key, error))?)))
         };
         keys.iter().zip(pending).map(read).collect()
     }

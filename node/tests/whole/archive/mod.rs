@@ -10,6 +10,7 @@ mod keys;
 mod lag;
 mod repairing;
 mod routed;
+mod sequences;
 mod splitting;
 
 use std::path::{Path, PathBuf};

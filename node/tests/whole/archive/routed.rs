@@ -25,7 +25,7 @@ pub(super) struct Routed<'a> {
 }
 
 impl Routed<'_> {
-    async fn ask(&self, key: &EntityKey, send: impl AsyncFn(&Caller, ShardId) -> Option<Bytes>) -> Bytes {
+    pub(super) async fn ask(&self, key: &EntityKey, send: impl AsyncFn(&Caller, ShardId) -> Option<Bytes>) -> Bytes {
         for _ in 0..1000 {
             for node in self.nodes {
                 let Some(part) = node.parts().into_iter().find(|part| part.holds(key)) else { continue };

@@ -2,7 +2,7 @@
 //! one cluster, and a failure lists every line that does not hold. Add a line to the table where it belongs. A case that needs
 //! another configuration gets a test of its own, which passes its tables to [`hold`].
 //!
-//! Not covered, because a request alone cannot provoke them: 408, 409, 429, 500, 503, 504 and the events of streams. The
+//! Not covered, because a request alone cannot provoke them: 408, `in-progress`, 429, 500, 503, 504 and the events of streams. The
 //! gateway's own tests cover these with scripted nodes, and 401 and 403 with authentication configured.
 
 mod calls;
@@ -13,6 +13,7 @@ mod past;
 mod queries;
 mod reading;
 mod refusals;
+mod sequences;
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -82,6 +83,7 @@ async fn every_line_of_the_contract_holds() {
         queries::queries(),
         conditions::headers(),
         refusals::errors(),
+        sequences::numbers(),
     ];
     hold(local, &tables).await;
 }

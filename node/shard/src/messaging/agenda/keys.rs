@@ -10,9 +10,10 @@
 //! | | time (8), entity, a zero byte | empty, for a timer |
 //! | 5 erased | time (8), entity, a zero byte | empty: parked and due messages that were sent to the entity before are to be dropped |
 //! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
+//! | 7 sequences | entity, a zero byte, hash of the sender (16) | a [`berth_node_storage::record::SequenceRow`] |
 //!
-//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4 and 5 stay with the entity that their
-//! key names first, those of lane 3 go with their sender, and both halves get all others.
+//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4, 5 and 7 stay with the entity that
+//! their key names first, those of lane 3 go with their sender, and both halves get all others.
 
 use bytes::Bytes;
 
@@ -93,7 +94,7 @@ pub fn received_key(part: PartId) -> Vec<u8> {
     [&[RECEIVED_LANE][..], &part.0.to_be_bytes()].concat()
 }
 
-/// The entity to which something is due, for which it is set aside, or that was erased.
+/// The entity to which something is due, for which it is set aside, that was erased, or that keeps a sequence number.
 pub fn entity_of(key: &[u8]) -> Option<EntityKey> {
     key_of(std::str::from_utf8(agenda_entity(key)?).ok()?)
 }

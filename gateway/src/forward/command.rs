@@ -1,0 +1,114 @@
+//! Forwards commands and deletions. All attempts of one carry the same request id, idempotency key and sequence number.
+
+use std::time::Duration;
+
+use berth_shared::ids::{RequestId, ShardId};
+use berth_shared::key::EntityKey;
+use berth_shared::message::{ATTEMPT_OF_RETURNED_KEY, Execute, KeyOrigin, Precondition, Request, Response, Write};
+use berth_shared::peer;
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use berth_shared::sequence::Sequence;
+use http::HeaderValue;
+
+use super::target::{Target, Time};
+use super::verdict::Operation;
+use super::{Forward, Reply, idempotency_key};
+use crate::nodes::Nodes;
+
+/// Buffer capacity for a request, besides its body.
+const REQUEST_BYTES: usize = 512;
+
+/// Operation on an entity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    /// A command of the entity's kind, by name.
+    Run(&'a str),
+    Delete,
+    /// Deletes the entity with its history.
+    Erase,
+}
+
+/// A command of a client.
+#[derive(Debug)]
+pub(crate) struct Command<'a> {
+    pub(crate) key: &'a EntityKey,
+    pub(crate) action: Action<'a>,
+    /// Name of the client's credential; part of the scope of idempotency keys.
+    pub(crate) principal: &'a str,
+    /// JSON.
+    pub(crate) body: &'a [u8],
+    pub(crate) precondition: Precondition,
+    /// The client's key as it was written, if it has sent one. An earlier request may have used it.
+    pub(crate) idempotency_key: Option<HeaderValue>,
+    pub(crate) sequence: Option<Sequence<'a>>,
+    pub(crate) wants_state: bool,
+    pub(crate) time: Duration,
+    pub(crate) traceparent: &'a str,
+}
+
+impl Action<'_> {
+    fn write(self) -> Write {
+        match self {
+            Self::Run(_) => Write::Execute,
+            Self::Delete => Write::Delete,
+            Self::Erase => Write::Erase,
+        }
+    }
+}
+
+impl<N: Nodes> Forward<N> {
+    /// Runs a command under this idempotency key: the client's, a new one, or an empty one if a sequence number takes its place.
+    /// Returns [`Response::Executed`] or [`Response::Refused`].
+    pub(crate) async fn execute(&self, command: Command<'_>, idempotency_key: &HeaderValue) -> Result<Reply, Code> {
+        // Visible ASCII: the key was either checked or made here.
+        let idempotency_key = berth_shared::idempotency_key::read(idempotency_key.to_str().unwrap_or_default());
+        let make_other = || idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128());
+        let other = (planted::is(Bug::RetryWithoutKey) && command.sequence.is_none()).then(make_other);
+        let mut execute = Execute {
+            shard: ShardId(0),
+            kind: command.key.kind(),
+            id: command.key.id(),
+            command: match command.action {
+                Action::Run(name) => name,
+                Action::Delete | Action::Erase => "",
+            },
+            body: command.body,
+            precondition: command.precondition,
+            principal: command.principal,
+            idempotency_key: &idempotency_key,
+            key_origin: idempotency_key::origin(&idempotency_key),
+            request_id: RequestId(self.seams.random.next_u128()),
+            attempt: 0,
+            wants_state: command.wants_state,
+            traceparent: command.traceparent,
+        };
+        let capacity = REQUEST_BYTES + command.body.len();
+        let encode = |shard, attempt| {
+            execute.shard = shard;
+            // A key that the client has sent counts as used before, even if a gateway made it. Refusals are then stored, so that
+            // a late earlier attempt cannot execute after them.
+            execute.attempt = match (&command.idempotency_key, execute.key_origin) {
+                (None, _) => attempt,
+                (Some(_), KeyOrigin::Gateway { .. }) => ATTEMPT_OF_RETURNED_KEY,
+                (Some(_), _) => attempt + 1,
+            };
+            if let Some(other) = other.as_ref().filter(|_| attempt > 1) {
+                execute.idempotency_key = other.to_str().unwrap_or_default();
+            }
+            // Cheap: a few references and, rarely, a list of versions.
+            let execute = execute.clone();
+            let request = match (command.action, command.sequence) {
+                (Action::Run(_), None) => Request::Execute(execute),
+                (Action::Delete, None) => Request::Delete(execute),
+                (Action::Erase, None) => Request::Erase(execute),
+                (action, Some(sequence)) => Request::Sequenced { write: action.write(), execute, sequence },
+            };
+            peer::encode_with_capacity(&request, capacity).ok()
+        };
+        let fits = |response: &Response<'_>| matches!(response, Response::Executed(_));
+        let time = Time::until(self.now() + command.time);
+        let operation = if command.sequence.is_some() { Operation::SequencedCommand } else { Operation::Command };
+        self.attempt(operation, Target::Owner(command.key), time, encode, fits).await
+    }
+}

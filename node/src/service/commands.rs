@@ -1,0 +1,183 @@
+//! Turns a gateway's command, deletion or erasure into an executor's command, and puts it into the shard's mailbox.
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::entity_permits::EntityPermit;
+use berth_shared::idempotency_key;
+use berth_shared::key::EntityKey;
+use berth_shared::message::{self, Execute, Precondition, Response, Write};
+use berth_shared::peer::{self, Reply};
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+use berth_shared::sequence::{self, Sequence};
+use bytes::Bytes;
+use tokio::sync::mpsc::error::TrySendError;
+use tracing::Span;
+
+use super::backlog::Room;
+use super::{Service, refusal, refuse, send};
+use crate::entity::erased::{CommandError, Kind};
+use crate::entity::violations::Violation;
+use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
+use crate::shard::executor::command::{self, Action, Answer, Command};
+
+/// Limit on a credential's name, which every event keeps. Gateways let in none that is longer.
+const PRINCIPAL_BYTES_MAX: usize = 8 * 1024;
+
+impl Service {
+    pub(super) fn execute(
+        &self,
+        write: Write,
+        execute: &Execute<'_>,
+        sequence: Option<Sequence<'_>>,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        let Some((key, hosted)) = self.locate(execute.shard, execute.kind, execute.id) else {
+            return self.refuse_unlocated(execute.shard, execute.kind, execute.id, reply);
+        };
+        if sequence.is_some() && !self.versions.committed.allows(ClusterVersion::SEQUENCES) {
+            return refuse(reply, Code::NeedsUpdate, sequence::NOT_YET);
+        }
+        let Some(kind) = self.registry.get(execute.kind) else {
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
+        };
+        if execute.principal.len() > PRINCIPAL_BYTES_MAX {
+            return refuse(reply, Code::InvalidRequest, "the name of the credential is too long");
+        }
+        let Some(room) = self.backlog.enter(execute.body.len()) else {
+            return refuse(reply, Code::Overloaded, "the node has reached its limit of pending commands");
+        };
+        let Some(permit) = self.permits.enter(&key) else {
+            return refuse(reply, Code::Overloaded, "too many commands wait for this entity");
+        };
+        let action = match decode(write, execute, &**kind) {
+            Ok(action) => action,
+            Err(error) => return refuse_undecoded(reply, execute.kind, error),
+        };
+        if self.journal.is_full() {
+            return refuse(reply, Code::Overloaded, "the node's journal is full");
+        }
+        if hosted.shard.lacks_room() {
+            let detail = "the disks of the entity's nodes are nearly full; reads still work";
+            return refuse(reply, Code::Overloaded, detail);
+        }
+        let (request, other_scope) = match sequence {
+            Some(_) if execute.idempotency_key.is_empty() => (without_key(execute), None),
+            _ => self.request_key(write, execute, &key),
+        };
+        let sequence = sequence.map(|Sequence { sender, number }| {
+            Box::new(command::Sequence { key: SequenceRow::key(&key, execute.principal, sender), number })
+        });
+        let answer = self.answer(execute, key.hash64(), (room, permit), reply);
+        let command = Command {
+            internal: None,
+            key,
+            kind: kind.clone(),
+            action,
+            precondition: execute.precondition.clone(),
+            principal: execute.principal.to_owned(),
+            request,
+            other_scope,
+            sequence,
+            request_id: execute.request_id,
+            attempt: execute.attempt,
+            wants_state: execute.wants_state,
+            deadline,
+            answer,
+        };
+        match hosted.mailbox.try_send(command) {
+            Ok(()) => self.metrics.commands.increment(),
+            Err(TrySendError::Full(command)) => {
+                command.answer.refuse(Code::Overloaded, "too many commands wait for the entity's shard");
+            }
+            // The replica was deleted, or the node is stopping. Another node owns the shard, or will.
+            Err(TrySendError::Closed(command)) => command.answer.send(Response::WrongOwner { owner: None }),
+        }
+    }
+
+    /// The command's idempotency key, and the scope of that key in its other spelling.
+    fn request_key(&self, write: Write, execute: &Execute<'_>, key: &EntityKey) -> (RequestKey, Option<Scope>) {
+        // No command has these names, so none has the fingerprint of a deletion.
+        let (name, body) = match write {
+            Write::Execute => (execute.command, execute.body),
+            Write::Delete => ("", &b""[..]),
+            Write::Erase => (" erase", &b""[..]),
+        };
+        let request = RequestKey {
+            scope: Scope::new(execute.principal, key, execute.idempotency_key),
+            fingerprint: Fingerprint::new(name, body, &encode_precondition(&execute.precondition)),
+            origin: match execute.key_origin {
+                KeyOrigin::Client | KeyOrigin::Internal => self.client_keys,
+                origin => origin,
+            },
+        };
+        // Only a key that may have been sent before can be known in its other spelling.
+        let other_scope = (execute.attempt > 1)
+            .then(|| Scope::new(execute.principal, key, &idempotency_key::other_spelling(execute.idempotency_key)));
+        (request, other_scope)
+    }
+
+    /// Creates the channel for a command's answer, with a span of its own if traces are exported. The resources in `taken` are
+    /// released with the answer, or when the command is dropped.
+    fn answer(&self, execute: &Execute<'_>, hash: u64, taken: (Room, EntityPermit), reply: Reply) -> Answer {
+        let &Execute { shard, traceparent, .. } = execute;
+        let traced = self.tracing.exports().then(|| self.trace("execute", traceparent));
+        let (span, trace) = traced.map_or((Span::none(), None), |traced| (traced.span, Some(traced.traceparent)));
+        let owners = self.owners.clone();
+        let answer = Answer::new(move |response| {
+            span.in_scope(|| match response {
+                // The executor knows only that the key does not belong here.
+                Response::WrongOwner { owner: None } => {
+                    send(reply, &Response::WrongOwner { owner: owners.redirect(shard, hash) });
+                }
+                response => send(reply, &response),
+            });
+            drop(taken);
+        });
+        answer.traced(trace)
+    }
+}
+
+/// Stands in for the key of a command that has only a sequence number. Nothing is stored under it.
+fn without_key(execute: &Execute<'_>) -> RequestKey {
+    let id = execute.request_id.0.to_le_bytes();
+    RequestKey { scope: Scope(id), fingerprint: Fingerprint(id), origin: KeyOrigin::Internal }
+}
+
+fn decode(write: Write, execute: &Execute<'_>, kind: &dyn Kind) -> Result<Action, CommandError> {
+    match write {
+        Write::Execute if kind.is_internal(execute.command) => Err(CommandError::Unknown(
+            "the command is internal, so only messages and timers may run it; GET /v1/kinds lists the public ones"
+                .into(),
+        )),
+        Write::Execute => kind.decode(execute.command, execute.body).map(Action::Run),
+        Write::Delete => Ok(Action::Delete),
+        Write::Erase => Ok(Action::Erase),
+    }
+}
+
+fn refuse_undecoded(reply: Reply, kind: &str, error: CommandError) {
+    match error {
+        CommandError::Unknown(detail) => refuse(reply, Code::UnknownCommand, &detail),
+        CommandError::Invalid { detail, violations } => refuse_body(reply, Code::InvalidRequest, &detail, &violations),
+        CommandError::Failed(error) => {
+            tracing::error!(kind, %error, "a kind failed to parse a command");
+            refuse(reply, Code::Internal, "the entity's code failed; nothing was written");
+        }
+    }
+}
+
+/// Refuses a command because of errors in its body.
+fn refuse_body(reply: Reply, code: Code, detail: &str, violations: &[Violation]) {
+    let mut response = refusal(code, detail);
+    if let Response::Refused(refusal) = &mut response {
+        let places = violations.iter().map(|Violation { pointer, detail }| message::Violation { pointer, detail });
+        refusal.violations.extend(places);
+    }
+    send(reply, &response);
+}
+
+fn encode_precondition(precondition: &Precondition) -> Bytes {
+    // An enum of numbers always encodes.
+    peer::encode(precondition).unwrap_or_default()
+}
