@@ -45,6 +45,8 @@ pub struct Operation {
     pub condition: Option<u64>,
     /// The client's own idempotency key. All attempts at a write have the same key and call.
     pub key: Option<String>,
+    /// The sequence number that a write has in place of a key. Its sender is the client.
+    pub sequence: Option<u64>,
     /// Nanoseconds since the start of the run.
     pub invoked: u64,
     pub completed: u64,
@@ -151,6 +153,8 @@ pub struct Event {
 pub struct History {
     /// In the order of completion.
     pub operations: Vec<Operation>,
+    /// Writes that were refused because their sender had passed their sequence number. They are not among the operations.
+    pub passed: Vec<Operation>,
     pub listings: Vec<Listing>,
     /// Event log of every entity, read at the end.
     pub logs: BTreeMap<Entity, Vec<Event>>,

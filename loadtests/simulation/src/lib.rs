@@ -19,9 +19,9 @@
 //!
 //! A run loses at most one disk. If the membership changes, it does so only while two other nodes have everything on it.
 //!
-//! **Checks** after each run, on the responses and the event logs: durable, exactly once, linearizable (by versions, and by an
-//! independent search), listed, ordered, one owner at a time, nothing from removed nodes, replicas that agree, progress. After
-//! the faults are healed, the cluster must come to rest:
+//! **Checks** after each run, on the responses and the event logs: durable, exactly once (by keys and by sequence numbers),
+//! linearizable (by versions, and by an independent search), listed, ordered, one owner at a time, nothing from removed nodes,
+//! replicas that agree, progress. After the faults are healed, the cluster must come to rest:
 //!
 //! - Every shard, the system shard included, has exactly its planned voters and owner, no learner and no unfinished membership
 //!   change. Replicas and owners are spread evenly.

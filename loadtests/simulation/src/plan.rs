@@ -246,6 +246,7 @@ impl Plan {
         if draw.chance(10) {
             returning::draw(&mut draw, &mut plan);
         }
+        plan.style.sequences_percent = draw.one_of(&[0, 30, 60, 100]);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
         plan
     }

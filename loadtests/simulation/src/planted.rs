@@ -12,7 +12,7 @@ use berth_shared::planted::Bug;
 use clap::ValueEnum;
 use parking_lot::Mutex;
 
-use crate::check::{consumed, feed, queried};
+use crate::check::{consumed, feed, queried, sequences};
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan};
 use crate::simulate_plan;
@@ -110,6 +110,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::IncompleteIndexAnswers => (plan!(queries_during_backfills), queried::CURRENT),
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
+        Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
         Bug::ReadAfterProposingSplit => splits::machine::read_after_proposing_split(),
         Bug::HalfForgetsKeys => splits::machine::half_forgets_keys(),
         Bug::HalfTimeBelowParent => splits::machine::half_time_below_parent(),

@@ -23,6 +23,7 @@ mod resumed;
 #[cfg(test)]
 pub(crate) mod samples;
 mod searched;
+pub(crate) mod sequences;
 mod session;
 mod single_writer;
 pub mod splits;
@@ -38,6 +39,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         durable::check,
         single_writer::check,
         exactly_once::check,
+        sequences::check,
         linearizable::check,
         session::check,
         listed::check,

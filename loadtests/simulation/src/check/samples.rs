@@ -20,7 +20,7 @@ fn account() -> Entity {
 
 fn operation(entity: Entity, call: Call, time: Range<u64>, outcome: Outcome) -> Operation {
     let (key, invoked, completed) = (Some("k".into()), time.start, time.end);
-    Operation { client: 0, entity, call, condition: None, key, invoked, completed, outcome }
+    Operation { client: 0, entity, call, condition: None, key, sequence: None, invoked, completed, outcome }
 }
 
 /// A write to the counter.

@@ -42,3 +42,8 @@ pub(super) fn outcome(call: &Call, answer: &Answer) -> Outcome {
         _ => nonsense(),
     }
 }
+
+/// True if the sender has already used a higher sequence number.
+pub(super) fn is_passed(answer: &Answer) -> bool {
+    answer.status == 409 && answer.json().is_some_and(|body| body["code"] == "repeated")
+}

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::seam::Seams;
+use berth_shared::sequence;
 use parking_lot::Mutex;
 
 use crate::history::{Call, Consistency, Entity, Event, History, Kind, Listing, Operation, Outcome, Write};
@@ -61,7 +62,15 @@ struct Request {
     entity: Entity,
     write: Write,
     condition: Option<u64>,
-    key: Option<String>,
+    once: Once,
+}
+
+/// What lets a client repeat a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Once {
+    Nothing,
+    Key(String),
+    Sequence(u64),
 }
 
 impl Client {
@@ -188,16 +197,21 @@ impl Client {
             _ if self.style.reads_strictly && self.draw(2) == 0 => Consistency::Strict,
             _ => Consistency::Linearizable,
         };
-        self.run(entity, Call::Read(consistency), None, None).await;
+        self.run(entity, Call::Read(consistency), None, &Once::Nothing).await;
     }
 
     /// Sends a write once, or up to four times until it is applied or rejected.
     async fn write_at_last(&mut self, entity: Entity, write: Write, condition: Option<u64>) {
-        let key = self.is_drawn(self.style.keys_percent).then(|| format!("client-{}-{}", self.number, self.writes));
-        // Only a write with a key of the client's own can be retried.
-        let mut attempts = if key.is_some() && self.is_drawn(self.style.retries_percent) { 4 } else { 1 };
+        let once = match self.is_drawn(self.style.keys_percent) {
+            false => Once::Nothing,
+            true if self.style.sequences_percent > 0 && self.is_drawn(self.style.sequences_percent) => {
+                Once::Sequence(self.writes)
+            }
+            true => Once::Key(format!("client-{}-{}", self.number, self.writes)),
+        };
+        let mut attempts = if once != Once::Nothing && self.is_drawn(self.style.retries_percent) { 4 } else { 1 };
         let tries_again = attempts > 1;
-        let request = Request { entity, write, condition, key };
+        let request = Request { entity, write, condition, once };
         while attempts > 0 {
             attempts -= 1;
             let outcome = self.write(&request).await;
@@ -212,9 +226,9 @@ impl Client {
         }
     }
 
-    /// Remembers a request with a key, to send it again. Replaces a random one if there are too many.
+    /// Remembers a request with a key or a sequence number, to send it again. Replaces a random one if there are too many.
     fn remember(&mut self, request: Request) {
-        if request.key.is_none() {
+        if request.once == Once::Nothing {
             return;
         }
         if self.settled.len() < REMEMBERED_MAX {
@@ -228,8 +242,8 @@ impl Client {
     /// Opens the accounts, with retries. All other commands to an account need it open.
     pub async fn open_accounts(&mut self) {
         for entity in entities().into_iter().filter(|entity| entity.kind == Kind::Account) {
-            let key = Some(format!("open-{}", entity.id));
-            let request = Request { entity, write: Write::Open, condition: None, key };
+            let once = Once::Key(format!("open-{}", entity.id));
+            let request = Request { entity, write: Write::Open, condition: None, once };
             while !matches!(self.write(&request).await, Outcome::Applied { .. }) {
                 self.seams.spawner.sleep(Duration::from_millis(100)).await;
             }
@@ -245,34 +259,45 @@ impl Client {
     }
 
     async fn write(&mut self, request: &Request) -> Outcome {
-        let Request { entity, write, condition, key } = request;
-        self.run(entity, Call::Write(*write), *condition, key.clone()).await
+        let Request { entity, write, condition, once } = request;
+        self.run(entity, Call::Write(*write), *condition, once).await
     }
 
     /// Sends a request and records its outcome.
-    async fn run(&mut self, entity: &Entity, call: Call, condition: Option<u64>, key: Option<String>) -> Outcome {
+    async fn run(&mut self, entity: &Entity, call: Call, condition: Option<u64>, once: &Once) -> Outcome {
         let invoked = self.host.elapsed_nanos();
         let answer = match &call {
-            Call::Write(write) => self.send_write(entity, *write, condition, key.as_deref()).await,
+            Call::Write(write) => self.send_write(entity, *write, condition, once).await,
             Call::Read(consistency) => {
                 let query = consistency.parameter().map(|parameter| format!("?{parameter}")).unwrap_or_default();
                 self.send("GET", &format!("{}{query}", path(entity)), &[], "").await
             }
         };
+        // A cluster that was founded during faults may commit its version only after they are healed.
+        if answer.as_ref().is_ok_and(|answer| answer.status == 503 && answer.text().contains(sequence::NOT_YET)) {
+            return Outcome::NotApplied { status: 503 };
+        }
+        let is_passed = answer.as_ref().is_ok_and(answer::is_passed);
         let outcome = match answer {
             Ok(answer) => outcome(&call, &answer),
             Err(why) => Outcome::Unknown { why },
         };
         let completed = self.host.elapsed_nanos();
         let (client, entity) = (self.number, entity.clone());
+        let (key, sequence) = match once {
+            Once::Nothing => (None, None),
+            Once::Key(key) => (Some(key.clone()), None),
+            Once::Sequence(number) => (None, Some(*number)),
+        };
         let operation =
-            Operation { client, entity, call, condition, key, invoked, completed, outcome: outcome.clone() };
+            Operation { client, entity, call, condition, key, sequence, invoked, completed, outcome: outcome.clone() };
         if let Some(version) = operation.version() {
             let known = self.known.entry(operation.entity.clone()).or_default();
             *known = version.max(*known);
         }
         self.host.note(format_args!("{operation:?}"), &[]);
-        self.history.lock().operations.push(operation);
+        let history = &mut *self.history.lock();
+        if is_passed { &mut history.passed } else { &mut history.operations }.push(operation);
         outcome
     }
 
@@ -281,11 +306,16 @@ impl Client {
         entity: &Entity,
         write: Write,
         condition: Option<u64>,
-        key: Option<&str>,
+        once: &Once,
     ) -> Result<Answer, String> {
         let condition = condition.map(|version| format!("\"{version}\""));
-        let mut headers = Vec::new();
-        headers.extend(key.map(|key| ("idempotency-key", key)));
+        let once = match once {
+            Once::Nothing => None,
+            Once::Key(key) => Some(("idempotency-key", key.clone())),
+            // Both parts of the number are used, so that their order matters.
+            Once::Sequence(n) => Some(("berth-sequence", format!("client-{};n={}-{}", self.number, n / 12, n % 12))),
+        };
+        let mut headers = Vec::from_iter(once.as_ref().map(|(name, value)| (*name, value.as_str())));
         headers.extend(condition.as_deref().map(|tag| ("if-match", tag)));
         if write == Write::Delete {
             return self.send("DELETE", &path(entity), &headers, "").await;

@@ -22,6 +22,8 @@ pub struct Style {
     pub prefers_documents: bool,
     /// Percentage of writes with an idempotency key of the client's own.
     pub keys_percent: u64,
+    /// Percentage of those writes that have a sequence number in place of the key.
+    pub sequences_percent: u64,
     /// Percentage of writes with a key that are retried until they are applied or rejected.
     pub retries_percent: u64,
     /// Percentage of reads with session consistency, which any replica answers that has what the client has seen.

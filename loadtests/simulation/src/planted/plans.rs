@@ -29,6 +29,24 @@ pub(super) fn contention(seed: u64) -> Plan {
     plan
 }
 
+/// Clients number all their writes, of which many are rejected, and replay them while the owner is killed and the shard splits.
+pub(super) fn replayed_sequences(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 2000);
+    plan.style = Style {
+        keys_percent: 100,
+        sequences_percent: 100,
+        retries_percent: 100,
+        repeats_percent: 30,
+        conditions_percent: 50,
+        lives_percent: 5,
+        ..plan.style
+    };
+    plan.at(500, Action::AssignRoles);
+    plan.stop(500..1200, OWNER, Stop::Kill);
+    plan.split(1300, 2);
+    plan
+}
+
 /// The owner decides conditional writes that are never committed, because it is cut off together with the gateway. Their
 /// deadlines pass, nothing is written at the next owner, and the clients resume when the first one has the shard back.
 pub(super) fn uncommitted_decisions(seed: u64) -> Plan {
