@@ -24,6 +24,8 @@ pub(crate) enum Case {
     PostgresWrites,
     /// Durable writes to many counters, each with a client's idempotency key.
     KeyedWrites,
+    /// Durable writes to many counters, each with a sequence number.
+    SequencedWrites,
     /// Durable writes to one counter.
     Hot,
     /// The same by the service on PostgreSQL.
@@ -63,13 +65,14 @@ struct Run {
 }
 
 impl Case {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Constant,
         Self::Reads,
         Self::PostgresReads,
         Self::Writes,
         Self::PostgresWrites,
         Self::KeyedWrites,
+        Self::SequencedWrites,
         Self::Hot,
         Self::PostgresHot,
         Self::Messages,
@@ -83,6 +86,7 @@ impl Case {
             Self::Writes => "writes",
             Self::PostgresWrites => "postgres-writes",
             Self::KeyedWrites => "keyed-writes",
+            Self::SequencedWrites => "sequenced-writes",
             Self::Hot => "hot",
             Self::PostgresHot => "postgres-hot",
             Self::Messages => "messages",
@@ -92,7 +96,9 @@ impl Case {
     pub(crate) fn server(self) -> Server {
         match self {
             Self::Constant => Server::Constant,
-            Self::Reads | Self::Writes | Self::KeyedWrites | Self::Hot | Self::Messages => Server::Berth,
+            Self::Reads | Self::Writes | Self::KeyedWrites | Self::SequencedWrites | Self::Hot | Self::Messages => {
+                Server::Berth
+            }
             Self::PostgresReads | Self::PostgresWrites | Self::PostgresHot => Server::Postgres,
         }
     }
@@ -115,6 +121,7 @@ impl Case {
             Self::Writes => "durable writes",
             Self::PostgresWrites => "durable writes, PostgreSQL",
             Self::KeyedWrites => "writes with a client's key",
+            Self::SequencedWrites => "writes with a sequence number",
             Self::Hot => "one hot entity",
             Self::PostgresHot => "one hot entity, PostgreSQL",
             Self::Messages => "messages",
@@ -195,7 +202,9 @@ impl Report {
                 }
             }
         }
-        text.extend(connections.iter().filter_map(|connections| self.keyed_to_plain_writes(*connections)));
+        for case in [Case::KeyedWrites, Case::SequencedWrites] {
+            text.extend(connections.iter().filter_map(|connections| self.ratio_to_plain_writes(case, *connections)));
+        }
         text.extend(connections.into_iter().filter_map(|connections| self.messages_to_writes(connections)));
         if !self.is_clean() {
             text.push_str("\nSome requests failed: the figures do not count.\n");
@@ -233,11 +242,11 @@ impl Report {
         );
     }
 
-    /// Compares writes with and without a client's key, if both were measured.
-    fn keyed_to_plain_writes(&self, connections: u32) -> Option<String> {
+    /// Compares other writes with plain ones, if both were measured.
+    fn ratio_to_plain_writes(&self, case: Case, connections: u32) -> Option<String> {
         let rate = |case| self.median(case, connections, |measured| measured.requests_per_second);
-        let ratio = rate(Case::KeyedWrites)? / rate(Case::Writes)?;
-        Some(format!("\n{connections} connections: writes with a client's key {ratio:.2} × those without\n"))
+        let ratio = rate(case)? / rate(Case::Writes)?;
+        Some(format!("\n{connections} connections: {} {ratio:.2} × those without\n", case.describe()))
     }
 
     /// Compares messages with writes, if both were measured.

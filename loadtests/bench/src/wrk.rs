@@ -82,20 +82,37 @@ function request()
 end
 "#;
 
+/// Adds a rising sequence number to each request, with one sender per thread. A thread visits the counters in a fixed, scattered
+/// order, so that two of its requests to one counter are far apart and do not overtake each other.
+const WITH_SEQUENCES: &str = r#"
+local began, sent, stride = os.time(), 0, 7368787
+
+function request()
+  sent = sent + 1
+  local text = requests[(sent + began + seed * 104729) % count * stride % count + 1]
+  local at = text:find("\n", 1, true)
+  return text:sub(1, at) .. "Berth-Sequence: bench-" .. seed .. ";n=" .. began .. "-" .. sent .. "\r\n" .. text:sub(at + 1)
+end
+"#;
+
 /// Lua script of a case. It formats all requests in advance, so that wrk spends its time on sending and not on Lua.
 fn script(case: Case, counters: u32) -> String {
     let (method, path, count) = match case {
         Case::Constant | Case::Reads | Case::PostgresReads => {
             ("GET", "/v1/entities/counter/bench-\" .. number .. \"", counters)
         }
-        Case::Writes | Case::KeyedWrites | Case::PostgresWrites => {
+        Case::Writes | Case::KeyedWrites | Case::SequencedWrites | Case::PostgresWrites => {
             ("POST", "/v1/entities/counter/bench-\" .. number .. \"/add", counters)
         }
         Case::Hot | Case::PostgresHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
         Case::Messages => unreachable!("messages have a driver of their own"),
     };
     let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };
-    let keys = if case == Case::KeyedWrites { WITH_KEYS } else { "" };
+    let keys = match case {
+        Case::KeyedWrites => WITH_KEYS,
+        Case::SequencedWrites => WITH_SEQUENCES,
+        _ => "",
+    };
     format!(
         r#"-- Made by berth-bench for the case "{name}".
 local count = {count}
