@@ -1,0 +1,11 @@
+//! The sink and the source for Kafka, on librdkafka. They use topics that exist, and create only the topic of positions.
+
+mod cluster;
+mod positions;
+mod reader;
+mod settings;
+mod sink;
+mod source;
+
+pub(crate) use sink::sink;
+pub(crate) use source::source;

@@ -1,0 +1,155 @@
+//! The compacted topic in which sinks and sources keep their positions, all in its partition 0. A group's committed offsets would
+//! not do for a source: they are deleted with their topic, so nobody would notice that the topic is another one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::error::KafkaError;
+use rdkafka::producer::FutureRecord;
+use rdkafka::{Message, Offset};
+use tokio::sync::Mutex;
+
+use super::cluster::{Cluster, Producer};
+use crate::driver::{Error, Invalid, Unfit};
+
+/// The open transaction of a killed process holds readers up until its timeout of 30 seconds, and the broker's next check.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// Only closed segments are compacted, and every start reads the whole topic.
+const CONFIG: [(&str, &str); 3] =
+    [("cleanup.policy", "compact"), ("segment.ms", "600000"), ("min.cleanable.dirty.ratio", "0.1")];
+
+pub(super) struct Positions {
+    cluster: Arc<Cluster>,
+    topic: String,
+    /// What the keys of this sink or source begin with.
+    prefix: String,
+    read: Mutex<Read>,
+}
+
+/// What has been read of the topic.
+#[derive(Default)]
+struct Read {
+    is_prepared: bool,
+    offset_next: Option<i64>,
+    by_key: BTreeMap<Vec<u8>, String>,
+}
+
+impl Positions {
+    pub(super) fn new(cluster: Arc<Cluster>, topic: String, role: &str, of_topic: &str) -> Result<Self, Invalid> {
+        super::settings::check_topic("positions_topic", &topic)?;
+        if topic == of_topic {
+            return Err(Invalid::new("topic", format!("{topic} is the topic of positions; choose another")));
+        }
+        let prefix = format!("berth-connect/{}/{role}/{of_topic}/", cluster.flow());
+        Ok(Self { cluster, topic, prefix, read: Mutex::default() })
+    }
+
+    pub(super) fn key(&self, partition: &str) -> String {
+        format!("{}{partition}", self.prefix)
+    }
+
+    /// The check at the start, of the flow's topic and of this one.
+    pub(super) async fn check(&self, of_topic: &str) -> Result<(), Unfit> {
+        let unfit = |error| match error {
+            Error::Fatal(cause) => Invalid::new("positions_topic", cause).into(),
+            other => Unfit::Outage(other.to_string()),
+        };
+        if self.cluster.topic(of_topic).await.map_err(unfit)?.is_none() {
+            return Err(Invalid::new("topic", format!("the cluster has no topic {of_topic}; create it first")).into());
+        }
+        self.exists().await.map(drop).map_err(unfit)
+    }
+
+    /// Creates the topic if it is missing, with as many replicas as the flow's topic has.
+    pub(super) async fn prepare(&self, of_topic: &str) -> Result<(), Error> {
+        let mut read = self.read.lock().await;
+        if !read.is_prepared && !self.exists().await? {
+            let replicas = self.cluster.existing_topic(of_topic).await?.replicas;
+            self.cluster.create_topic(&self.topic, replicas, &CONFIG).await?;
+            *read = Read::default();
+        }
+        read.is_prepared = true;
+        Ok(())
+    }
+
+    /// Returns a partition's position, including every write that has ended before this call.
+    pub(super) async fn load(&self, partition: &str) -> Result<Option<String>, Error> {
+        let loaded = self.catch_up(partition).await;
+        if loaded.is_err() {
+            self.read.lock().await.is_prepared = false;
+        }
+        loaded
+    }
+
+    /// Writes a position, as part of the producer's transaction if it has one.
+    pub(super) async fn store(&self, producer: &Producer, partition: &str, position: &str) -> Result<(), Error> {
+        self.append(producer, &self.key(partition), position).await.map(drop)
+    }
+
+    async fn catch_up(&self, partition: &str) -> Result<Option<String>, Error> {
+        let read_before = self.read.lock().await.offset_next;
+        // A consumer sees the end of the topic already at the first open transaction of any flow, which may precede our last
+        // commit. So reading goes on until a marker that is written now.
+        let marker = self.append(&self.cluster.common().await?, "berth-connect/marker", "-").await?;
+        let mut read = self.read.lock().await;
+        if read_before.is_some_and(|offset| marker < offset) {
+            *read = Read::default();
+        }
+        if read.offset_next.is_none_or(|offset| offset <= marker) {
+            self.read_up_to(marker, &mut read).await?;
+        }
+        Ok(read.by_key.get(self.key(partition).as_bytes()).cloned())
+    }
+
+    async fn read_up_to(&self, marker: i64, read: &mut Read) -> Result<(), Error> {
+        let consumer = self.cluster.consumer(&[("auto.offset.reset", "earliest"), ("fetch.wait.max.ms", "50")]).await?;
+        self.cluster.assign(&consumer, &self.topic, 0, read.offset_next.map_or(Offset::Beginning, Offset::Offset))?;
+        let what = format!("cannot read the topic {}", self.topic);
+        while read.offset_next.is_none_or(|offset| offset <= marker) {
+            let message = match tokio::time::timeout(SILENCE_MAX, consumer.recv()).await {
+                Ok(Ok(message)) => message,
+                Ok(Err(KafkaError::PartitionEOF(_))) => continue,
+                Ok(Err(error)) => return Err(self.cluster.outage(&what, error)),
+                Err(_) => {
+                    return Err(self.cluster.outage(&what, "a transaction stays open, or the broker does not answer"));
+                }
+            };
+            read.offset_next = Some(message.offset() + 1);
+            if let Some(key) = message.key().filter(|key| key.starts_with(self.prefix.as_bytes())) {
+                match message.payload() {
+                    Some(position) => read.by_key.insert(key.to_vec(), String::from_utf8_lossy(position).into_owned()),
+                    None => read.by_key.remove(key),
+                };
+            }
+        }
+        Ok(())
+    }
+
+    async fn append(&self, producer: &Producer, key: &str, value: &str) -> Result<i64, Error> {
+        let sent = producer
+            .send_result(FutureRecord::to(&self.topic).partition(0).key(key).payload(value))
+            .map_err(|(error, _)| error);
+        match self.cluster.delivery(&self.topic, sent).await?.offset {
+            offset if offset >= 0 => Ok(offset),
+            _ => Err(Error::Outage(format!(
+                "the broker did not report the offset of a record in the topic {}",
+                self.topic
+            ))),
+        }
+    }
+
+    /// Fails if the topic would let positions expire.
+    async fn exists(&self) -> Result<bool, Error> {
+        let topic = &self.topic;
+        if self.cluster.topic(topic).await?.is_none() {
+            return Ok(false);
+        }
+        match self.cluster.topic_config(topic).await?.get("cleanup.policy") {
+            Some(policy) if policy != "compact" => Err(Error::Fatal(format!(
+                "the topic {topic} has cleanup.policy={policy}, so positions would expire; set cleanup.policy=compact"
+            ))),
+            _ => Ok(true),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The sink and the source for NATS JetStream. They use streams that exist, and create only the bucket of positions.
+
+mod position;
+mod reader;
+mod server;
+mod sink;
+mod source;
+
+pub(crate) use sink::sink;
+pub(crate) use source::source;
