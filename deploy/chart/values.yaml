@@ -5,7 +5,7 @@
 # archive.restore, gateways.replicas and serviceMonitor.interval.
 # Put texts that look like numbers in quotes: YAML reads 1.10 as 1.1 and 0123 as 83.
 
-# The image with the programs berth, berth-node and berth-gateway. deploy/image makes it. Nodes and gateways both run it.
+# The image with the programs berth, berth-node, berth-gateway and berth-connect. deploy/image makes it. All pods run it.
 image:
   repository: berth
   # Without a tag, the version of Berth that the chart was made for. It may be pinned, as in 0.1.1@sha256:….
@@ -82,7 +82,7 @@ auth:
   # reaches the port.
   mode: auto
   # One key with the role "write", named "default". Without a value it is made at random at the first install, and kept. It is in
-  # the Secret …-keys as `api-key`; pods get its hash only.
+  # the Secret …-keys as `api-key`; gateways get its hash only.
   key: ""
   # More keys: {name: shop, hash: "sha256:…", roles: [read, "write:cart"]}. The roles are read, write, erase, audit and admin.
   # A change holds within about a minute, without a restart.
@@ -232,6 +232,52 @@ gateways:
     targetCPUUtilizationPercentage: 70
   # A gateway that is told to stop is taken out of the Service, accepts for 5 s more, and ends what is under way within 20 s.
   terminationGracePeriodSeconds: 60
+  disruptionBudget: true
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+# berth-connect, which moves records between Berth and databases, brokers and webhooks: see gateway/CONNECT.md. Without flows it is
+# not installed.
+connect:
+  # Flows by name, with the keys of config/connect.toml. They are stored in a ConfigMap, and only name their secrets:
+  #   flows:
+  #     carts:
+  #       from: [{feed: cart, view: states}]
+  #       to: {postgres: SHOP_URL, table: carts}
+  #   variableSecrets: [shop-database]
+  # Incoming webhooks are served by the Service …-webhooks. Files, SQLite and a folder of dead letters need a volume that all pods share.
+  flows: {}
+  # Secrets whose entries become variables, such as SHOP_URL. Restart the pods after a change.
+  variableSecrets: []
+  # Secrets whose entries become the files /etc/berth/connect/SECRET/ENTRY, for certificates and for passwords that are rotated.
+  fileSecrets: []
+  # The Secret and its entry with an API key or token for the gateways. Without a Secret, the chart's own `api-key`.
+  token:
+    secret: ""
+    key: api-key
+  # The address of the gateways. Without a value, their Service as NAME.NAMESPACE.svc. With gateways.tls, the certificate must have that
+  # name; settings.ca_file names a private authority.
+  url: ""
+  # The pods share the partitions of every flow.
+  replicas: 2
+  # Other keys of config/connect.toml. `telemetry` is also taken from `settings` above.
+  settings: {}
+  # A flow holds up to 64 MiB while its sink stalls.
+  resources:
+    requests:
+      cpu: 100m
+      memory: 128Mi
+    limits:
+      memory: 1Gi
+  # A pod that is told to stop finishes its pages and releases its partitions within 10 s.
+  terminationGracePeriodSeconds: 30
   disruptionBudget: true
   extraEnv: []
   extraVolumes: []

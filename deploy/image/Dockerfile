@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# The image of Berth: its three programs, statically linked, and nothing else. From the root of the repository:
+# The image of Berth: its four programs, statically linked, and nothing else. From the root of the repository:
 #   docker build --file deploy/image/Dockerfile --tag berth:0.1.1 .
 # It runs as a user without rights, and with a read-only root; nodes write to /data only.
 #
@@ -13,16 +13,20 @@ ARG RUST=1.95.0
 
 FROM rust:${RUST}-slim-bookworm AS build
 SHELL ["/bin/bash", "-o", "pipefail", "-c"]
+# For librdkafka and OpenSSL, which berth-connect builds from source. Debian removes old versions, so none is pinned.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install --yes --no-install-recommends g++ make perl && rm -r /var/lib/apt/lists/*
 WORKDIR /source
 COPY . .
 # Naming the target keeps crt-static away from build scripts and procedural macros, which must be linked dynamically. The variable replaces the
-# flags of .cargo/config.toml, so it repeats them.
+# flags of .cargo/config.toml, so it repeats them. berth-connect is built apart, so that the features of its libraries do not reach the others.
 ENV RUSTFLAGS="-C target-feature=+crt-static --cfg tokio_unstable"
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
     target="$(uname -m)-unknown-linux-gnu" \
     && cargo build --locked --profile dist --target "$target" --package berth-local --package berth-node --package berth-gateway --bins \
+    && cargo build --locked --profile dist --target "$target" --package berth-connect --features kafka-static \
     && mkdir -p /image/bin /image/data \
-    && for program in berth berth-node berth-gateway; do cp "target/$target/dist/$program" /image/bin/ || exit 1; done
+    && for program in berth berth-node berth-gateway berth-connect; do cp "target/$target/dist/$program" /image/bin/ || exit 1; done
 
 # The base is an argument, which names its own tag.
 # hadolint ignore=DL3006
@@ -32,5 +36,5 @@ COPY --from=build /image/bin/ /bin/
 COPY --from=build --chown=65532:65532 /image/data /data
 ENV PATH=/bin
 USER 65532:65532
-EXPOSE 7400 7490 8080 8090
+EXPOSE 7400 7490 8080 8090 9083
 ENTRYPOINT ["/bin/berth"]

@@ -20,6 +20,11 @@ spec:
 {{- if .Values.prometheusRule.enabled }}
 {{- /* The file is written for a release "berth" with default values, in the namespace "default", and can be used by itself. */}}
 {{- $rules := .Files.Get "files/alerts.yaml" | regexFind "(?s)groups:.*" }}
+{{- if .Values.connect.flows }}
+{{- $flows := .Files.Get "files/connect-alerts.yaml" | regexFind "(?s)  - name: berth-connect.*" }}
+{{- $rules = print $rules ($flows | replace "deploy/berth-connect" (printf "deploy/%s-connect" $full)) }}
+{{- $rules = $rules | replace "service=\"berth-connect\"" (printf "service=\"%s-connect\"" $full) }}
+{{- end }}
 {{- $rules = $rules | replace "namespace=\"default\"" (printf "namespace=%q" .Release.Namespace) }}
 {{- $rules = $rules | replace "service=\"berth-nodes\"" (printf "service=\"%s-nodes\"" $full) | replace "service=\"berth-admin\"" (printf "service=\"%s-admin\"" $full) }}
 {{- $copies := min (int .Values.cluster.replicas) (int .Values.nodes.replicas) }}

@@ -3,7 +3,7 @@
 
 Each file in `values` is rendered for an old and a new Kubernetes. Every object is validated against the schemas of all supported
 versions and compared with the file in `golden`. Bad values must be refused, with a text that helps. inputs.py has the checks
-of names and values as people write them, and upgrades.py those of changes to a cluster that exists.
+of names and values as people write them, flows.py those of connect.flows, and upgrades.py those of changes to a cluster that exists.
 """
 
 import argparse
@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import flows
 import inputs
 import kubernetes_validate
 import upgrades
@@ -193,8 +194,8 @@ def check_dashboard(helm: str) -> Iterator[str]:
     maps = documents(rendered.stdout)
     json.loads(maps[0]["data"]["berth.json"])
     source = "".join(file.read_text() for part in ("node", "gateway") for file in (CHART.parents[1] / part).glob("**/src/**/*.rs"))
-    for file in ("dashboard.json", "alerts.yaml"):
-        for name in sorted(set(re.findall(r"\bberth_(?:node|gateway)_\w+", (CHART / "files" / file).read_text()))):
+    for file in ("dashboard.json", "alerts.yaml", "connect-alerts.yaml"):
+        for name in sorted(set(re.findall(r"\bberth_(?:node|gateway|connect)_\w+", (CHART / "files" / file).read_text()))):
             if f'"{name.removesuffix("_bucket")}"' not in source:
                 yield f"{file} asks for {name}, which no program has"
 
@@ -224,7 +225,7 @@ def main() -> None:
         check_upgrade(options.helm),
         check_dashboard(options.helm),
         check_refusals(options.helm),
-        *(inputs.faults(check, options.helm) for check in [*inputs.CHECKS, *upgrades.CHECKS]),
+        *(inputs.faults(check, options.helm) for check in [*inputs.CHECKS, *flows.CHECKS, *upgrades.CHECKS]),
     ]
     with ThreadPoolExecutor(4) as pool:
         faults += [fault for found in pool.map(lambda check: list(check), checks) for fault in found]

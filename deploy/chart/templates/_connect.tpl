@@ -1,0 +1,72 @@
+{{/* The configuration of berth-connect, and what the chart derives from its flows. The program checks the flows when it starts. */}}
+
+{{- define "berth.connectFile" -}}
+{{- $lines := list -}}
+{{- if include "berth.connectTokenSecret" . }}{{ $lines = append $lines "token = { file = \"/etc/berth/token/token\" }" }}{{ end -}}
+{{- range $name, $flow := .Values.connect.flows -}}
+{{- $lines = append $lines (printf "[flows.%s]" $name) -}}
+{{- range $key, $value := $flow -}}
+{{- $where := printf "connect.flows.%s.%s" $name $key -}}
+{{- $lines = append $lines (printf "%s = %s" (include "berth.tomlKey" $key) (include "berth.toml" (dict "where" $where "value" $value))) -}}
+{{- end -}}
+{{- end -}}
+{{ join "\n" $lines }}
+{{- end -}}
+
+{{/* Takes {where, value}. One line of TOML, without nulls. Helm's toToml would write whole numbers with a fraction. */}}
+{{- define "berth.toml" -}}
+{{- $parts := list -}}
+{{- if kindIs "map" .value -}}
+{{- range $key, $value := .value }}{{ if not (kindIs "invalid" $value) -}}
+{{- $text := include "berth.toml" (dict "where" (printf "%s.%s" $.where $key) "value" $value) -}}
+{{- $parts = append $parts (printf "%s = %s" (include "berth.tomlKey" $key) $text) -}}
+{{- end }}{{ end -}}
+{{ printf "{ %s }" (join ", " $parts) }}
+{{- else if kindIs "slice" .value -}}
+{{- range .value }}{{ if not (kindIs "invalid" .) }}{{ $parts = append $parts (include "berth.toml" (dict "where" $.where "value" .)) }}{{ end }}{{ end -}}
+[{{ join ", " $parts }}]
+{{- else if kindIs "string" .value -}}
+{{ toRawJson .value }}
+{{- else -}}
+{{ include "berth.text" . }}
+{{- end -}}
+{{- end -}}
+
+{{- define "berth.tomlKey" -}}
+{{ ternary . (toRawJson .) (regexMatch "^[\\w-]+$" .) }}
+{{- end -}}
+
+{{/* The Secret with the credential for the gateways, or nothing if they need none. */}}
+{{- define "berth.connectTokenSecret" -}}
+{{- if .Values.connect.token.secret -}}
+{{ .Values.connect.token.secret }}
+{{- else if and (include "berth.takesKeys" .Values.auth) (not .Values.existingSecret) -}}
+{{- if ne .Values.connect.token.key "api-key" }}{{ fail "connect.token.key: also set connect.token.secret, the Secret that has this entry" }}{{ end -}}
+{{ include "berth.fullname" . }}-keys
+{{- else if ne .Values.auth.mode "off" -}}
+{{- fail "connect.token.secret: the chart makes no API key with existingSecret or auth.mode=jwt, so name a Secret with a key or token for the flows" -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The ports on which flows receive webhooks, as a JSON list of strings. */}}
+{{- define "berth.webhookPorts" -}}
+{{- $ports := list -}}
+{{- range $name, $flow := .Values.connect.flows }}{{ range $flow.from }}{{ with .webhook -}}
+{{- $port := regexFind ":[0-9]+" (regexReplaceAll "^\\[.*\\]" (toString .) "") | trimPrefix ":" -}}
+{{- if or (not (regexMatch "^(0\\.0\\.0\\.0|\\[::\\]):[0-9]+" (toString .))) (eq $port "9083") -}}
+{{- fail (printf "connect.flows.%s.from: to be reached in a pod, a webhook must listen on 0.0.0.0 or [::], and on another port than 9083" $name) -}}
+{{- end -}}
+{{- $ports = append $ports $port -}}
+{{- end }}{{ end }}{{ end -}}
+{{ $ports | uniq | sortAlpha | toJson }}
+{{- end -}}
+
+{{/* Processes share a source through a consumer group, which only nodes with a feed have. */}}
+{{- define "berth.checkConnectFeed" -}}
+{{- $isElsewhere := or .Values.connect.url .Values.nodes.extraEnv (hasKey .Values.nodes.settings "feed") -}}
+{{- if not (or .Values.feed.kinds $isElsewhere) -}}
+{{- range $name, $flow := .Values.connect.flows }}{{ range $flow.from }}{{ if not .webhook -}}
+{{- fail (printf "connect.flows.%s needs the feed, which is off: set feed.kinds" $name) -}}
+{{- end }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
