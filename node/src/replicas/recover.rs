@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::cluster_view::time_of;
-use berth_shared::ids::{ClusterId, NodeId, ShardId};
+use berth_shared::ids::{ClusterId, NodeId, ShardId, Term};
 use berth_shared::part::Part;
 use berth_shared::peer::{self, Class};
 use berth_shared::recovery_view::{AbandonedShard, LostShard, MessageRisks, OtherReplica, RecoveredView, RecoveryView};
@@ -156,14 +156,16 @@ async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Foun
     let mut family = vec![(context.links.node, survivor.holding(shard, sees_quorum(hosted)))];
     family.extend(asked.family(context, shard));
     let mut holdings: Vec<_> = family.iter().filter(|(_, holding)| holding.shard == shard).copied().collect();
-    let has_owner = hosted.group.is_serving() || leader_among(context, shard, |_| true).is_some();
+    // A leader that has lost its quorum, or was replaced while it was cut off, still reports that it leads.
+    let may_own = |node, term| node != context.links.node && term >= survivor.last.term;
+    let has_owner = hosted.group.is_serving() || leader_among(context, shard, may_own).is_some();
     if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);
     }
     if !has_owner {
         discount_outdated(&hosted.group.status().voters, &mut holdings);
     }
-    let led_by_silent = leader_among(context, shard, |node| asked.silent.contains(&node));
+    let led_by_silent = leader_among(context, shard, |node, _| asked.silent.contains(&node));
     let obstacle = obstacle(context.links.node, &holdings[0].1, &holdings[1..], led_by_silent);
     let local = context.replicas.holdings(&[shard]).await.into_iter().filter(|holding| holding.shard != shard);
     family.extend(local.map(|holding| (context.links.node, holding)));
@@ -187,7 +189,7 @@ fn highest_count(context: &Context) -> u16 {
 /// Finds a node that has not answered, although by gossip it is live and owns one of the shards to create.
 fn silent_owner(context: &Context, created: &[ShardId], asked: &Asked) -> Option<Obstacle> {
     created.iter().find_map(|shard| {
-        let node = leader_among(context, *shard, |node| asked.silent.contains(&node))?;
+        let node = leader_among(context, *shard, |node, _| asked.silent.contains(&node))?;
         Some(Obstacle::RelativeIsSilent(node, *shard))
     })
 }
@@ -199,13 +201,17 @@ impl Asked {
     }
 }
 
-/// Finds a selected node that, by gossip, is live and leads the shard.
-fn leader_among(context: &Context, shard: ShardId, is_selected: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+/// Finds a node that, by gossip, is live and leads the shard, and is selected with its term.
+fn leader_among(context: &Context, shard: ShardId, is_selected: impl Fn(NodeId, Term) -> bool) -> Option<NodeId> {
     let members = context.links.gossip.members().borrow().clone();
-    let mut live = members.iter().filter(|member| member.suspected.is_none() && is_selected(member.node));
-    let leads = live.find(|member| match shard {
-        SYSTEM_SHARD => member.facts.system.is_some(),
-        shard => member.facts.led.binary_search_by_key(&shard, |(led, _)| *led).is_ok(),
+    let mut live = members.iter().filter(|member| member.suspected.is_none());
+    let leads = live.find(|member| {
+        let led = &member.facts.led;
+        let term = match shard {
+            SYSTEM_SHARD => member.facts.system,
+            shard => led.binary_search_by_key(&shard, |(led, _)| *led).ok().map(|place| led[place].1),
+        };
+        term.is_some_and(|term| is_selected(member.node, term))
     });
     leads.map(|member| member.node)
 }

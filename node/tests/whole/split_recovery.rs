@@ -24,9 +24,7 @@ impl Cluster {
             for place in (0..self.machines.len()).filter(|place| self.machines[*place].node.is_some()) {
                 let view: RecoveryView =
                     serde_json::from_value(self.admin(place, "GET", "/v1/recovery", "").await).unwrap();
-                // A former member may keep the system shard from being recovered. The entities do not need it.
-                let is_needed = |lost: &&LostShard| lost.shard != "system" || lost.confirm.is_some();
-                listed.extend(view.shards.iter().filter(is_needed).cloned());
+                listed.extend(view.shards.iter().cloned());
                 for lost in view.shards.into_iter().filter(|lost| lost.confirm.is_some()) {
                     let (path, body) = (format!("/v1/recovery/{}", lost.shard), json!({ "confirm": lost.confirm }));
                     let answer = self.admin(place, "POST", &path, &body.to_string()).await;
@@ -145,6 +143,35 @@ async fn halves_that_return_give_way_to_their_recovered_parent() {
     assert_eq!(created(&cluster.recover_everything().await), [0; 0]);
     cluster.expect_next("after", |_| 2).await;
     cluster.bring_back_former_members().await;
+    cluster.expect_next("later", |_| 3).await;
+}
+
+/// The former members have a plan with a higher epoch and fewer shards than the one that was made after the recovery.
+#[tokio::test(start_paused = true)]
+async fn former_members_give_up_their_plan_for_one_with_more_shards() {
+    let mut cluster = Cluster::start(3, |config| {
+        one_shard(config);
+        config.cluster.replace_after = HumanDuration(Duration::from_secs(3));
+    })
+    .await;
+    cluster.count_to(1).await;
+    cluster.pass(1).await;
+    let early = cluster.machines[0].disk.process_killed();
+    for place in 3..6 {
+        cluster.join().await;
+        cluster.pass(10).await;
+        cluster.stop(place).await;
+        cluster.pass(15).await;
+    }
+    let epoch = |cluster: &Cluster, place: usize| cluster.node(place).report().unwrap().plan_epoch;
+    let rival = epoch(&cluster, 1);
+    cluster.survive_on(early).await;
+    cluster.recover_everything().await;
+    cluster.split(2).await;
+    assert!(epoch(&cluster, 0) <= rival, "the former members' plan has epoch {rival}");
+    cluster.expect_next("after", |_| 2).await;
+    cluster.bring_back_former_members().await;
+    assert!((0..3).all(|place| epoch(&cluster, place) > rival));
     cluster.expect_next("later", |_| 3).await;
 }
 
