@@ -78,6 +78,7 @@ jobs:
         run: |
           docker load --input "out/image-$ARCHITECTURE.tar"
           docker run --rm "berth:$VERSION-$ARCHITECTURE" --version
+          docker run --rm --entrypoint /bin/berth-connect "berth:$VERSION-$ARCHITECTURE" --version
       - name: Package the chart
         if: matrix.architecture == 'x86_64'
         run: helm package deploy/chart --destination out
