@@ -79,7 +79,17 @@ impl Client {
     ///
     /// The request must be safe to repeat. It is sent once more if the connection ends before an answer begins, because a server
     /// may close an idle connection at the moment when it is used again.
-    pub async fn send(&self, mut request: Request<Bytes>, bytes_max: usize) -> Result<Response<Bytes>, Error> {
+    pub async fn send(&self, request: Request<Bytes>, bytes_max: usize) -> Result<Response<Bytes>, Error> {
+        let (head, body) = self.send_bounded(request, bytes_max).await?.into_parts();
+        Ok(Response::from_parts(head, body.ok_or(Error::Long(bytes_max))?))
+    }
+
+    /// Like [`Self::send`], but returns the status and headers of a longer response, with `None` as its body.
+    pub async fn send_bounded(
+        &self,
+        mut request: Request<Bytes>,
+        bytes_max: usize,
+    ) -> Result<Response<Option<Bytes>>, Error> {
         let server = Server::of(request.uri()).ok_or(Error::Address)?;
         // The credentials for a tunnel go into its CONNECT request, and must not reach the server.
         let proxy = self.proxies.route(request.uri()).filter(|_| !server.encrypted);
@@ -93,11 +103,11 @@ impl Client {
             answer => answer,
         };
         let (head, body) = answer.map_err(|error| Error::of_pool(&error))?.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
-            let is_long = error.is::<http_body_util::LengthLimitError>();
-            if is_long { Error::Long(bytes_max) } else { Error::Interrupted(in_one_line(&*error)) }
-        })?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        match Limited::new(body, bytes_max).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, Some(body.to_bytes()))),
+            Err(error) if error.is::<http_body_util::LengthLimitError>() => Ok(Response::from_parts(head, None)),
+            Err(error) => Err(Error::Interrupted(in_one_line(&*error))),
+        }
     }
 }
 

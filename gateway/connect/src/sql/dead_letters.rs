@@ -1,0 +1,122 @@
+//! A table of dead letters, which several flows may share. All of a record is stored as text, because PostgreSQL's `jsonb` refuses
+//! some JSON, and that may be why the record is here.
+
+use serde_json::value::RawValue;
+use tokio::sync::OnceCell;
+
+use super::database::{Database, Failure, Step};
+use super::table::{Layout, Table};
+use crate::driver::{BoxFuture, Context, DeadLetter, DeadLetters, Error, Reply, Stage, Unfit};
+
+const TEXT: &str = "text not null";
+const COLUMNS: [(&str, &str); 9] = [
+    ("flow", TEXT),
+    ("id", TEXT),
+    ("time", TEXT),
+    ("stage", TEXT),
+    ("cause", TEXT),
+    ("key", TEXT),
+    ("position", TEXT),
+    ("replays", "bigint not null"),
+    ("record", TEXT),
+];
+
+struct LetterTable {
+    database: Box<dyn Database>,
+    table: String,
+    flow: String,
+    /// Set once the table has been seen.
+    exists: OnceCell<()>,
+}
+
+pub(super) fn build(database: Box<dyn Database>, table: &Table, context: &Context) -> Box<dyn DeadLetters> {
+    Box::new(LetterTable { database, table: table.to_string(), flow: context.flow.clone(), exists: OnceCell::new() })
+}
+
+impl DeadLetters for LetterTable {
+    fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
+        Box::pin(async { self.ensure().await.map_err(|failure| failure.unfit("table", self.database.dialect())) })
+    }
+
+    fn write<'a>(&'a self, letter: &'a DeadLetter) -> Reply<'a, ()> {
+        Box::pin(async move {
+            self.ensure().await?;
+            let statement = format!(
+                "insert into {} (flow, id, time, stage, cause, key, position, replays, record) \
+                 values ($1, $2, $3, $4, $5, $6, $7, cast($8 as bigint), $9) on conflict (flow, id) do update set \
+                 time = excluded.time, stage = excluded.stage, cause = excluded.cause, replays = excluded.replays, \
+                 record = excluded.record",
+                self.table
+            );
+            // PostgreSQL's text cannot hold NUL. In the record, JSON has escaped it already.
+            let [cause, key, position] =
+                [&letter.cause, &letter.key, &letter.position].map(|text| text.replace('\0', "\\u0000"));
+            let (stage, replays, record) = (letter.stage.name(), letter.replays.to_string(), letter.value.get());
+            let values = [&*self.flow, &letter.id, &letter.time, stage, &cause, &key, &position, &replays, record];
+            self.database.run(&[Step(&statement, &values)]).await?;
+            Ok(())
+        })
+    }
+
+    fn find<'a>(&'a self, ids: &'a [String]) -> Reply<'a, Vec<(String, Stage)>> {
+        const AT_ONCE: usize = 250;
+        Box::pin(async move {
+            self.ensure().await?;
+            let places = (2..AT_ONCE + 2).map(|number| format!("${number}")).collect::<Vec<_>>().join(", ");
+            let statement = format!("select id, stage from {} where flow = $1 and id in ({places})", self.table);
+            let mut found = Vec::new();
+            for ids in ids.chunks(AT_ONCE) {
+                let mut values = vec![&*self.flow];
+                values.extend(ids.iter().map(String::as_str).cycle().take(AT_ONCE));
+                for row in self.database.run(&[Step(&statement, &values)]).await? {
+                    let [id, stage] = row.try_into().unwrap_or_default();
+                    found.extend(Stage::from_name(&stage).map(|stage| (id, stage)));
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    fn list<'a>(&'a self, after: Option<(&'a str, &'a str)>, limit: usize) -> Reply<'a, Vec<DeadLetter>> {
+        Box::pin(async move {
+            self.ensure().await?;
+            let statement = format!(
+                "select id, time, stage, cause, key, position, cast(replays as text), record from {} \
+                 where flow = $1 and (time, id) > ($2, $3) order by time, id limit cast($4 as bigint)",
+                self.table
+            );
+            let (time, id) = after.unwrap_or_default();
+            let rows = self.database.run(&[Step(&statement, &[&self.flow, time, id, &limit.to_string()])]).await?;
+            rows.into_iter().map(|row| self.letter(row)).collect()
+        })
+    }
+
+    fn remove<'a>(&'a self, ids: &'a [String]) -> Reply<'a, ()> {
+        Box::pin(async move {
+            let statement = format!("delete from {} where flow = $1 and id = $2", self.table);
+            let values: Vec<[&str; 2]> = ids.iter().map(|id| [&*self.flow, id]).collect();
+            let steps: Vec<Step<'_>> = values.iter().map(|values| Step(&statement, values)).collect();
+            self.database.run(&steps).await?;
+            Ok(())
+        })
+    }
+}
+
+impl LetterTable {
+    async fn ensure(&self) -> Result<(), Failure> {
+        let layout = Layout { table: &self.table, columns: &COLUMNS, key: "flow, id" };
+        self.exists.get_or_try_init(|| layout.ensure(&*self.database)).await.copied()
+    }
+
+    /// Operators may edit a row to repair its record, so nothing in it is trusted.
+    fn letter(&self, row: Vec<String>) -> Result<DeadLetter, Error> {
+        let [id, time, stage, cause, key, position, replays, record] = row.try_into().unwrap_or_default();
+        let damaged = |what: &dyn std::fmt::Display| {
+            Error::Fatal(format!("the dead letter {id} in {} {what}; repair or delete its row", self.table))
+        };
+        let stage = Stage::from_name(&stage).ok_or_else(|| damaged(&"has an unknown stage"))?;
+        let replays = replays.parse().map_err(|_| damaged(&"has no number of replays"))?;
+        let value = RawValue::from_string(record).map_err(|error| damaged(&format_args!("is not JSON: {error}")))?;
+        Ok(DeadLetter { id, flow: self.flow.clone(), time, stage, cause, key, position, replays, value })
+    }
+}

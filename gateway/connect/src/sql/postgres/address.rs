@@ -1,0 +1,181 @@
+//! Connects to the server that a URL names. The TLS parameters mean what they mean in libpq; tokio-postgres knows only some of them.
+//! Secrets and certificates are read for each connection, so they can be rotated.
+
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use rustls::ClientConfig;
+use tokio::sync::OnceCell;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::{Client, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{failure, verifier};
+use crate::driver::{Context, Invalid, Secret, SecretRef, Tls};
+use crate::sql::database::Failure;
+
+const FORM: &str = "postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters percent-encoded";
+/// For each host, unless the URL has `connect_timeout`.
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+
+pub(super) struct Address {
+    url: SecretRef,
+    password: Option<SecretRef>,
+    tls: Tls,
+    context: Context,
+    /// The configuration without any files of the user. Reading the system's authorities takes longer than connecting.
+    default_tls: OnceCell<ClientConfig>,
+}
+
+/// How much of the server's certificate is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    Nothing,
+    Authority,
+    Full,
+}
+
+impl Address {
+    pub(super) async fn new(
+        url: SecretRef,
+        password: Option<SecretRef>,
+        tls: Tls,
+        context: &Context,
+    ) -> Result<Self, Invalid> {
+        let address = Self { url, password, tls, context: context.clone(), default_tls: OnceCell::new() };
+        address.read().await?;
+        Ok(address)
+    }
+
+    /// The task drives the socket.
+    pub(super) async fn connect(&self) -> Result<(Client, AbortOnDropHandle<()>), Failure> {
+        let (config, tls) = self.read().await.map_err(|invalid| Failure::Access(invalid.to_string()))?;
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, config.connect(tls)).await;
+        let connected =
+            connected.map_err(|_| Failure::Outage("PostgreSQL does not answer a new connection".to_owned()))?;
+        let (client, socket) = connected.map_err(|error| failure::of_connection(&error))?;
+        // The client's next call reports a lost connection.
+        let task = tokio::spawn(async move { drop(socket.await) });
+        Ok((client, AbortOnDropHandle::new(task)))
+    }
+
+    async fn read(&self) -> Result<(Config, MakeRustlsConnect), Invalid> {
+        let environment = &self.context.environment;
+        let url = self.url.read("postgres", environment)?;
+        let invalid = |cause| Invalid::new("postgres", format!("{} {cause}", self.url));
+        let (mut config, tls, check) = parse(url.expose().trim(), self.tls.clone()).map_err(invalid)?;
+        if let Some(password) = &self.password {
+            config.password(password.read("password", environment)?.expose());
+        }
+        if config.get_application_name().is_none() {
+            config.application_name(format!("berth-connect {}", self.context.flow));
+        }
+        if config.get_connect_timeout().is_none() {
+            config.connect_timeout(HOST_TIMEOUT);
+        }
+        config.keepalives_idle(config.get_keepalives_idle().min(KEEPALIVE_IDLE));
+        let mut client = match tls == Tls::default() {
+            true => self.default_tls.get_or_try_init(|| tls.client_config(&self.context)).await?.clone(),
+            false => tls.client_config(&self.context).await?,
+        };
+        // Required by `sslnegotiation=direct`, and ignored by servers that lack it.
+        client.alpn_protocols = vec![b"postgresql".to_vec()];
+        if check != Check::Full {
+            verifier::relax(&mut client, tls.ca_file.as_deref()).map_err(|cause| Invalid::new("tls.ca_file", cause))?;
+        }
+        Ok((config, MakeRustlsConnect::new(client)))
+    }
+}
+
+/// The error continues a sentence about the URL, and quotes no credentials.
+fn parse(url: &str, mut tls: Tls) -> Result<(Config, Tls, Check), String> {
+    // With a second `@`, a part of the password would be taken for the host or a parameter, and could appear in a message.
+    if !(url.starts_with("postgres://") || url.starts_with("postgresql://")) || url.matches('@').count() > 1 {
+        return Err(format!("must be {FORM}"));
+    }
+    let (credentials, rest) = url.split_at(url.find('@').unwrap_or(0));
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (mut mode, mut others, mut trusts_system) = (None, Vec::new(), false);
+    for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+        let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+        let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
+        match name {
+            "sslmode" => mode = Some(value),
+            "sslrootcert" if value == "system" => trusts_system = true,
+            "sslrootcert" => _ = tls.ca_file.get_or_insert(value.into()),
+            "sslcert" => _ = tls.certificate_file.get_or_insert(value.into()),
+            "sslkey" => _ = tls.key_file.get_or_insert(value.into()),
+            _ => others.push(parameter),
+        }
+    }
+    let mut config: Config = format!("{credentials}{place}?{}", others.join("&"))
+        .parse()
+        .map_err(|error| format!("must be {FORM}: {}", berth_shared::cause::in_one_line(&error)))?;
+    if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
+        return Err(format!("names no host; it must be {FORM}"));
+    }
+    if let Some(password) = config.get_password() {
+        Secret::new(String::from_utf8_lossy(password));
+    }
+    let has_authority = tls.ca_file.is_some();
+    let partly = if has_authority { Check::Authority } else { Check::Nothing };
+    // Whoever names an authority expects it to be used, so a server without TLS is then refused by default.
+    let (mode, check) =
+        match mode.as_deref().unwrap_or(if has_authority || trusts_system { "verify-full" } else { "prefer" }) {
+            "verify-full" => (SslMode::Require, Check::Full),
+            _ if trusts_system => return Err("has sslrootcert=system, which needs sslmode=verify-full".to_owned()),
+            "disable" => (SslMode::Disable, Check::Nothing),
+            "allow" | "prefer" => (SslMode::Prefer, partly),
+            "require" => (SslMode::Require, partly),
+            "verify-ca" if has_authority => (SslMode::Require, Check::Authority),
+            "verify-ca" => return Err("has sslmode=verify-ca, which needs tls.ca_file".to_owned()),
+            _ => {
+                return Err(
+                    "has an sslmode other than disable, allow, prefer, require, verify-ca and verify-full".to_owned()
+                );
+            }
+        };
+    config.ssl_mode(mode);
+    Ok((config, tls, check))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_parameters_mean_the_same_as_in_libpq() {
+        for (query, expected) in [
+            ("", (SslMode::Prefer, Check::Nothing)),
+            ("?sslmode=disable", (SslMode::Disable, Check::Nothing)),
+            ("?application_name=a&sslmode=require", (SslMode::Require, Check::Nothing)),
+            ("?sslmode=require&sslrootcert=ca.pem", (SslMode::Require, Check::Authority)),
+            ("?sslmode=verify-full&connect_timeout=3", (SslMode::Require, Check::Full)),
+            ("?sslrootcert=ca.pem", (SslMode::Require, Check::Full)),
+            ("?sslrootcert=system", (SslMode::Require, Check::Full)),
+        ] {
+            let (config, _, check) =
+                parse(&format!("postgres://me:a?b%40@one,two:1/shop{query}"), Tls::default()).unwrap();
+            assert_eq!((config.get_ssl_mode(), check), expected, "{query}");
+            assert_eq!((config.get_password(), config.get_dbname()), (Some(&b"a?b@"[..]), Some("shop")));
+        }
+    }
+
+    #[test]
+    fn a_wrong_url_is_refused_without_its_password() {
+        for url in [
+            "host=db password=hunter2",
+            "postgres://me:x@y?hunter2=z@db/shop",
+            "postgres://me:hunter2@db:port/shop",
+            "postgres://me:hunter2@/shop",
+            "postgres://me:hunter2@db/shop?sslmode=verify",
+            "postgres://me:hunter2@db/shop?sslmode=verify-ca",
+            "postgres://me:hunter2@db/shop?sslmod=require",
+        ] {
+            assert!(!parse(url, Tls::default()).unwrap_err().contains("hunter2"), "{url}");
+        }
+    }
+}

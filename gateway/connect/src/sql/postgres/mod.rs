@@ -1,0 +1,180 @@
+//! PostgreSQL: the settings of its three roles, and its implementation of [`Database`].
+
+mod address;
+mod failure;
+mod page;
+mod pool;
+mod verifier;
+
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use berth_shared::config::HumanDuration;
+use serde::Deserialize;
+use tokio_postgres::types::Type;
+
+use super::database::{Answer, Applied, Database, Dialect, Failure, Rows, Step, Work};
+use super::sink::Statements;
+use super::table::Table;
+use super::{dead_letters, outbox, sink};
+use crate::driver::{Context, DeadLetters, Invalid, SecretRef, Sink, Source, Tls};
+use address::Address;
+use pool::Pool;
+
+const CONNECTIONS_DEFAULT: usize = 4;
+const CONNECTIONS_MAX: usize = 64;
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+
+const DIALECT: Dialect = Dialect {
+    key: "postgres",
+    json: "jsonb",
+    time: "timestamptz",
+    serial: "bigint generated always as identity primary key",
+    record_time: "cast($1->>'time' as timestamptz)",
+    // A row's `xmax` is the transaction that is updating it. Every role may end its own sessions.
+    evict: Some(
+        "select cast(pg_terminate_backend(pid) as text) from pg_stat_activity where usename = current_user \
+         and backend_xid = (select xmax from berth_positions where flow = $1 and partition = $2)",
+    ),
+};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SinkSettings {
+    postgres: SecretRef,
+    password: Option<SecretRef>,
+    #[serde(default)]
+    tls: Tls,
+    sql: Option<Statements>,
+    table: Option<Table>,
+    connections: Option<usize>,
+    /// For the transaction of one page.
+    timeout: Option<HumanDuration>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SourceSettings {
+    postgres: SecretRef,
+    password: Option<SecretRef>,
+    #[serde(default)]
+    tls: Tls,
+    outbox: Table,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeadLetterSettings {
+    postgres: SecretRef,
+    password: Option<SecretRef>,
+    #[serde(default)]
+    tls: Tls,
+    table: Table,
+}
+
+pub(crate) async fn postgres_sink(settings: SinkSettings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
+    let connections = settings.connections.unwrap_or(CONNECTIONS_DEFAULT);
+    if !(1..=CONNECTIONS_MAX).contains(&connections) {
+        return Err(Invalid::new("connections", format!("must be between 1 and {CONNECTIONS_MAX}")));
+    }
+    let timeout = settings.timeout.map_or(TIMEOUT_DEFAULT, |timeout| timeout.0);
+    if !(1..=3600).contains(&timeout.as_secs()) {
+        return Err(Invalid::new("timeout", "must be between 1s and 1h"));
+    }
+    let address = Address::new(settings.postgres, settings.password, settings.tls, context).await?;
+    sink::build(Postgres::boxed(address, connections, timeout), settings.sql, settings.table, context)
+}
+
+pub(crate) async fn postgres_source(settings: SourceSettings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
+    let address = Address::new(settings.postgres, settings.password, settings.tls, context).await?;
+    Ok(outbox::build(Postgres::boxed(address, 2, TIMEOUT_DEFAULT), settings.outbox, context))
+}
+
+pub(crate) async fn postgres_dead_letters(
+    settings: DeadLetterSettings,
+    context: &Context,
+) -> Result<Box<dyn DeadLetters>, Invalid> {
+    let address = Address::new(settings.postgres, settings.password, settings.tls, context).await?;
+    Ok(dead_letters::build(Postgres::boxed(address, 2, TIMEOUT_DEFAULT), &settings.table, context))
+}
+
+struct Postgres {
+    pool: Pool,
+    /// Set if the role lacks the privilege TEMPORARY.
+    lacks_functions: AtomicBool,
+    /// Set after a deadlock. The statements then change rows that partitions share, so pages take turns.
+    takes_turns: AtomicBool,
+}
+
+impl Postgres {
+    fn boxed(address: Address, connections: usize, timeout: Duration) -> Box<dyn Database> {
+        let pool = Pool::new(address, connections, timeout);
+        Box::new(Self { pool, lacks_functions: AtomicBool::new(false), takes_turns: AtomicBool::new(false) })
+    }
+
+    /// Only planning checks privileges and the target of `on conflict`.
+    async fn plan(&self, statement: &str) -> Result<(), Failure> {
+        let planned = self.pool.with(move |connection| {
+            Box::pin(async move {
+                connection.begin().await?;
+                page::execute(&connection.client, &format!("explain {statement}"), None).await?;
+                connection.client.batch_execute("rollback").await
+            })
+        });
+        match planned.await {
+            // The plan is made for null parameters, which the statement need not accept.
+            Err(Failure::Value(_)) => Ok(()),
+            other => other,
+        }
+    }
+}
+
+impl Database for Postgres {
+    fn dialect(&self) -> &'static Dialect {
+        &DIALECT
+    }
+
+    fn run<'a>(&'a self, steps: &'a [Step<'a>]) -> Answer<'a, Rows> {
+        Box::pin(self.pool.with(move |connection| {
+            Box::pin(async move {
+                connection.begin().await?;
+                let mut rows = Vec::new();
+                for step in steps {
+                    rows = connection.client.query_typed(step.0, &pool::texts(step.1)).await?;
+                }
+                connection.client.batch_execute("commit").await?;
+                let text = |row: &tokio_postgres::Row, column| row.try_get::<_, Option<String>>(column);
+                let texts = |row| {
+                    (0..tokio_postgres::Row::len(row)).map(move |column| Ok(text(row, column)?.unwrap_or_default()))
+                };
+                rows.iter().map(|row| texts(row).collect()).collect()
+            })
+        }))
+    }
+
+    fn check<'a>(&'a self, statement: &'a str) -> Answer<'a, ()> {
+        Box::pin(async move {
+            let prepared = self.pool.with(move |connection| {
+                Box::pin(async move {
+                    connection.begin().await?;
+                    let prepared = connection.client.prepare_typed(statement, &[Type::JSONB, Type::TEXT]).await?;
+                    connection.client.batch_execute("rollback").await?;
+                    Ok(prepared.params().len())
+                })
+            });
+            match prepared.await {
+                // A call has no plan.
+                Ok(2) if statement.trim_start().to_ascii_lowercase().starts_with("call") => Ok(()),
+                Ok(2) => self.plan(statement).await,
+                Ok(count) => Err(Failure::Statement(format!("there is no parameter ${count}; use $1 and $2"))),
+                // A wrong constant would make a dead letter of every record.
+                Err(Failure::Value(cause)) => Err(Failure::Statement(cause)),
+                Err(failure) => Err(failure),
+            }
+        })
+    }
+
+    fn apply<'a>(&'a self, work: Work<'a>) -> Answer<'a, Applied> {
+        Box::pin(self.pool.with(move |connection| Box::pin(self.apply_page(connection, work))))
+    }
+}

@@ -1,0 +1,179 @@
+//! The sink that writes each page and its position in one transaction.
+//!
+//! A partition has a row in `berth_positions`. Opening it stores a random holder there, which waits for any transaction of an earlier
+//! holder, and returns the position. A page's transaction begins by updating the row where it still has that holder and the previous
+//! position. So a former holder commits nothing, and neither does anyone after the database has lost commits in a failover.
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tokio::sync::OnceCell;
+
+use super::database::{Applied, Database, Failure, Input, Step, Work};
+use super::states::{States, Verdict};
+use super::table::{Layout, Table};
+use crate::driver::{Batch, BoxFuture, Context, Error, Invalid, Opened, Record, Reply, Sink, Unfit, Writer};
+
+const POSITIONS: Layout<'_> = Layout {
+    table: "berth_positions",
+    columns: &[("flow", "text"), ("partition", "text"), ("holder", "text not null"), ("position", "text not null")],
+    key: "flow, partition",
+};
+const TAKE_OVER: &str = "insert into berth_positions (flow, partition, holder, position) values ($1, $2, $3, '') \
+                         on conflict (flow, partition) do update set holder = excluded.holder returning position";
+const ADVANCE: &str =
+    "update berth_positions set position = $5 where flow = $1 and partition = $2 and holder = $3 and position = $4";
+
+/// The setting `sql`.
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "expected a statement as text, or an array of statements")]
+pub(super) enum Statements {
+    One(String),
+    Several(Vec<String>),
+}
+
+#[derive(Clone)]
+struct SqlSink(Arc<Shared>);
+
+struct Shared {
+    database: Box<dyn Database>,
+    flow: String,
+    statements: Vec<String>,
+    uses_id: bool,
+    states: Option<States>,
+    is_checked: OnceCell<()>,
+}
+
+struct PartitionWriter {
+    sink: Arc<Shared>,
+    partition: String,
+    holder: String,
+    /// Empty before the first commit.
+    position: String,
+}
+
+pub(super) fn build(
+    database: Box<dyn Database>,
+    sql: Option<Statements>,
+    table: Option<Table>,
+    context: &Context,
+) -> Result<Box<dyn Sink>, Invalid> {
+    let states = table.map(|table| States { table, client: context.client.clone() });
+    let statements = match (sql, &states) {
+        (Some(Statements::One(statement)), None) => vec![statement],
+        (Some(Statements::Several(statements)), None) => statements,
+        (None, Some(states)) if context.reads_states => states.statements(database.dialect()),
+        (None, Some(_)) => {
+            let cause = "a table holds current states, so every source must be a feed with view = \"states\"";
+            return Err(Invalid::new("table", cause));
+        }
+        _ => return Err(Invalid::new("sql", "give either `sql`, which runs for each record, or a `table` of states")),
+    };
+    if !statements.iter().any(|statement| statement.contains("$1")) {
+        return Err(Invalid::new("sql", "must use $1, which is the record as JSON"));
+    }
+    let uses_id = states.is_none() && statements.iter().any(|statement| statement.contains("$2"));
+    let (flow, is_checked) = (context.flow.clone(), OnceCell::new());
+    Ok(Box::new(SqlSink(Arc::new(Shared { database, flow, statements, uses_id, states, is_checked }))))
+}
+
+impl Sink for SqlSink {
+    fn stores_positions(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
+        Box::pin(async {
+            let (database, dialect) = (&*self.0.database, self.0.database.dialect());
+            let key = if self.0.states.is_some() { "table" } else { "sql" };
+            self.0
+                .is_checked
+                .get_or_try_init(|| self.0.check_statements())
+                .await
+                .map_err(|failure| failure.unfit(key, dialect))?;
+            POSITIONS.ensure(database).await.map_err(|failure| failure.unfit(dialect.key, dialect))
+        })
+    }
+
+    fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
+        Box::pin(async move {
+            let (sink, holder) = (&self.0, super::random_name());
+            let database = &*sink.database;
+            POSITIONS.ensure(database).await?;
+            // A frozen holder may have the row locked.
+            if let Some(evict) = database.dialect().evict {
+                database.run(&[Step(evict, &[&sink.flow, partition])]).await?;
+            }
+            // The check at the start is skipped if the server is down then.
+            sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
+            let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, partition, &holder])]).await?;
+            let position = rows.into_iter().flatten().next().unwrap_or_default();
+            let stored = (!position.is_empty()).then(|| position.clone());
+            let writer = PartitionWriter { sink: sink.clone(), partition: partition.to_owned(), holder, position };
+            Ok(Opened { writer: Box::new(writer), position: stored })
+        })
+    }
+}
+
+impl Shared {
+    async fn check_statements(&self) -> Result<(), Failure> {
+        if let Some(states) = &self.states {
+            states.ensure(&*self.database).await?;
+        }
+        for statement in &self.statements {
+            self.database.check(statement).await?;
+        }
+        Ok(())
+    }
+
+    /// The records that go to the database.
+    async fn admit<'a>(&self, batch: Batch<'a>) -> Result<Vec<&'a Record>, Error> {
+        let Some(states) = &self.states else { return Ok(batch.records.iter().collect()) };
+        let mut admitted = Vec::with_capacity(batch.records.len());
+        for record in batch.records {
+            match states.judge(record).await? {
+                Verdict::Apply => admitted.push(record),
+                Verdict::Superseded => {}
+                Verdict::Unfit(cause) => batch.delivery.reject(record, &cause).await?,
+            }
+        }
+        Ok(admitted)
+    }
+
+    fn input<'a>(&self, record: &'a Record) -> Input<'a> {
+        Input { value: record.value.get(), id: if self.uses_id { record.id(&self.flow) } else { String::new() } }
+    }
+}
+
+impl Writer for PartitionWriter {
+    fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
+        Box::pin(async move {
+            let sink = &*self.sink;
+            let mut records = sink.admit(batch).await?;
+            let next = batch.position.unwrap_or_default();
+            let parameters = [&*sink.flow, &self.partition, &self.holder, &self.position, next];
+            let fence = batch.position.map(|_| Step(ADVANCE, &parameters));
+            // Each round removes at least one record. Dead letters are written between transactions, because they may need the
+            // same locks.
+            loop {
+                let inputs: Vec<Input<'_>> = records.iter().map(|record| sink.input(record)).collect();
+                let refused =
+                    match sink.database.apply(Work { fence, statements: &sink.statements, inputs: &inputs }).await? {
+                        Applied::Committed => break,
+                        Applied::Fenced => return Err(Error::Fenced),
+                        Applied::Refused(refused) => refused,
+                    };
+                for (index, cause) in &refused {
+                    batch.delivery.reject(records[*index], cause).await?;
+                }
+                for (index, _) in refused.iter().rev() {
+                    records.remove(*index);
+                }
+            }
+            if let Some(position) = batch.position {
+                position.clone_into(&mut self.position);
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,247 @@
+//! SQLite, through one connection per role. Each transaction runs to its end on a blocking thread, so it never waits for the runner
+//! while it holds the file's lock.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, ErrorCode, OpenFlags, Statement, TransactionBehavior};
+use serde::Deserialize;
+use tokio::sync::Mutex;
+
+use super::database::{Answer, Applied, Database, Dialect, Failure, Rows, Step, Work};
+use super::sink::Statements;
+use super::table::Table;
+use super::{dead_letters, outbox, sink};
+use crate::driver::{Context, DeadLetters, Invalid, Sink, Source};
+
+const BUSY_MAX: Duration = Duration::from_secs(10);
+
+const DIALECT: Dialect = Dialect {
+    key: "sqlite",
+    json: "text",
+    time: "text",
+    serial: "integer primary key",
+    record_time: "$1->>'time'",
+    evict: None,
+};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SinkSettings {
+    sqlite: PathBuf,
+    sql: Option<Statements>,
+    table: Option<Table>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SourceSettings {
+    sqlite: PathBuf,
+    outbox: Table,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeadLetterSettings {
+    sqlite: PathBuf,
+    table: Table,
+}
+
+pub(crate) async fn sqlite_sink(settings: SinkSettings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
+    let database = Sqlite::boxed(settings.sqlite, settings.table.is_some())?;
+    sink::build(database, settings.sql, settings.table, context)
+}
+
+pub(crate) async fn sqlite_source(settings: SourceSettings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
+    Ok(outbox::build(Sqlite::boxed(settings.sqlite, false)?, settings.outbox, context))
+}
+
+pub(crate) async fn sqlite_dead_letters(
+    settings: DeadLetterSettings,
+    context: &Context,
+) -> Result<Box<dyn DeadLetters>, Invalid> {
+    Ok(dead_letters::build(Sqlite::boxed(settings.sqlite, true)?, &settings.table, context))
+}
+
+struct Sqlite {
+    path: PathBuf,
+    /// False where the role needs a table of the user, which a new file would lack.
+    may_create: bool,
+    connection: Arc<Mutex<Option<Connection>>>,
+}
+
+/// A [`Step`] that can move to another thread.
+struct OwnedStep(String, Vec<String>);
+
+impl Sqlite {
+    fn boxed(path: PathBuf, may_create: bool) -> Result<Box<dyn Database>, Invalid> {
+        // SQLite gives some relative names a special meaning, such as `:memory:`.
+        let path = std::path::absolute(path).map_err(|error| Invalid::new("sqlite", error))?;
+        Ok(Box::new(Self { path, may_create, connection: Arc::default() }))
+    }
+
+    /// Calls `prepare` once the connection is free, and runs its result on a blocking thread. Waiting writers thus copy nothing.
+    async fn with<T, F>(&self, prepare: impl FnOnce() -> F) -> Result<T, Failure>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Connection) -> rusqlite::Result<T> + Send + 'static,
+    {
+        let mut slot = self.connection.clone().lock_owned().await;
+        let (path, may_create, work) = (self.path.clone(), self.may_create, prepare());
+        let task = tokio::task::spawn_blocking(move || {
+            let mut connection = slot.take().map_or_else(|| open(&path, may_create), Ok)?;
+            let result = work(&mut connection)?;
+            *slot = Some(connection);
+            Ok(result)
+        });
+        let result = task.await.map_err(|error| Failure::Outage(error.to_string()))?;
+        result.map_err(|error| failure(&self.path, &error))
+    }
+}
+
+impl Database for Sqlite {
+    fn dialect(&self) -> &'static Dialect {
+        &DIALECT
+    }
+
+    fn run<'a>(&'a self, steps: &'a [Step<'a>]) -> Answer<'a, Rows> {
+        Box::pin(self.with(move || {
+            let steps: Vec<OwnedStep> = steps.iter().copied().map(OwnedStep::from).collect();
+            move |connection: &mut Connection| {
+                // Steps that write begin with a write, so the transaction waits for the lock instead of failing to upgrade it.
+                let transaction = connection.transaction()?;
+                let mut rows = Rows::new();
+                for OwnedStep(sql, values) in &steps {
+                    rows = query(&mut transaction.prepare(sql)?, values)?;
+                }
+                transaction.commit()?;
+                Ok(rows)
+            }
+        }))
+    }
+
+    fn check<'a>(&'a self, statement: &'a str) -> Answer<'a, ()> {
+        Box::pin(self.with(move || {
+            let statement = statement.to_owned();
+            move |connection: &mut Connection| bind(&mut connection.prepare(&statement)?, &["null", ""])
+        }))
+    }
+
+    fn apply<'a>(&'a self, work: Work<'a>) -> Answer<'a, Applied> {
+        Box::pin(self.with(move || {
+            let (fence, statements) = (work.fence.map(OwnedStep::from), work.statements.to_vec());
+            let inputs: Vec<_> = work.inputs.iter().map(|input| [input.value.to_owned(), input.id.clone()]).collect();
+            move |connection: &mut Connection| apply(connection, fence, &statements, &inputs)
+        }))
+    }
+}
+
+impl From<Step<'_>> for OwnedStep {
+    fn from(Step(sql, values): Step<'_>) -> Self {
+        Self(sql.to_owned(), values.iter().map(|value| (*value).to_owned()).collect())
+    }
+}
+
+fn open(path: &Path, may_create: bool) -> rusqlite::Result<Connection> {
+    let is_new = may_create && !path.exists();
+    let mut flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    flags.set(OpenFlags::SQLITE_OPEN_CREATE, may_create);
+    let connection = Connection::open_with_flags(path, flags)?;
+    connection.busy_timeout(BUSY_MAX)?;
+    // With a write-ahead log, readers do not block the flow. The mode of an existing file is its owner's choice.
+    if is_new {
+        connection.pragma_update(None, "journal_mode", "wal")?;
+    }
+    connection.execute_batch("pragma synchronous = full; pragma foreign_keys = on")?;
+    Ok(connection)
+}
+
+fn apply(
+    connection: &mut Connection,
+    fence: Option<OwnedStep>,
+    statements: &[String],
+    inputs: &[[String; 2]],
+) -> rusqlite::Result<Applied> {
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    // This loads the current schema, so that a statement that no longer fits fails below, and is not blamed on a record.
+    transaction.prepare("select 1 from sqlite_schema")?.exists([])?;
+    if let Some(OwnedStep(sql, values)) = fence {
+        query(&mut transaction.prepare(&sql)?, &values)?;
+        if transaction.changes() == 0 {
+            return Ok(Applied::Fenced);
+        }
+    }
+    let mut statements = statements.iter().map(|sql| transaction.prepare(sql)).collect::<Result<Vec<_>, _>>()?;
+    let mut refused = Vec::new();
+    for (index, input) in inputs.iter().enumerate() {
+        transaction.prepare_cached("savepoint record")?.execute([])?;
+        match statements.iter_mut().try_for_each(|statement| query(statement, input).map(drop)) {
+            Ok(()) => {}
+            // Once a statement is prepared, the generic code stands for errors such as malformed JSON or an overflow.
+            Err(error) if is_of_value(&error) || error.sqlite_error_code() == Some(ErrorCode::Unknown) => {
+                refused.push((index, format!("SQLite says: {error}")));
+                // `on conflict rollback` has ended the whole transaction.
+                if transaction.is_autocommit() {
+                    break;
+                }
+                transaction.execute_batch("rollback to record")?;
+            }
+            Err(error) => return Err(error),
+        }
+        transaction.prepare_cached("release record")?.execute([])?;
+    }
+    drop(statements);
+    if !refused.is_empty() {
+        return Ok(Applied::Refused(refused));
+    }
+    transaction.commit()?;
+    Ok(Applied::Committed)
+}
+
+/// SQLite takes `$2` for a name, and numbers names in the order of their appearance.
+fn bind(statement: &mut Statement<'_>, values: &[impl AsRef<str>]) -> rusqlite::Result<()> {
+    for index in 1..=statement.parameter_count() {
+        let name = statement.parameter_name(index).unwrap_or("?");
+        let number = name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok());
+        let value = number.and_then(|number| values.get(number.checked_sub(1)?));
+        let value = value.ok_or_else(|| rusqlite::Error::InvalidParameterName(name.to_owned()))?;
+        statement.raw_bind_parameter(index, value.as_ref())?;
+    }
+    Ok(())
+}
+
+fn query(statement: &mut Statement<'_>, values: &[String]) -> rusqlite::Result<Rows> {
+    bind(statement, values)?;
+    let columns = statement.column_count();
+    let text = |value: ValueRef<'_>| String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned();
+    statement.raw_query().mapped(|row| (0..columns).map(|column| row.get_ref(column).map(text)).collect()).collect()
+}
+
+fn is_of_value(error: &rusqlite::Error) -> bool {
+    matches!(
+        error.sqlite_error_code(),
+        Some(ErrorCode::ConstraintViolation | ErrorCode::TypeMismatch | ErrorCode::TooBig)
+    )
+}
+
+fn failure(path: &Path, error: &rusqlite::Error) -> Failure {
+    let said = match error {
+        rusqlite::Error::SqlInputError { msg, .. } => msg.clone(),
+        rusqlite::Error::InvalidParameterName(name) => format!("there is no parameter {name}; use $1 and $2"),
+        rusqlite::Error::MultipleStatement => "several statements must be given as an array".to_owned(),
+        other => other.to_string(),
+    };
+    let cause = format!("{}: {said}", path.display());
+    match error.sqlite_error_code() {
+        _ if is_of_value(error) => Failure::Value(cause),
+        // SQLite has no code for this.
+        _ if said.starts_with("no such table") => Failure::MissingTable(cause),
+        None | Some(ErrorCode::Unknown) => Failure::Statement(cause),
+        Some(ErrorCode::CannotOpen | ErrorCode::NotADatabase | ErrorCode::ReadOnly | ErrorCode::PermissionDenied) => {
+            Failure::Access(cause)
+        }
+        Some(_) => Failure::Outage(cause),
+    }
+}

@@ -1,0 +1,88 @@
+//! The names of tables, which are always quoted, and the creation of the tables that connect maintains.
+
+use std::fmt;
+
+use serde::Deserialize;
+
+use super::database::{Database, Failure, Step};
+
+/// PostgreSQL would cut longer names.
+const NAME_BYTES_MAX: usize = 63;
+
+/// `TABLE` or `SCHEMA.TABLE`, in exactly this spelling. It is displayed as SQL.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Table(String);
+
+impl Table {
+    /// The name as it was configured.
+    pub(super) fn name(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for Table {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        let is_part = |part: &str| (1..=NAME_BYTES_MAX).contains(&part.len()) && !part.contains(char::is_control);
+        if name.split('.').count() > 2 || !name.split('.').all(is_part) {
+            return Err(format!("{name:?} must be TABLE or SCHEMA.TABLE, with 1 to {NAME_BYTES_MAX} bytes in each"));
+        }
+        Ok(Self(name))
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\"", self.0.replace('"', "\"\"").replace('.', "\".\""))
+    }
+}
+
+/// The columns that a table must have.
+pub(super) struct Layout<'a> {
+    /// The table's name as SQL.
+    pub table: &'a str,
+    /// Names and types.
+    pub columns: &'a [(&'a str, &'a str)],
+    pub key: &'a str,
+}
+
+impl Layout<'_> {
+    /// Creates the table if it is missing. Looking comes first, so that a role may lack the privilege to create tables.
+    pub(super) async fn ensure(&self, database: &dyn Database) -> Result<(), Failure> {
+        match self.require(database).await {
+            Err(Failure::MissingTable(_)) => {}
+            found => return found,
+        }
+        // This can fail because another process creates the table at the same time.
+        let Err(failure) = database.run(&[Step(&self.creation(), &[])]).await else { return Ok(()) };
+        match self.require(database).await {
+            Err(Failure::MissingTable(_)) => Err(self.explain(failure)),
+            found => found,
+        }
+    }
+
+    pub(super) async fn require(&self, database: &dyn Database) -> Result<(), Failure> {
+        let names: Vec<&str> = self.columns.iter().map(|(name, _)| *name).collect();
+        let probe = format!("select 'x' from (select {} from {}) as probe limit 0", names.join(", "), self.table);
+        database.run(&[Step(&probe, &[])]).await.map(drop).map_err(|failure| self.explain(failure))
+    }
+
+    fn creation(&self) -> String {
+        let mut parts: Vec<String> = self.columns.iter().map(|(name, kind)| format!("{name} {kind}")).collect();
+        if !self.key.is_empty() {
+            parts.push(format!("primary key ({})", self.key));
+        }
+        format!("create table {} ({})", self.table, parts.join(", "))
+    }
+
+    fn explain(&self, failure: Failure) -> Failure {
+        let explained = format!("{failure}; the flow needs this table: {}", self.creation());
+        match failure {
+            Failure::MissingTable(_) => Failure::MissingTable(explained),
+            Failure::Statement(_) | Failure::Value(_) => Failure::Statement(explained),
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Tests of the sink, the outbox and the dead letters on SQLite files. `loadtests/connect` has those that need PostgreSQL.
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::{sqlite_dead_letters, sqlite_sink, sqlite_source};
+use crate::driver::{
+    Batch, BoxFuture, Context, DeadLetter, Delivery, Error, PAGE_BYTES, Record, Reply, Sink, Stage, Unfit, Writer,
+};
+
+const NUMBERS: &str = "create table numbers (n integer check (n < 100)); create table seen (n)";
+const OUTBOX: &str = "create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)";
+
+/// A database, which also collects the records that are rejected.
+struct Fixture {
+    folder: tempfile::TempDir,
+    context: Context,
+    rejected: Mutex<Vec<String>>,
+}
+
+impl Fixture {
+    fn new(schema: &str) -> Self {
+        let context = Context::new("flow", berth_client::Client::new("http://127.0.0.1:1").unwrap());
+        let fixture = Self { folder: tempfile::tempdir().unwrap(), context, rejected: Mutex::default() };
+        fixture.connection().execute_batch(schema).unwrap();
+        fixture
+    }
+
+    fn connection(&self) -> Connection {
+        Connection::open(self.folder.path().join("db")).unwrap()
+    }
+
+    fn settings<T: DeserializeOwned>(&self, mut table: Value) -> T {
+        table["sqlite"] = json!(self.folder.path().join("db"));
+        serde_json::from_value(table).unwrap()
+    }
+
+    async fn sink(&self, sql: Value) -> Box<dyn Sink> {
+        sqlite_sink(self.settings(json!({ "sql": sql })), &self.context).await.unwrap()
+    }
+
+    async fn write(&self, writer: &mut dyn Writer, values: &[&str], position: Option<&str>) -> Result<(), Error> {
+        let records: Vec<Record> = values.iter().map(|value| Record::new(raw(value), "", *value)).collect();
+        writer.write(Batch { records: &records, position, delivery: self }).await
+    }
+
+    fn numbers(&self, table: &str) -> String {
+        let query = format!("select coalesce(group_concat(n), '') from {table}");
+        self.connection().query_row(&query, [], |row| row.get(0)).unwrap()
+    }
+}
+
+impl Delivery for Fixture {
+    fn reject<'a>(&'a self, record: &'a Record, _cause: &'a str) -> Reply<'a, ()> {
+        // The dead letters may be in the same file, so the sink must not hold its lock.
+        self.connection().execute_batch("begin exclusive; commit").unwrap();
+        self.rejected.lock().push(record.position.clone());
+        Box::pin(async { Ok(()) })
+    }
+
+    fn pause<'a>(&'a self, _attempt: u32, cause: &'a str) -> BoxFuture<'a, ()> {
+        panic!("{cause}")
+    }
+}
+
+fn raw(json: &str) -> Box<RawValue> {
+    RawValue::from_string(json.to_owned()).unwrap()
+}
+
+#[tokio::test]
+async fn a_new_holder_fences_the_former_one() {
+    let fixture = Fixture::new(NUMBERS);
+    let sink = fixture.sink(json!("insert into numbers values ($1)")).await;
+    let mut former = sink.open("0").await.unwrap();
+    assert_eq!(former.position, None);
+    fixture.write(&mut *former.writer, &["1"], Some("one")).await.unwrap();
+    let mut holder = sink.open("0").await.unwrap();
+    assert_eq!(holder.position.as_deref(), Some("one"));
+    assert_eq!(fixture.write(&mut *former.writer, &["2", "500"], Some("two")).await, Err(Error::Fenced));
+    fixture.write(&mut *holder.writer, &["2"], Some("two")).await.unwrap();
+    // Batches without a position come from several processes at once.
+    fixture.write(&mut *former.writer, &["3"], None).await.unwrap();
+    assert_eq!((fixture.numbers("numbers").as_str(), fixture.rejected.lock().len()), ("1,2,3", 0));
+}
+
+#[tokio::test]
+async fn a_refused_record_leaves_nothing_of_its_statements() {
+    for insert in ["insert", "insert or rollback", "insert or fail"] {
+        let fixture = Fixture::new(NUMBERS);
+        let second = format!("{insert} into numbers values (json($1->>'$'))");
+        let sink = fixture.sink(json!(["insert into seen select $1 where $2 <> $1", second])).await;
+        let mut writer = sink.open("0").await.unwrap().writer;
+        fixture.write(&mut *writer, &["1", "500", "2", "\"{\"", "3"], Some("end")).await.unwrap();
+        assert_eq!([fixture.numbers("numbers"), fixture.numbers("seen")], ["1,2,3", "1,2,3"], "{insert}");
+        assert_eq!(*fixture.rejected.lock(), ["500", "\"{\""]);
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_table_is_not_blamed_on_records() {
+    let fixture = Fixture::new(NUMBERS);
+    let mut writer = fixture.sink(json!("insert into numbers values ($1)")).await.open("0").await.unwrap().writer;
+    fixture.write(&mut *writer, &["1"], None).await.unwrap();
+    fixture.connection().execute_batch("drop table numbers").unwrap();
+    assert!(matches!(fixture.write(&mut *writer, &["2"], None).await, Err(Error::Outage(_))));
+    assert!(fixture.rejected.lock().is_empty());
+}
+
+#[tokio::test]
+async fn wrong_statements_are_refused_at_the_start() {
+    let fixture = Fixture::new(NUMBERS);
+    for (sql, cause) in [
+        ("insert into nmbers values ($1)", "no such table: nmbers"),
+        ("insert into numbers values ($1 + $3)", "no parameter $3"),
+        ("insert into numbers values ($1); delete from seen", "as an array"),
+        ("insert numbers values ($1)", "syntax error"),
+    ] {
+        let Err(Unfit::Invalid(invalid)) = fixture.sink(json!(sql)).await.check().await else { panic!("{sql}") };
+        assert!(invalid.key == "sql" && invalid.cause.contains(cause), "{invalid}");
+    }
+}
+
+#[tokio::test]
+async fn outbox_rows_keep_their_numbers_until_they_are_done() {
+    let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values (1), (2), (3), (4), (5)"));
+    let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();
+    let values = |records: &[Record]| records.iter().map(|record| record.value.get()).collect::<String>();
+    let mut reader = source.open("0", None).await.unwrap();
+    let (first, second) = (reader.pull(2).await.unwrap(), reader.pull(2).await.unwrap());
+    assert_eq!([values(&first.records), values(&second.records)], ["12", "34"]);
+    first.acknowledge.unwrap().await.unwrap();
+    let again = source.open("0", None).await.unwrap().pull(2).await.unwrap();
+    assert_eq!((values(&again.records), &again.records[1].sequence), ("34".to_owned(), &second.records[1].sequence));
+    // A sink has stored this position, and the acknowledgement was lost.
+    let last = source.open("0", second.position.as_deref()).await.unwrap().pull(2).await.unwrap();
+    assert_eq!([values(&last.records), fixture.numbers("(select payload as n from outbox)")], ["5", "5"]);
+}
+
+#[tokio::test]
+async fn large_outbox_rows_end_a_page() {
+    let row = format!("(json_quote(hex(zeroblob({}))))", PAGE_BYTES / 3);
+    let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values {row}, {row}, {row}"));
+    let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();
+    let mut reader = source.open("0", None).await.unwrap();
+    for expected in [2, 1, 0] {
+        let page = reader.pull(100).await.unwrap();
+        assert_eq!((page.records.len(), page.caught_up), (expected, expected == 0));
+    }
+}
+
+#[tokio::test]
+async fn dead_letters_are_listed_in_order_and_per_flow() {
+    let mut fixture = Fixture::new("");
+    let settings = json!({ "table": "a\"; --" });
+    let letters = sqlite_dead_letters(fixture.settings(settings.clone()), &fixture.context).await.unwrap();
+    for (id, time, replays) in [("c", "1", 0), ("b", "2", 0), ("a", "2", 0), ("c", "1", 1)] {
+        let (flow, cause, key, position) = ("flow".to_owned(), "a\0b".to_owned(), String::new(), String::new());
+        let (id, time, value) = (id.to_owned(), time.to_owned(), raw("[\"\\u0000\", 18446744073709551615]"));
+        let letter = DeadLetter { id, flow, time, stage: Stage::Sink, cause, key, position, replays, value };
+        letters.write(&letter).await.unwrap();
+    }
+    let ids = |letters: Vec<DeadLetter>| letters.into_iter().map(|letter| letter.id).collect::<String>();
+    let first = letters.list(None, 2).await.unwrap();
+    assert_eq!((first[0].replays, first[0].value.get()), (1, "[\"\\u0000\", 18446744073709551615]"));
+    assert_eq!([ids(first), ids(letters.list(Some(("2", "a")), 2).await.unwrap())], ["ca", "b"]);
+    letters.remove(&["a".to_owned()]).await.unwrap();
+    assert_eq!(ids(letters.list(None, 9).await.unwrap()), "cb");
+    let asked: Vec<String> = (0..600).map(|number| number.to_string()).chain(["a", "b"].map(String::from)).collect();
+    assert_eq!(letters.find(&asked).await.unwrap(), [("b".to_owned(), Stage::Sink)]);
+    fixture.context.flow = "other".to_owned();
+    let others = sqlite_dead_letters(fixture.settings(settings), &fixture.context).await.unwrap();
+    assert_eq!(ids(others.list(None, 9).await.unwrap()), "");
+}

@@ -1,0 +1,42 @@
+//! The fuzz entry point for the headers of incoming webhooks; see `loadtests/fuzz`.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+
+use super::signature::{Claim, ID, Keys, SIGNATURE, TIMESTAMP};
+
+/// Takes the lines of the data as id, timestamp, signature and body. Panics if they pass without our signature, or fail with it.
+pub fn headers(data: &[u8]) {
+    let keys = Keys::parse("whsec_ZnV6emluZyBmdXp6aW5nIGZ1enppbmcg").expect("the key is well-formed");
+    let mut lines = data.splitn(4, |byte| *byte == b'\n');
+    let mut headers = HeaderMap::new();
+    for (name, line) in [ID, TIMESTAMP, SIGNATURE].into_iter().zip(&mut lines) {
+        if let Ok(value) = HeaderValue::from_bytes(line) {
+            headers.insert(name, value);
+        }
+    }
+    let (body, tolerance) = (lines.next().unwrap_or_default(), Duration::from_secs(300));
+    let Ok(claim) = Claim::parse(&headers, 0, tolerance) else { return };
+    assert!(!keys.verify(&claim, body), "a signature was guessed");
+    let signature = keys.sign(claim.id, headers[TIMESTAMP].to_str().expect("it was parsed"), body);
+    headers.insert(SIGNATURE, signature.parse().expect("a signature is a header"));
+    assert!(Claim::parse(&headers, 0, tolerance).is_ok_and(|claim| keys.verify(&claim, body)));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_corpus_holds() {
+        crate::webhook::replay::replay("webhook_headers", super::headers);
+    }
+
+    #[test]
+    fn odd_headers_never_pass() {
+        for timestamp in ["0", "-300", "+7", "-9223372036854775808", "99999999999999999999", ""] {
+            for signature in ["v1,", "v1", " v1,AAAA  v1,=", "v1,\u{e9}"] {
+                super::headers(format!("a.b\n{timestamp}\n{signature}\n{{}}").as_bytes());
+            }
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! Webhooks in both directions, signed as [Standard Webhooks](https://www.standardwebhooks.com) with symmetric keys.
+//!
+//! `sink` calls an `endpoint`, and `answer` turns its responses into commands. `port` accepts requests, and `source` hands them to the
+//! flow. `signature` serves both directions.
+
+mod answer;
+mod endpoint;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod port;
+#[cfg(test)]
+#[allow(clippy::duplicate_mod, reason = "each driver replays its own corpus")]
+#[path = "../../../../loadtests/fuzz/replay.rs"]
+mod replay;
+mod rotating;
+mod signature;
+mod sink;
+mod source;
+
+pub(crate) use sink::sink;
+pub(crate) use source::source;

@@ -1,0 +1,150 @@
+//! The sink that posts each record to one address, at least once. Records with the same key go one at a time, and different keys in
+//! parallel. A failed record is retried by itself, so the rest of its page is not sent again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::config::HumanDuration;
+use berth_shared::outgoing::{self, Proxies};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Deserialize;
+use tokio::sync::Semaphore;
+
+use super::answer::Answer;
+use super::endpoint::{self, Attempt, Endpoint};
+use super::rotating::Rotating;
+use super::signature::Keys;
+use crate::driver::{Batch, Context, Delivery, Error, Invalid, Opened, Record, Reply, SecretRef, Sink, Tls, Writer};
+use crate::jq::Jq;
+
+const CONCURRENCY_DEFAULT: usize = 16;
+const CONCURRENCY_MAX: usize = 256;
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// The address is a secret, because many services put a token into it.
+    webhook: SecretRef,
+    secret: SecretRef,
+    authorization: Option<SecretRef>,
+    #[serde(default)]
+    tls: Tls,
+    /// Requests in flight, per process.
+    concurrency: Option<usize>,
+    timeout: Option<HumanDuration>,
+    #[serde(default)]
+    accept: Vec<u16>,
+    answer: Option<String>,
+}
+
+#[derive(Clone)]
+struct WebhookSink(Arc<Shared>);
+
+struct Shared {
+    flow: String,
+    endpoint: Endpoint,
+    answer: Option<Answer>,
+    concurrency: usize,
+    in_flight: Semaphore,
+}
+
+pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
+    let concurrency = settings.concurrency.unwrap_or(CONCURRENCY_DEFAULT);
+    if !(1..=CONCURRENCY_MAX).contains(&concurrency) {
+        return Err(Invalid::new("concurrency", format!("must be between 1 and {CONCURRENCY_MAX}")));
+    }
+    let timeout = settings.timeout.map_or(TIMEOUT_DEFAULT, |timeout| timeout.0);
+    if !(1..=600).contains(&timeout.as_secs()) {
+        return Err(Invalid::new("timeout", "must be between 1s and 10min"));
+    }
+    if !settings.accept.iter().all(|status| (400..500).contains(status)) {
+        return Err(Invalid::new("accept", "takes statuses from 400 to 499; 2xx is always accepted"));
+    }
+    let filter =
+        settings.answer.as_deref().map(Jq::compile).transpose().map_err(|cause| Invalid::new("answer", cause))?;
+    let answer = filter.map(|filter| Answer { filter: Arc::new(filter), client: context.client.clone() });
+    let proxies = Proxies::of(&context.environment).map_err(|error| Invalid::new("webhook", error))?;
+    let authorization = |place| Rotating::new("authorization", place, endpoint::parse_authorization, context);
+    let endpoint = Endpoint {
+        client: outgoing::Client::new(settings.tls.trust(context).await?, proxies, &context.seams),
+        url: Rotating::new("webhook", settings.webhook, endpoint::parse_url, context)?,
+        keys: Rotating::new("secret", settings.secret, Keys::parse, context)?,
+        authorization: settings.authorization.map(authorization).transpose()?,
+        timeout,
+        accept: settings.accept,
+    };
+    if settings.tls != Tls::default() && endpoint.url.get()?.scheme_str() != Some("https") {
+        return Err(Invalid::new("tls", "has no effect, because the address does not begin with https://"));
+    }
+    let (flow, in_flight) = (context.flow.clone(), Semaphore::new(concurrency));
+    Ok(Box::new(WebhookSink(Arc::new(Shared { flow, endpoint, answer, concurrency, in_flight }))))
+}
+
+impl Sink for WebhookSink {
+    fn stores_positions(&self) -> bool {
+        false
+    }
+
+    fn open<'a>(&'a self, _partition: &'a str) -> Reply<'a, Opened> {
+        Box::pin(async { Ok(Opened { writer: Box::new(self.clone()), position: None }) })
+    }
+}
+
+impl Writer for WebhookSink {
+    fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
+        let sink = &*self.0;
+        let deliver = move |queue: Vec<&'a Record>| async move {
+            for record in queue {
+                sink.deliver(record, batch.delivery).await?;
+            }
+            Ok(())
+        };
+        Box::pin(stream::iter(queues(batch.records)).map(Ok).try_for_each_concurrent(sink.concurrency, deliver))
+    }
+}
+
+impl Shared {
+    async fn deliver(&self, record: &Record, delivery: &dyn Delivery) -> Result<(), Error> {
+        let (id, mut failures) = (record.id(&self.flow), 0_u32);
+        let refusal = loop {
+            let place = self.in_flight.acquire().await;
+            let attempt = self.endpoint.send(&id, record).await;
+            match (attempt, &self.answer) {
+                (Attempt::Delivered { status, body }, Some(answer)) => {
+                    break answer.feed_back(&id, record, status, body).await?;
+                }
+                (Attempt::Delivered { .. }, None) => break None,
+                (Attempt::Refused(cause), _) => break Some(cause),
+                (Attempt::Gone, _) => {
+                    let cause =
+                        "the webhook has answered 410 Gone, so its receiver wants no more; correct or remove the flow";
+                    return Err(Error::Fatal(cause.to_owned()));
+                }
+                (Attempt::Failed { cause, retry_after }, _) => {
+                    drop(place);
+                    tokio::join!(delivery.pause(failures, &cause), tokio::time::sleep(retry_after));
+                    failures = failures.saturating_add(1);
+                }
+            }
+        };
+        match refusal {
+            Some(cause) => delivery.reject(record, &cause).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// The records of each key, in the order in which the keys first appear.
+fn queues(records: &[Record]) -> Vec<Vec<&Record>> {
+    let (mut queues, mut places) = (Vec::<Vec<&Record>>::new(), HashMap::new());
+    for record in records {
+        let place = *places.entry(&record.key).or_insert(queues.len());
+        if place == queues.len() {
+            queues.push(Vec::new());
+        }
+        queues[place].push(record);
+    }
+    queues
+}

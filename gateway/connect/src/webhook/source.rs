@@ -1,0 +1,177 @@
+//! The source of incoming webhooks. Every process listens, and its pages are the requests that have arrived at its own port.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::config::{HumanDuration, Validate};
+use berth_shared::http_port;
+use berth_shared::seam::Seams;
+use berth_shared::seam::network::{self, Listener};
+use berth_shared::telemetry::Gauge;
+use berth_shared::tls::{PortConfig, PortTls};
+use serde::Deserialize;
+use tokio::sync::{Mutex, OnceCell, mpsc};
+use tokio::time::Instant;
+
+use super::port::{Arrival, Port, Receipt};
+use super::rotating::Rotating;
+use super::signature::Keys;
+use crate::driver::{
+    BoxFuture, Context, Error, Invalid, PAGE_BYTES, Page, Reader, Reply, SecretRef, Sharing, Source, Unfit,
+};
+
+const TOLERANCE_DEFAULT: Duration = Duration::from_secs(300);
+const CONNECTIONS_MAX: usize = 1024;
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// When flows start again within a process, the port of the previous source closes a moment later.
+const PORT_PATIENCE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// `HOST:PORT` to listen at.
+    webhook: String,
+    secret: SecretRef,
+    /// How far a request's timestamp may be from our clock.
+    tolerance: Option<HumanDuration>,
+    #[serde(default)]
+    tls: PortConfig,
+}
+
+struct WebhookSource {
+    address: String,
+    tls: Option<PortTls>,
+    seams: Seams,
+    port: Arc<Port>,
+    /// Outlives the readers, so that the port stays open during an outage of the sink.
+    serving: OnceCell<http_port::Handle>,
+    arrivals: Arc<Mutex<mpsc::Receiver<Arrival>>>,
+}
+
+struct WebhookReader {
+    port: Arc<Port>,
+    arrivals: Arc<Mutex<mpsc::Receiver<Arrival>>>,
+    has_pulled: bool,
+}
+
+pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
+    if settings.webhook.contains('/') || network::parts(&settings.webhook).is_err() {
+        return Err(Invalid::new("webhook", "must be the HOST:PORT to listen at, such as \"0.0.0.0:8090\""));
+    }
+    if context.is_preview {
+        return Err(Invalid::new("webhook", "has no preview, because it has no records until a sender calls"));
+    }
+    if !context.has_dead_letters {
+        return Err(Invalid::new(
+            "webhook",
+            "needs `dead_letters` in its flow, or one bad request would stop all others",
+        ));
+    }
+    let tolerance = settings.tolerance.map_or(TOLERANCE_DEFAULT, |tolerance| tolerance.0);
+    // A recorded request could otherwise be sent again after Berth has forgotten its idempotency key.
+    if !(1..=3600).contains(&tolerance.as_secs()) {
+        return Err(Invalid::new("tolerance", "must be between 1s and 1h"));
+    }
+    let unpaired = |_| Invalid::new("tls", "certificate_file and key_file must be given together");
+    settings.tls.validate().map_err(unpaired)?;
+    let tls = PortTls::start(&settings.tls, &context.seams).await.map_err(|error| Invalid::new("tls", error))?;
+    let (port, arrivals) = Port::new(Rotating::new("secret", settings.secret, Keys::parse, context)?, tolerance);
+    Ok(Box::new(WebhookSource {
+        address: settings.webhook,
+        tls,
+        seams: context.seams.clone(),
+        port: Arc::new(port),
+        serving: OnceCell::new(),
+        arrivals: Arc::new(Mutex::new(arrivals)),
+    }))
+}
+
+impl Source for WebhookSource {
+    /// Ids are unique only per sender, and do not say where they arrived. So a flow has one such source.
+    fn name(&self) -> String {
+        "webhook".to_owned()
+    }
+
+    fn sharing(&self) -> Sharing {
+        Sharing::Everywhere
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
+        Box::pin(async { self.listen().await.map(drop).map_err(|cause| Invalid::new("webhook", cause).into()) })
+    }
+
+    fn partitions(&self) -> Reply<'_, Vec<String>> {
+        Box::pin(async { Ok(vec!["0".to_owned()]) })
+    }
+
+    fn open<'a>(&'a self, _partition: &'a str, _position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
+        Box::pin(async {
+            self.serving.get_or_try_init(|| self.serve()).await.map_err(Error::Outage)?;
+            let reader = WebhookReader { port: self.port.clone(), arrivals: self.arrivals.clone(), has_pulled: false };
+            Ok(Box::new(reader) as Box<dyn Reader>)
+        })
+    }
+}
+
+impl WebhookSource {
+    async fn listen(&self) -> Result<Box<dyn Listener>, String> {
+        let deadline = Instant::now() + PORT_PATIENCE;
+        loop {
+            match self.seams.network.listen(&self.address).await {
+                Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
+                    tokio::time::sleep(PORT_PATIENCE / 10).await;
+                }
+                result => return result.map_err(|error| format!("cannot listen at {}: {error}", self.address)),
+            }
+        }
+    }
+
+    async fn serve(&self) -> Result<http_port::Handle, String> {
+        let config = http_port::Config {
+            connections_max: CONNECTIONS_MAX,
+            header_timeout: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(30),
+            drain_timeout: Duration::from_secs(5),
+            tls: self.tls.clone(),
+        };
+        let port = self.port.clone();
+        let answer = move |request| {
+            let port = port.clone();
+            async move { port.answer(request).await }
+        };
+        let serving = http_port::serve(self.listen().await?, config, &self.seams, Gauge::default(), answer);
+        serving.map_err(|error| format!("cannot serve {}: {error}", self.address))
+    }
+}
+
+impl Reader for WebhookReader {
+    fn pull(&mut self, limit: usize) -> Reply<'_, Page> {
+        Box::pin(async move {
+            let mut arrivals = self.arrivals.lock().await;
+            let wait = if std::mem::replace(&mut self.has_pulled, true) { WAIT_MAX } else { Duration::ZERO };
+            let mut next = tokio::time::timeout(wait, arrivals.recv()).await.ok().flatten();
+            // All requests are refused while the keys cannot be read, which must not look like a quiet time.
+            if next.is_none() {
+                self.port.check_keys().map_err(|invalid| Error::Outage(invalid.to_string()))?;
+            }
+            let (mut records, mut receipts, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while let Some(arrival) = next {
+                if let Some((record, receipt)) = arrival.take() {
+                    bytes += record.size();
+                    records.push(record);
+                    receipts.push(receipt);
+                }
+                next = if records.len() < limit && bytes < PAGE_BYTES { arrivals.try_recv().ok() } else { None };
+            }
+            let mut page = Page { records, caught_up: arrivals.is_empty(), ..Page::default() };
+            if !receipts.is_empty() {
+                page.acknowledge = Some(Box::pin(async move {
+                    receipts.into_iter().for_each(Receipt::confirm);
+                    Ok(())
+                }));
+            }
+            Ok(page)
+        })
+    }
+}
