@@ -1,0 +1,1 @@
+"""Tests of berth-connect against real servers. Start them with run.py."""
