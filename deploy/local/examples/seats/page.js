@@ -97,10 +97,10 @@ function draw() {
       holds.push(element("li", element("b", seat.id), `expires in ${left} s`));
     }
   }
-  for (const [look, count] of Object.entries(counts)) byId(`count-${look}`).textContent = String(count);
-  byId("holds").replaceChildren(...holds);
+  for (const [look, count] of Object.entries(counts)) fill(`count-${look}`, String(count));
+  fill("holds", ...holds);
   const label = holds.length === 0 ? "Choose a seat" : `Buy ${holds.length} ${holds.length === 1 ? "ticket" : "tickets"}`;
-  if (byId("buy").textContent !== label) byId("buy").textContent = label;
+  fill("buy", label);
   byId("buy").toggleAttribute("disabled", holds.length === 0);
 }
 
@@ -138,6 +138,15 @@ function tell(text) {
 /** @param {Error} error */
 function complain(error) {
   tell(error.message);
+}
+
+/**
+ * Replaces an element's content, unless its text would stay the same.
+ * @param {string} id
+ * @param {(Node | string)[]} children
+ */
+function fill(id, ...children) {
+  if (byId(id).textContent !== element("div", ...children).textContent) byId(id).replaceChildren(...children);
 }
 
 /** @param {number} bound */

@@ -5,7 +5,7 @@ mod typescript;
 
 use std::collections::BTreeMap;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{anyhow, bail, ensure};
 use berth_shared::seam::Seams;
 use clap::Args;
 use serde::Deserialize;
@@ -22,6 +22,9 @@ pub(crate) struct Arguments {
     /// The REST API of a gateway.
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     address: Address,
+    /// Describe only this kind. May be repeated. By default, all but Berth's own, such as `berth-consumer`.
+    #[arg(long = "kind", value_name = "KIND")]
+    wanted: Vec<String>,
     /// Declare integers of 64 bits and more as `number | bigint`. The client returns a bigint for any integer beyond 2^53.
     #[arg(long)]
     bigint: bool,
@@ -46,7 +49,7 @@ struct Kind {
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let Arguments { address, access, bigint } = arguments;
+    let Arguments { address, access, wanted, bigint } = arguments;
     let asked = ask(&Seams::system(), address, access, HINT, async |asking| asking.get("/v1/kinds").await).await;
     let Kinds { mut kinds } = asked.map_err(|error| match error {
         Error::Refused { address, path, status } => {
@@ -59,6 +62,11 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         }
         error => error.into(),
     })?;
+    if let Some(missing) = wanted.iter().find(|name| kinds.iter().all(|kind| kind.name != **name)) {
+        let names: Vec<&str> = kinds.iter().map(|kind| kind.name.as_str()).collect();
+        bail!("{address} shows no kind {missing:?}; correct --kind to one of {names:?}");
+    }
+    kinds.retain(|kind| if wanted.is_empty() { !kind.name.starts_with("berth-") } else { wanted.contains(&kind.name) });
     ensure!(!kinds.is_empty(), "{address} shows no kinds; pass a credential that may read them with --credential-file");
     // The output is meant to be committed, so it must not depend on the order of registration.
     kinds.sort_by(|one, other| one.name.cmp(&other.name));

@@ -10,8 +10,11 @@ async fn types_describe_the_kinds_of_the_cluster() {
     {
         assert!(types.contains(part), "{part} is not in {types}");
     }
-    let wide = printed(&["types", "--address", url, "--bigint"]).await;
+    let wide = printed(&["types", "--address", url, "--bigint", "--kind", "counter"]).await;
     assert!(wide.contains("export type CounterReply = number | bigint;"), "{wide}");
+    assert!(!wide.contains("Cart") && !types.contains("berth-consumer"));
+    let (code, errors) = refused(&["types", "--address", url, "--kind", "carts"]).await;
+    assert!(code == Some(1) && errors.contains("no kind \"carts\"") && errors.contains("\"cart\""), "{errors}");
 }
 
 #[tokio::test]
