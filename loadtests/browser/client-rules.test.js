@@ -1,0 +1,175 @@
+// The rules of the TypeScript client, against scripted answers: retries, credentials, sessions, JSON and shared watches.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { RefusedError, UnavailableError, UnknownOutcomeError, connect, parseJson, stringifyJson } from "../../shared/typescript/src/index.js";
+import { eventParser } from "../../shared/typescript/src/stream.js";
+import { seeded } from "./client-servers.js";
+import { until } from "./harness.js";
+
+const done = (headers) => () => Response.json({ version: 1, reply: null }, { headers });
+const problem = (status, code, more = {}, headers = {}) => () =>
+  Response.json({ status, code, detail: code, ...more }, { status, headers: { "content-type": "application/problem+json", ...headers } });
+const proxy = (status) => () => new Response("<html>", { status });
+const lost = () => Promise.reject(new TypeError("fetch failed"));
+const unreached = () => Promise.reject(new TypeError("fetch failed", { cause: { code: "ECONNREFUSED" } }));
+const silent = ({ signal }) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
+
+/** A client whose requests get these answers in turn. The last one is repeated. */
+function scripted(answers, options = {}) {
+  const sent = [];
+  const fetch = async (url, init) => answers[Math.min(sent.push({ url, ...init }), answers.length) - 1](init);
+  const berth = connect({ url: "http://a.invalid", attemptsMax: 3, fetch, ...options });
+  return { berth, sent, headers: (name) => sent.map((request) => request.headers.get(name)) };
+}
+
+test("attempts share a key and move on to the next gateway", async () => {
+  const url = ["http://a.invalid", "http://b.invalid/api/"];
+  const { berth, sent, headers } = scripted([lost, problem(409, "in-progress"), done()], { url });
+  const { idempotencyKey } = await berth.counter("x/y").addOne();
+  const path = "/v1/entities/counter/x%2Fy/add-one";
+  assert.deepEqual(sent.map((request) => request.url), [url[0] + path, `http://b.invalid/api${path}`, `http://b.invalid/api${path}`]);
+  assert.deepEqual(headers("idempotency-key"), Array(3).fill(`"${idempotencyKey}"`));
+  assert.notEqual((await berth.counter("x").add()).idempotencyKey, idempotencyKey);
+});
+
+test("the error says whether a command may have been applied", async () => {
+  for (const [answers, expected, attempts] of [
+    [[unreached], UnavailableError, 3],
+    [[problem(503, "unavailable")], RefusedError, 3],
+    [[problem(500, "internal")], RefusedError, 1],
+    [[problem(429, "overloaded", {}, { "retry-after": "60" })], RefusedError, 1],
+    [[proxy(301)], RefusedError, 1],
+    [[lost, problem(412, "version-mismatch")], RefusedError, 2],
+    [[proxy(503)], UnknownOutcomeError, 3],
+    [[proxy(200)], UnknownOutcomeError, 1],
+    [[lost, unreached], UnknownOutcomeError, 3],
+    [[lost, problem(403, "forbidden")], UnknownOutcomeError, 2],
+    [[problem(504, "unknown-outcome"), problem(503, "unavailable")], UnknownOutcomeError, 3],
+  ]) {
+    const { berth, sent } = scripted(answers);
+    const error = await berth.counter("x").add({}, { idempotencyKey: "k" }).catch((thrown) => thrown);
+    assert.deepEqual([error.constructor, sent.length], [expected, attempts], error.message);
+    assert.equal(error.idempotencyKey, expected === UnknownOutcomeError ? "k" : undefined);
+  }
+  await assert.rejects(scripted([lost]).berth.counter("x").get(), UnavailableError);
+  const rejected = await scripted([lost, problem(422, "rejected", { reason: "taken" })]).berth.seat("x").hold();
+  assert.equal(rejected.rejected, "taken");
+});
+
+test("a deadline, a signal or closing ends a call", async () => {
+  await assert.rejects(scripted([silent]).berth.counter("x").add({}, { deadlineMs: 20 }), UnknownOutcomeError);
+  await assert.rejects(scripted([done()], { token: () => new Promise(() => {}), deadlineMs: 20 }).berth.kinds(), /token function/);
+  const { berth, sent } = scripted([silent]);
+  await assert.rejects(berth.counter("x").add({}, { signal: AbortSignal.abort("no") }), (reason) => reason === "no");
+  const [command, read] = [berth.counter("x").add(), berth.kinds()].map((call) => call.catch((error) => error));
+  await until("both requests", () => sent.length === 2);
+  berth.close();
+  assert.ok((await command) instanceof UnknownOutcomeError);
+  assert.equal((await read).message, "the client is closed");
+});
+
+test("a refused token is renewed once for all calls", async () => {
+  let issued = 0;
+  const accept = ({ headers }) => (headers.get("authorization") === "Bearer t2" ? done()() : problem(401, "unauthenticated")());
+  const { berth } = scripted([accept], { token: async () => `t${(issued += 1)}` });
+  await Promise.all(Array.from({ length: 20 }, () => berth.counter("x").add()));
+  assert.equal(issued, 2);
+
+  const refused = scripted([accept], { token: () => "wrong" });
+  await assert.rejects(refused.berth.counter("x").add(), { code: "unauthenticated" });
+  assert.equal(refused.sent.length, 2);
+  await assert.rejects(scripted([accept], { token: "se\ncret" }).berth.kinds(), ({ message }) => /authorization/.test(message) && !/cret/.test(message));
+});
+
+test("session reads go to the owner once answers have overlapped", async () => {
+  const { berth, sent, headers } = scripted(["s1", "s1", "s2", "s3", "s3"].map((token) => done({ "berth-session": token })));
+  const counter = berth.counter("x");
+  await counter.add();
+  await counter.get({ consistency: "session" });
+  assert.deepEqual([headers("berth-session"), berth.sessionToken], [[null, "s1"], "s1"]);
+  await Promise.all([counter.add(), counter.add()]);
+  await counter.get({ consistency: "session" });
+  assert.deepEqual([sent[1], sent[4]].map(({ url }) => new URL(url).search), ["?consistency=session", ""]);
+  assert.equal(berth.sessionToken, undefined);
+});
+
+test("mistakes are refused before anything is sent", async () => {
+  const { berth, sent } = scripted([done()]);
+  for (const id of ["", ".", "..", "a\nb", "\ud800", "é".repeat(257), 7, undefined]) assert.throws(() => berth.counter(id), TypeError);
+  assert.throws(() => berth.entity("../feed", "x"), TypeError);
+  const counter = berth.counter("x");
+  for (const call of [
+    counter.execute(".."),
+    counter.execute("events"),
+    counter.add({ by: NaN }),
+    counter.add({ tags: new Set(["a"]) }),
+    counter.add({}, { ifversion: 1 }),
+    counter.add({}, { idempotencyKey: "" }),
+    berth.query("cart", { where: ["status", "eq", "open"] }),
+    berth.query("cart", { where: [["status", "eq", undefined]] }),
+    berth.feed({ kinds: [] }),
+  ].map((promise) => assert.rejects(promise, TypeError))) await call;
+  for (const url of [undefined, [], "localhost:8080", "http://ann:secret@a.invalid"]) assert.throws(() => connect({ url }), /url must/);
+  assert.equal(await counter, counter, "an entity is not taken for a promise");
+  assert.equal(JSON.stringify(counter), '{"kind":"counter","id":"x"}');
+  assert.equal(sent.length, 0);
+  await counter.execute("then");
+  assert.match(sent[0].url, /\/x\/then$/);
+});
+
+test("JSON keeps every integer", () => {
+  const random = seeded(1);
+  const pick = (items) => items[Math.floor(random() * items.length)];
+  const leaves = [2n ** 53n, -(2n ** 63n), 2n ** 64n - 1n, 2 ** 53 - 1, 0.1234567890123456, 1e300, null, "12345678901234567890", '\\"', "\\"];
+  const value = (depth) => (depth === 0 ? pick(leaves) : pick([[value(depth - 1), value(depth - 1)], { [pick(leaves)]: value(depth - 1) }]));
+  for (let round = 0; round < 300; round += 1) {
+    const original = value(round % 4);
+    assert.deepEqual(parseJson(stringifyJson(original, round % 3)), original);
+  }
+  assert.throws(() => parseJson("{12345678901234567890:1}"), SyntaxError);
+  assert.deepEqual(Object.keys(parseJson('{"__proto__":12345678901234567890}')), ["__proto__"]);
+  assert.equal(parseJson(`["${'\\"'.repeat(500_000)}",9007199254740993]`)[1], 9_007_199_254_740_993n);
+});
+
+test("an event stream may be cut anywhere", () => {
+  const text = ": ping\n\nretry: 5\n\ndata: 1\r\n\r\nevent: problem\ndata:[2,\ndata:3]\n\ndata: 4\n\ndata: unfinished\n";
+  for (let size = 1; size <= text.length; size += 1) {
+    const messages = [];
+    const parse = eventParser((...message) => messages.push(message));
+    for (let at = 0; at < text.length; at += size) parse(text.slice(at, at + size));
+    assert.deepEqual(messages, [["", "1"], ["problem", "[2,\n3]"], ["", "4"]]);
+  }
+});
+
+test("watches share streams, resume with their versions and end alone", async () => {
+  const streams = [];
+  const open = ({ body, signal }) => {
+    const start = (controller) => {
+      signal.addEventListener("abort", () => controller.error(signal.reason));
+      const send = (message) => controller.enqueue(new TextEncoder().encode(`data: ${JSON.stringify({ kind: "seat", ...message })}\n\n`));
+      streams.push({ entities: JSON.parse(body).entities, signal, send, end: () => controller.close() });
+    };
+    return new Response(new ReadableStream({ start }), { headers: { "content-type": "text/event-stream" } });
+  };
+  const { berth } = scripted([open]);
+  const heard = [];
+  const watch = (id) => berth.seat(id).watch(({ version }) => heard.push(`${id}@${version}`), { onError: ({ code }) => heard.push(`${id} ${code}`) });
+  for (let id = 0; id < 258; id += 1) watch(String(id));
+  await until("two streams", () => streams.length === 2);
+  assert.deepEqual(streams.map(({ entities }) => entities.length), [256, 2]);
+
+  streams[1].send({ id: "256", version: 4, state: null });
+  streams[1].end();
+  await until("a new stream", () => streams.length === 3);
+  assert.deepEqual(streams[2].entities, [{ kind: "seat", id: "256", version: 4 }, { kind: "seat", id: "257" }]);
+  const stop = watch("256");
+  await until("the known state for a second watcher", () => heard.length === 2);
+  stop();
+  streams[2].send({ id: "257", problem: { status: 403, code: "forbidden", detail: "" } });
+  streams[2].send({ id: "256", version: 2, state: null });
+  await until("both messages", () => heard.length === 4);
+  assert.deepEqual(heard, ["256@4", "256@4", "257 forbidden", "256@2"]);
+  berth.close();
+  assert.ok(streams.every(({ signal }) => signal.aborted));
+});
