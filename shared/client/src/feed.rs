@@ -7,8 +7,9 @@ use http::Method;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
-use crate::call::Call;
+use crate::call::{Answer, Call};
 use crate::client::Client;
 use crate::error::Error;
 use crate::{answer, time};
@@ -87,6 +88,16 @@ pub struct FeedPage {
     /// The position after this page. It never expires.
     pub cursor: String,
     /// True if the reader now has everything that was acknowledged before its request.
+    pub caught_up: bool,
+}
+
+/// A page whose events are still JSON text, for readers that pass them on.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RawFeedPage {
+    pub events: Vec<Box<RawValue>>,
+    pub cursor: String,
     pub caught_up: bool,
 }
 
@@ -189,28 +200,39 @@ impl Feed {
     /// An error or a dropped future leaves the position as it was, so a later call tries again. After
     /// [`Error::history_changed`], continue with its `resume` as the [`cursor`](Self::cursor).
     pub async fn next(&mut self) -> Result<FeedPage, Error> {
+        let page: FeedPage = answer::json(&self.fetch().await?)?;
+        self.advance(&page.cursor, page.caught_up)?;
+        Ok(page)
+    }
+
+    /// Like [`next`](Self::next), but leaves the events as text, which is faster and keeps every digit of their numbers.
+    pub async fn next_raw(&mut self) -> Result<RawFeedPage, Error> {
+        let page: RawFeedPage = answer::json(&self.fetch().await?)?;
+        self.advance(&page.cursor, page.caught_up)?;
+        Ok(page)
+    }
+
+    async fn fetch(&mut self) -> Result<Answer, Error> {
         if self.pace == Pace::Stalled {
             time::sleep(STALL_PAUSE).await;
         }
-        let page: FeedPage = match self.client.call(&self.call()?).await {
-            Ok(answer) => answer::json(&answer)?,
-            Err(error) => {
-                self.pace = Pace::Stalled;
-                return Err(error);
-            }
-        };
-        if page.cursor.is_empty() {
+        let answer = self.client.call(&self.call()?).await;
+        answer.inspect_err(|_| self.pace = Pace::Stalled)
+    }
+
+    fn advance(&mut self, cursor: &str, is_caught_up: bool) -> Result<(), Error> {
+        if cursor.is_empty() {
             return Err(Error::Unexpected("a page of the feed has no cursor".to_owned()));
         }
-        let has_moved = self.parameters.cursor.as_ref() != Some(&page.cursor);
-        self.pace = match page.caught_up {
+        let has_moved = self.parameters.cursor.as_deref() != Some(cursor);
+        self.pace = match is_caught_up {
             true => Pace::LongPoll,
             false if has_moved => Pace::Behind,
             false => Pace::Stalled,
         };
-        self.parameters.cursor = Some(page.cursor.clone());
+        self.parameters.cursor = Some(cursor.to_owned());
         self.parameters.from = None;
-        Ok(page)
+        Ok(())
     }
 
     /// The pages as a [`Stream`], which never ends. After an error it tries again from the same position.

@@ -4,6 +4,7 @@
 //! next page (`tasks.rs`). The user takes pages and commits them (`member.rs`). So the lease lasts however long a page takes.
 
 mod holdings;
+mod manual;
 mod member;
 mod protocol;
 mod tasks;
@@ -16,7 +17,9 @@ use crate::answer::Outcome;
 use crate::client::Entity;
 use crate::error::Error;
 use crate::feed::Feed;
+pub use manual::{Assignment, HeldPartition, ManualMember};
 pub use member::{Member, Page};
+pub use protocol::Report;
 use protocol::{Filter, KIND, Reply};
 
 /// Time limit of the request that checks the filter before a member joins.
@@ -73,6 +76,12 @@ impl Group {
             _ => {}
         }
         Member::join(self.clone()).await
+    }
+
+    /// A member that you drive yourself. No other running member may have its name, which has up to 64 characters. A process
+    /// that restarts under the same name gets its partitions back at once.
+    pub fn manual_member(&self, name: impl Into<String>) -> ManualMember {
+        ManualMember::new(self.clone(), name.into())
     }
 
     /// Returns the group's members and lag. Like the other calls, it needs the role `write` on the group.

@@ -21,15 +21,20 @@ pub(super) struct Filter<'a> {
     pub(super) view: &'a str,
 }
 
-#[derive(Debug, Serialize)]
+/// A member's progress in one of its partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Report {
-    pub(super) partition: u16,
-    pub(super) epoch: u64,
-    pub(super) cursor: Option<String>,
-    pub(super) up_to: Option<String>,
-    pub(super) caught_up: bool,
-    pub(super) release: bool,
+pub struct Report {
+    pub partition: u16,
+    pub epoch: u64,
+    /// The cursor of the last page that was processed.
+    pub cursor: Option<String>,
+    /// No event has waited since before this time, in RFC 3339.
+    pub up_to: Option<String>,
+    /// True while the member waits for events.
+    pub caught_up: bool,
+    /// Gives up the partition.
+    pub release: bool,
 }
 
 /// The response to `sync`.

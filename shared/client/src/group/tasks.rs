@@ -4,29 +4,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use http::header::IF_MATCH;
-use http::{HeaderValue, Method};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Group;
 use super::holdings::{Grant, Holdings};
-use super::protocol::{KIND, Request, State, Synced};
-use crate::answer;
-use crate::call::Call;
+use super::manual::ManualMember;
+use super::protocol::State;
 use crate::error::Error;
 use crate::feed::{Feed, Pace};
 use crate::problem::Code;
 use crate::time::{self, Task};
 
-/// The group's lease of 10 s, less a margin for clocks that run at different rates. It counts from the sending of a `sync`.
-const LEASE: Duration = Duration::from_secs(9);
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 /// Least time between two syncs, even urgent ones.
 const SYNC_PAUSE: Duration = Duration::from_millis(100);
-/// Attempts are short, so that a member leaves a silent gateway for another before its lease ends.
-const SYNC_ATTEMPT: Duration = Duration::from_secs(2);
-const SYNC_DEADLINE: Duration = Duration::from_secs(7);
 /// Pause after a request that failed in all its attempts.
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 /// A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
@@ -35,26 +27,22 @@ const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// Keeps a membership alive.
 #[derive(Debug)]
 pub(super) struct Syncer {
-    group: Group,
-    member: String,
+    member: ManualMember,
     holdings: watch::Sender<Holdings>,
     readers: BTreeMap<Grant, Task>,
-    has_joined: bool,
     /// When the last `sync` was sent.
     sent: Instant,
 }
 
 impl Syncer {
-    pub(super) fn new(mut group: Group, holdings: watch::Sender<Holdings>) -> Self {
-        // Requests in the background would overlap with those of the user's session, and send its reads to owners.
-        group.feed.client = group.feed.client.session();
-        let member = format!("{:016x}", time::random());
-        Self { group, member, holdings, readers: BTreeMap::new(), has_joined: false, sent: time::now() }
+    pub(super) fn new(group: Group, holdings: watch::Sender<Holdings>) -> Self {
+        let member = ManualMember::new(group, format!("{:016x}", time::random()));
+        Self { member, holdings, readers: BTreeMap::new(), sent: time::now() }
     }
 
     /// Syncs until that succeeds, or the client's deadline has passed.
     pub(super) async fn sync_patiently(&mut self) -> Result<(), Error> {
-        let deadline = time::now() + self.group.feed.client.shared.deadline;
+        let deadline = time::now() + self.member.group.feed.client.shared.deadline;
         loop {
             match self.sync().await {
                 Err(error) if is_temporary(&error) && time::now() + ERROR_PAUSE < deadline => {
@@ -88,12 +76,14 @@ impl Syncer {
 
     async fn sync(&mut self) -> Result<(), Error> {
         self.sent = time::now();
-        let call = self.call()?;
-        let synced: Synced = answer::json(&self.group.feed.client.call(&call).await?)?;
-        self.has_joined = true;
+        let (reports, is_leaving) = {
+            let holdings = self.holdings.borrow();
+            (holdings.reports(self.sent), holdings.is_leaving)
+        };
+        let synced = self.member.send(reports, is_leaving).await?;
         let mut new = Vec::new();
         self.holdings.send_modify(|holdings| {
-            new = holdings.assign(&synced, self.sent + LEASE);
+            new = holdings.assign(&synced, self.sent + ManualMember::LEASE);
         });
         let held: Vec<Grant> = self.holdings.borrow().grants().collect();
         self.readers.retain(|grant, _| held.contains(grant));
@@ -106,29 +96,8 @@ impl Syncer {
         Ok(())
     }
 
-    /// The call has no idempotency key, because a repeated `sync` is harmless, and a client's keys are stored for a day.
-    fn call(&self) -> Result<Call, Error> {
-        let mut call = Call::new(Method::POST, &["entities", KIND, &self.group.name, "sync"]);
-        let holdings = self.holdings.borrow();
-        call.set_body(&Request {
-            member: &self.member,
-            filter: self.group.filter(),
-            from: self.group.start(),
-            reports: holdings.reports(self.sent),
-            leave: holdings.is_leaving,
-        })?;
-        if self.has_joined {
-            // Otherwise a member would create a deleted group again, and read everything once more.
-            call.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
-        }
-        let shared = &self.group.feed.client.shared;
-        call.attempt = Some(SYNC_ATTEMPT);
-        call.deadline = Some(if self.has_joined { SYNC_DEADLINE } else { shared.deadline.min(SYNC_DEADLINE) });
-        Ok(call)
-    }
-
     fn feed_of(&self, grant: Grant, state: &State) -> Feed {
-        let mut feed = self.group.feed.clone().partition(grant.partition, state.partitions.len() as u16);
+        let mut feed = self.member.group.feed.clone().partition(grant.partition, state.partitions.len() as u16);
         feed.parameters.from.clone_from(&state.from);
         // Gateways allow few requests without a wait at once, and the partitions of a few members would exceed that.
         feed.wait_behind = Duration::from_secs(1);
