@@ -1,0 +1,166 @@
+//! The command line, signals and the exit code. Results go to standard output, and everything else to standard error.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail};
+use berth_shared::cause::in_one_line;
+use berth_shared::config::{self, Validate};
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::{self, Tracing};
+use clap::{Parser, Subcommand};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{Config, PREFIX};
+use crate::driver::redact;
+use crate::run::{self, Progress, Repair, Runtime};
+use crate::setup::Setup;
+use crate::{export, import, preview, replay, service};
+
+/// Moves records between Berth and databases, brokers, webhooks and files.
+#[derive(Parser)]
+#[command(name = "berth-connect", version)]
+struct Arguments {
+    /// Configuration file in TOML; config/connect.toml describes the keys. Default: the file named by BERTH_CONNECT_CONFIG.
+    #[arg(long, global = true, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Address of a gateway; may be repeated. Default: `url` of the configuration, or http://127.0.0.1:8080.
+    #[arg(long, global = true)]
+    url: Vec<String>,
+    /// File with an API key or token. Default: `token` of the configuration, or the variable BERTH_TOKEN.
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<String>,
+    /// PEM file with the authorities of an https:// gateway. Default: those of the system.
+    #[arg(long, global = true, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Runs flows until it is stopped. Several processes share the work.
+    Run {
+        /// Default: all flows that are not paused.
+        flows: Vec<String>,
+    },
+    /// Checks flows and asks their servers, without moving a record.
+    Check {
+        /// Default: all flows that are not paused.
+        flows: Vec<String>,
+    },
+    /// Prints the first results of a flow's steps, and writes nothing.
+    Try {
+        flow: String,
+        /// The number of results.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
+    },
+    /// Runs a command for each record of a file, exactly once. Run it again to continue after a stop or a repair.
+    Import(import::Arguments),
+    /// Writes the events or current states of some kinds as NDJSON or CSV.
+    Export(export::Arguments),
+    /// Sends a flow's dead letters through it again.
+    Replay { flow: String },
+    /// Continues a stopped flow after `history-changed`, or after records that its source has lost.
+    Resume { flow: String },
+    /// Makes a stopped flow read its sources from the beginning, so that its sink gets every record again.
+    Reset { flow: String },
+}
+
+pub fn main() -> ExitCode {
+    match start(Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("berth-connect: {}", in_one_line(&*anyhow::anyhow!(redact(&format!("{error:#}")))));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn start(arguments: Arguments) -> anyhow::Result<()> {
+    let file = arguments.config.or_else(|| config::file_from_environment(PREFIX));
+    let mut config: Config = config::load(file.as_deref(), PREFIX)?;
+    if !arguments.url.is_empty() {
+        config.url = arguments.url;
+    }
+    config.token = arguments.token_file.map(|file| serde_json::json!({ "file": file })).or(config.token);
+    config.ca_file = arguments.ca_file.or(config.ca_file);
+    config.validate()?;
+    berth_shared::open_files::raise();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
+    let result = runtime.block_on(async {
+        let (seams, shutdown) = (Seams::system(), listen_for_signals()?);
+        let instance = telemetry::instance_at(&config.admin_listen);
+        let telemetry = telemetry::init(&config.telemetry, "berth-connect", &instance, &seams).await?;
+        let is_service = matches!(arguments.command, Command::Run { .. });
+        let command = Box::pin(execute(arguments.command, Setup::new(config, file)?, telemetry.tracing(), &shutdown));
+        let result = if is_service { Some(command.await) } else { shutdown.run_until_cancelled(command).await };
+        telemetry.shutdown(seams.spawner).await;
+        result.context("interrupted")?
+    });
+    // A driver's thread may still be waiting for a server.
+    runtime.shutdown_background();
+    result
+}
+
+/// The first signal cancels the token, and the second ends the process at once.
+fn listen_for_signals() -> anyhow::Result<CancellationToken> {
+    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for Ctrl-C")?;
+    let shutdown = CancellationToken::new();
+    let token = shutdown.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            if token.is_cancelled() {
+                std::process::exit(1);
+            }
+            token.cancel();
+        }
+    });
+    Ok(shutdown)
+}
+
+async fn execute(command: Command, setup: Setup, tracing: Tracing, shutdown: &CancellationToken) -> anyhow::Result<()> {
+    match command {
+        Command::Run { flows } => service::run(setup, &flows, tracing, shutdown).await,
+        Command::Check { flows } => {
+            let (flows, unanswered) = setup.checked_flows(&flows).await?;
+            if !unanswered.is_empty() {
+                bail!("the settings are well-formed, but {}", unanswered.join("; "));
+            }
+            flows.iter().for_each(|flow| println!("{}: ok", flow.name));
+            Ok(())
+        }
+        Command::Try { flow, limit } => {
+            let built = setup.definition(&flow)?.build_for_preview().await;
+            let (sources, steps) = built.map_err(|invalid| setup.refusal(&invalid))?;
+            preview::run(&sources, &steps, limit as usize).await
+        }
+        Command::Import(arguments) => import::run(arguments, setup.client).await,
+        Command::Export(arguments) => export::run(arguments, setup.client).await,
+        Command::Replay { flow } => {
+            let flow = setup.definition(&flow)?.build_for_replay().await.map_err(|invalid| setup.refusal(&invalid))?;
+            let Progress { read, written, dead_letters } = replay::letters(flow).await?;
+            println!("dead letters replayed: {read}, records written: {written}, failed again: {dead_letters}");
+            if dead_letters > 0 {
+                bail!("some dead letters remain, each with its new cause");
+            }
+            Ok(())
+        }
+        Command::Resume { flow } => repair(&setup, &flow, Repair::Resume).await,
+        Command::Reset { flow } => repair(&setup, &flow, Repair::Reset).await,
+    }
+}
+
+async fn repair(setup: &Setup, flow: &str, repair: Repair) -> anyhow::Result<()> {
+    let flow = setup.definition(flow)?.build().await.map_err(|invalid| setup.refusal(&invalid))?;
+    let runtime = Runtime::unobserved(flow);
+    let say = |line: &str| println!("{}", run::presentable(line));
+    Ok(runtime.unless_stuck(run::repair(&runtime, &setup.client, repair, &say)).await?)
+}

@@ -1,0 +1,104 @@
+//! The interfaces between the runner and the drivers of other systems. A driver moves records and classifies errors. The runner
+//! does everything else: sharing partitions among processes, steps, back-pressure, retries, logs and metrics.
+//!
+//! A driver has a settings struct for each role, which includes the key that selects the driver, and a constructor that
+//! `registry.rs` calls. A constructor checks the settings and reads secrets, but contacts no server.
+//!
+//! The runner may drop any future of a driver at any time. It then drops the [`Reader`] or [`Writer`] too.
+
+mod dead_letter;
+mod record;
+mod secret;
+mod sink;
+mod source;
+mod tls;
+
+use berth_client::Client;
+use berth_shared::config::Environment;
+use berth_shared::seam::Seams;
+pub use dead_letter::{DeadLetter, DeadLetters, Stage};
+pub use futures_util::future::BoxFuture;
+pub(crate) use record::REPLAY_SENDER;
+pub use record::{Json, OUTPUTS_MAX, Record, Sequence};
+pub(crate) use secret::redact;
+pub use secret::{Secret, SecretRef};
+pub use sink::{Batch, Delivery, Opened, Sink, Writer};
+pub use source::{PAGE_BYTES, Page, Reader, Sharing, Source, Unreadable};
+pub use tls::Tls;
+
+/// The result of a call to a driver.
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
+
+/// A failure that is not the fault of one record. For those, see [`Delivery::reject`] and [`Unreadable`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The other system is down, overloaded or refuses our credentials. The runner opens the partition again after a pause,
+    /// for ever. A write may or may not have taken effect.
+    #[error("{0}")]
+    Outage(String),
+    /// Another writer has opened the partition, and nothing was written. The runner opens it again if it still has the lease.
+    #[error("another process has taken over the partition")]
+    Fenced,
+    /// An operator must act. The partition stops and alerts. The text names the cause and the remedy.
+    #[error("{0}")]
+    Fatal(String),
+    /// A source cannot continue at its position, because records are gone or its history has changed. The partition stops until
+    /// an operator runs `berth-connect resume`, which continues at the position `resume`, or `berth-connect reset`.
+    #[error("{cause}")]
+    Gap { cause: String, resume: Option<String> },
+}
+
+/// A wrong setting. The caller adds the file, and the path of the table that has `key`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {cause}")]
+pub struct Invalid {
+    pub key: String,
+    pub cause: String,
+}
+
+impl Invalid {
+    pub fn new(key: impl Into<String>, cause: impl std::fmt::Display) -> Self {
+        Self { key: key.into(), cause: cause.to_string() }
+    }
+}
+
+/// Why a driver's check at the start did not pass.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    /// The server says that the flow cannot work, for example because its SQL is wrong. The start is refused.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// The server could not be asked. The flow starts anyway, and retries.
+    #[error("{0}")]
+    Outage(String),
+}
+
+/// What a driver's constructor knows about its flow and process.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The flow's name. In the configuration it has up to 48 lowercase letters, digits, `-` and `_`.
+    pub flow: String,
+    pub client: Client,
+    pub environment: Environment,
+    pub seams: Seams,
+    /// True if every source of the flow is the feed with `view = "states"`.
+    pub reads_states: bool,
+    pub has_dead_letters: bool,
+    /// True in `berth-connect try`. No page is acknowledged, and a source should change nothing.
+    pub is_preview: bool,
+}
+
+impl Context {
+    /// The context of a flow without dead letters that does not read states.
+    pub fn new(flow: impl Into<String>, client: Client) -> Self {
+        Self {
+            flow: flow.into(),
+            client,
+            environment: Environment::of_process(),
+            seams: Seams::system(),
+            reads_states: false,
+            has_dead_letters: false,
+            is_preview: false,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The interface of a system that records go to. A sink that stores the position in the same transaction as the records gives
+//! exactly one effect. Any other sink gets records at least once, and can recognise repetitions by their id or sequence number.
+
+use super::{BoxFuture, Record, Reply, Unfit};
+
+pub trait Sink: Send + Sync {
+    /// True if [`Writer::write`] stores the position atomically with the records. That position then wins over the source's own.
+    fn stores_positions(&self) -> bool;
+
+    /// Asks the server once, at the start, whether the settings can work.
+    fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Opens a partition, whose name is any text that is unique within the flow. Many partitions are open and write at once.
+    ///
+    /// A sink that stores positions must **fence**: once this returns, no earlier writer of the partition, in any process, can
+    /// commit a position, and the returned position includes every commit of theirs, also one whose outcome was unknown.
+    fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened>;
+}
+
+pub struct Opened {
+    pub writer: Box<dyn Writer>,
+    /// Exactly the text of the last committed [`Batch::position`], if there is one.
+    pub position: Option<String>,
+}
+
+pub trait Writer: Send {
+    /// Returns once every record is durable or rejected. After an error the runner drops the writer and opens the partition again.
+    fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()>;
+}
+
+/// The results of one page.
+#[derive(Clone, Copy)]
+pub struct Batch<'a> {
+    /// Empty only if the sink stores positions and there is one to store.
+    pub records: &'a [Record],
+    /// The position to store, which means nothing to the sink. `None` if the source has no positions: several processes then write
+    /// to the partition at once, so the sink must not fence this batch against the others.
+    pub position: Option<&'a str>,
+    pub delivery: &'a dyn Delivery,
+}
+
+/// What a writer can ask of the runner during a write.
+pub trait Delivery: Send + Sync {
+    /// Reports that the other system refuses this record, and would do so again. On `Ok` the dead letter is durable, and the writer
+    /// goes on without the record. An error must be returned from the write. Await this before you commit the position, and before
+    /// the entity's next record. Rejecting a record twice is harmless.
+    ///
+    /// The dead letters may be in the sink's own database, so hold no lock or last connection that they need.
+    fn reject<'a>(&'a self, record: &'a Record, cause: &'a str) -> Reply<'a, ()>;
+
+    /// Logs and counts an outage, and waits before the next attempt. `attempt` counts from 0. It is for writers that retry single
+    /// records for ever, so that the rest of the batch is not sent again.
+    fn pause<'a>(&'a self, attempt: u32, cause: &'a str) -> BoxFuture<'a, ()>;
+}
+
+impl std::fmt::Debug for Opened {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Opened").field("position", &self.position).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for Batch<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Batch")
+            .field("records", &self.records.len())
+            .field("position", &self.position)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,212 @@
+//! Builds flows from their tables in the configuration, and asks their servers whether they can work. Every error has the whole
+//! path of its key, such as `flows.orders.steps[1].jq`.
+
+use std::time::Duration;
+
+use berth_client::Client;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
+use crate::registry::{self, DEAD_LETTERS, SINKS, SOURCES, decode};
+use crate::run::{self, Flow, presentable};
+use crate::steps::Steps;
+
+const NAME_BYTES_MAX: usize = 48;
+/// A server that takes longer for its check does not delay the start.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table with `from` and `to`")]
+struct Settings {
+    from: Vec<Value>,
+    #[serde(default)]
+    steps: Vec<Value>,
+    to: Value,
+    dead_letters: Option<Value>,
+    #[serde(default)]
+    paused: bool,
+}
+
+/// The table of one flow.
+pub(crate) struct Definition {
+    settings: Settings,
+    context: Context,
+}
+
+impl Definition {
+    pub(crate) fn new(name: &str, table: &Value, client: &Client) -> Result<Self, Invalid> {
+        let path = format!("flows.{name}");
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+            let cause = format!("a flow's name has up to {NAME_BYTES_MAX} lowercase letters, digits, - and _");
+            return Err(Invalid::new(path, cause));
+        }
+        let settings: Settings = decode(table).map_err(|invalid| below(&path, invalid))?;
+        if settings.from.is_empty() {
+            return Err(Invalid::new(path + ".from", "needs a source, as in [{ feed = \"cart\" }]"));
+        }
+        let context = Context {
+            reads_states: settings.from.iter().all(|source| source.get("feed").is_some() && source["view"] == "states"),
+            has_dead_letters: settings.dead_letters.is_some(),
+            ..Context::new(name, client.clone())
+        };
+        Ok(Self { settings, context })
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.settings.paused
+    }
+
+    pub(crate) async fn build(&self) -> Result<Flow, Invalid> {
+        let sink = registry::build(SINKS, &self.settings.to, &self.context);
+        Ok(Flow {
+            name: self.context.flow.clone(),
+            steps: self.steps()?,
+            sources: self.sources().await?,
+            sink: sink.await.map_err(|invalid| self.below("to", invalid))?,
+            dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
+        })
+    }
+
+    /// Builds the flow without its sources, which may need a port that the running flow has.
+    pub(crate) async fn build_for_replay(mut self) -> Result<Flow, Invalid> {
+        self.settings.from.clear();
+        self.build().await
+    }
+
+    /// Builds only the sources and steps, so that a preview needs no secret of the sink.
+    pub(crate) async fn build_for_preview(mut self) -> Result<(Vec<Box<dyn Source>>, Steps), Invalid> {
+        self.context.is_preview = true;
+        Ok((self.sources().await?, self.steps()?))
+    }
+
+    async fn sources(&self) -> Result<Vec<Box<dyn Source>>, Invalid> {
+        let mut sources: Vec<Box<dyn Source>> = Vec::new();
+        for (index, table) in self.settings.from.iter().enumerate() {
+            let below = |invalid| self.below(&format!("from[{index}]"), invalid);
+            let source = registry::build(SOURCES, table, &self.context).await.map_err(below)?;
+            let name = source.name();
+            let is_repeated =
+                |other: &usize| sources[*other].name() == name || overlap(&self.settings.from[*other], table);
+            if let Some(other) = (0..index).find(is_repeated) {
+                return Err(below(Invalid::new("", format!("would read the same records as from[{other}]"))));
+            }
+            sources.push(source);
+        }
+        Ok(sources)
+    }
+
+    fn steps(&self) -> Result<Steps, Invalid> {
+        let mut steps = Steps::default();
+        for (index, table) in self.settings.steps.iter().enumerate() {
+            let pushed = match (table.get("jq"), table.get("enrich")) {
+                (Some(_), None) => decode(table).and_then(|settings| steps.push_jq(settings)),
+                (None, Some(_)) => decode(table).and_then(|settings| steps.push_enrich(settings, &self.context.client)),
+                _ => Err(Invalid::new("", "must be a table with one of the keys jq, enrich")),
+            };
+            pushed.map_err(|invalid| self.below(&format!("steps[{index}]"), invalid))?;
+        }
+        Ok(steps)
+    }
+
+    async fn dead_letters(&self) -> Result<Option<Box<dyn DeadLetters>>, Invalid> {
+        let Some(mut table) = self.settings.dead_letters.clone() else { return Ok(None) };
+        // A table without a database is in the sink's.
+        let has_database = table.get("postgres").or(table.get("sqlite")).is_some();
+        if let Some(table) = table.as_object_mut().filter(|table| table.contains_key("table") && !has_database) {
+            for key in ["postgres", "sqlite", "password", "tls"] {
+                if let Some(value) = self.settings.to.get(key) {
+                    table.entry(key).or_insert_with(|| value.clone());
+                }
+            }
+        }
+        registry::build(DEAD_LETTERS, &table, &self.context).await.map(Some)
+    }
+
+    fn below(&self, key: &str, invalid: Invalid) -> Invalid {
+        below(&format!("flows.{}.{key}", self.context.flow), invalid)
+    }
+}
+
+/// Asks all servers of a flow at once. Returns a line for each that did not answer.
+pub(crate) async fn check(flow: &Flow, client: &Client) -> Result<Vec<String>, Invalid> {
+    let mut checks: Vec<(String, BoxFuture<'_, Result<(), Unfit>>)> = Vec::new();
+    for (index, source) in flow.sources.iter().enumerate() {
+        let both = async {
+            source.check().await?;
+            run::check_leases(client, &flow.name, &**source).await
+        };
+        checks.push((format!("from[{index}]"), both.boxed()));
+    }
+    checks.push(("steps".to_owned(), flow.steps.check().boxed()));
+    checks.push(("to".to_owned(), flow.sink.check()));
+    checks.extend(flow.dead_letters.as_ref().map(|letters| ("dead_letters".to_owned(), letters.check())));
+    let checks = checks.into_iter().map(|(key, check)| async move {
+        let path = format!("flows.{}.{key}", flow.name);
+        match tokio::time::timeout(CHECK_MAX, check).await {
+            Ok(Ok(())) => Ok(None),
+            Ok(Err(Unfit::Invalid(invalid))) => Err(below(&path, invalid)),
+            Ok(Err(Unfit::Outage(cause))) => Ok(Some(format!("{path} cannot be checked: {}", presentable(&cause)))),
+            Err(_) => Ok(Some(format!("{path} cannot be checked: no answer within {} s", CHECK_MAX.as_secs()))),
+        }
+    });
+    join_all(checks).await.into_iter().filter_map(Result::transpose).collect()
+}
+
+/// True for two sources of the feed that both select some entity. Their records would have the same ids.
+fn overlap(a: &Value, b: &Value) -> bool {
+    let (Some(kind_a), Some(kind_b)) = (a.get("feed"), b.get("feed")) else { return false };
+    let (prefix_a, prefix_b) = (a["prefix"].as_str().unwrap_or_default(), b["prefix"].as_str().unwrap_or_default());
+    (kind_a == kind_b || kind_a == "*" || kind_b == "*")
+        && (prefix_a.starts_with(prefix_b) || prefix_b.starts_with(prefix_a))
+}
+
+fn below(path: &str, invalid: Invalid) -> Invalid {
+    let separator = if invalid.key.is_empty() || invalid.key.starts_with('[') { "" } else { "." };
+    Invalid { key: format!("{path}{separator}{}", invalid.key), cause: invalid.cause }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds the flow `f`, which contacts no server.
+    async fn refusal(text: &str) -> String {
+        let (table, client): (Value, _) = (toml::from_str(text).unwrap(), Client::new("http://127.0.0.1:1").unwrap());
+        let built = async { Definition::new("f", &table, &client)?.build().await }.await;
+        built.err().expect(text).to_string()
+    }
+
+    #[tokio::test]
+    async fn a_wrong_flow_names_key_and_cause() {
+        let (from, to) = ("from = [{ feed = 'cart' }]\n", "to = { commands = true }\n");
+        for (text, expected) in [
+            (from.to_owned(), "flows.f: missing key `to`"),
+            (format!("{from}{to}step = []"), "flows.f.step: unknown key `step`"),
+            (format!("{to}from = []"), "flows.f.from: needs a source"),
+            (format!("{to}from = {{ feed = 'cart' }}"), "flows.f.from: invalid type: map, expected a list"),
+            (format!("{to}from = [{{ fed = 'cart' }}]"), "flows.f.from[0]: must be a table with one of the keys"),
+            (format!("{to}from = [{{ feed = 'cart', view = 'state' }}]"), "flows.f.from[0].view: unknown variant"),
+            (format!("{to}from = [{{ feed = 'cart', from = 'today' }}]"), "flows.f.from[0].from: must be"),
+            (format!("{to}from = [{{ feed = '*' }}, {{ feed = 'cart' }}]"), "flows.f.from[1]: would read the same"),
+            (format!("{from}{to}steps = [{{ jq = '.' }}, {{ jq = '.a +' }}]"), "flows.f.steps[1].jq: jq expects"),
+            (format!("{from}{to}steps = [{{ enrich = 'a', id = '.id' }}]"), "flows.f.steps[0]: missing key `as`"),
+            (format!("{from}to = {{ commands = true, files = 'x' }}"), "flows.f.to: may have only one of"),
+            (format!("{from}{to}dead_letters = 'failed'"), "flows.f.dead_letters: must be a table"),
+        ] {
+            let error = refusal(&text).await;
+            assert!(error.starts_with(expected), "{text}\n{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_secret_in_the_file_is_refused_unseen() {
+        for to in ["{ webhook = 'https://a/hunter2', secret = 'A' }", "'hunter2'"] {
+            let error = refusal(&format!("from = [{{ feed = 'cart' }}]\nto = {to}")).await;
+            assert!(error.starts_with("flows.f.to") && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Moves records between Berth and other systems, through the public API only. `gateway/CONNECT.md` is the manual.
+
+#![allow(clippy::disallowed_methods, reason = "this program drives real servers and files, and is never simulated")]
+
+mod admin;
+#[cfg(any(feature = "kafka", feature = "nats"))]
+mod broker;
+mod cli;
+mod commands;
+mod config;
+mod dead_letters;
+pub mod driver;
+mod export;
+mod feed;
+mod files;
+mod flows;
+mod import;
+mod jq;
+#[cfg(feature = "kafka")]
+mod kafka;
+#[cfg(feature = "nats")]
+mod nats;
+mod preview;
+mod registry;
+mod replay;
+mod run;
+mod service;
+mod setup;
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+mod sql;
+mod steps;
+mod webhook;
+
+pub use cli::main;
+#[cfg(fuzzing)]
+pub use files::fuzz::{read as fuzz_file_read, write as fuzz_file_write};
+#[cfg(any(test, fuzzing))]
+pub use webhook::fuzz as webhook_fuzz;

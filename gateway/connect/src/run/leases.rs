@@ -1,0 +1,59 @@
+//! Maps a source to the consumer group that shares it among processes. The feed's partitions are the group's own. Any other source
+//! uses a group only for its leases: each of its partitions belongs to one of the group's, and no cursor is reported.
+
+use berth_client::{Client, Code, Group};
+
+use super::position::PARTITIONS_FIRST;
+use crate::driver::{Invalid, Sharing, Source, Unfit};
+
+pub(super) const KIND: &str = "berth-consumer";
+/// Longer names of sources are hashed, because ids are limited.
+const NAME_BYTES_MAX: usize = 128;
+
+pub(super) fn group_name(flow: &str, source: &dyn Source) -> String {
+    let name = source.name();
+    if name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control) {
+        return format!("connect/{flow}/{name}");
+    }
+    format!("connect/{flow}/{}", &blake3::hash(name.as_bytes()).to_hex()[..32])
+}
+
+pub(super) fn group(client: &Client, flow: &str, source: &dyn Source) -> Group {
+    let name = group_name(flow, source);
+    // A member must be allowed to read what its filter selects, and may always read the group itself.
+    source.feed().unwrap_or_else(|| client.feed().kind(KIND).prefix(&name)).group(name)
+}
+
+/// The group's partition that holds the lease for a partition of another source. Numbered partitions are spread evenly.
+pub(super) fn slot(partition: &str, slots: u16) -> u16 {
+    let number = partition.parse().unwrap_or_else(|_| u64::from(blake3::hash(partition.as_bytes()).as_bytes()[0]));
+    // A member takes a run of neighbouring slots. Reversing the bits gives each run its share even of a few partitions.
+    let slots = slots.max(PARTITIONS_FIRST);
+    (number as u16).reverse_bits() >> (u16::BITS - slots.ilog2())
+}
+
+/// Asks Berth whether this process may use the source's group.
+pub(crate) async fn check(client: &Client, flow: &str, source: &dyn Source) -> Result<(), Unfit> {
+    if source.sharing() == Sharing::Everywhere {
+        return Ok(());
+    }
+    let Err(error) = group(client, flow, source).status().await else { return Ok(()) };
+    let cause = match error.code() {
+        Some(Code::NotFound | Code::Deleted | Code::Rejected) => return Ok(()),
+        Some(Code::UnknownKind) => "a flow needs consumer groups; switch on `[feed]` at Berth's nodes".to_owned(),
+        Some(Code::Forbidden) => format!("the token needs the role write:{KIND}:connect/{flow}/"),
+        _ => return Err(crate::feed::unfit("", &error)),
+    };
+    Err(Invalid::new("", cause).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_partitions_spread_over_the_members() {
+        assert_eq!(["0", "1", "2", "3", "16"].map(|partition| slot(partition, 16)), [0, 8, 4, 12, 0]);
+        assert!(slot("orders", 64) < 64);
+    }
+}

@@ -1,0 +1,36 @@
+//! Runs flows. A worker moves the pages of one partition from the source to the sink (`worker.rs`), and a supervisor starts workers
+//! for the partitions that this process may read (`supervisor.rs`). Nothing here knows any driver.
+//!
+//! 1. A position advances only after every record before it is in the sink or the dead letters.
+//! 2. If the sink stores positions, only its position counts. Leases then merely keep processes from fencing each other.
+//! 3. A partition has at most one page at the sink and one that is read ahead. A stalled sink therefore stops the source.
+//! 4. Outages are retried for ever, and never make a dead letter.
+
+mod leases;
+mod operator;
+mod position;
+mod runtime;
+mod status;
+mod supervisor;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+pub(crate) use leases::check as check_leases;
+pub(crate) use operator::{Repair, repair};
+pub(crate) use runtime::{Runtime, presentable};
+pub(crate) use status::Progress;
+pub(crate) use supervisor::supervise;
+
+use crate::driver::{DeadLetters, Sink, Source};
+use crate::steps::Steps;
+
+pub(crate) struct Flow {
+    pub(crate) name: String,
+    pub(crate) sources: Vec<Box<dyn Source>>,
+    pub(crate) steps: Steps,
+    pub(crate) sink: Box<dyn Sink>,
+    pub(crate) dead_letters: Option<Box<dyn DeadLetters>>,
+}

@@ -1,0 +1,181 @@
+//! `berth-connect resume` and `reset`, which move the positions of a flow whose processes are stopped. Both can be repeated after
+//! a failure.
+
+use std::time::Duration;
+
+use berth_client::{Assignment, Client, Code, Group, ManualMember, Report};
+use tokio::time::{Instant, sleep};
+
+use super::{Runtime, leases, position};
+use crate::driver::{Error, Sharing, Source};
+
+/// The leases of a killed process end within this time.
+const WAIT_MAX: Duration = Duration::from_secs(12);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Repair {
+    /// Continues after each gap.
+    Resume,
+    /// Begins again at each source's start.
+    Reset,
+}
+
+/// Calls `say` with a line for each change.
+pub(crate) async fn repair(
+    runtime: &Runtime,
+    client: &Client,
+    repair: Repair,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    let sources = runtime.flow.sources.iter().filter(|source| source.sharing() == Sharing::Leased);
+    let groups: Vec<_> =
+        sources.map(|source| (&**source, leases::group(client, &runtime.flow.name, &**source))).collect();
+    for (_, group) in &groups {
+        await_no_members(group).await?;
+    }
+    for (source, group) in groups {
+        if repair == Repair::Reset {
+            match group.reset().await {
+                Err(error) if !is_absent(&error) => return Err(refused(&error)),
+                _ => {}
+            }
+        }
+        let mut member = group.manual_member(format!("operator-{:016x}", rand::random::<u64>()));
+        let assignment = member.sync(Vec::new()).await.map_err(|error| refused(&error))?;
+        let mut reports = Vec::new();
+        let work = async {
+            if assignment.held.len() < usize::from(assignment.partitions) {
+                return Err(still_running());
+            }
+            match repair {
+                Repair::Resume => resume(runtime, source, &assignment, &mut reports, say).await,
+                Repair::Reset => reset(runtime, source, &assignment, say).await,
+            }
+        };
+        let result = tokio::select! {
+            result = work => result,
+            error = renew(&mut member) => Err(error),
+        };
+        let left = member.leave(reports).await.map_err(|error| refused(&error));
+        result.and(left)?;
+    }
+    Ok(())
+}
+
+async fn await_no_members(group: &Group) -> Result<(), Error> {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        match group.status().await {
+            Ok(status) if status.members > 0 && Instant::now() >= deadline => return Err(still_running()),
+            Ok(status) if status.members > 0 => sleep(Duration::from_millis(500)).await,
+            Err(error) if !is_absent(&error) => return Err(refused(&error)),
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// Keeps the leases, so that a process that starts now waits until the repair is done.
+async fn renew(member: &mut ManualMember) -> Error {
+    loop {
+        sleep(Duration::from_secs(2)).await;
+        if let Err(error) = member.sync(Vec::new()).await {
+            return refused(&error);
+        }
+    }
+}
+
+async fn partitions(source: &dyn Source, assignment: &Assignment) -> Result<Vec<String>, Error> {
+    if source.feed().is_none() {
+        return source.partitions().await;
+    }
+    Ok(assignment.held.iter().map(|held| format!("{}/{}", held.partition, assignment.partitions)).collect())
+}
+
+async fn reset(
+    runtime: &Runtime,
+    source: &dyn Source,
+    assignment: &Assignment,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    for partition in partitions(source, assignment).await? {
+        if source.feed().is_none() {
+            source.reposition(&partition, None).await?;
+        }
+        if runtime.flow.sink.stores_positions() {
+            position::replace(runtime, source, &partition, position::RESET).await?;
+        }
+    }
+    say(&format!("{} begins again", source.name()));
+    Ok(())
+}
+
+async fn resume(
+    runtime: &Runtime,
+    source: &dyn Source,
+    assignment: &Assignment,
+    reports: &mut Vec<Report>,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    let stores_positions = runtime.flow.sink.stores_positions();
+    let mut has_gaps = false;
+    for (index, partition) in partitions(source, assignment).await?.iter().enumerate() {
+        let held = source.feed().map(|_| &assignment.held[index]);
+        let stored = match stores_positions {
+            true => position::open(runtime, source, partition).await?.position,
+            false => held.and_then(|held| held.cursor.clone()),
+        };
+        let Some((cause, resumed)) = after_gaps(source, partition, stored).await? else { continue };
+        match held {
+            Some(held) => {
+                let cursor = Some(resumed.clone());
+                reports.push(Report { partition: held.partition, epoch: held.epoch, cursor, ..Report::default() });
+            }
+            None => source.reposition(partition, Some(&resumed)).await?,
+        }
+        if stores_positions {
+            position::replace(runtime, source, partition, &resumed).await?;
+        }
+        has_gaps = true;
+        say(&format!("{} continues after: {cause}", position::name(source, partition)));
+    }
+    if !has_gaps {
+        say(&format!("{} has no gap, and continues where it was", source.name()));
+    }
+    Ok(())
+}
+
+/// Returns the first gap's cause and the position after all gaps, if there is one. The feed reports one shard at a time.
+pub(super) async fn after_gaps(
+    source: &dyn Source,
+    partition: &str,
+    mut position: Option<String>,
+) -> Result<Option<(String, String)>, Error> {
+    let mut first_cause = None;
+    loop {
+        let pulled = async { source.open(partition, position.as_deref()).await?.pull(1).await }.await;
+        match pulled {
+            Ok(_) => return Ok(first_cause.zip(position)),
+            Err(Error::Gap { cause, resume }) if resume.is_some() && resume != position => {
+                first_cause.get_or_insert(cause);
+                position = resume;
+            }
+            Err(Error::Gap { cause, .. }) => {
+                let name = position::name(source, partition);
+                return Err(Error::Fatal(format!("{name} cannot be resumed, only reset: {cause}")));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn is_absent(error: &berth_client::Error) -> bool {
+    error.reason() == Some("no-group") || matches!(error.code(), Some(Code::NotFound | Code::Deleted))
+}
+
+fn still_running() -> Error {
+    Error::Fatal("the flow is running; stop all its processes first".to_owned())
+}
+
+fn refused(error: &berth_client::Error) -> Error {
+    Error::Fatal(format!("the flow's consumer group: {error}"))
+}

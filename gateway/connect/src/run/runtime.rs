@@ -1,0 +1,234 @@
+//! What all partitions of a running flow share: dead letters, the pauses and the log of outages, and the counters.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use berth_shared::telemetry::{Metrics, Tracing};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Flow;
+use super::status::{Meters, Progress, Status};
+use crate::driver::{BoxFuture, DeadLetter, Delivery, Error, Record, Reply, Stage, redact};
+
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A flow logs its outages, and its dead letters, at most this often. The metrics count all of them.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Commands that end by themselves give up after an outage of this length.
+const PATIENCE: Duration = Duration::from_secs(60);
+const CAUSE_BYTES_MAX: usize = 2000;
+
+/// The time of this process's newest dead letter, in microseconds.
+static LETTER_TIME: AtomicI64 = AtomicI64::new(0);
+
+pub(crate) struct Runtime {
+    pub(super) flow: Flow,
+    pub(super) meters: Meters,
+    pub(super) tracing: Tracing,
+    outage: Mutex<Option<String>>,
+    outage_logged: Mutex<Option<Instant>>,
+    letter_logged: Mutex<Option<Instant>>,
+}
+
+/// The runner's side of one write.
+pub(crate) struct Handle<'a> {
+    runtime: &'a Runtime,
+    /// The letter that is being replayed, which a rejection replaces.
+    replayed: Option<&'a DeadLetter>,
+    rejected: AtomicU64,
+}
+
+impl Runtime {
+    fn new(flow: Flow, meters: Meters, tracing: Tracing) -> Self {
+        let (outage, outage_logged, letter_logged) = Default::default();
+        Self { flow, meters, tracing, outage, outage_logged, letter_logged }
+    }
+
+    pub(crate) fn observed(flow: Flow, metrics: &Metrics, tracing: Tracing) -> Self {
+        let meters = Meters::new(metrics, &flow.name);
+        Self::new(flow, meters, tracing)
+    }
+
+    pub(crate) fn unobserved(flow: Flow) -> Self {
+        Self::new(flow, Meters::default(), Tracing::OFF)
+    }
+
+    pub(crate) fn flow(&self) -> &Flow {
+        &self.flow
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.meters.status()
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        let Meters { read, written, dead_letters, .. } = &self.meters;
+        Progress { read: read.value(), written: written.value(), dead_letters: dead_letters.value() }
+    }
+
+    pub(crate) fn count(&self, read: u64, written: u64) {
+        self.meters.read.add(read);
+        self.meters.written.add(written);
+    }
+
+    pub(crate) fn handle<'a>(&'a self, replayed: Option<&'a DeadLetter>) -> Handle<'a> {
+        Handle { runtime: self, replayed, rejected: AtomicU64::new(0) }
+    }
+
+    /// Logs and counts an outage.
+    pub(super) fn note_outage(&self, cause: &str) {
+        let cause = presentable(cause);
+        self.meters.retries.increment();
+        if is_due(&self.outage_logged) {
+            tracing::warn!(flow = self.flow.name, "trying again: {cause}");
+        }
+        *self.outage.lock() = Some(cause);
+    }
+
+    /// Notes an outage, and waits for a time that doubles with `attempt` and is partly random.
+    pub(crate) async fn pause(&self, attempt: u32, cause: &str) {
+        self.note_outage(cause);
+        let pause = (PAUSE_FIRST * (1 << attempt.min(10))).min(PAUSE_MAX);
+        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+    }
+
+    /// Runs `work`, unless a whole minute passes with outages and without progress.
+    pub(crate) async fn unless_stuck<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let stuck = async {
+            let (mut progress, mut since) = (self.progress(), Instant::now());
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if self.progress() != progress {
+                    (progress, since, *self.outage.lock()) = (self.progress(), Instant::now(), None);
+                } else if let Some(cause) = self.outage.lock().as_ref().filter(|_| since.elapsed() >= PATIENCE) {
+                    return Error::Outage(format!("gave up after a minute without progress: {cause}"));
+                }
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            error = stuck => Err(error),
+        }
+    }
+
+    /// Makes a dead letter of a record, or fails if the flow has no dead letters.
+    pub(super) async fn reject(&self, stage: Stage, record: &Record, cause: &str) -> Result<(), Error> {
+        let letter = DeadLetter {
+            id: record.id(&self.flow.name),
+            flow: self.flow.name.clone(),
+            time: letter_time(),
+            stage,
+            cause: presentable(cause),
+            key: record.key.clone(),
+            position: record.position.clone(),
+            replays: 0,
+            value: record.value.clone(),
+        };
+        self.store(&letter).await?;
+        self.meters.dead_letters.increment();
+        // The cause is left out, because it may quote the record.
+        if is_due(&self.letter_logged) {
+            let (flow, position) = (&letter.flow, presentable(&letter.position));
+            tracing::warn!(flow, id = letter.id, position, stage = stage.name(), "a record went to the dead letters");
+        }
+        Ok(())
+    }
+
+    /// Removes the records that an earlier attempt has made dead letters of. If one of them succeeded now, its replay would be a
+    /// second effect, and if it failed again, it would replace a letter that someone may have repaired.
+    pub(super) async fn skip_dead(
+        &self,
+        outputs: &mut Vec<Record>,
+        failed: &mut Vec<(Stage, Record, String)>,
+    ) -> Result<(), Error> {
+        let id = |record: &Record| record.id(&self.flow.name);
+        let ids: Vec<_> = outputs.iter().chain(failed.iter().map(|(_, record, _)| record)).map(id).collect();
+        let Some(store) = self.flow.dead_letters.as_ref().filter(|_| !ids.is_empty()) else { return Ok(()) };
+        let dead: HashMap<_, _> = store.find(&ids).await?.into_iter().collect();
+        let mut stages = ids.iter().map(|id| dead.get(id));
+        // A source's record has the id of its first output.
+        let mut is_origin_dead = false;
+        outputs.retain(|record| {
+            let stage = stages.next().flatten();
+            if record.output == 0 {
+                is_origin_dead = stage.is_some_and(|stage| *stage != Stage::Sink);
+            }
+            stage.is_none() && !is_origin_dead
+        });
+        failed.retain(|_| stages.next().flatten().is_none_or(|stage| *stage == Stage::Sink));
+        Ok(())
+    }
+
+    /// Stores the result of a failed replay.
+    pub(crate) async fn reject_again(&self, letter: &DeadLetter, cause: &str) -> Result<(), Error> {
+        let replays = letter.replays.saturating_add(1);
+        self.store(&DeadLetter { cause: presentable(cause), replays, ..letter.clone() }).await?;
+        self.meters.dead_letters.increment();
+        Ok(())
+    }
+
+    pub(crate) async fn store(&self, letter: &DeadLetter) -> Result<(), Error> {
+        let Some(store) = &self.flow.dead_letters else {
+            let DeadLetter { position, cause, .. } = letter;
+            return Err(Error::Fatal(format!("{position}: {cause}. Repair the flow, or give it `dead_letters`")));
+        };
+        let mut attempt = 0;
+        loop {
+            match store.write(letter).await {
+                Err(Error::Outage(cause)) => self.pause(attempt, &cause).await,
+                result => return result,
+            }
+            attempt = attempt.saturating_add(1);
+        }
+    }
+}
+
+impl Handle<'_> {
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
+    }
+}
+
+impl Delivery for Handle<'_> {
+    fn reject<'a>(&'a self, record: &'a Record, cause: &'a str) -> Reply<'a, ()> {
+        Box::pin(async move {
+            match self.replayed {
+                Some(letter) => self.runtime.reject_again(letter, cause).await?,
+                None => self.runtime.reject(Stage::Sink, record, cause).await?,
+            }
+            self.rejected.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        })
+    }
+
+    fn pause<'a>(&'a self, attempt: u32, cause: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(self.runtime.pause(attempt, cause))
+    }
+}
+
+/// A cause as one line of limited length, without secrets and control characters.
+pub(crate) fn presentable(cause: &str) -> String {
+    let cause = redact(cause);
+    let start = &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)];
+    start.replace(char::is_control, " ") + if start.len() < cause.len() { "…" } else { "" }
+}
+
+fn is_due(logged: &Mutex<Option<Instant>>) -> bool {
+    let mut logged = logged.lock();
+    let is_due = logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL);
+    if is_due {
+        *logged = Some(Instant::now());
+    }
+    is_due
+}
+
+/// The time for a new dead letter. It always increases, so that a replay keeps their order.
+fn letter_time() -> String {
+    let now = Timestamp::now();
+    let next = |last: i64| (last + 1).max(now.as_microsecond());
+    let last = LETTER_TIME.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+    format!("{:.6}", Timestamp::from_microsecond(next(last.unwrap_or_default())).unwrap_or(now))
+}

@@ -1,0 +1,240 @@
+//! Moves the pages of one partition from its source through the steps to the sink. After any outage it opens both ends again, and
+//! continues at the last position that is known to be done, so no failure needs a path of its own.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use berth_shared::seam::random::SystemRandom;
+use berth_shared::telemetry::{Role, TraceContext};
+use futures_util::future::{self, maybe_done};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
+
+use super::status::Status;
+use super::{Runtime, position};
+use crate::driver::{Batch, Error, Opened, PAGE_BYTES, Page, Record, Source, Stage, Writer};
+use crate::steps::Applied;
+
+/// The memory that one page of each partition in this process should take together. A partition has up to five copies: the page
+/// that is read ahead and its buffer, the steps' input and output, and the sink's request.
+const PAGES_BYTES: usize = 6 << 20;
+/// A page whose results exceed this is read again in smaller pages, because it must be written together with its position.
+const RESULT_BYTES_MAX: usize = 4 * PAGE_BYTES;
+/// The time that a page should take. A slow sink gets smaller pages, which end within its time limit and within a shutdown.
+const PAGE_MILLIS: usize = 2000;
+const LIMIT_FIRST: usize = 16;
+const LIMIT_MAX: usize = 1000;
+/// After a partition is opened, this many records are checked for dead letters. That covers a page that was not committed.
+const REPEATED_MAX: usize = 2 * LIMIT_MAX;
+/// How often the sink stores a position that has moved without any record.
+const IDLE_STORE_INTERVAL: Duration = Duration::from_secs(60);
+
+static WORKERS: AtomicUsize = AtomicUsize::new(0);
+
+/// What a worker is started with.
+#[derive(Default)]
+pub(super) struct Task {
+    pub(super) partition: String,
+    /// Its position is where the partition continues, unless the sink stores positions.
+    pub(super) status: Status,
+    /// Where the partition begins if it has no position.
+    pub(super) origin: Option<String>,
+    /// Ends the worker after its current page.
+    pub(super) finish: CancellationToken,
+}
+
+pub(super) struct Worker<'a> {
+    runtime: &'a Runtime,
+    source: &'a dyn Source,
+    partition: String,
+    status: Status,
+    origin: Option<String>,
+    finish: CancellationToken,
+    /// Records per page.
+    limit: usize,
+    /// Failed attempts since the last page that was done.
+    failures: u32,
+    read_since_opening: usize,
+    stored_at: Instant,
+}
+
+/// How an attempt ended, if not with an error.
+enum End {
+    Finished,
+    PageTooLarge,
+}
+
+impl<'a> Worker<'a> {
+    pub(super) fn new(runtime: &'a Runtime, source: &'a dyn Source, task: Task) -> Self {
+        let Task { partition, status, origin, finish } = task;
+        WORKERS.fetch_add(1, Ordering::Relaxed);
+        status.lock().is_partition = true;
+        status.lock().fall_behind();
+        Self {
+            runtime,
+            source,
+            partition,
+            status,
+            origin,
+            finish,
+            limit: LIMIT_FIRST,
+            failures: 0,
+            read_since_opening: 0,
+            stored_at: Instant::now(),
+        }
+    }
+
+    /// Returns an error only if an operator must act.
+    pub(super) async fn run(mut self) -> Result<(), Error> {
+        loop {
+            let error = match self.attempt().await {
+                Ok(End::Finished) => return Ok(()),
+                Ok(End::PageTooLarge) => continue,
+                Err(error) => error,
+            };
+            self.status.lock().fall_behind();
+            if !matches!(error, Error::Outage(_) | Error::Fenced) {
+                return Err(error);
+            }
+            let cause = format!("{}: {error}", position::name(self.source, &self.partition));
+            if self.finish.run_until_cancelled(self.runtime.pause(self.failures, &cause)).await.is_none() {
+                return Ok(());
+            }
+            self.failures = self.failures.saturating_add(1);
+            self.limit = self.limit.min(LIMIT_FIRST);
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<End, Error> {
+        let (runtime, source, finish) = (self.runtime, self.source, self.finish.clone());
+        let opening = async {
+            let Opened { writer, position } = position::open(runtime, source, &self.partition).await?;
+            let done = self.status.lock().position.clone();
+            let position = if runtime.flow.sink.stores_positions() { position } else { done };
+            let mut reader = source.open(&self.partition, position.as_deref().or(self.origin.as_deref())).await?;
+            let page = reader.pull(self.limit).await?;
+            Ok::<_, Error>((writer, reader, page))
+        };
+        let Some(opened) = finish.run_until_cancelled(opening).await else { return Ok(End::Finished) };
+        let (mut writer, mut reader, mut page) = opened?;
+        self.read_since_opening = 0;
+        loop {
+            let limit = self.limit;
+            let mut next = pin!(maybe_done(async { reader.pull(limit).await }));
+            let reading_ahead = async {
+                next.as_mut().await;
+                future::pending().await
+            };
+            let fits = tokio::select! {
+                biased;
+                fits = self.process(page, &mut *writer) => fits?,
+                fits = reading_ahead => fits,
+            };
+            if !fits {
+                return Ok(End::PageTooLarge);
+            }
+            if finish.is_cancelled() || finish.run_until_cancelled(next.as_mut()).await.is_none() {
+                return Ok(End::Finished);
+            }
+            let Some(pulled) = next.take_output() else { return Ok(End::Finished) };
+            page = pulled?;
+        }
+    }
+
+    /// Returns false if the page must be read again in smaller ones.
+    async fn process(&mut self, page: Page, writer: &mut dyn Writer) -> Result<bool, Error> {
+        let Page { records, unreadable, position, caught_up, backlog, acknowledge } = page;
+        let (runtime, began) = (self.runtime, Instant::now());
+        let read = records.len() + unreadable.len();
+        self.status.lock().backlog = backlog.unwrap_or_default();
+        if read > 0 || !caught_up {
+            self.status.lock().fall_behind();
+        }
+        let (count, read_bytes) = (records.len(), bytes(&records));
+        let can_shrink = position.is_some() && count > 1 && self.limit > 1;
+        let bytes_max = if can_shrink { RESULT_BYTES_MAX } else { usize::MAX };
+        let Some(Applied { mut outputs, failed }) = runtime.flow.steps.apply(records, bytes_max).await? else {
+            self.limit = (self.limit.min(count) / 8).max(1);
+            return Ok(false);
+        };
+        let page_bytes = read_bytes.max(bytes(&outputs));
+        let unreadable = unreadable.into_iter().map(|bad| (Stage::Source, bad.record, bad.cause));
+        let mut failed =
+            unreadable.chain(failed.into_iter().map(|(record, cause)| (Stage::Steps, record, cause))).collect();
+        if self.read_since_opening < REPEATED_MAX {
+            runtime.skip_dead(&mut outputs, &mut failed).await?;
+        }
+        self.read_since_opening += read;
+        for (stage, record, cause) in failed {
+            runtime.reject(stage, &record, &cause).await?;
+        }
+        let has_moved = read > 0 || acknowledge.is_some() || self.stored_at.elapsed() >= IDLE_STORE_INTERVAL;
+        let must_store = runtime.flow.sink.stores_positions() && position.is_some() && has_moved;
+        let mut written = 0;
+        if must_store || !outputs.is_empty() {
+            written = self.write(writer, outputs, position.as_deref()).await?;
+        }
+        if position.is_some() {
+            self.status.lock().position = position;
+        }
+        runtime.count(read as u64, written);
+        if let Some(acknowledge) = acknowledge {
+            acknowledge.await?;
+        }
+        self.failures = 0;
+        self.adapt_limit(count, page_bytes, began.elapsed());
+        if caught_up {
+            let mut status = self.status.lock();
+            (status.behind_since, status.has_caught_up) = (None, true);
+        }
+        Ok(true)
+    }
+
+    /// Returns the number of records that the sink has accepted.
+    async fn write(
+        &mut self,
+        writer: &mut dyn Writer,
+        mut records: Vec<Record>,
+        position: Option<&str>,
+    ) -> Result<u64, Error> {
+        let runtime = self.runtime;
+        let mut span = tracing::Span::none();
+        if runtime.tracing.exports() && !records.is_empty() {
+            // A span has one parent. Each record still carries its own trace to the sink.
+            let parent = records.iter().find_map(|record| TraceContext::parse(record.traceparent.as_deref()?));
+            let request = runtime.tracing.request("write page", Role::Client, parent, &SystemRandom);
+            request.tell("berth.flow", runtime.flow.name.clone());
+            request.tell("berth.records", records.len().to_string());
+            for record in &mut records {
+                record.traceparent.get_or_insert_with(|| request.traceparent.text().as_str().to_owned());
+            }
+            span = request.span;
+        }
+        let (delivery, began) = (runtime.handle(None), Instant::now());
+        writer.write(Batch { records: &records, position, delivery: &delivery }).instrument(span).await?;
+        runtime.meters.write_time.as_ref().inspect(|time| time.record_duration(began.elapsed()));
+        self.stored_at = Instant::now();
+        Ok((records.len() as u64).saturating_sub(delivery.rejected()))
+    }
+
+    /// Sizes the next pages so that they take this worker's share of the memory, and not too long.
+    fn adapt_limit(&mut self, count: usize, bytes: usize, time: Duration) {
+        let share = (PAGES_BYTES / WORKERS.load(Ordering::Relaxed).max(1)).min(PAGE_BYTES);
+        if let Some(record_bytes) = bytes.checked_div(count) {
+            let in_time = (count * PAGE_MILLIS / (time.as_millis() as usize + 1)).max(LIMIT_FIRST);
+            self.limit = (share / record_bytes).min(in_time).clamp(1, LIMIT_MAX);
+        }
+    }
+}
+
+impl Drop for Worker<'_> {
+    fn drop(&mut self) {
+        WORKERS.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn bytes(records: &[Record]) -> usize {
+    records.iter().map(Record::size).sum()
+}

@@ -1,0 +1,72 @@
+//! `berth-connect run`: starts the flows, and stops them when the process is told to. It also starts them anew when the token for
+//! Berth has been replaced.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Metrics, Tracing};
+use futures_util::future::join_all;
+use tokio_util::sync::CancellationToken;
+
+use crate::admin;
+use crate::run::{self, Runtime};
+use crate::setup::Setup;
+
+const TOKEN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs the flows with these names, or all of them, until `shutdown`.
+pub(crate) async fn run(
+    mut setup: Setup,
+    names: &[String],
+    tracing: Tracing,
+    shutdown: &CancellationToken,
+) -> anyhow::Result<()> {
+    let (metrics, is_ready) = (Metrics::new(&[("role", "connect")])?, Arc::new(AtomicBool::new(false)));
+    let address = setup.config.admin_listen.clone();
+    let _admin = match address.is_empty() {
+        true => None,
+        false => {
+            let port = admin::serve(&address, metrics.clone(), is_ready.clone(), &Seams::system()).await;
+            let remedy =
+                || format!("admin_listen: cannot listen at {address}; choose another address, or \"\" for none");
+            Some(port.with_context(remedy)?)
+        }
+    };
+    let member = setup.config.member.clone().unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
+    while let Some(checked) = shutdown.run_until_cancelled(setup.checked_flows(names)).await {
+        let (flows, unanswered) = checked?;
+        unanswered.iter().for_each(|line| tracing::warn!("{line}"));
+        let listed: Vec<_> = flows.iter().map(|flow| flow.name.as_str()).collect();
+        tracing::info!(flows = listed.join(", "), member, admin = address, "running");
+        let (stop, client) = (shutdown.child_token(), setup.client.clone());
+        let supervisors = flows.into_iter().map(|flow| {
+            run::supervise(Runtime::observed(flow, &metrics, tracing), client.clone(), member.clone(), stop.clone())
+        });
+        let watching = async {
+            is_ready.store(true, Ordering::Relaxed);
+            stop.run_until_cancelled(token_is_replaced(&mut setup)).await;
+            is_ready.store(false, Ordering::Relaxed);
+            stop.cancel();
+        };
+        tokio::join!(join_all(supervisors), watching);
+    }
+    Ok(())
+}
+
+async fn token_is_replaced(setup: &mut Setup) {
+    let mut has_warned = false;
+    loop {
+        tokio::time::sleep(TOKEN_INTERVAL).await;
+        match setup.reload_token() {
+            Ok(true) => return tracing::info!("the token has changed, so the flows start again"),
+            Err(error) if !has_warned => {
+                tracing::warn!("the previous token stays in use: {error:#}");
+                has_warned = true;
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! What every command starts from: the configuration, and a client of Berth. Errors in flows get the file's name here.
+
+use std::path::PathBuf;
+
+use anyhow::{anyhow, bail};
+use berth_client::Client;
+use berth_shared::config::Environment;
+
+use crate::config::Config;
+use crate::driver::{Invalid, Secret};
+use crate::flows::{self, Definition};
+use crate::run::Flow;
+
+pub(crate) struct Setup {
+    pub(crate) config: Config,
+    pub(crate) client: Client,
+    file: Option<PathBuf>,
+    token: Option<Secret>,
+}
+
+impl Setup {
+    pub(crate) fn new(config: Config, file: Option<PathBuf>) -> anyhow::Result<Self> {
+        let token = config.token(&Environment::of_process())?;
+        Ok(Self { client: config.client(token.as_ref())?, config, file, token })
+    }
+
+    /// Returns true if the token has changed, and the client with it.
+    pub(crate) fn reload_token(&mut self) -> anyhow::Result<bool> {
+        let token = self.config.token(&Environment::of_process())?;
+        if token == self.token {
+            return Ok(false);
+        }
+        (self.client, self.token) = (self.config.client(token.as_ref())?, token);
+        Ok(true)
+    }
+
+    pub(crate) fn definition(&self, name: &str) -> anyhow::Result<Definition> {
+        let Some(table) = self.config.flows.get(name) else {
+            bail!("there is no flow {name:?}; {} has {}", self.origin(), self.names()?.join(", "));
+        };
+        Definition::new(name, table, &self.client).map_err(|invalid| self.refusal(&invalid))
+    }
+
+    /// Builds and checks the flows with these names, or all that are not paused. Also returns a line for each server that did not answer.
+    pub(crate) async fn checked_flows(&self, names: &[String]) -> anyhow::Result<(Vec<Flow>, Vec<String>)> {
+        let skips_paused = names.is_empty();
+        let mut names = if names.is_empty() { self.names()? } else { names.to_vec() };
+        names.sort();
+        names.dedup();
+        let mut built = Vec::new();
+        for name in &names {
+            let definition = self.definition(name)?;
+            if skips_paused && definition.is_paused() {
+                tracing::warn!(flow = name, "the flow is paused");
+                continue;
+            }
+            built.push(definition.build().await.map_err(|invalid| self.refusal(&invalid))?);
+        }
+        let checks = built.iter().map(|flow| flows::check(flow, &self.client));
+        let unanswered = futures_util::future::try_join_all(checks).await.map_err(|invalid| self.refusal(&invalid))?;
+        Ok((built, unanswered.concat()))
+    }
+
+    pub(crate) fn refusal(&self, invalid: &Invalid) -> anyhow::Error {
+        anyhow!("{}: {invalid}", self.origin())
+    }
+
+    fn names(&self) -> anyhow::Result<Vec<String>> {
+        match (&self.file, self.config.flows.is_empty()) {
+            (None, true) => bail!("there are no flows; name their file with --config"),
+            (Some(file), true) => bail!("{} has no [flows.NAME]", file.display()),
+            (_, false) => Ok(self.config.flows.keys().cloned().collect()),
+        }
+    }
+
+    fn origin(&self) -> String {
+        self.file.as_ref().map_or_else(|| "the configuration".to_owned(), |file| file.display().to_string())
+    }
+}

@@ -1,0 +1,244 @@
+//! The steps of a flow: jq programs, and `enrich`, which attaches an entity's state. A record passes all steps or fails as a
+//! whole, so none of its outputs reaches the sink if one of them fails.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use berth_client::{Client, Code};
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use crate::driver::{Error, Invalid, Json, OUTPUTS_MAX, Record, Unfit};
+use crate::jq::{Jq, OUTPUT_BYTES_MAX};
+
+/// Concurrent reads of `enrich`, per partition.
+const READS_MAX: usize = 8;
+
+/// Limits the pages that are in a jq program at once, and with that the memory of their trees.
+static RUNNING: Semaphore = Semaphore::const_new(8);
+
+#[derive(Default)]
+pub(crate) struct Steps(Vec<Step>);
+
+enum Step {
+    Jq(Arc<Jq>),
+    Enrich(Enrich),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct JqSettings {
+    jq: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct EnrichSettings {
+    enrich: String,
+    id: String,
+    #[serde(rename = "as")]
+    field: String,
+}
+
+struct Enrich {
+    client: Client,
+    kind: String,
+    id: Arc<Jq>,
+    field: String,
+    merge: Arc<Jq>,
+}
+
+/// What the steps made of a page.
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) outputs: Vec<Record>,
+    /// The source's records, each with the cause.
+    pub(crate) failed: Vec<(Record, String)>,
+}
+
+/// The values between two steps, each with the index of the record that it comes from, in that order.
+#[derive(Default)]
+struct Values {
+    values: Vec<(usize, Json)>,
+    failed: BTreeMap<usize, String>,
+}
+
+impl Steps {
+    pub(crate) fn jq(code: &str) -> Result<Self, String> {
+        Ok(Self(vec![Step::Jq(Arc::new(Jq::compile(code)?))]))
+    }
+
+    pub(crate) fn push_jq(&mut self, settings: JqSettings) -> Result<(), Invalid> {
+        self.0.extend(Self::jq(&settings.jq).map_err(|cause| Invalid::new("jq", cause))?.0);
+        Ok(())
+    }
+
+    pub(crate) fn push_enrich(&mut self, settings: EnrichSettings, client: &Client) -> Result<(), Invalid> {
+        let EnrichSettings { enrich: kind, id, field } = settings;
+        if field.is_empty() || field.starts_with('.') {
+            return Err(Invalid::new("as", "must be the name of the new field, such as \"customer\""));
+        }
+        let compile = |code| Jq::compile(code).map(Arc::new).map_err(|cause| Invalid::new("id", cause));
+        let (id, merge) = (compile(&id)?, compile(".[0] + .[1]")?);
+        self.0.push(Step::Enrich(Enrich { client: client.clone(), kind, id, field, merge }));
+        Ok(())
+    }
+
+    /// Asks Berth whether the kinds of `enrich` exist.
+    pub(crate) async fn check(&self) -> Result<(), Unfit> {
+        for (index, step) in self.0.iter().enumerate() {
+            if let Step::Enrich(Enrich { client, kind, .. }) = step {
+                let known = client.kind(kind).await;
+                known.map_err(|error| crate::feed::unfit(&format!("[{index}].enrich"), &error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the results exceed `bytes_max`.
+    pub(crate) async fn apply(&self, records: Vec<Record>, bytes_max: usize) -> Result<Option<Applied>, Error> {
+        if self.0.is_empty() || records.is_empty() {
+            return Ok(Some(Applied { outputs: records, failed: Vec::new() }));
+        }
+        let values = records.iter().map(|record| record.value.clone()).enumerate().collect();
+        let mut values = Values { values, failed: BTreeMap::new() };
+        for step in &self.0 {
+            let next = match step {
+                Step::Jq(jq) => values.through(jq.clone(), bytes_max).await?,
+                Step::Enrich(enrich) => enrich.apply(values, bytes_max).await?,
+            };
+            let Some(next) = next else { return Ok(None) };
+            values = next;
+        }
+        let mut applied = Applied::default();
+        let mut outputs = values.values.into_iter().peekable();
+        for (index, record) in records.into_iter().enumerate() {
+            let own = std::iter::from_fn(|| outputs.next_if(|(origin, _)| *origin == index));
+            applied.outputs.extend((0..).zip(own).map(|(output, (_, value))| Record {
+                value,
+                key: record.key.clone(),
+                position: record.position.clone(),
+                output,
+                sequence: record.sequence.clone(),
+                traceparent: record.traceparent.clone(),
+            }));
+            applied.failed.extend(values.failed.remove(&index).map(|cause| (record, cause)));
+        }
+        Ok(Some(applied))
+    }
+}
+
+impl Values {
+    async fn through(self, jq: Arc<Jq>, bytes_max: usize) -> Result<Option<Self>, Error> {
+        blocking(move || {
+            let (mut next, mut bytes) = (Self { values: Vec::new(), failed: self.failed }, 0);
+            for own in self.values.chunk_by(|a, b| a.0 == b.0) {
+                let origin = own[0].0;
+                match run_all(&jq, own) {
+                    Ok(outputs) => {
+                        bytes += outputs.iter().map(|output| output.get().len() + size_of::<Record>()).sum::<usize>();
+                        next.values.extend(outputs.into_iter().map(|output| (origin, output)));
+                    }
+                    Err(cause) => drop(next.failed.insert(origin, cause)),
+                }
+                if bytes > bytes_max {
+                    return None;
+                }
+            }
+            Some(next)
+        })
+        .await
+    }
+}
+
+/// Runs a program on the values of one record. The limits of one run also apply to all of them together.
+fn run_all(jq: &Jq, values: &[(usize, Json)]) -> Result<Vec<Json>, String> {
+    let (mut outputs, mut bytes) = (Vec::new(), 0);
+    for (_, value) in values {
+        let more = jq.run(value)?;
+        bytes += more.iter().map(|output| output.get().len()).sum::<usize>();
+        outputs.extend(more);
+        if outputs.len() > usize::from(OUTPUTS_MAX) || bytes > OUTPUT_BYTES_MAX {
+            return Err(format!("the steps make more than {OUTPUTS_MAX} outputs or 4 MiB of one record"));
+        }
+    }
+    Ok(outputs)
+}
+
+impl Enrich {
+    async fn apply(&self, values: Values, bytes_max: usize) -> Result<Option<Values>, Error> {
+        let (Values { values, mut failed }, program) = (values, self.id.clone());
+        let with_id = move |(origin, value): (usize, Json)| (origin, id_of(&program, &value), value);
+        let values: Vec<_> = blocking(move || values.into_iter().map(with_id).collect()).await?;
+        let ids: BTreeSet<String> = values.iter().filter_map(|(_, id, _)| id.clone().ok().flatten()).collect();
+        let mut reads = stream::iter(ids).map(|id| self.read(id)).buffer_unordered(READS_MAX);
+        let (mut fields, mut bytes) = (HashMap::from([(None, Ok(self.field_with(&Value::Null)))]), 0);
+        while let Some((id, field)) = reads.next().await.transpose()? {
+            bytes += field.as_ref().map_or(0, String::len);
+            if bytes > bytes_max {
+                return Ok(None);
+            }
+            fields.insert(Some(id), field);
+        }
+        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        for (origin, id, value) in values {
+            let pair = id.and_then(|id| fields[&id].clone()).and_then(|field| {
+                bytes += value.get().len() + field.len();
+                RawValue::from_string(format!("[{value},{field}]")).map_err(|error| error.to_string())
+            });
+            match pair {
+                Ok(_) if bytes > bytes_max => return Ok(None),
+                Ok(pair) => pairs.push((origin, pair)),
+                Err(cause) => drop(failed.entry(origin).or_insert_with(|| format!("enrich: {cause}"))),
+            }
+        }
+        pairs.retain(|(origin, _)| !failed.contains_key(origin));
+        Values { values: pairs, failed }.through(self.merge.clone(), bytes_max).await
+    }
+
+    /// Returns the id, and an object with the new field or the record's fault.
+    async fn read(&self, id: String) -> Result<(String, Result<String, String>), Error> {
+        let field = match self.client.entity(&self.kind, &id).get().await {
+            Ok(found) => Ok(self.field_with(&found.state)),
+            Err(berth_client::Error::Invalid(cause)) => Err(cause),
+            Err(error) => match error.code() {
+                Some(Code::NotFound | Code::Deleted) => Ok(self.field_with(&Value::Null)),
+                Some(Code::InvalidRequest | Code::TooLarge) => Err(error.to_string()),
+                _ => return Err(Error::Outage(format!("enrich cannot read {}/{id}: {error}", self.kind))),
+            },
+        };
+        Ok((id, field))
+    }
+
+    fn field_with(&self, state: &Value) -> String {
+        json!({ &self.field: state }).to_string()
+    }
+}
+
+/// `None` if the record refers to no entity.
+fn id_of(program: &Jq, value: &RawValue) -> Result<Option<String>, String> {
+    const ID_BYTES_MAX: usize = 1024;
+    if !value.get().starts_with('{') {
+        return Err("the record is not an object".to_owned());
+    }
+    match program.run(value)?.iter().map(|output| output.get()).collect::<Vec<_>>()[..] {
+        ["null"] => Ok(None),
+        [id] if id.len() > ID_BYTES_MAX || id == "\"\"" => Err("`id` is empty or too long".to_owned()),
+        [id] if id.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Some(id.to_owned())),
+        [id] => serde_json::from_str(id).map_err(|_| format!("`id` must be text, a whole number or null, not {id}")),
+        ref ids => Err(format!("`id` must give one value, not {}", ids.len())),
+    }
+}
+
+/// Keeps long computations away from the threads that renew leases.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let permit = RUNNING.acquire().await;
+    let work = move || {
+        let _permit = permit;
+        work()
+    };
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Fatal(format!("a step has failed: {error}")))
+}
