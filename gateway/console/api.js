@@ -10,7 +10,7 @@ import { RefusedError, UnavailableError, connect, parseJson } from "./client/ind
  * @property {Verdict} entities
  * @property {string | null} adminPrincipal
  * @property {string | null} principal
- * @property {number} publicPort
+ * @property {number | null} publicPort
  * @property {boolean} publicTls
  * @property {string} version
  * @typedef {{ admin: string, api: string }} Credentials
@@ -23,8 +23,8 @@ const DEADLINE_MS = 10_000;
 let credentials = { admin: "", api: "" };
 let clockOffsetMs = 0;
 
-/** The client of the entity API. */
-export const berth = connect({ url: new URL("api", location.href).href, headers: () => headersOf(credentials), deadlineMs: DEADLINE_MS });
+/** The client of the entity API. A client keeps its token, so it is replaced together with the credentials. */
+export let berth = clientOf(credentials);
 
 export function currentCredentials() {
   return credentials;
@@ -33,6 +33,7 @@ export function currentCredentials() {
 /** @param {Credentials} entered */
 export function useCredentials(entered) {
   credentials = entered;
+  berth = clientOf(entered);
 }
 
 /**
@@ -62,7 +63,9 @@ export async function call(path, init = {}) {
     response = await fetch(`api/${path}`, { headers: headersOf(credentials), cache: "no-store", ...init, signal });
     text = await response.text();
   } catch {
-    throw new UnavailableError("the gateway does not answer; check that it is running and that its admin port is reachable");
+    throw new UnavailableError(
+      "the gateway does not answer; check that it is running and that its admin port is reachable",
+    );
   }
   const sent = Date.parse(response.headers.get("date") ?? "");
   // The header is rounded down to a second, so the greatest offset is the best one until a clock is set.
@@ -73,6 +76,12 @@ export async function call(path, init = {}) {
   if (response.ok && (body !== undefined || response.status === 204)) return /** @type {T} */ (body);
   const detail = `the answer, with status ${response.status}, did not come from Berth; check any proxy before the gateway`;
   throw new RefusedError({ status: response.status, detail, .../** @type {object | undefined} */ (body) });
+}
+
+/** @param {Credentials} offered */
+function clientOf({ admin, api }) {
+  const url = new URL("api", location.href).href;
+  return connect({ url, token: admin || undefined, headers: headersOf({ admin: "", api }), deadlineMs: DEADLINE_MS });
 }
 
 /**

@@ -26,16 +26,28 @@ export function nodeMap({ cluster: { members }, shards }, name) {
   const order = new Intl.Collator("en", { numeric: true }).compare;
   const sorted = members.toSorted((a, b) => order(a.zone ?? "", b.zone ?? "") || order(a.address, b.address));
   const zones = Map.groupBy(sorted, ({ zone }) => zone);
-  const view = { name, node: current().params.get("node"), shard: numberParam("shard"), tiles: Math.min(128, Math.ceil(TILES_MAX / members.length)) };
+  const view = {
+    name,
+    node: current().params.get("node"),
+    shard: numberParam("shard"),
+    tiles: Math.min(128, Math.ceil(TILES_MAX / members.length)),
+  };
   const sections = [...zones].map(([zone, nodes]) =>
     h(
       "div.zone",
       { key: zone ?? "", role: "group", "aria-label": zone ?? "Nodes without a zone" },
-      (zone !== null || zones.size > 1) && h("h3", null, zone ?? "No zone", h("span.muted", null, plural(nodes.length, "node"))),
-      h("ul.nodes", null, nodes.map((member) => nodeCard(member, held.get(keyOf(member)) ?? [], view))),
+      (zone !== null || zones.size > 1) &&
+        h("h3", null, zone ?? "No zone", h("span.muted", null, plural(nodes.length, "node"))),
+      h(
+        "ul.nodes",
+        null,
+        nodes.map((member) => nodeCard(member, held.get(keyOf(member)) ?? [], view)),
+      ),
     ),
   );
-  const legend = ["owner", "follower", "incoming"].map((role) => h("span.legend", null, h("span.tile", { class: role }), role));
+  const legend = ["owner", "follower", "incoming"].map((role) =>
+    h("span.legend", null, h("span.tile", { class: role }), role),
+  );
   return card("Nodes", legend, h("div.zones", { class: members.length > ROOMY_NODES_MAX && "dense" }, sections));
 }
 
@@ -46,22 +58,37 @@ export function nodeMap({ cluster: { members }, shards }, name) {
 export function shardTable({ shards }, name) {
   const [node, number] = [current().params.get("node"), numberParam("shard")];
   const selected = shards.filter(
-    ({ shard, replicas, learners }) => (number === null || shard === number) && (!node || [...replicas, ...learners].includes(node)),
+    ({ shard, replicas, learners }) =>
+      (number === null || shard === number) && (!node || [...replicas, ...learners].includes(node)),
   );
   const { shown, pager } = paged(selected, ROWS_PER_PAGE);
   const rows = shown.map((shard) =>
     h(
       "tr",
       { key: shard.shard },
-      h("th", { scope: "row" }, h("a", { href: link(["cluster"], { shard: shard.shard }), "aria-label": `Shard ${shard.shard}` }, shard.shard)),
+      h(
+        "th",
+        { scope: "row" },
+        h("a", { href: link(["cluster"], { shard: shard.shard }), "aria-label": `Shard ${shard.shard}` }, shard.shard),
+      ),
       h("td", null, shard.owner ? name(shard.owner) : badge("bad", "No owner")),
-      h("td.muted", null, shard.replicas.filter((each) => each !== shard.owner).map(name).join(", ")),
+      h(
+        "td.muted",
+        null,
+        shard.replicas
+          .filter((each) => each !== shard.owner)
+          .map(name)
+          .join(", "),
+      ),
       h("td", null, describeMove(shard, name) ?? (shard.owner && h("span.muted", null, "In place"))),
       h("td.number", null, shard.term),
       h("td.number", null, shard.appliedIndex !== null && count(shard.appliedIndex)),
     ),
   );
-  const filter = (node || number !== null) && [node ? `On ${name(node)}` : `Shard ${number}`, h("a", { href: link(["cluster"]) }, "Show all")];
+  const filter = (node || number !== null) && [
+    node ? `On ${name(node)}` : `Shard ${number}`,
+    h("a", { href: link(["cluster"]) }, "Show all"),
+  ];
   const columns = ["Shard", "Owner", "Followers", "Placement", ">Term", ">Applied"];
   return card("Shards", filter, rows.length ? table("Shards", columns, rows) : empty("No shards to show"), pager);
 }
@@ -89,7 +116,8 @@ function nodeCard(member, replicas, view) {
   const key = keyOf(member);
   const isSelected = view.node === key;
   /** @type {(replica: Replica) => number} */
-  const rank = ({ shard, role, isMoving, isOwnerless }) => (shard === view.shard || isMoving || isOwnerless ? 0 : role === "owner" ? 1 : 2);
+  const rank = ({ shard, role, isMoving, isOwnerless }) =>
+    shard === view.shard || isMoving || isOwnerless ? 0 : role === "owner" ? 1 : 2;
   const kept = new Set(replicas.toSorted((a, b) => rank(a) - rank(b)).slice(0, view.tiles));
   const tiles = replicas.filter((replica) => kept.has(replica)).map((replica) => tile(replica, view.shard));
   const owned = replicas.filter(({ role }) => role === "owner").length;
@@ -99,10 +127,25 @@ function nodeCard(member, replicas, view) {
   return h(
     "li.node",
     { key, class: `${member.answered ? "" : "down"} ${isSelected ? "selected" : ""}`.trim() },
-    h("div.node-head", null, h("a", { href, title, "aria-current": isSelected && "true" }, view.name(key)), stateBadge(member)),
+    h(
+      "div.node-head",
+      null,
+      h("a", { href, title, "aria-current": isSelected && "true" }, view.name(key)),
+      stateBadge(member),
+    ),
     // Thousands of tab stops would help nobody. The table of shards has the same links.
-    h("div.tiles", { "aria-hidden": "true" }, tiles, kept.size < replicas.length && h("span.muted", null, `+${count(replicas.length - kept.size)}`)),
-    h("p.node-facts", null, h("span", null, `Owns ${count(owned)}, follows ${count(followed)}`), h("span.load", null, loadOf(member))),
+    h(
+      "div.tiles",
+      { "aria-hidden": "true" },
+      tiles,
+      kept.size < replicas.length && h("span.muted", null, `+${count(replicas.length - kept.size)}`),
+    ),
+    h(
+      "p.node-facts",
+      null,
+      h("span", null, `Owns ${count(owned)}, follows ${count(followed)}`),
+      h("span.load", null, loadOf(member)),
+    ),
   );
 }
 
@@ -113,7 +156,11 @@ function nodeCard(member, replicas, view) {
 function tile({ shard, role, isMoving, isOwnerless }, selected) {
   const marks = [role, isMoving && "moving", isOwnerless && "ownerless", shard === selected && "selected"];
   const href = shard === selected ? "#/cluster" : `#/cluster?shard=${shard}`;
-  return h("a.tile", { key: shard, class: marks.filter(Boolean).join(" "), href, tabindex: -1, title: `Shard ${shard}: ${role}` }, shard);
+  return h(
+    "a.tile",
+    { key: shard, class: marks.filter(Boolean).join(" "), href, tabindex: -1, title: `Shard ${shard}: ${role}` },
+    shard,
+  );
 }
 
 /** @param {Member} member */

@@ -106,7 +106,8 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
   /** @type {(tone: Finding["tone"], text: string, href?: string) => void} */
   const add = (tone, text, href) => void findings.push({ tone, text, href });
   for (const conflict of conflicts) add("bad", conflict);
-  if (ownerless.length) add("bad", `No owner for ${shardList(ownerless)}. Requests wait until a majority of replicas elects one.`);
+  if (ownerless.length)
+    add("bad", `No owner for ${shardList(ownerless)}. Requests wait until a majority of replicas elects one.`);
   if (silent.length) add("bad", `${some(silent.map(name))} ${silent.length === 1 ? "does" : "do"} not answer.`);
   if (cluster.system && !cluster.system.owner) add("warn", "The system shard has no owner, so no moves are planned.");
   if (weakened.length) add("warn", `A replica is out of reach for ${shardList(weakened.map(({ shard }) => shard))}.`);
@@ -114,7 +115,8 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
   if (overloaded) add("warn", `This gateway refused ${plural(overloaded, "request")} as overload ${lately}.`);
   if (parked) add("warn", `${plural(parked, "message is", "messages are")} parked.`, link(["messages"]));
   for (const notice of cluster.notices ?? []) add("warn", notice);
-  if (cluster.version?.waitsFor.length) add("warn", `The next cluster version waits for ${some(cluster.version.waitsFor)}.`);
+  if (cluster.version?.waitsFor.length)
+    add("warn", `The next cluster version waits for ${some(cluster.version.waitsFor)}.`);
   return findings;
 }
 
@@ -134,7 +136,11 @@ export function changes(before, after) {
     if (!was) {
       if (member.answered) found.push({ tone: "good", text: `${node} joined` });
     } else if (was.answered !== member.answered) {
-      found.push(member.answered ? { tone: "good", text: `${node} answers again` } : { tone: "bad", text: `${node} stopped answering` });
+      found.push(
+        member.answered
+          ? { tone: "good", text: `${node} answers again` }
+          : { tone: "bad", text: `${node} stopped answering` },
+      );
     } else if (member.answered && was.state !== member.state) {
       found.push({ tone: "plain", text: `${node} is ${member.state}` });
     }
@@ -164,12 +170,18 @@ function shardChanges(before, after, name) {
       continue;
     }
     if (was.owner !== owner) add(owner ? `${name(owner)} took over` : LOST);
-    for (const node of replicas) if (was.replicas.length && !was.replicas.includes(node)) add(`${name(node)} got a replica of`);
+    for (const node of replicas)
+      if (was.replicas.length && !was.replicas.includes(node)) add(`${name(node)} got a replica of`);
   }
-  return [...groups].map(([what, shards]) => ({ tone: what === LOST ? "bad" : "plain", text: `${what} ${shardList(shards)}` }));
+  return [...groups].map(([what, shards]) => ({
+    tone: what === LOST ? "bad" : "plain",
+    text: `${what} ${shardList(shards)}`,
+  }));
 }
 
 /** @param {number[]} shards */
 function shardList(shards) {
-  return shards.length > 6 ? `${count(shards.length)} shards` : `${shards.length === 1 ? "shard" : "shards"} ${some(shards)}`;
+  return shards.length > 6
+    ? `${count(shards.length)} shards`
+    : `${shards.length === 1 ? "shard" : "shards"} ${some(shards)}`;
 }

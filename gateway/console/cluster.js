@@ -2,7 +2,7 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { attention, changes, describeMove, namer } from "./cluster-model.js";
+import { attention, changes, describeMove, keyOf, namer } from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
 import { count, duration, plural, rate, time } from "./format.js";
 import { badge, card, heading, progressOf, sentence } from "./notices.js";
@@ -58,7 +58,13 @@ function remember(before, after) {
   const entries = found.map((finding) => ({ ...finding, key: seen.entryCount++, at }));
   seen.entries = [...entries, ...seen.entries].slice(0, ENTRIES_MAX);
   const urgent = found.filter(({ tone }) => tone !== "plain");
-  if (urgent.length) announce(urgent.slice(0, 3).map(({ text }) => text).join(". "));
+  if (urgent.length)
+    announce(
+      urgent
+        .slice(0, 3)
+        .map(({ text }) => text)
+        .join(". "),
+    );
 }
 
 /**
@@ -75,17 +81,30 @@ function page(loaded, parked) {
   const total = (/** @type {"failed" | "overloaded"} */ what) => (commands?.[what] ?? 0) + (reads?.[what] ?? 0);
   const findings = attention(overview, { parked, failed: total("failed"), overloaded: total("overloaded") });
   const health = findings[0] ? badge(findings[0].tone, "Needs attention") : badge("good", "Healthy");
-  const facts = [cluster.cluster?.slice(0, 8), cluster.version && `cluster version ${cluster.version.committed}`, `plan ${cluster.planEpoch}`];
+  const facts = [
+    cluster.cluster?.slice(0, 8),
+    cluster.version && `cluster version ${cluster.version.committed}`,
+    `plan ${cluster.planEpoch}`,
+  ];
   return [
-    heading("Cluster", error ? badge("plain", "Out of date") : health, h("span.facts", null, facts.filter(Boolean).join(" · "))),
+    heading(
+      "Cluster",
+      error ? badge("plain", "Out of date") : health,
+      h("span.facts", null, facts.filter(Boolean).join(" · ")),
+    ),
     progressOf(loaded, "the cluster"),
     h("dl.stats", null, sizes(overview), traffic("commands", "Commands"), traffic("reads", "Reads")),
-    findings.length > 0 && attentionCard(findings),
     h(
       "div.columns",
       null,
       h("div.stack", null, nodeMap(overview, name), shardTable(overview, name)),
-      h("div.stack", null, movesCard(overview, name), activityCard()),
+      h(
+        "div.stack",
+        { class: findings.length > 0 && "urgent" },
+        findings.length > 0 && attentionCard(findings),
+        movesCard(overview, name),
+        activityCard(),
+      ),
     ),
   ];
 }
@@ -94,7 +113,11 @@ function page(loaded, parked) {
 function sizes({ cluster: { members }, shards }) {
   /** @type {(label: string, good: number, all: number, state: string) => Child} */
   const share = (label, good, all, state) =>
-    stat(label, [h("span", { class: good < all && "error" }, count(good)), h("small", null, ` of ${count(all)}`)], state);
+    stat(
+      label,
+      [h("span", { class: good < all && "error" }, count(good)), h("small", null, ` of ${count(all)}`)],
+      state,
+    );
   return [
     share("Nodes", members.filter(({ answered }) => answered).length, members.length, "answering"),
     share("Shards", shards.filter(({ owner }) => owner).length, shards.length, "with an owner"),
@@ -112,8 +135,18 @@ function traffic(sort, label) {
   const latency = median === null ? "–" : [duration(median), h("small", null, " median")];
   const tail = p99 === null ? `none in the last ${WINDOW_SECONDS} s` : `p99 ${duration(p99)}`;
   return [
-    stat(label, now ? [rate(now.perSecond), h("small", null, " /s")] : "–", "at this gateway", points.map((point) => point.perSecond)),
-    stat(`${label.slice(0, -1)} latency`, latency, tail, points.map((point) => point.median ?? 0)),
+    stat(
+      label,
+      now ? [rate(now.perSecond), h("small", null, " /s")] : "–",
+      "at this gateway",
+      points.map((point) => point.perSecond),
+    ),
+    stat(
+      `${label.slice(0, -1)} latency`,
+      latency,
+      tail,
+      points.map((point) => point.median ?? 0),
+    ),
   ];
 }
 
@@ -124,7 +157,13 @@ function traffic(sort, label) {
  * @param {number[]} [points]
  */
 function stat(label, value, note, points) {
-  return h("div.stat", null, h("dt", null, label), h("dd.value", null, value), h("dd.muted", null, note, points && sparkline(points)));
+  return h(
+    "div.stat",
+    null,
+    h("dt", null, label),
+    h("dd.value", null, value),
+    h("dd.muted", null, note, points && sparkline(points)),
+  );
 }
 
 /** @param {number[]} values */
@@ -143,7 +182,12 @@ function sparkline(values) {
 /** @param {Finding[]} findings */
 function attentionCard(findings) {
   const lines = findings.map(({ tone, text, href }) =>
-    h("li", { key: text }, h("span.dot", { class: tone }), href ? h("a", { href }, text) : h("span", null, sentence(text))),
+    h(
+      "li",
+      { key: text },
+      h("span.dot", { class: tone }),
+      href ? h("a", { href }, text) : h("span", null, sentence(text)),
+    ),
   );
   return card("Needs attention", null, h("ul.lines.findings", null, lines));
 }
@@ -152,28 +196,57 @@ function attentionCard(findings) {
  * @param {Overview} overview
  * @param {Namer} name
  */
-function movesCard({ cluster: { splits }, shards }, name) {
-  const moving = shards.filter((shard) => describeMove(shard, name)).toSorted((a, b) => Number(!a.move) - Number(!b.move));
+function movesCard({ cluster: { members, splits }, shards }, name) {
+  // The plan names a dead node as the owner until it is replaced, but nothing moves there.
+  const silent = new Set(members.filter(({ answered }) => !answered).map(keyOf));
+  const moving = shards
+    .filter((shard) => shard.move || (describeMove(shard, name) && !silent.has(shard.planned?.owner ?? "")))
+    .toSorted((a, b) => Number(!a.move) - Number(!b.move));
   const moves = moving.slice(0, LINES_MAX).map((shard) => {
     const { move } = shard;
-    const copied = move?.step === "catch-up" && h("progress", { max: move.lastIndex || 1, value: move.matchedIndex, "aria-label": "Log copied" });
+    const copied =
+      move?.step === "catch-up" &&
+      h("progress", { max: move.lastIndex || 1, value: move.matchedIndex, "aria-label": "Log copied" });
     const title = h("a", { href: link(["cluster"], { shard: shard.shard }) }, `Shard ${shard.shard}`);
-    return h("li", { key: shard.shard }, title, h("span", { class: !move && "muted" }, describeMove(shard, name)), copied);
+    return h(
+      "li",
+      { key: shard.shard },
+      title,
+      h("span", { class: !move && "muted" }, describeMove(shard, name)),
+      copied,
+    );
   });
-  const split = splits && splits.shards < splits.planned && [
-    h("strong", null, "Splitting"),
-    h("span", null, `${count(splits.shards)} of ${plural(splits.planned, "shard")}`),
-    h("progress", { max: splits.planned, value: splits.shards, "aria-label": "Shards that exist" }),
+  const split = splits &&
+    splits.shards < splits.planned && [
+      h("strong", null, "Splitting"),
+      h("span", null, `${count(splits.shards)} of ${plural(splits.planned, "shard")}`),
+      h("progress", { max: splits.planned, value: splits.shards, "aria-label": "Shards that exist" }),
+    ];
+  const delays = (splits?.waiting ?? [])
+    .slice(0, LINES_MAX)
+    .map(({ shard, reason }) => `Shard ${shard} cannot split yet: ${reason}`);
+  const notes = [
+    splits?.policy,
+    ...delays,
+    moving.length > LINES_MAX && `${count(moving.length - LINES_MAX)} more shards have to move.`,
   ];
-  const delays = (splits?.waiting ?? []).slice(0, LINES_MAX).map(({ shard, reason }) => `Shard ${shard} cannot split yet: ${reason}`);
-  const notes = [splits?.policy, ...delays, moving.length > LINES_MAX && `${count(moving.length - LINES_MAX)} more shards have to move.`];
   if (!split && !moving.length && !splits?.policy) notes.push("None in progress.");
-  const lines = [split && h("li", null, split), moves, notes.map((note) => note && h("li.muted", null, sentence(note)))];
-  return card("Moves and splits", moving.length > 0 && plural(moving.length, "shard"), h("ul.lines.moves", null, lines));
+  const lines = [
+    split && h("li", null, split),
+    moves,
+    notes.map((note) => note && h("li.muted", null, sentence(note))),
+  ];
+  return card(
+    "Moves and splits",
+    moving.length > 0 && plural(moving.length, "shard"),
+    h("ul.lines.moves", null, lines),
+  );
 }
 
 function activityCard() {
-  const lines = seen.entries.map(({ key, tone, text, at }) => h("li", { key }, h("span.dot", { class: tone }), h("span", null, text), time(at)));
+  const lines = seen.entries.map(({ key, tone, text, at }) =>
+    h("li", { key }, h("span.dot", { class: tone }), h("span", null, text), time(at)),
+  );
   const none = h("li.muted", null, "Failovers, moves and splits appear here while this view is open.");
   return card("Activity", null, h("ul.lines.activity", null, lines.length ? lines : none));
 }

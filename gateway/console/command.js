@@ -2,11 +2,10 @@
 
 import { berth } from "./api.js";
 import { RefusedError, UnknownOutcomeError, stringifyJson } from "./client/index.js";
-import { h, submitting, withValue } from "./dom.js";
+import { h, submitting } from "./dom.js";
 import { formOf, valueOf } from "./fields.js";
-import { count } from "./format.js";
-import { preview } from "./json.js";
-import { card, empty, failure, loading, sentence } from "./notices.js";
+import { count, shorten } from "./format.js";
+import { card, empty, failure, loading, sentence, verbatim } from "./notices.js";
 import { attempt } from "./poll.js";
 import { current, linkHere } from "./routes.js";
 
@@ -18,11 +17,13 @@ import { current, linkHere } from "./routes.js";
  * @typedef {Loaded<Result> & { command: string, body: unknown, violations: Violation[] }} Run
  */
 
+const REPLY_CHARACTERS_MAX = 4000;
+
 /**
  * @param {import("./entity.js").Subject} subject
  * @returns {import("./entity.js").Card}
  */
-export function commandCard({ entity, signal, draw, refresh }) {
+export function commandCard({ entity, signal, draw }) {
   /** @type {Loaded<Record<string, JsonSchema>>} */
   let commands = {};
   /** @type {Run | null} */
@@ -31,7 +32,8 @@ export function commandCard({ entity, signal, draw, refresh }) {
   let isRaw = false;
 
   async function load() {
-    commands = await attempt(berth.kinds({ signal }).then((kinds) => kinds.find(({ kind }) => kind === entity.kind)?.commands ?? {}));
+    const described = berth.kinds({ signal }).then((kinds) => kinds.find(({ kind }) => kind === entity.kind));
+    commands = await attempt(described.then((kind) => kind?.commands ?? {}));
     draw();
   }
 
@@ -48,10 +50,13 @@ export function commandCard({ entity, signal, draw, refresh }) {
   }
 
   function view() {
-    if (!commands.data) return card("Run a command", null, commands.error ? failure(commands.error, load) : loading("commands"));
+    if (!commands.data)
+      return card("Run a command", null, commands.error ? failure(commands.error, load) : loading("commands"));
     const names = Object.keys(commands.data);
-    const command = names.find((name) => name === current().params.get("command")) ?? names[0];
-    if (command === undefined) return card("Run a command", null, empty("This kind has no commands for clients"));
+    if (!names.length) return card("Run a command", null, empty("This kind has no commands for clients"));
+    // None is chosen at first, because the first by name may well be one like "close".
+    const command = names.find((name) => name === current().params.get("command"));
+    if (command === undefined) return card("Run a command", null, chooser(names));
     const form = formOf(commands.data[command], isRaw);
     const shown = last?.command === command ? last : null;
 
@@ -63,24 +68,41 @@ export function commandCard({ entity, signal, draw, refresh }) {
       last = { command, body, violations };
       return draw();
     });
-    const choose = withValue((name) => {
-      history.replaceState(null, "", linkHere({ command: name }));
-      refresh();
-    });
     const toggle = () => {
       isRaw = !isRaw;
       draw();
     };
-    const chooser = h("select", { "aria-label": "Command", value: command, onchange: choose }, names.map((name) => h("option", { value: name }, name)));
     const actions = [
       h("button.primary", { "aria-disabled": isRunning && "true" }, `Run ${command}`),
       h("button.quiet", { type: "button", onclick: toggle }, isRaw ? "Use the form" : "Write JSON"),
     ];
-    const content = h("form.stack.padded", { key: command, onsubmit }, control(form, shown?.violations ?? []), h("div.row", null, actions));
-    return card("Run a command", chooser, content, h("div.outcome", { role: "status" }, shown && outcomeOf(shown, run)));
+    const content = h(
+      "form.stack.padded",
+      { key: command, onsubmit },
+      control(form, shown?.violations ?? []),
+      h("div.row", null, actions),
+    );
+    return card(
+      "Run a command",
+      null,
+      chooser(names, command),
+      content,
+      h("div.outcome", { role: "status" }, shown && outcomeOf(shown, run)),
+    );
   }
 
   return { load, view };
+}
+
+/**
+ * @param {string[]} names
+ * @param {string} [chosen]
+ */
+function chooser(names, chosen) {
+  const links = names.map((command) =>
+    h("a.button", { href: linkHere({ command }), "aria-current": command === chosen && "true" }, command),
+  );
+  return h("nav.row.commands", { "aria-label": "Commands" }, links);
 }
 
 /**
@@ -93,18 +115,41 @@ function control(field, violations) {
   const isOptional = !isRequired || isNullable;
   const label = [name, isOptional && h("span.muted", null, " optional")];
   if (field.control === "group") {
-    const content = [hint && h("p.hint", null, hint), field.fields.length > 0 && h("div.fields", null, field.fields.map((each) => control(each, violations)))];
+    const content = [
+      hint && h("p.hint", null, hint),
+      field.fields.length > 0 &&
+        h(
+          "div.fields",
+          null,
+          field.fields.map((each) => control(each, violations)),
+        ),
+    ];
     return pointer ? h("fieldset", null, h("legend", null, label), content) : content;
   }
   const faults = violations.filter((violation) => `${violation.pointer}/`.startsWith(`${pointer}/`));
   const id = `body${encodeURIComponent(pointer)}`;
-  const props = { id, name: `body${pointer}`, "aria-describedby": `${id}-notes`, "aria-required": String(!isOptional), "aria-invalid": faults.length > 0 && "true" };
-  const options = field.choices.map((choice) => h("option", { value: stringifyJson(choice) }, typeof choice === "string" ? choice : stringifyJson(choice)));
+  const props = {
+    id,
+    name: `body${pointer}`,
+    "aria-describedby": `${id}-notes`,
+    "aria-required": String(!isOptional),
+    "aria-invalid": faults.length > 0 && "true",
+  };
+  const options = field.choices.map((choice) =>
+    h("option", { value: stringifyJson(choice) }, typeof choice === "string" ? choice : stringifyJson(choice)),
+  );
   // Numbers are typed as text, because a control of type "number" rounds large integers.
   let input = h("input", { ...props, autocomplete: "off", spellcheck: "false", placeholder: field.control });
-  if (field.control === "choice") input = h("select", props, h("option", { value: "" }, isOptional ? "Not set" : "Choose"), options);
-  if (field.control === "json") input = h("textarea", { ...props, rows: pointer ? 3 : 6, spellcheck: "false", value: field.initial });
-  const notes = h("div", { id: `${id}-notes` }, hint && h("p.hint", null, hint), faults.map(({ detail }) => h("p.error", null, sentence(detail))));
+  if (field.control === "choice")
+    input = h("select", props, h("option", { value: "" }, isOptional ? "Not set" : "Choose"), options);
+  if (field.control === "json")
+    input = h("textarea", { ...props, rows: pointer ? 3 : 6, spellcheck: "false", value: field.initial });
+  const notes = h(
+    "div",
+    { id: `${id}-notes` },
+    hint && h("p.hint", null, hint),
+    faults.map(({ detail }) => h("p.error", null, sentence(detail))),
+  );
   return h("div.field", { class: field.control === "json" && "whole" }, h("label", { for: id }, label), input, notes);
 }
 
@@ -115,16 +160,33 @@ function control(field, violations) {
  */
 function outcomeOf({ command, body, violations, data, error }, repeat) {
   /** @type {(tone: string, title: string, detail: Child, action?: Child) => Child} */
-  const notice = (tone, title, detail, action) => h("div.notice", { class: tone }, h("div", null, h("strong", null, title), h("p.detail", null, detail)), action);
+  const notice = (tone, title, detail, action) =>
+    h("div.notice", { class: tone }, h("div", null, h("strong", null, title), h("p.detail", null, detail)), action);
   if (violations.length) {
     const details = violations.map(({ pointer, detail }) => `${pointer.slice(1) || "body"}: ${detail}`);
     return notice("bad", "Not run, because the body is invalid", details.join("\n"));
   }
   if (error instanceof UnknownOutcomeError) {
-    const again = h("button", { type: "button", onclick: () => repeat(command, body, error.idempotencyKey) }, "Ask again");
-    return notice("warn", "The outcome is unknown", "The command may have been applied. Asking again cannot apply it twice, but running it again can.", again);
+    const again = h(
+      "button",
+      { type: "button", onclick: () => repeat(command, body, error.idempotencyKey) },
+      "Ask again",
+    );
+    return notice(
+      "warn",
+      "The outcome is unknown",
+      "The command may have been applied. Asking again cannot apply it twice, but running it again can.",
+      again,
+    );
   }
   if (!data) return failure(error);
   if (!data.ok) return notice("warn", `Rejected: ${data.rejected}`, sentence(data.detail));
-  return notice("good", `Done, at version ${count(data.version)}`, data.reply !== null && ["Reply ", preview(data.reply, 2000)]);
+  return notice(
+    "good",
+    `Done, at version ${count(data.version)}`,
+    data.reply !== null && [
+      "Reply ",
+      h("code", null, verbatim(shorten(stringifyJson(data.reply), REPLY_CHARACTERS_MAX))),
+    ],
+  );
 }

@@ -29,16 +29,31 @@ export function consumersView({ root, signal }) {
   function draw(loaded) {
     const { data: page, error } = loaded;
     if (error instanceof RefusedError && error.code === "unknown-kind") {
-      const advice = ["Consumer groups need the change feed. Set ", h("code", null, 'feed.kinds = ["*"]'), " on all nodes."];
+      const advice = [
+        "Consumer groups need the change feed. Set ",
+        h("code", null, 'feed.kinds = ["*"]'),
+        " on all nodes.",
+      ];
       return render(root, heading("Consumers"), h("div.card", null, empty("The feed is switched off", advice)));
     }
     const rows = page?.entities.map(({ id, state }) => row(id, /** @type {Group | undefined} */ (state))) ?? [];
-    const advice = "A group stores a position in the feed, and shares the work among its members. It appears here when the first member joins.";
+    const advice =
+      "A group stores a position in the feed, and shares the work among its members. It appears here when the first member joins.";
     const columns = ["Group", "Reads", "Members", "Partitions", ">Lag", "Status"];
     const isLater = current().params.has("cursor");
-    const steps = [step("First page", isLater && link(["consumers"])), step("Next", !!page?.next && link(["consumers"], { cursor: page.next }))];
+    const steps = [
+      step("First page", isLater && link(["consumers"])),
+      step("Next", !!page?.next && link(["consumers"], { cursor: page.next })),
+    ];
     const foot = (isLater || page?.next) && h("div.card-foot", null, h("span", null), steps);
-    const groups = page && card("Groups", rows.length > 0 && "Lag is how long the oldest unprocessed event may have waited.", rows.length ? table("Groups", columns, rows) : empty("No consumer groups yet", advice), foot);
+    const groups =
+      page &&
+      card(
+        "Groups",
+        rows.length > 0 && "Lag is how long the oldest unprocessed event may have waited.",
+        rows.length ? table("Groups", columns, rows) : empty("No consumer groups yet", advice),
+        foot,
+      );
     render(root, heading("Consumers"), progressOf(loaded, "consumer groups"), groups);
   }
 
@@ -46,7 +61,12 @@ export function consumersView({ root, signal }) {
     following.abort();
     following = new AbortController();
     const query = { states: true, limit: PAGE_SIZE, cursor: current().params.get("cursor") ?? undefined };
-    poll(AbortSignal.any([signal, following.signal]), POLL_MS, (visible) => berth.query(KIND, { ...query, signal: visible }), draw);
+    poll(
+      AbortSignal.any([signal, following.signal]),
+      POLL_MS,
+      (visible) => berth.query(KIND, { ...query, signal: visible }),
+      draw,
+    );
   }
 
   draw({});
@@ -70,15 +90,31 @@ function row(id, group) {
     return h("span.partition", { class: !isHeld ? "free" : (lags[index] ?? 0) > BEHIND_SECONDS && "behind", title });
   });
   const behind = lags.filter((each) => each > BEHIND_SECONDS).length;
-  const status = !live.length ? badge("bad", "No members") : behind ? badge("warn", "Behind") : badge("good", "Keeping up");
-  const reads = filter && [some(filter.kinds) || "all kinds", filter.prefix && [", ids that begin with ", verbatim(filter.prefix)], filter.view === "states" && ", as states"];
+  const status = !live.length
+    ? badge("bad", "No members")
+    : behind
+      ? badge("warn", "Behind")
+      : badge("good", "Keeping up");
+  const reads = filter && [
+    some(filter.kinds) || "all kinds",
+    filter.prefix && [", ids that begin with ", verbatim(filter.prefix)],
+    filter.view === "states" && ", as states",
+  ];
   return h(
     "tr",
     { key: id },
     h("th.id", { scope: "row" }, h("a", { href: link(["entities", KIND, id]) }, verbatim(id))),
     h("td", null, reads),
     h("td", null, verbatim(some(live, 3))),
-    h("td", null, h("div.partitions", { role: "img", "aria-label": `${plural(partitions.length, "partition")}, ${behind} behind` }, cells)),
+    h(
+      "td",
+      null,
+      h(
+        "div.partitions",
+        { role: "img", "aria-label": `${plural(partitions.length, "partition")}, ${behind} behind` },
+        cells,
+      ),
+    ),
     h("td.number", null, duration(lag)),
     h("td", null, status),
   );

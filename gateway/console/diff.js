@@ -1,14 +1,16 @@
 // Compares two JSON values, and lays the result out as lines. Pure.
 
 /**
- * A scalar, or the beginning or end of an object or array. A member has its `key`, and a bracket has no `value`.
+ * A value that fits on one line, or a bracket of a larger one. A member has its `key`, and a bracket has no `value`.
  * @typedef {{ sign: Sign, depth: number, key?: string, bracket?: string, value?: unknown }} Line
  * @typedef {" " | "+" | "-"} Sign
- * @typedef {{ lines: Line[], added: number, removed: number, changed: number }} Difference
+ * @typedef {{ lines: Line[], changes: number }} Difference
  */
 
 /** The number of unchanged lines that stay on each side of a change when the rest is folded. */
 const CONTEXT = 3;
+/** An object or array of scalars stays on one line if it has about this many characters at most. */
+const INLINE_CHARACTERS_MAX = 56;
 
 /**
  * Lays out `after`, with what it has gained and lost since `before`. Undefined stands for an entity that does not exist.
@@ -17,7 +19,7 @@ const CONTEXT = 3;
  */
 export function difference(before, after) {
   /** @type {Difference} */
-  const result = { lines: [], added: 0, removed: 0, changed: 0 };
+  const result = { lines: [], changes: 0 };
   compare(before, after, undefined, 0, result);
   return result;
 }
@@ -83,7 +85,7 @@ function compare(before, after, key, depth, result) {
   } else {
     layOut(before, "-", key, depth, lines);
     layOut(after, "+", key, depth, lines);
-    result[before === undefined ? "added" : after === undefined ? "removed" : "changed"]++;
+    result.changes++;
   }
 }
 
@@ -107,7 +109,8 @@ function align(before, after) {
  */
 function isSame(a, b) {
   if (a === b) return true;
-  if (Array.isArray(a) && Array.isArray(b)) return a.length === b.length && a.every((item, index) => isSame(item, b[index]));
+  if (Array.isArray(a) && Array.isArray(b))
+    return a.length === b.length && a.every((item, index) => isSame(item, b[index]));
   if (!isObject(a) || !isObject(b)) return false;
   const keys = Object.keys(a);
   return keys.length === Object.keys(b).length && keys.every((key) => isSame(a[key], member(b, key)));
@@ -122,10 +125,25 @@ function isSame(a, b) {
  */
 function layOut(value, sign, key, depth, lines) {
   if (value === undefined) return;
-  if (typeof value !== "object" || value === null) return void lines.push({ sign, depth, key, value });
+  if (typeof value !== "object" || value === null || (depth > 0 && isSmall(value))) {
+    return void lines.push({ sign, depth, key, value });
+  }
   const [open, close] = Array.isArray(value) ? ["[", "]"] : ["{", "}"];
   const entries = Object.entries(value);
   lines.push({ sign, depth, key, bracket: entries.length ? open : `${open}${close}` });
   for (const [name, item] of entries) layOut(item, sign, Array.isArray(value) ? undefined : name, depth + 1, lines);
   if (entries.length) lines.push({ sign, depth, bracket: close });
+}
+
+/**
+ * True if an object or array fits on one line.
+ * @param {object} value
+ */
+export function isSmall(value) {
+  let left = INLINE_CHARACTERS_MAX;
+  return Object.entries(value).every(([key, item]) => {
+    if (typeof item === "object" && item !== null) return false;
+    left -= key.length + String(item).length + 4;
+    return left >= 0;
+  });
 }

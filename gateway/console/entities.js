@@ -41,7 +41,9 @@ export function entitiesView({ root, signal, path }) {
     draw();
     const kind = kindOf();
     if (kind === undefined || !kinds.data) return;
-    const declared = attempt(/** @type {Promise<{ indexes: Index[] }>} */ (call(`indexes/${encodeURIComponent(kind)}`, { signal })));
+    const declared = attempt(
+      /** @type {Promise<{ indexes: Index[] }>} */ (call(`indexes/${encodeURIComponent(kind)}`, { signal })),
+    );
     page = await attempt(search(kind, signal));
     indexes = (await declared).data?.indexes ?? [];
     draw();
@@ -49,12 +51,15 @@ export function entitiesView({ root, signal, path }) {
 
   function draw() {
     const kind = kindOf();
-    if (!kinds.data) return render(root, heading("Entities"), kinds.error ? failure(kinds.error, load) : loading("the kinds"));
+    if (!kinds.data)
+      return render(root, heading("Entities"), kinds.error ? failure(kinds.error, load) : loading("the kinds"));
     if (kind === undefined) {
       const advice = "The nodes serve no kind that your credential may read, or no node has answered yet.";
       return render(root, heading("Entities"), h("div.card", null, empty("No kinds", advice)));
     }
-    const links = kinds.data.map((each) => h("a", { href: link(["entities", each.kind]), "aria-current": each.kind === kind && "page" }, each.kind));
+    const links = kinds.data.map((each) =>
+      h("a", { href: link(["entities", each.kind]), "aria-current": each.kind === kind && "page" }, each.kind),
+    );
     const refresh = h("button.quiet", { type: "button", onclick: load }, "Refresh");
     const found = page.error ? failure(page.error, load) : page.data ? results(kind, page.data) : loading("entities");
     const content = card(kind, refresh, h("div.filters", null, idForm(kind), queryForm(kind, indexes)), found);
@@ -96,7 +101,14 @@ function idForm(kind) {
   return h(
     "form.row",
     { onsubmit, role: "search" },
-    h("input.grow", { id: "search-id", name: "id", value, "aria-label": "Id or its beginning", placeholder: "Id or its beginning", spellcheck: "false" }),
+    h("input.grow", {
+      id: "search-id",
+      name: "id",
+      value,
+      "aria-label": "Id or its beginning",
+      placeholder: "Id or its beginning",
+      spellcheck: "false",
+    }),
     h("button.primary", null, "Search"),
     h("button", { name: "open", title: "Opens this id, even if the entity does not exist yet" }, "Open"),
   );
@@ -110,12 +122,18 @@ function idForm(kind) {
 function queryForm(kind, indexes) {
   const { params } = current();
   const [where, order] = [params.getAll("where"), params.get("order") ?? ""];
-  const to = (/** @type {string[]} */ conditions, sorted = order) => link(["entities", kind], { where: conditions, order: sorted });
+  const to = (/** @type {string[]} */ conditions, sorted = order) =>
+    link(["entities", kind], { where: conditions, order: sorted });
   const chips = where.map((condition, index) => {
     const [, field, operator = "", value] = /^([^:]*):([a-z]+):(.*)$/s.exec(condition) ?? [];
     const symbol = Object.entries(OPERATORS).find(([name]) => name === operator)?.[1];
     const text = symbol ? `${field} ${symbol} ${value}` : condition;
-    return h("a.chip", { href: to(where.toSpliced(index, 1)), "aria-label": `Remove the condition ${text}` }, verbatim(text), " ×");
+    return h(
+      "a.chip",
+      { href: to(where.toSpliced(index, 1)), "aria-label": `Remove the condition ${text}` },
+      verbatim(text),
+      " ×",
+    );
   });
   const applied = chips.length > 0 && h("div.row", null, chips);
   if (!indexes.length) return applied;
@@ -126,16 +144,30 @@ function queryForm(kind, indexes) {
     h("option", { value: `-${field}` }, `${field}, descending`),
   ]);
   const onsubmit = submitting((values) => {
-    const added = values.get("value") === "" ? [] : [`${values.get("field")}:${values.get("operator")}:${values.get("value")}`];
+    const added =
+      values.get("value") === "" ? [] : [`${values.get("field")}:${values.get("operator")}:${values.get("value")}`];
     location.hash = to([...new Set([...where, ...added])], String(values.get("order") ?? ""));
   });
   const form = h(
     "form.row",
     { onsubmit, "aria-label": "Search by index" },
-    h("select", { name: "field", "aria-label": "Field" }, fields.map((field) => h("option", { value: field }, field))),
-    h("select", { name: "operator", "aria-label": "Operator" }, Object.entries(OPERATORS).map(([value, text]) => h("option", { value }, text))),
+    h(
+      "select",
+      { name: "field", "aria-label": "Field" },
+      fields.map((field) => h("option", { value: field }, field)),
+    ),
+    h(
+      "select",
+      { name: "operator", "aria-label": "Operator" },
+      Object.entries(OPERATORS).map(([value, text]) => h("option", { value }, text)),
+    ),
     h("input.grow", { name: "value", "aria-label": "Value", placeholder: "Value", spellcheck: "false" }),
-    h("select", { name: "order", "aria-label": "Order", value: order }, h("option", { value: "" }, "Order of the index"), orders),
+    h(
+      "select",
+      { name: "order", "aria-label": "Order", value: order },
+      h("option", { value: "" }, "Order of the index"),
+      orders,
+    ),
     h("button", null, "Filter"),
   );
   return [form, applied];
@@ -151,7 +183,10 @@ function results(kind, { entities, next, unreadable }) {
   if (!entities.length && !next && !unreadable) {
     return params.size
       ? empty("Nothing matches", h("a", { href: link(["entities", kind]) }, `Show every ${kind}`))
-      : empty(`No ${kind} exists yet`, "An entity begins with its first command. Type an id above and choose Open to run one.");
+      : empty(
+          `No ${kind} exists yet`,
+          "An entity begins with its first command. Type an id above and choose Open to run one.",
+        );
   }
   const rows = entities.map(({ id, version, state }) =>
     h(
@@ -162,10 +197,17 @@ function results(kind, { entities, next, unreadable }) {
       h("td.wide", null, state === undefined ? h("span.muted", null, "The state cannot be read.") : preview(state)),
     ),
   );
-  const summary = [plural(entities.length, "entity", "entities"), next && " on this page", unreadable ? `; ${count(unreadable)} cannot be read` : null];
+  const summary = [
+    plural(entities.length, "entity", "entities"),
+    next && " on this page",
+    unreadable ? `; ${count(unreadable)} cannot be read` : null,
+  ];
   const steps = (next || params.has("cursor")) && [
     step("First page", params.has("cursor") && linkHere({ cursor: null })),
     step("Next", next !== null && linkHere({ cursor: next })),
   ];
-  return [table("Entities", ["Id", ">Version", "State"], rows), h("div.card-foot", null, h("span.muted", { role: "status" }, summary), steps)];
+  return [
+    table("Entities", ["Id", ">Version", "State"], rows),
+    h("div.card-foot", null, h("span.muted", { role: "status" }, summary), steps),
+  ];
 }

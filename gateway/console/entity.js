@@ -4,7 +4,7 @@ import { berth } from "./api.js";
 import { commandCard } from "./command.js";
 import { h, render } from "./dom.js";
 import { count } from "./format.js";
-import { badge, empty, failure, loading, verbatim } from "./notices.js";
+import { badge, empty, explain, failure, loading, verbatim } from "./notices.js";
 import { stateCard } from "./past.js";
 import { whileVisible } from "./poll.js";
 import { link } from "./routes.js";
@@ -22,10 +22,17 @@ import { timelineCard } from "./timeline.js";
 
 /** @type {import("./main.js").View} */
 export function entityView({ root, signal, path: [kind = "", id = ""] }) {
-  const title = h("h1", null, h("a", { href: link(["entities", kind]) }, verbatim(kind)), h("span.muted", null, " / "), verbatim(id));
-  if (id === "." || id === "..") {
-    const advice = "Browsers remove “.” and “..” from paths, even if they are escaped. Use gRPC, or curl with --path-as-is.";
-    render(root, h("div.heading", null, title), h("div.card", null, empty("This id cannot be opened in a browser", advice)));
+  const back = h("a", { href: link(["entities", kind]) }, verbatim(kind));
+  const title = h("h1", null, back, h("span.muted", null, " / "), verbatim(id));
+  let entity;
+  try {
+    entity = berth.entity(kind, id);
+  } catch (mistake) {
+    render(
+      root,
+      h("div.heading", null, title),
+      h("div.card", null, empty("No entity can have this name", explain(mistake))),
+    );
     return () => {};
   }
   /** @type {unknown} */
@@ -33,19 +40,18 @@ export function entityView({ root, signal, path: [kind = "", id = ""] }) {
   let isConnected = true;
   let frame = 0;
   /** @type {Subject} */
-  const subject = { entity: berth.entity(kind, id), head: null, signal, draw, refresh };
+  const subject = { entity, head: null, signal, draw, refresh };
   const [state, timeline, command] = [stateCard(subject), timelineCard(subject), commandCard(subject)];
 
   function draw() {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
-      const status = head && !error && [
-        head.exists ? badge("plain", `Version ${count(head.version)}`) : badge("warn", head.version ? "Deleted" : "Does not exist yet"),
-        isConnected ? badge("good", "Live") : badge("bad", "Reconnecting"),
-      ];
+      const status = head && !error && badges(head, isConnected);
       const cards = h("div.columns.even", null, h("div.stack", null, state.view(), command.view()), timeline.view());
-      const waiting = isConnected ? loading("the entity") : empty("No answer yet", "The console keeps trying to reach the gateway.");
+      const waiting = isConnected
+        ? loading("the entity")
+        : empty("No answer yet", "The console keeps trying to reach the gateway.");
       render(root, h("div.heading", null, title, status), error ? failure(error) : head ? cards : waiting);
     });
   }
@@ -78,4 +84,15 @@ export function entityView({ root, signal, path: [kind = "", id = ""] }) {
   command.load();
   draw();
   return refresh;
+}
+
+/**
+ * @param {import("./client/index.js").Update} head
+ * @param {boolean} isConnected
+ */
+function badges({ exists, version }, isConnected) {
+  return [
+    exists ? badge("plain", `Version ${count(version)}`) : badge("warn", version ? "Deleted" : "Does not exist yet"),
+    isConnected ? badge("good", "Live") : badge("bad", "Reconnecting"),
+  ];
 }

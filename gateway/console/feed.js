@@ -52,18 +52,29 @@ export function feedView({ root, signal }) {
     };
     const pause = h("button", { type: "button", onclick: toggle }, isPaused ? "Resume" : "Pause");
     const none = empty("No events yet", "Events appear here as soon as a command writes one that matches.");
-    const content = loaded.data && (rows.length ? table("Events", ["Time", "Entity", ">Version", "Event", "Data"], rows.map(row)) : none);
-    render(root, heading("Feed", status), card("Newest events", pause, filterForm(kinds), progressOf(loaded, "the newest events"), content));
+    const content =
+      loaded.data &&
+      (rows.length ? table("Events", ["Time", "Entity", ">Version", "Event", "Data"], rows.map(row)) : none);
+    render(
+      root,
+      heading("Feed", status),
+      card("Newest events", pause, filterForm(kinds), progressOf(loaded, "the newest events"), content),
+    );
   }
 
   function follow() {
     following.abort();
     following = new AbortController();
     [loaded, rows, isPaused] = [{}, [], false];
-    poll(AbortSignal.any([signal, following.signal]), POLL_MS, (visible) => advance(readerOf(visible), loaded.data), (next) => {
-      loaded = next;
-      draw();
-    });
+    poll(
+      AbortSignal.any([signal, following.signal]),
+      POLL_MS,
+      (visible) => advance(readerOf(visible), loaded.data),
+      (next) => {
+        loaded = next;
+        draw();
+      },
+    );
     draw();
   }
 
@@ -81,7 +92,12 @@ export function feedView({ root, signal }) {
  */
 function readerOf(signal) {
   const { params } = current();
-  const filter = { kinds: params.getAll("kind"), prefix: params.get("prefix") ?? undefined, limit: BATCH_MAX, signal };
+  const filter = {
+    kinds: params.has("kind") ? params.getAll("kind") : undefined,
+    prefix: params.get("prefix") ?? undefined,
+    limit: BATCH_MAX,
+    signal,
+  };
   return async (start) => {
     let batch = await berth.feed({ ...filter, ...start });
     for (let pages = 1; pages < PAGES_MAX && !batch.caughtUp && batch.events.length < BATCH_MAX; pages++) {
@@ -108,7 +124,9 @@ async function advance(read, known) {
     throw error;
   }
   const cursor = isTooLong(batch) ? (await read({ from: "now" })).cursor : batch.cursor;
-  const events = [...batch.events, ...(known?.events ?? [])].toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time) || b.version - a.version);
+  const events = [...batch.events, ...(known?.events ?? [])].toSorted(
+    (a, b) => Date.parse(b.time) - Date.parse(a.time) || b.version - a.version,
+  );
   return { events: events.slice(0, ROWS_MAX), cursor, caughtUp: batch.caughtUp };
 }
 
@@ -153,12 +171,19 @@ function filterForm(kinds) {
   const onsubmit = submitting((values) => {
     location.hash = link(["feed"], { kind: String(values.get("kind")), prefix: String(values.get("prefix")) });
   });
-  const options = [...new Set(["", kind, ...kinds])].toSorted().map((name) => h("option", { key: name, value: name }, name || "All kinds"));
+  const options = [...new Set(["", kind, ...kinds])]
+    .toSorted()
+    .map((name) => h("option", { key: name, value: name }, name || "All kinds"));
   return h(
     "form.row.filters",
     { onsubmit, role: "search" },
     h("select", { name: "kind", "aria-label": "Kind", value: kind }, options),
-    h("input.grow", { name: "prefix", value: params.get("prefix") ?? "", "aria-label": "Beginning of the ids", placeholder: "Beginning of the ids" }),
+    h("input.grow", {
+      name: "prefix",
+      value: params.get("prefix") ?? "",
+      "aria-label": "Beginning of the ids",
+      placeholder: "Beginning of the ids",
+    }),
     h("button", null, "Filter"),
   );
 }
@@ -171,7 +196,11 @@ function row(event) {
     "tr",
     { key: `${kind}/${id}@${version}` },
     h("td.muted", null, time(event.time)),
-    h("th.id", { scope: "row" }, h("a", { href: link(["entities", kind, id], { version }) }, verbatim(`${kind}/${id}`))),
+    h(
+      "th.id",
+      { scope: "row" },
+      h("a", { href: link(["entities", kind, id], { version }) }, verbatim(`${kind}/${id}`)),
+    ),
     h("td.number", null, count(version)),
     h("td.type", null, type),
     h("td.wide", null, preview(data), cause && h("p.cause", null, cause)),

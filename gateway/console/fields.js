@@ -28,7 +28,12 @@ const DEPTH_MAX = 4;
  * @param {boolean} isRaw Makes one field for the whole body.
  */
 export function formOf(schema, isRaw) {
-  return fieldOf(schema, isObject(schema) ? schema : {}, { pointer: "", name: "Body", isRequired: true }, isRaw ? DEPTH_MAX : 0);
+  return fieldOf(
+    schema,
+    isObject(schema) ? schema : {},
+    { pointer: "", name: "Body", isRequired: true },
+    isRaw ? DEPTH_MAX : 0,
+  );
 }
 
 /**
@@ -49,14 +54,18 @@ export function valueOf(field, textOf, violations) {
   const text = textOf(pointer).trim();
   const refuse = (/** @type {string} */ detail) => void violations.push({ pointer, detail });
   if (text === "") return refuse("this field is required");
-  if (control === "integer") return /^-?\d+$/.test(text) ? BigInt(text) : refuse("enter a whole number, with digits only");
+  if (control === "integer")
+    return /^-?\d+$/.test(text) ? BigInt(text) : refuse("enter a whole number, with digits only");
   try {
     const value = parseJson(text);
     // This refuses a number that is too large for a double, which would otherwise be sent as null.
     stringifyJson(value);
     if (control !== "number" || ["number", "bigint"].includes(typeof value)) return value;
   } catch (error) {
-    if (control !== "number") return refuse(`this is not valid JSON, in which text needs double quotes: ${/** @type {Error} */ (error).message}`);
+    if (control !== "number")
+      return refuse(
+        `this is not valid JSON, in which text needs double quotes: ${/** @type {Error} */ (error).message}`,
+      );
   }
   return refuse("enter a number, such as 12.5");
 }
@@ -86,10 +95,14 @@ function fieldOf(given, root, place, depth) {
   if (type === "string") return { ...field, control: "text" };
   if (type === "integer" || type === "number") return { ...field, control: type };
 
-  const isClosed = isObject(schema.properties) ? !isObject(schema.additionalProperties) : schema.additionalProperties === false;
+  const isClosed = isObject(schema.properties)
+    ? !isObject(schema.additionalProperties)
+    : schema.additionalProperties === false;
   if (type !== "object" || !isClosed || schema.oneOf || schema.anyOf || schema.allOf || depth >= DEPTH_MAX) {
     const example = exampleOf(schema, root, 0);
-    return place.isRequired && example !== null && !place.pointer ? { ...field, initial: stringifyJson(example, 2) } : withExample(field, example);
+    return place.isRequired && example !== null && !place.pointer
+      ? { ...field, initial: stringifyJson(example, 2) }
+      : withExample(field, example);
   }
   const required = listOf(schema.required);
   const rank = (/** @type {string} */ name) => (required.includes(name) ? required.indexOf(name) : required.length);
@@ -107,7 +120,10 @@ function fieldOf(given, root, place, depth) {
  * @param {unknown} example
  */
 function withExample(field, example) {
-  return { ...field, hint: `${field.hint} ${example === null ? "Any JSON value." : `JSON, such as ${stringifyJson(example)}`}`.trim() };
+  return {
+    ...field,
+    hint: `${field.hint} ${example === null ? "Any JSON value." : `JSON, such as ${stringifyJson(example)}`}`.trim(),
+  };
 }
 
 /**
@@ -120,10 +136,15 @@ function simplify(given, root) {
   let schema = resolve(given, root);
   const alternatives = listOf(schema.anyOf ?? schema.oneOf);
   const others = alternatives.filter((each) => resolve(each, root).type !== "null");
-  if (others.length === 1) schema = { ...resolve(others[0], root), description: schema.description ?? resolve(others[0], root).description };
+  if (others.length === 1)
+    schema = { ...resolve(others[0], root), description: schema.description ?? resolve(others[0], root).description };
   const types = [schema.type].flat();
   const named = types.filter((type) => type !== "null");
-  return { schema, type: named.length === 1 ? named[0] : undefined, isNullable: others.length < alternatives.length || named.length < types.length };
+  return {
+    schema,
+    type: named.length === 1 ? named[0] : undefined,
+    isNullable: others.length < alternatives.length || named.length < types.length,
+  };
 }
 
 /**
@@ -135,8 +156,14 @@ function resolve(given, root) {
   if (!isObject(given)) return {};
   const { $ref, ...rest } = given;
   if (typeof $ref !== "string" || !$ref.startsWith("#")) return given;
-  const steps = decodeURIComponent($ref).split("/").slice(1).map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
-  const target = steps.reduce((/** @type {unknown} */ value, name) => (isObject(value) ? member(value, name) : undefined), root);
+  const steps = decodeURIComponent($ref)
+    .split("/")
+    .slice(1)
+    .map((name) => name.replaceAll("~1", "/").replaceAll("~0", "~"));
+  const target = steps.reduce(
+    (/** @type {unknown} */ value, name) => (isObject(value) ? member(value, name) : undefined),
+    root,
+  );
   return { ...(isObject(target) ? target : {}), ...rest };
 }
 
@@ -148,7 +175,8 @@ function resolve(given, root) {
  */
 function choicesOf(schema, type, root) {
   if (type === "boolean") return [true, false];
-  const named = (/** @type {Schema} */ each) => ("const" in each ? [each.const] : each.type === "null" ? [null] : listOf(each.enum));
+  const named = (/** @type {Schema} */ each) =>
+    "const" in each ? [each.const] : each.type === "null" ? [null] : listOf(each.enum);
   const alternatives = listOf(schema.anyOf ?? schema.oneOf).map((each) => named(resolve(each, root)));
   const values = alternatives.length && alternatives.every((list) => list.length) ? alternatives.flat() : named(schema);
   return values.filter((value) => value !== null);
@@ -157,7 +185,8 @@ function choicesOf(schema, type, root) {
 /** @param {Schema} schema */
 function hintOf({ description, format, minimum, maximum, default: implied }) {
   // The limits of the integer types would only distract.
-  const isTelling = (/** @type {unknown} */ limit) => typeof limit === "number" && limit !== 0 && Math.abs(limit) < 2 ** 31 - 1;
+  const isTelling = (/** @type {unknown} */ limit) =>
+    typeof limit === "number" && limit !== 0 && Math.abs(limit) < 2 ** 31 - 1;
   const parts = [
     typeof description === "string" && description,
     format === "date-time" && "A time such as 2030-01-31T12:00:00Z.",
@@ -185,7 +214,9 @@ function exampleOf(given, root, depth) {
   if (type === "integer" || type === "number") return Math.max(Number(schema.minimum ?? 0), 0);
   if (type !== "object") return type === "string" ? "" : null;
   const properties = isObject(schema.properties) ? schema.properties : {};
-  return Object.fromEntries(listOf(schema.required).map((name) => [name, exampleOf(member(properties, String(name)), root, depth + 1)]));
+  return Object.fromEntries(
+    listOf(schema.required).map((name) => [name, exampleOf(member(properties, String(name)), root, depth + 1)]),
+  );
 }
 
 /**

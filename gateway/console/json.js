@@ -1,47 +1,48 @@
 // Shows the JSON values of entities. Integers stay exact, and a value of any size becomes a bounded number of elements.
 
 import { stringifyJson } from "./client/index.js";
-import { fold, isObject } from "./diff.js";
+import { isObject, isSmall } from "./diff.js";
 import { h } from "./dom.js";
 import { plural, shorten } from "./format.js";
 
-/** @import { Line } from "./diff.js" */
+/**
+ * @import { Line } from "./diff.js"
+ * @import { Child } from "./dom.js"
+ */
 
-/** A longer value has its unchanged parts folded, if it has changes. */
-const UNFOLDED_LINES_MAX = 40;
 const LINES_MAX = 1000;
 const LINE_CHARACTERS_MAX = 2000;
 
 /**
  * Draws the lines of a difference. Signs and hidden labels mark the changes, so that they do not depend on colour.
- * @param {Line[]} lines
+ * @param {(Line | number)[]} lines A number stands for that many unchanged lines.
  * @param {string} label
  */
 export function listing(lines, label) {
-  const all = lines.length > UNFOLDED_LINES_MAX && lines.some(({ sign }) => sign !== " ") ? fold(lines) : lines;
-  const rows = all.slice(0, LINES_MAX).map((line) => (typeof line === "number" ? gap(plural(line, "unchanged line")) : row(line)));
-  const rest = all.length > LINES_MAX && gap(`${plural(all.length - LINES_MAX, "more line")}; download the state to see all of it`);
+  const rows = lines
+    .slice(0, LINES_MAX)
+    .map((line) => (typeof line === "number" ? gap(plural(line, "unchanged line")) : row(line)));
+  const rest =
+    lines.length > LINES_MAX &&
+    gap(`${plural(lines.length - LINES_MAX, "more line")}; download the state to see all of it`);
   return h("div.listing", { role: "group", "aria-label": label, tabindex: 0 }, rows, rest);
 }
 
 /**
- * Draws the beginning of a value on one line, without the braces of an object.
+ * Draws the beginning of a value on one line, without the braces of an object. Large members are only counted.
  * @param {unknown} value
  * @param {number} [most] The number of characters.
  */
 export function preview(value, most = 160) {
-  const parts = [];
+  if (!isObject(value)) return h("code.preview", null, inline(value, most));
+  const entries = Object.entries(value);
   let left = most;
-  for (const [key, item] of isObject(value) ? Object.entries(value) : [/** @type {const} */ ([undefined, value])]) {
-    if (left <= 0) {
-      parts.push(" …");
-      break;
-    }
-    const [name, text] = [key === undefined ? "" : `${shorten(keyText(key), left)}: `, shorten(stringifyJson(item), left)];
-    parts.push([parts.length > 0 && ", ", h("bdi.key", null, name), h("bdi", { class: classOf(item) }, text)]);
-    left -= name.length + text.length + 2;
-  }
-  return h("code.preview", null, parts);
+  const end = entries.findIndex(([key, item]) => {
+    left -= key.length + (typeof item === "string" ? item.length : 12) + 4;
+    return left < 0;
+  });
+  const shown = end < 0 ? entries : entries.slice(0, end + 1);
+  return h("code.preview", null, members(shown, most), shown.length < entries.length && ", …");
 }
 
 /**
@@ -63,7 +64,7 @@ function row({ sign, depth, key, bracket, value }) {
     { class: change, style: { "--depth": String(depth) } },
     change && h("span.unseen", null, `${change} `),
     key !== undefined && [h("bdi.key", null, shorten(keyText(key), LINE_CHARACTERS_MAX)), ": "],
-    bracket ?? h("bdi", { class: classOf(value) }, shorten(stringifyJson(value), LINE_CHARACTERS_MAX)),
+    bracket ?? inline(value, LINE_CHARACTERS_MAX),
   );
 }
 
@@ -77,8 +78,35 @@ function keyText(key) {
   return /^[\w-]+$/.test(key) ? key : JSON.stringify(key);
 }
 
-/** @param {unknown} value */
-function classOf(value) {
-  if (typeof value === "string") return "text";
-  return typeof value === "object" && value !== null ? null : "literal";
+/**
+ * @param {unknown} value
+ * @param {number} most Limits the characters of each text.
+ * @returns {Child}
+ */
+function inline(value, most) {
+  if (typeof value !== "object" || value === null) {
+    return h("bdi", { class: typeof value === "string" ? "text" : "literal" }, shorten(stringifyJson(value), most));
+  }
+  const size = Object.keys(value).length;
+  if (Array.isArray(value)) {
+    return [
+      "[",
+      isSmall(value) ? value.map((item, index) => [index > 0 && ", ", inline(item, most)]) : plural(size, "item"),
+      "]",
+    ];
+  }
+  return size ? ["{ ", isSmall(value) ? members(Object.entries(value), most) : plural(size, "field"), " }"] : "{}";
+}
+
+/**
+ * @param {[string, unknown][]} entries
+ * @param {number} most
+ */
+function members(entries, most) {
+  return entries.map(([key, item], index) => [
+    index > 0 && ", ",
+    h("bdi.key", null, shorten(keyText(key), most)),
+    ": ",
+    inline(item, most),
+  ]);
 }

@@ -55,6 +55,7 @@ addEventListener("hashchange", () => {
 addEventListener(CREDENTIALS_CHANGED, () => start().then(() => main.focus({ preventScroll: true })));
 if (!current().path.length) history.replaceState(null, "", link(["cluster"]));
 applyTheme();
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", drawBar);
 void start();
 
 async function start() {
@@ -77,7 +78,11 @@ function show() {
   shown = { path: link(current().path), leave: new AbortController(), update: () => {} };
   if (!section || !view) {
     const advice = "The link may be incomplete. A slash in an entity's id is written as %2F.";
-    render(root, heading("Not found"), h("div.card", null, empty("There is no such page", advice, h("a", { href: "#/" }, "Show the cluster"))));
+    render(
+      root,
+      heading("Not found"),
+      h("div.card", null, empty("There is no such page", advice, h("a", { href: "#/" }, "Show the cluster"))),
+    );
   } else if (!access.data) {
     render(root, heading(section.title), access.error ? failure(access.error, start) : loading("the console"));
   } else if (!access.data[section.needs].allowed) {
@@ -96,28 +101,43 @@ function refusal({ needs, detail = "" }) {
     "api-credential": "This also needs a credential for the API",
     configuration: "This is switched off on this gateway",
   };
-  const action = needs !== "configuration" && h("button.primary", { type: "button", onclick: signIn }, "Enter credentials");
+  const action =
+    needs !== "configuration" && h("button.primary", { type: "button", onclick: signIn }, "Enter credentials");
   return h("div.card", null, empty(titles[needs ?? ""] ?? "Refused", sentence(detail), action));
 }
 
 function drawBar() {
   const [here] = current().path;
-  const links = SECTIONS.map(({ name, title }) => h("a", { href: link([name]), "aria-current": name === here && "page" }, title));
+  const links = SECTIONS.map(({ name, title }) =>
+    h("a", { href: link([name]), "aria-current": name === here && "page" }, title),
+  );
   const { data } = access;
   // Behind a proxy or a port forward the public address is unknown, so this is only the most likely one.
-  const docs = data && `${data.publicTls ? "https" : "http"}://${location.hostname}:${data.publicPort}/docs`;
+  const docs =
+    data?.publicPort && `${data.publicTls ? "https" : "http"}://${location.hostname}:${data.publicPort}/docs`;
   const isSignedIn = Object.values(currentCredentials()).some(Boolean);
   render(
     bar,
     h("button.skip", { type: "button", onclick: () => main.focus() }, "Skip to content"),
-    h("span.brand", null, h("img", { src: "icon.svg", alt: "", width: 24, height: 24 }), "Berth", h("small", null, data?.version)),
+    h(
+      "span.brand",
+      null,
+      h("img", { src: "icon.svg", alt: "", width: 24, height: 24 }),
+      "Berth",
+      h("small", null, data?.version),
+    ),
     h("nav", { "aria-label": "Views" }, links),
     h(
       "div.tools",
       null,
       docs && h("a.button.quiet", { href: docs, target: "_blank", rel: "noreferrer" }, "API docs"),
       h("button.quiet", { type: "button", onclick: switchTheme }, isDark() ? "Light theme" : "Dark theme"),
-      isSignedIn && h("button.quiet", { type: "button", onclick: signIn }, data?.adminPrincipal ?? data?.principal ?? "Credentials"),
+      isSignedIn &&
+        h(
+          "button.quiet",
+          { type: "button", onclick: signIn },
+          data?.adminPrincipal ?? data?.principal ?? "Credentials",
+        ),
       isSignedIn && h("button", { type: "button", onclick: signOut }, "Sign out"),
     ),
   );

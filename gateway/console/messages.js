@@ -43,7 +43,9 @@ export function messagesView({ root, signal, access }) {
     if (taken.has(message.id) || (action === "drop" && !(await confirmDrop(message)))) return;
     taken.set(message.id, "busy");
     draw();
-    const { error } = await attempt(call(`messages/${encodeURIComponent(message.id)}`, { method: action === "drop" ? "DELETE" : "POST" }));
+    const { error } = await attempt(
+      call(`messages/${encodeURIComponent(message.id)}`, { method: action === "drop" ? "DELETE" : "POST" }),
+    );
     const name = `${message.command} to ${message.to}`;
     const isGone = !error || (error instanceof RefusedError && error.status === 404);
     if (!error) outcome = { tone: "good", text: action === "drop" ? `Dropped ${name}.` : `Delivered ${name}.` };
@@ -57,21 +59,39 @@ export function messagesView({ root, signal, access }) {
 
   function draw() {
     const agenda = loaded.data;
-    const total = agenda && (agenda.parkedCount ? badge("warn", `${count(agenda.parkedCount)} parked`) : !agenda.unanswered.length && badge("good", "None parked"));
-    const gaps = agenda?.unanswered.length ? h("div.notice.warn", null, `Messages may be missing, because of ${some(agenda.unanswered, 3)}.`) : null;
-    const result = h("div", { id: "settled", role: "status", tabindex: -1 }, outcome && h("div.notice", { class: outcome.tone }, verbatim(outcome.text)));
+    const total =
+      agenda &&
+      (agenda.parkedCount
+        ? badge("warn", `${count(agenda.parkedCount)} parked`)
+        : !agenda.unanswered.length && badge("good", "None parked"));
+    const gaps = agenda?.unanswered.length
+      ? h("div.notice.warn", null, `Messages may be missing, because of ${some(agenda.unanswered, 3)}.`)
+      : null;
+    const result = h(
+      "div",
+      { id: "settled", role: "status", tabindex: -1 },
+      outcome && h("div.notice", { class: outcome.tone }, verbatim(outcome.text)),
+    );
     const cards = agenda && [
       h("div.stack", null, parkedCard(agenda, access.messages, taken, settle)),
       h("div.stack", null, causesCard(agenda), delayedCard(agenda), postponedCard(agenda)),
     ];
-    render(root, heading("Messages", total), progressOf(loaded, "messages"), gaps, result, h("div.columns", null, cards));
+    render(
+      root,
+      heading("Messages", total),
+      progressOf(loaded, "messages"),
+      gaps,
+      result,
+      h("div.columns", null, cards),
+    );
   }
 
   /** @type {(signal: AbortSignal) => Promise<Agenda>} */
   const load = (signal) => call("messages", { signal });
   poll(signal, POLL_MS, load, (next) => {
     loaded = next;
-    for (const [id, state] of taken) if (state === "gone" && !next.data?.parked.some((each) => each.id === id)) taken.delete(id);
+    for (const [id, state] of taken)
+      if (state === "gone" && !next.data?.parked.some((each) => each.id === id)) taken.delete(id);
     draw();
   });
   draw();
@@ -82,7 +102,14 @@ export function messagesView({ root, signal, access }) {
 function confirmDrop({ command, to }) {
   return dialog("Drop this message?", (draw, close) => {
     draw(
-      h("p", null, verbatim(to), " will never run this ", h("strong", null, verbatim(command)), ". A sender that asked for an answer gets the rejection “failed”."),
+      h(
+        "p",
+        null,
+        verbatim(to),
+        " will never run this ",
+        h("strong", null, verbatim(command)),
+        ". A sender that asked for an answer gets the rejection “failed”.",
+      ),
       h(
         "div.actions",
         null,
@@ -101,25 +128,43 @@ function confirmDrop({ command, to }) {
  */
 function parkedCard({ parked, parkedCount, listed }, verdict, taken, settle) {
   if (!listed) {
-    const action = verdict.needs !== "configuration" && h("button", { type: "button", onclick: signIn }, "Enter credentials");
+    const action =
+      verdict.needs !== "configuration" && h("button", { type: "button", onclick: signIn }, "Enter credentials");
     return card("Parked", null, empty("You can see only the numbers", sentence(verdict.detail ?? ""), action));
   }
   const cause = current().params.get("cause");
-  const selected = parked.filter((message) => (cause === null || message.cause === cause) && taken.get(message.id) !== "gone");
+  const selected = parked.filter(
+    (message) => (cause === null || message.cause === cause) && taken.get(message.id) !== "gone",
+  );
   const { shown, pager } = paged(selected, ROWS_PER_PAGE);
   const rows = shown.map((message) => {
     const sender = senderOf(message.message);
     /** @type {(label: string, action: "retry" | "drop") => Child} */
     const button = (label, action) => {
-      const props = { type: "button", "aria-label": `${label} ${message.command} to ${message.to}`, "aria-disabled": taken.has(message.id) && "true" };
+      const props = {
+        type: "button",
+        "aria-label": `${label} ${message.command} to ${message.to}`,
+        "aria-disabled": taken.has(message.id) && "true",
+      };
       return h("button", { ...props, onclick: () => settle(message, action) }, label);
     };
     return h(
       "tr",
       { key: message.id },
-      h("td.id", null, sender ? h("a", { href: sender.href }, verbatim(sender.key), ` at version ${sender.version}`) : verbatim(message.message)),
+      h(
+        "td.id",
+        null,
+        sender
+          ? h("a", { href: sender.href }, verbatim(sender.key), ` at version ${sender.version}`)
+          : verbatim(message.message),
+      ),
       h("td.id", null, h("a", { href: entityLink(message.to) }, verbatim(message.to))),
-      h("td", null, h("code", null, verbatim(message.command)), message.cause.startsWith("loop-") && [" ", badge("warn", "loop")]),
+      h(
+        "td",
+        null,
+        h("code", null, verbatim(message.command)),
+        message.cause.startsWith("loop-") && [" ", badge("warn", "loop")],
+      ),
       h("td.buttons", null, button("Retry", "retry"), button("Drop", "drop")),
     );
   });
@@ -127,13 +172,27 @@ function parkedCard({ parked, parkedCount, listed }, verdict, taken, settle) {
     parked.length < parkedCount && `The first ${count(parked.length)} of ${count(parkedCount)}`,
     cause !== null && [verbatim(cause), h("a", { href: link(["messages"]) }, "Show all")],
   ];
-  const advice = "A message is parked if its receiver cannot handle it. It is then retried about once a minute, until it runs or you drop it.";
-  return card("Parked", aside, rows.length ? table("Parked messages", ["From", "To", "Command", ">Actions"], rows) : empty("No parked messages", advice), pager);
+  const advice =
+    "A message is parked if its receiver cannot handle it. It is then retried about once a minute, until it runs or you drop it.";
+  const none =
+    cause !== null && parked.length < parkedCount
+      ? empty("None of the listed messages has this cause", "GET /v1/agenda on a node's admin port lists more.")
+      : empty("No parked messages", advice);
+  return card(
+    "Parked",
+    aside,
+    rows.length ? table("Parked messages", ["From", "To", "Command", ">Actions"], rows) : none,
+    pager,
+  );
 }
 
 /** @param {Agenda} agenda */
 function causesCard({ parkedCauses }) {
-  const lines = parkedCauses.slice(0, LINES_MAX).map(({ cause, messages }) => line(cause, h("a", { href: link(["messages"], { cause }) }, verbatim(cause)), count(messages)));
+  const lines = parkedCauses
+    .slice(0, LINES_MAX)
+    .map(({ cause, messages }) =>
+      line(cause, h("a", { href: link(["messages"], { cause }) }, verbatim(cause)), count(messages)),
+    );
   return lines.length > 0 && card("Causes", null, h("ul.lines", null, lines));
 }
 
@@ -141,16 +200,30 @@ function causesCard({ parkedCauses }) {
 function delayedCard({ waiting }) {
   const oldest = waiting.toSorted((a, b) => b.seconds - a.seconds).slice(0, LINES_MAX);
   const lines = oldest.map((pair) =>
-    line(`${pair.shard}-${pair.to}`, `Shard ${pair.shard} to ${pair.to}`, `${plural(pair.messages, "message")}, ${bytes(pair.bytes)}, ${duration(pair.seconds)}`),
+    line(
+      `${pair.shard}-${pair.to}`,
+      `Shard ${pair.shard} to ${pair.to}`,
+      `${plural(pair.messages, "message")}, ${bytes(pair.bytes)}, ${duration(pair.seconds)}`,
+    ),
   );
-  return card("Delayed", null, h("ul.lines", null, lines.length ? lines : h("li.muted", null, "Deliveries between shards keep up.")));
+  return card(
+    "Delayed",
+    null,
+    h("ul.lines", null, lines.length ? lines : h("li.muted", null, "Deliveries between shards keep up.")),
+  );
 }
 
 /** @param {Agenda} agenda */
 function postponedCard({ postponedCount, postponedCauses }) {
-  const lines = postponedCauses.slice(0, LINES_MAX).map(({ cause, messages }) => line(cause, verbatim(cause), count(messages)));
+  const lines = postponedCauses
+    .slice(0, LINES_MAX)
+    .map(({ cause, messages }) => line(cause, verbatim(cause), count(messages)));
   const none = h("li.muted", null, "No message waits for a set time.");
-  return card("Postponed", postponedCount > 0 && count(postponedCount), h("ul.lines", null, lines.length ? lines : none));
+  return card(
+    "Postponed",
+    postponedCount > 0 && count(postponedCount),
+    h("ul.lines", null, lines.length ? lines : none),
+  );
 }
 
 /**

@@ -49,8 +49,14 @@ export function verbatim(text) {
  * @param {Child} rows
  */
 export function table(label, columns, rows) {
-  const heads = columns.map((name) => h("th", { scope: "col", class: name.startsWith(">") && "number" }, name.replace(/^>/, "")));
-  return h("div.scroll", null, h("table", { "aria-label": label }, h("thead", null, h("tr", null, heads)), h("tbody", null, rows)));
+  const heads = columns.map((name) =>
+    h("th", { scope: "col", class: name.startsWith(">") && "number" }, name.replace(/^>/, "")),
+  );
+  return h(
+    "div.scroll",
+    null,
+    h("table", { "aria-label": label }, h("thead", null, h("tr", null, heads)), h("tbody", null, rows)),
+  );
 }
 
 /**
@@ -85,7 +91,12 @@ export function step(label, href) {
  * @param {Child[]} advice
  */
 export function empty(title, ...advice) {
-  return h("div.empty", { key: "empty" }, h("p.empty-title", null, title), advice.map((line) => line && h("p", null, line)));
+  return h(
+    "div.empty",
+    { key: "empty" },
+    h("p.empty-title", null, title),
+    advice.map((line) => line && h("p", null, line)),
+  );
 }
 
 /** @param {string} what */
@@ -116,7 +127,10 @@ export function failure(error, retry) {
  */
 export function progressOf({ data, error }, what) {
   if (!error) return data === undefined && loading(what);
-  return [failure(error), data !== undefined && h("p.muted.stale", null, "This is the last known state. The console keeps trying.")];
+  return [
+    failure(error),
+    data !== undefined && h("p.muted.stale", null, "This is the last known state. The console keeps trying."),
+  ];
 }
 
 /** @param {unknown} error */

@@ -1,12 +1,13 @@
 // The card with an entity's state: a slider through its versions, and what has changed between two of them.
 
-import { difference } from "./diff.js";
+import { RefusedError } from "./client/index.js";
+import { difference, fold } from "./diff.js";
 import { h, withValue } from "./dom.js";
-import { count, time } from "./format.js";
+import { count, plural, time } from "./format.js";
 import { download, listing } from "./json.js";
 import { card, empty, failure, loading, step } from "./notices.js";
 import { attempt, coalesce } from "./poll.js";
-import { linkHere, numberParam } from "./routes.js";
+import { current, linkHere, numberParam } from "./routes.js";
 
 /**
  * @import { HistoryEvent, Update } from "./client/index.js"
@@ -18,6 +19,8 @@ import { linkHere, numberParam } from "./routes.js";
 
 /** A busy entity, or a slider that is dragged, causes at most one round of reads in this time. */
 const PAUSE_MS = 120;
+/** A longer state shows only its changes at first, because they might be out of sight otherwise. */
+const UNFOLDED_LINES_MAX = 20;
 
 /**
  * @param {Subject} subject
@@ -26,6 +29,7 @@ const PAUSE_MS = 120;
 export function stateCard(subject) {
   /** @type {import("./poll.js").Loaded<Comparison>} */
   let loaded = {};
+  let loadedAt = subject.head;
   /** The slider's position until it is in the URL. Browsers limit how often a page may change that. */
   let dragged = /** @type {number | null} */ (null);
 
@@ -45,7 +49,6 @@ export function stateCard(subject) {
     loadedAt = head;
     subject.draw();
   });
-  let loadedAt = /** @type {Update | null} */ (null);
 
   /** @param {string} value */
   function slide(value) {
@@ -56,14 +59,25 @@ export function stateCard(subject) {
 
   function view() {
     const newest = subject.head?.version ?? 0;
-    if (newest === 0) return card("State", null, empty("No state yet", "The entity begins with the first command that writes an event."));
+    if (newest === 0)
+      return card(
+        "State",
+        null,
+        empty("No state yet", "The entity begins with the first command that writes an event."),
+      );
     const pinned = dragged ?? numberParam("version");
     const version = pinned ?? newest;
     const state = loaded.data?.after.state;
     const name = `${subject.entity.kind}-${subject.entity.id}-${loaded.data?.after.version}.json`;
-    const save = state !== undefined && h("button.quiet", { type: "button", onclick: () => download(name, state) }, "Download");
-    let content = loaded.error ? failure(loaded.error, load) : loaded.data ? comparison(loaded.data) : loading("the state");
-    if (version < 1 || version > newest) content = empty(`There is no version ${version}`, `Versions run from 1 to ${count(newest)}.`);
+    const save =
+      state !== undefined && h("button.quiet", { type: "button", onclick: () => download(name, state) }, "Download");
+    let content = loaded.error
+      ? failure(loaded.error, load)
+      : loaded.data
+        ? comparison(loaded.data)
+        : loading("the state");
+    if (version < 1 || version > newest)
+      content = empty(`There is no version ${version}`, `Versions run from 1 to ${count(newest)}.`);
     return card("State", save, controls(pinned, newest, slide), content);
   }
 
@@ -78,18 +92,20 @@ export function stateCard(subject) {
  * @returns {Promise<Comparison>}
  */
 async function compare({ entity, signal }, head, version, base) {
-  const eventAt = async (/** @type {number} */ at) => {
-    const [event] = (await entity.history({ after: at - 1, limit: 1, signal })).events;
-    return event?.version === at ? event : undefined;
-  };
   /** @type {(at: number) => Promise<Past>} */
   const stateAt = async (at) => {
     if (at === 0) return { version: at };
     if (at === head.version) return { version: at, state: head.state };
-    // Without a state, the entity was deleted at that version, or the version has left the history.
-    return (await entity.get({ version: at, signal })) ?? { version: at, isRemoved: !(await eventAt(at)) };
+    try {
+      return (await entity.get({ version: at, signal })) ?? { version: at };
+    } catch (error) {
+      if (error instanceof RefusedError && error.code === "not-found") return { version: at, isRemoved: true };
+      throw error;
+    }
   };
-  const [after, before, event] = await Promise.all([stateAt(version), stateAt(base), eventAt(version)]);
+  const page = entity.history({ after: version - 1, limit: 1, signal });
+  const [after, before, { events }] = await Promise.all([stateAt(version), stateAt(base), page]);
+  const event = events.find((each) => each.version === version);
   return { after, before, event, difference: difference(before.isRemoved ? after.state : before.state, after.state) };
 }
 
@@ -104,13 +120,26 @@ function controls(pinned, newest, slide) {
   const field = (label, name, value, min, implied) => {
     const onchange = withValue((text) => location.replace(linkHere({ [name]: text })));
     // The implied value is a placeholder, so that a live update never overwrites what is being typed.
-    return h("label", null, label, h("input.version", { type: "number", min, max: newest, value: value ?? "", placeholder: implied, onchange }));
+    return h(
+      "label",
+      null,
+      label,
+      h("input.version", { type: "number", min, max: newest, value: value ?? "", placeholder: implied, onchange }),
+    );
   };
   const valueText = `Version ${count(version)} of ${count(newest)}`;
   return h(
     "div.travel",
     null,
-    h("input", { type: "range", min: 1, max: newest, value: version, "aria-label": "Past states", "aria-valuetext": valueText, oninput: withValue(slide) }),
+    h("input", {
+      type: "range",
+      min: 1,
+      max: newest,
+      value: version,
+      "aria-label": "Past states",
+      "aria-valuetext": valueText,
+      oninput: withValue(slide),
+    }),
     h(
       "div.row",
       null,
@@ -126,18 +155,32 @@ function controls(pinned, newest, slide) {
  * @param {Comparison} comparison
  * @returns {Child}
  */
-function comparison({ after, before, event, difference: { lines, added, removed, changed } }) {
+function comparison({ after, before, event, difference: { lines, changes } }) {
   if (after.isRemoved) {
-    return empty(`Version ${count(after.version)} is no longer kept`, "The kind's retention or an erasure has removed it. Choose a later one.");
+    return empty(
+      `Version ${count(after.version)} is no longer kept`,
+      "The kind's retention or an erasure has removed it. Choose a later one.",
+    );
   }
-  const counts = Object.entries({ changed, added, removed }).filter(([, number]) => number > 0);
-  let summary = counts.map(([word, number]) => `${count(number)} ${word}`).join(", ") || "No change";
-  summary += ` since version ${count(before.version)}`;
-  if (before.state === undefined) summary = before.isRemoved ? `Version ${count(before.version)} is no longer kept` : "Created";
+  let summary = `${changes ? plural(changes, "change") : "No change"} since version ${count(before.version)}`;
+  if (before.state === undefined)
+    summary = before.isRemoved ? `Version ${count(before.version)} is no longer kept` : "Created";
   if (after.state === undefined) summary = "Deleted";
+  const isWhole = current().params.has("whole");
+  const isFoldable = changes > 0 && before.state !== undefined && lines.length > UNFOLDED_LINES_MAX;
+  const toggle = isFoldable && [
+    " · ",
+    h("a", { href: linkHere({ whole: isWhole ? null : 1 }) }, isWhole ? "Show only changes" : "Show everything"),
+  ];
   const cause = event && [" after ", h("strong", null, event.type), " at ", time(event.time)];
   return [
-    h("p.caption", null, h("span", null, `Version ${count(after.version)}`, cause), h("span.muted", null, summary)),
-    lines.length > 0 && listing(lines, `State at version ${count(after.version)}`),
+    h(
+      "p.caption",
+      null,
+      h("span", null, `Version ${count(after.version)}`, cause),
+      h("span.muted", null, summary, toggle),
+    ),
+    lines.length > 0 &&
+      listing(isFoldable && !isWhole ? fold(lines) : lines, `State at version ${count(after.version)}`),
   ];
 }

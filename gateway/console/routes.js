@@ -36,12 +36,17 @@ export function link(path, params = {}) {
  */
 export function linkHere(changes) {
   const { path, params } = current();
-  return link(path, { ...Object.fromEntries([...params.keys()].map((name) => [name, params.getAll(name)])), ...changes });
+  return link(path, {
+    ...Object.fromEntries([...params.keys()].map((name) => [name, params.getAll(name)])),
+    ...changes,
+  });
 }
 
 /** @param {Params} params */
 export function queryOf(params) {
-  const pairs = Object.entries(params).flatMap(([name, values]) => [values].flat().map((value) => [name, String(value ?? "")]));
+  const pairs = Object.entries(params).flatMap(([name, values]) =>
+    [values].flat().map((value) => [name, String(value ?? "")]),
+  );
   return new URLSearchParams(pairs.filter(([, value]) => value !== "")).toString();
 }
 

@@ -12,7 +12,9 @@ export async function signIn() {
   const outcome = await dialog("Credentials", (draw, close) => {
     const submit = submitting(async (values) => {
       const entered = { admin: String(values.get("admin")).trim(), api: String(values.get("api")).trim() };
-      const fault = await check(entered).catch((/** @type {Error} */ error) => `They cannot be checked: ${error.message}.`);
+      const fault = await check(entered).catch(
+        (/** @type {Error} */ error) => `They cannot be checked: ${error.message}.`,
+      );
       if (fault) return draw(form(submit, close, fault));
       useCredentials(entered);
       close("changed");
@@ -33,10 +35,13 @@ export function signOut() {
  */
 async function check(entered) {
   if (!entered.admin && !entered.api) return "Enter an API key or a token.";
-  if (/[^!-~]/.test(entered.admin + entered.api)) return "A credential has only visible ASCII characters. Leave out “Bearer”.";
+  if (/[^!-~]/.test(entered.admin + entered.api))
+    return "A credential has only visible ASCII characters. Leave out “Bearer”.";
   const access = await fetchAccess(entered);
-  if (entered.admin && access.cluster.needs === "admin-credential") return `The admin port refuses this credential: ${access.cluster.detail}`;
-  if (entered.api && access.entities.needs === "api-credential") return `The API refuses this credential: ${access.entities.detail}`;
+  if (entered.admin && access.cluster.needs === "admin-credential")
+    return `The admin port refuses this credential: ${access.cluster.detail}`;
+  if (entered.api && access.entities.needs === "api-credential")
+    return `The API refuses this credential: ${access.entities.detail}`;
   return null;
 }
 
@@ -62,9 +67,22 @@ function form(onsubmit, close, fault) {
     "form.stack",
     { onsubmit },
     h("p.muted", null, "They stay in this tab's memory, and are forgotten when you reload it."),
-    field("admin", "Admin credential", "A key or token of [admin_auth]. The role read shows the cluster; admin shows everything."),
-    field("api", "API credential", "A key or token of [auth], if the public port asks for one. Its roles apply to entities."),
+    field(
+      "admin",
+      "Admin credential",
+      "A key or token of [admin_auth]. The role read shows the cluster; admin shows everything.",
+    ),
+    field(
+      "api",
+      "API credential",
+      "A key or token of [auth], if the public port asks for one. Its roles apply to entities.",
+    ),
     fault && h("p.error", { role: "alert" }, fault),
-    h("div.actions", null, h("button", { type: "button", onclick: () => close("") }, "Cancel"), h("button.primary", null, "Sign in")),
+    h(
+      "div.actions",
+      null,
+      h("button", { type: "button", onclick: () => close("") }, "Cancel"),
+      h("button.primary", null, "Sign in"),
+    ),
   );
 }

@@ -43,7 +43,12 @@ export function timelineCard(subject) {
 
   function view() {
     const newest = subject.head?.version ?? 0;
-    if (newest === 0) return card("Timeline", null, empty("No events yet", "Each event appears here with its cause, as soon as it is written."));
+    if (newest === 0)
+      return card(
+        "Timeline",
+        null,
+        empty("No events yet", "Each event appears here with its cause, as soon as it is written."),
+      );
     if (!loaded.data) return card("Timeline", null, loaded.error ? failure(loaded.error, load) : loading("events"));
     const { top, events } = loaded.data;
     const selected = numberParam("version");
@@ -57,9 +62,14 @@ export function timelineCard(subject) {
       step("Newer", top < newest && linkHere({ version: Math.min(top + PAGE_SIZE, newest) })),
       step("Older", hasOlder && linkHere({ version: oldest - 1 })),
     ];
-    const list = h("ol.timeline", null, events.toReversed().map((event) => entry(event, event.version === selected)));
+    const list = h(
+      "ol.timeline",
+      null,
+      events.toReversed().map((event) => entry(event, event.version === selected)),
+    );
     const range = events.length > 0 && `${count(oldest)}–${count(top)} of ${count(newest)}`;
-    const removed = !hasOlder && (oldest > 1 || !events.length) && h("p.muted.padded", null, "Earlier events are no longer kept.");
+    const removed =
+      !hasOlder && (oldest > 1 || !events.length) && h("p.muted.padded", null, "Earlier events are no longer kept.");
     return card("Timeline", [range, steps], list, removed);
   }
 
@@ -73,7 +83,8 @@ export function timelineCard(subject) {
  */
 export function causeOf({ causation, principal }) {
   const sender = causation ? senderOf(causation) : null;
-  if (sender) return ["Message from ", h("a", { href: sender.href }, verbatim(sender.key), ` at version ${sender.version}`)];
+  if (sender)
+    return ["Message from ", h("a", { href: sender.href }, verbatim(sender.key), ` at version ${sender.version}`)];
   return causation ? ["Message ", verbatim(causation)] : principal && ["By ", verbatim(principal)];
 }
 
@@ -98,7 +109,7 @@ async function read({ entity, signal }, top) {
   /** @type {HistoryEvent[]} */
   const events = [];
   // A page of the API may be short if its events are large.
-  for (let after = /** @type {number | null} */ (Math.max(top - PAGE_SIZE, 0)); after !== null && after < top; ) {
+  for (let after = /** @type {number | null} */ (Math.max(top - PAGE_SIZE, 0)); after !== null && after < top;) {
     /** @type {import("./client/index.js").HistoryPage} */
     const page = await entity.history({ after, limit: top - after, signal });
     events.push(...page.events.filter(({ version }) => version <= top));
@@ -115,7 +126,12 @@ function entry(event, isSelected) {
   const { version, type, data, traceparent } = event;
   const cause = causeOf(event);
   const label = `Version ${count(version)}: ${type}`;
-  const title = h("a", { href: linkHere({ version }), "aria-label": label, "aria-current": isSelected && "true" }, h("span.ordinal", null, count(version)), type);
+  const title = h(
+    "a",
+    { href: linkHere({ version }), "aria-label": label, "aria-current": isSelected && "true" },
+    h("span.ordinal", null, count(version)),
+    type,
+  );
   return h(
     "li",
     { key: version, class: isSelected && "selected" },
@@ -131,5 +147,6 @@ function revealSelected() {
   const item = /** @type {HTMLElement | null} */ (document.querySelector(".timeline > .selected"));
   const list = item?.parentElement;
   if (!item || !list) return;
-  list.scrollTop = Math.min(Math.max(list.scrollTop, item.offsetTop + item.offsetHeight - list.clientHeight), item.offsetTop);
+  const top = item.offsetTop - list.scrollTop;
+  if (top < 0 || top + item.offsetHeight > list.clientHeight) list.scrollTop = item.offsetTop - list.clientHeight / 3;
 }

@@ -82,9 +82,28 @@ export async function until(what, probe, patienceMs = PATIENCE_MS) {
 export async function startBerth({ nodes = 1, shards = 2, config = "", args = [], program = "berth", token } = {}) {
   const folder = mkdtempSync(join(scratch, "berth-"));
   const [port, adminPort] = await freePorts(2);
-  const options = { data: join(folder, "data"), nodes, shards, "gateway-port": port, "admin-port": adminPort, config: save(folder, "berth", config) };
-  const berth = run(program, [...Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]), ...args]);
-  return ready({ url: `http://127.0.0.1:${port}`, admin: `http://127.0.0.1:${adminPort}`, gateway: berth, nodes: [], stop: berth.kill }, token);
+  const options = {
+    data: join(folder, "data"),
+    nodes,
+    shards,
+    "gateway-port": port,
+    "admin-port": adminPort,
+    config: save(folder, "berth", config),
+  };
+  const berth = run(program, [
+    ...Object.entries(options).flatMap(([name, value]) => [`--${name}`, String(value)]),
+    ...args,
+  ]);
+  return ready(
+    {
+      url: `http://127.0.0.1:${port}`,
+      admin: `http://127.0.0.1:${adminPort}`,
+      gateway: berth,
+      nodes: [],
+      stop: berth.kill,
+    },
+    token,
+  );
 }
 
 /**
@@ -118,12 +137,22 @@ export async function startCluster({ nodes: count = 3, shards = 3, node = "", ga
 /** Starts the Chromium that the variable CHROMIUM names, or the one on PATH. */
 export async function launch() {
   const folders = (process.env.PATH ?? "").split(delimiter);
-  const found = ["chromium", "chromium-browser", "google-chrome"].flatMap((name) => folders.map((folder) => join(folder, name))).find(existsSync);
+  const found = ["chromium", "chromium-browser", "google-chrome"]
+    .flatMap((name) => folders.map((folder) => join(folder, name)))
+    .find(existsSync);
   const executablePath = process.env.CHROMIUM ?? found;
-  if (!executablePath) throw new Error("Chromium is not on PATH; install it (apt-get install chromium), or set CHROMIUM to its path");
+  if (!executablePath)
+    throw new Error("Chromium is not on PATH; install it (apt-get install chromium), or set CHROMIUM to its path");
   // Loading this takes a while, and some tests need no browser.
   const { chromium } = await import("playwright-core");
-  const args = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  const args = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+  ];
   return chromium.launch({ executablePath, args });
 }
 
@@ -174,9 +203,12 @@ async function serveWorkingTree(context) {
  */
 async function ready(cluster, token) {
   const all = [cluster.gateway, ...cluster.nodes];
-  const read = async (/** @type {string} */ path) => (await fetch(cluster.admin + path, { headers: token ? { authorization: `Bearer ${token}` } : {} })).json();
-  const isPlaced = (/** @type {{ owner: string | null, planned: { owner: string } | null }} */ { owner, planned }) => owner && owner === planned?.owner;
-  const isReady = async () => (await fetch(`${cluster.admin}/readyz`)).ok && (await read("/v1/cluster/shards")).shards.every(isPlaced);
+  const read = async (/** @type {string} */ path) =>
+    (await fetch(cluster.admin + path, { headers: token ? { authorization: `Bearer ${token}` } : {} })).json();
+  const isPlaced = (/** @type {{ owner: string | null, planned: { owner: string } | null }} */ { owner, planned }) =>
+    owner && owner === planned?.owner;
+  const isReady = async () =>
+    (await fetch(`${cluster.admin}/readyz`)).ok && (await read("/v1/cluster/shards")).shards.every(isPlaced);
   const hasEnded = () => all.some((program) => program.hasEnded());
   try {
     await until("the cluster to start", () => hasEnded() || isReady());
@@ -199,9 +231,13 @@ async function ready(cluster, token) {
  */
 function run(name, args, settings = {}) {
   const path = join(programs, name);
-  if (!existsSync(path)) throw new Error(`${path} is missing; run cargo build --workspace --bins --examples, or pass --programs`);
+  if (!existsSync(path))
+    throw new Error(`${path} is missing; run cargo build --workspace --bins --examples, or pass --programs`);
   // Berth refuses variables with its prefix that are not settings.
-  const env = { ...Object.fromEntries(Object.entries(process.env).filter(([key]) => !key.startsWith("BERTH_"))), ...settings };
+  const env = {
+    ...Object.fromEntries(Object.entries(process.env).filter(([key]) => !key.startsWith("BERTH_"))),
+    ...settings,
+  };
   let log = "";
   /** @type {ChildProcess} */
   let child;
@@ -209,7 +245,8 @@ function run(name, args, settings = {}) {
     const started = (child = spawn(path, args, { env, stdio: ["ignore", "pipe", "pipe"] }));
     running.add(started);
     started.on("close", () => running.delete(started));
-    for (const output of [started.stdout, started.stderr]) output.on("data", (text) => (log = (log + text).slice(-LOG_CHARACTERS_MAX)));
+    for (const output of [started.stdout, started.stderr])
+      output.on("data", (text) => (log = (log + text).slice(-LOG_CHARACTERS_MAX)));
   };
   const kill = async () => {
     if (!running.has(child)) return;

@@ -25,7 +25,12 @@ function parse() {
   try {
     return parseArgs({
       allowPositionals: true,
-      options: { programs: { type: "string" }, full: { type: "boolean" }, tree: { type: "boolean" }, name: { type: "string" } },
+      options: {
+        programs: { type: "string" },
+        full: { type: "boolean" },
+        tree: { type: "boolean" },
+        name: { type: "string" },
+      },
     });
   } catch (error) {
     return refuse(/** @type {Error} */ (error).message);
@@ -35,7 +40,8 @@ function parse() {
 const { values, positionals } = parse();
 const folder = fileURLToPath(new URL(".", import.meta.url));
 const all = readdirSync(folder).filter((name) => name.endsWith(".test.js"));
-for (const part of positionals) if (!all.some((name) => name.includes(part))) refuse(`No test file has "${part}" in its name: ${all.join(", ")}`);
+for (const part of positionals)
+  if (!all.some((name) => name.includes(part))) refuse(`No test file has "${part}" in its name: ${all.join(", ")}`);
 const files = all.filter((name) => !positionals.length || positionals.some((part) => name.includes(part)));
 
 const env = {
