@@ -15,7 +15,7 @@ def main() -> None:
         environment.execute_sql(definition)
     for row in environment.execute_sql(query).collect():
         is_added = row.get_row_kind().name in ("INSERT", "UPDATE_AFTER")
-        print(json.dumps({"change": [is_added, *row]}, default=str), flush=True)
+        print(json.dumps({"change": [is_added, *row]}), flush=True)
 
 
 if __name__ == "__main__":

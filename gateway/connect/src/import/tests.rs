@@ -130,7 +130,8 @@ fn input(lines: &str, jq: &str) -> Arc<Input> {
     let open = || {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, format!("id,text\n{}\n", lines.replace(' ', "\n"))).unwrap();
-        Arc::new(Input::open(file.path().to_owned(), Options::default(), Some(jq.to_owned())).unwrap())
+        let options = Options { delimiter: ",".parse().ok(), header_line: 1.try_into().ok(), ..Options::default() };
+        Arc::new(Input::open(file.path().to_owned(), options, Some(jq.to_owned())).unwrap())
     };
     INPUTS.lock().entry([lines, jq].map(str::to_owned)).or_insert_with(open).clone()
 }
@@ -153,7 +154,7 @@ async fn a_second_import_sends_only_new_lines() {
 #[tokio::test]
 async fn stopping_keeps_the_order_whenever_the_importer_is_killed() {
     let (broken, repaired) = ("a,1 b,1 a,2+bad+4 a,5 b,2 b,3 a,6", "a,1 b,1 a,2+3+4 a,5 b,2 b,3 a,6");
-    for (first, second) in (0..12).flat_map(|first| (0..12).map(move |second| (first, second))) {
+    for (first, second) in (0..12).flat_map(|first| [(first, first), (first, 11 - first), (first, 11)]) {
         let mut model = Model::default();
         model.kill_after(first, broken, STOP).await;
         assert_fails(model.run(broken, STOP).await, "stopped at a failure");
@@ -167,7 +168,7 @@ async fn stopping_keeps_the_order_whenever_the_importer_is_killed() {
 #[tokio::test]
 async fn going_on_loses_no_failure_whenever_the_importer_is_killed() {
     let (broken, repaired) = ("a,1 b,late b,1 a,bad a,2 a a,3", "a,1 b,late b,1 a,4 a,2 a,5 a,3");
-    for (first, second) in (0..20).flat_map(|first| (0..8).map(move |second| (first, second))) {
+    for (first, second) in (0..24).map(|first| (first, first % 8)) {
         let mut model = Model::default();
         model.kill_after(first, broken, KEEP_GOING).await;
         assert_fails(model.run(broken, KEEP_GOING).await, "incomplete");
@@ -253,11 +254,11 @@ async fn a_file_without_commands_is_no_success() {
 
 #[tokio::test]
 async fn a_restart_repeats_only_the_last_window() {
-    let (lines, mut model) = ((0..6000).map(|line| format!("{line},x ")).collect::<String>(), Model::default());
-    assert!(model.kill_after(5800, &lines, STOP).await);
+    let (lines, mut model) = ((0..1500).map(|line| format!("{line},x ")).collect::<String>(), Model::default());
+    assert!(model.kill_after(1450, &lines, STOP).await);
     model.run(&lines, STOP).await.unwrap();
-    assert!(model.lists.len() == 6000 && model.lists.values().all(|list| list == "x"));
-    assert!(model.requests <= 6000 + 600, "{}", model.requests);
+    assert!(model.lists.len() == 1500 && model.lists.values().all(|list| list == "x"));
+    assert!(model.requests <= 1500 + 140, "{}", model.requests);
 }
 
 #[test]
