@@ -89,7 +89,12 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     config.ca_file = arguments.ca_file.or(config.ca_file);
     config.validate()?;
     berth_shared::open_files::raise();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
+    let mut builder = match arguments.command {
+        // One task sends all commands. With its connections on other threads, each command would wake a thread twice.
+        Command::Import(_) => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = builder.enable_all().build().context("cannot start threads")?;
     let result = runtime.block_on(async {
         let (seams, shutdown) = (Seams::system(), listen_for_signals()?);
         let instance = telemetry::instance_at(&config.admin_listen);
