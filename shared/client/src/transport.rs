@@ -20,7 +20,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// Gateways keep idle connections for longer, so that a connection is rarely lost just when it is used again.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 /// Idle connections kept for each address.
-const IDLE_CONNECTIONS_MAX: usize = 64;
+const IDLE_CONNECTIONS_MAX: usize = 256;
 
 pub(crate) type Body = BoxBody<Bytes, Broken>;
 pub(crate) type Sent = Pin<Box<dyn Future<Output = Result<Response<Body>, Failure>> + Send>>;

@@ -1,0 +1,116 @@
+//! Sends records of the form `{kind, id, command, body}` to Berth as commands, each with one effect.
+//!
+//! An entity gets one command at a time, and many entities are served in parallel. That order is what makes sequence numbers safe:
+//! Berth tells only the outcome of a sender's highest number, so a rejection must be recorded before the next number is sent.
+//!
+//! `command` parses a record, `order` sends one command until its outcome is known, `sink` is the sink of flows, and [`send`]
+//! serves callers that record failures themselves.
+
+mod command;
+mod order;
+mod sink;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use berth_client::Client;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+
+pub(crate) use command::Command;
+pub(crate) use order::{Once, Order};
+pub(crate) use sink::sink;
+
+use order::Outcome;
+
+/// Limit on unanswered commands, per sink and per call of [`send`].
+const IN_FLIGHT_MAX: usize = 256;
+/// The pause of [`send`] after the client has given up. The client has its own pauses before that.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// What became of an order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::enum_variant_names, reason = "`NotSent` is the plainest name")]
+pub(crate) enum Sent {
+    Applied,
+    /// It had arrived before. Either it was applied, or its failure was reported before a later order was sent.
+    Repeated,
+    /// Berth refuses this command, now or when it first arrived.
+    Failed(String),
+    /// An earlier order of its entity has failed or stopped.
+    NotSent,
+    /// No command like this one can succeed until somebody acts, for example because the credential lacks a role.
+    Stopped {
+        cause: String,
+        /// True if an earlier attempt of this call has an unknown outcome.
+        may_have_applied: bool,
+    },
+}
+
+/// Sends the orders, and returns what became of each. An entity's orders end at its first failure, which the caller must record
+/// before it sends the others. Outages are retried for ever; the future may be dropped at any time.
+pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
+    let logged = AtomicU32::new(0);
+    let pause = |attempt: u32, cause: String| {
+        // An outage hits all commands in flight, and is logged once per round.
+        if logged.fetch_max(attempt + 1, Ordering::Relaxed) <= attempt {
+            tracing::warn!(cause, "Berth has not taken a command; trying again");
+        }
+        tokio::time::sleep(PAUSE).boxed()
+    };
+    let pause = &pause;
+    let send_queue = |queue: Vec<usize>| async move {
+        let mut results = Vec::with_capacity(queue.len());
+        for place in queue {
+            let sent = Sent::from(orders[place].send(client, pause).await);
+            let goes_on = matches!(sent, Sent::Applied | Sent::Repeated);
+            results.push((place, sent));
+            if !goes_on {
+                break;
+            }
+        }
+        results
+    };
+    let mut sent = vec![Sent::NotSent; orders.len()];
+    let mut queues = queues(orders).into_iter();
+    let mut running = FuturesUnordered::new();
+    loop {
+        while running.len() < IN_FLIGHT_MAX
+            && let Some(queue) = queues.next()
+        {
+            running.push(send_queue(queue));
+        }
+        let Some(results) = running.next().await else { return sent };
+        for (place, result) in results {
+            sent[place] = result;
+        }
+    }
+}
+
+/// The places of each entity's orders. The longest queues come first, because they decide when the last order is done.
+fn queues(orders: &[Order]) -> Vec<Vec<usize>> {
+    let (mut queues, mut numbers) = (Vec::<Vec<usize>>::new(), HashMap::with_capacity(orders.len()));
+    for (place, order) in orders.iter().enumerate() {
+        let number = *numbers.entry(order.command.entity()).or_insert_with(|| {
+            queues.push(Vec::new());
+            queues.len() - 1
+        });
+        queues[number].push(place);
+    }
+    queues.sort_by_key(|queue| std::cmp::Reverse(queue.len()));
+    queues
+}
+
+impl From<Outcome> for Sent {
+    fn from(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Applied => Self::Applied,
+            Outcome::Repeated | Outcome::Passed => Self::Repeated,
+            Outcome::Failed(cause) => Self::Failed(cause),
+            Outcome::Stopped { cause, may_have_applied, .. } => Self::Stopped { cause, may_have_applied },
+        }
+    }
+}

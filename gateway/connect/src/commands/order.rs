@@ -1,0 +1,102 @@
+//! Sends one command until its outcome is known, and tells the faults of the record from those of the flow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_client::{Client, Code, Error, Execute, Problem};
+use futures_util::future::BoxFuture;
+
+use super::Command;
+
+/// Time for which the client retries by itself, before the outage is reported. It waits for `Retry-After` after a 429, while the
+/// command keeps its place among those in flight. So an overloaded cluster gets fewer commands, and the source is not read on.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// A command, with what makes its repetition harmless.
+#[derive(Clone, Debug)]
+pub(crate) struct Order {
+    pub(crate) command: Command,
+    pub(crate) once: Once,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Once {
+    /// Protects for ever. The numbers of a sender must increase in the order in which they are sent.
+    Sequence { sender: Arc<str>, offset: u64, output: u32 },
+    /// An idempotency key, which protects for a day by default.
+    Key(String),
+}
+
+/// See [`super::Sent`].
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Applied,
+    Repeated,
+    /// A higher number has arrived, so this one's outcome is no longer known.
+    Passed,
+    Failed(String),
+    Stopped {
+        cause: String,
+        may_have_applied: bool,
+        is_about_credential: bool,
+    },
+}
+
+/// Reports an outage and waits. It gets the number of earlier pauses, and the cause.
+pub(super) type Pause<'a> = dyn Fn(u32, String) -> BoxFuture<'a, ()> + Sync + 'a;
+
+impl Order {
+    pub(super) async fn send(&self, client: &Client, pause: &Pause<'_>) -> Outcome {
+        let (mut pauses, mut may_have_applied) = (0_u32, false);
+        loop {
+            let error = match self.request(client).await {
+                Ok(outcome) if outcome.replayed => return Outcome::Repeated,
+                Ok(_) => return Outcome::Applied,
+                Err(error) if !error.is_retryable() => return self.judge(&error, may_have_applied),
+                Err(error) => error,
+            };
+            may_have_applied |= matches!(error, Error::UnknownOutcome { .. });
+            let asked = error.problem().and_then(|problem| problem.retry_after).unwrap_or_default();
+            tokio::join!(pause(pauses, error.to_string()), tokio::time::sleep(asked));
+            pauses = pauses.saturating_add(1);
+        }
+    }
+
+    fn request(&self, client: &Client) -> Execute {
+        let [kind, id, name, _] = self.command.parts();
+        // Nothing is read, so a session of its own saves the gateway from merging tokens.
+        let entity = client.session().entity(kind, id);
+        let request = entity.execute(name, self.command.body()).without_state().deadline(DEADLINE);
+        match &self.once {
+            Once::Sequence { sender, offset, output } => request.sequence(sender, *offset, *output),
+            Once::Key(key) => request.idempotency_key(key),
+        }
+    }
+
+    fn judge(&self, error: &Error, may_have_applied: bool) -> Outcome {
+        let [kind, id, name, _] = self.command.parts();
+        let cause = format!("{name} on {kind}/{id}: {error}");
+        match error.problem() {
+            Some(Problem { code: Code::Repeated, .. }) => Outcome::Passed,
+            // A key is reused if a step gave another result in a repetition. The first version of the command has counted.
+            Some(Problem { code: Code::KeyReused, .. }) => Outcome::Repeated,
+            Some(problem) if is_fault_of_record(problem) => Outcome::Failed(cause),
+            problem => {
+                let is_about_credential = problem.is_some_and(|problem| matches!(problem.status, 401 | 403));
+                Outcome::Stopped { cause, may_have_applied, is_about_credential }
+            }
+        }
+    }
+}
+
+/// An unknown kind or command is not among these. It is more likely a mistake in the flow or a missing update of the nodes, and
+/// would turn the whole source into dead letters.
+fn is_fault_of_record(problem: &Problem) -> bool {
+    match problem.code {
+        Code::Rejected => true,
+        // A proxy may have damaged the header of every command.
+        Code::InvalidRequest => !problem.errors.is_empty() || !problem.detail.contains("Berth-Sequence"),
+        // This includes a proxy's limit on bodies. Headers that are too large (431) are the same for all records.
+        _ => problem.status == 413,
+    }
+}

@@ -1,0 +1,194 @@
+//! The sink and `send` against a server that answers by a rule, and records what it is asked.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::Barrier;
+
+use super::sink::Settings;
+use super::*;
+use crate::driver::{Batch, Context, Delivery, Error, REPLAY_SENDER, Record, Reply, Sequence};
+
+/// Requests and dead letters, in their order.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<String>>>);
+
+/// Gets the line of a request in the log and the number of equal ones before, and returns a status and a problem code.
+type Rule = fn(&str, usize) -> (u16, &'static str);
+
+/// The server answers only when `together` requests have arrived.
+async fn serve(together: usize, rule: Rule) -> (Client, Log) {
+    let (log, barrier) = (Log::default(), Arc::new(Barrier::new(together)));
+    let requests = log.clone();
+    let answer = move |uri: Uri, headers: HeaderMap| async move {
+        let once = headers.get("berth-sequence").or(headers.get("idempotency-key")).unwrap().to_str().unwrap();
+        let line = format!("{} {once}", uri.path().strip_prefix("/v1/entities/counter/").unwrap());
+        let (status, code) = rule(&line, requests.lines("").iter().filter(|earlier| **earlier == line).count());
+        requests.0.lock().push(line);
+        barrier.wait().await;
+        let body = json!({ "version": 1, "code": code }).to_string();
+        (StatusCode::from_u16(status).unwrap(), [("content-type", "application/problem+json")], body)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::builder(format!("http://{}", listener.local_addr().unwrap())).attempts_max(1).build().unwrap();
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    (client, log)
+}
+
+impl Log {
+    fn lines(&self, prefix: &str) -> Vec<String> {
+        self.0.lock().iter().filter(|line| line.starts_with(prefix)).cloned().collect()
+    }
+}
+
+impl Delivery for Log {
+    fn reject<'a>(&'a self, record: &'a Record, _cause: &'a str) -> Reply<'a, ()> {
+        Box::pin(async move {
+            if record.key == "full" {
+                return Err(Error::Outage("the dead letters are full".into()));
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            self.0.lock().push(format!("{}/letter {}", record.key, record.position));
+            Ok(())
+        })
+    }
+
+    fn pause<'a>(&'a self, attempt: u32, _cause: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move { self.0.lock().push(format!("pause {attempt}")) })
+    }
+}
+
+/// Records for these ids, numbered from 1.
+fn records(ids: &[&str]) -> Vec<Record> {
+    let record = |(id, number): (&&str, u64)| {
+        let value = serde_json::value::to_raw_value(&json!({ "kind": "counter", "id": id, "command": "add" })).unwrap();
+        Record {
+            sequence: Some(Sequence { sender: "s".into(), number }),
+            ..Record::new(value, *id, number.to_string())
+        }
+    };
+    ids.iter().zip(1..).map(record).collect()
+}
+
+async fn write(client: Client, log: &Log, records: &[Record]) -> Result<(), Error> {
+    let sink = sink(Settings { commands: true }, &Context::new("f", client)).await.unwrap();
+    let mut writer = sink.open("0").await.unwrap().writer;
+    let written = writer.write(Batch { records, position: None, delivery: log });
+    tokio::time::timeout(Duration::from_secs(60), written).await.expect("the write hangs")
+}
+
+#[tokio::test]
+async fn entities_go_in_parallel_and_each_in_order() {
+    let (client, log) = serve(3, |_, _| (200, "")).await;
+    write(client, &log, &records(&["a", "a", "b", "c", "c", "b"])).await.unwrap();
+    let mut lines = log.lines("");
+    lines.chunks_mut(3).for_each(<[String]>::sort);
+    assert_eq!(lines[..3], ["a/add f/s;n=1-0", "b/add f/s;n=3-0", "c/add f/s;n=4-0"]);
+    assert_eq!(lines[3..], ["a/add f/s;n=2-0", "b/add f/s;n=6-0", "c/add f/s;n=5-0"]);
+}
+
+#[tokio::test]
+async fn a_dead_letter_is_durable_before_the_next_command() {
+    let (client, log) = serve(1, |line, _| match line {
+        "a/add f/s;n=1-0" => (409, "repeated"),
+        "a/add f/s;n=2-0" => (422, "rejected"),
+        "a/add f/s;n=3-0" => (400, "invalid-request"),
+        _ => (200, ""),
+    })
+    .await;
+    write(client, &log, &records(&["a", "a", "a", "a", ""])).await.unwrap();
+    let [first, second, third, fourth] = [1, 2, 3, 4].map(|number| format!("a/add f/s;n={number}-0"));
+    assert_eq!(log.lines(""), ["/letter 5", &first, &second, "a/letter 2", &third, "a/letter 3", &fourth]);
+}
+
+#[tokio::test]
+async fn a_replayed_letter_stays_while_its_outcome_is_unknown() {
+    let (client, log) = serve(1, |_, _| (409, "repeated")).await;
+    let mut records = records(&["a"]);
+    records[0].sequence = Some(Sequence { sender: format!("{REPLAY_SENDER}1").into(), number: 1 });
+    write(client, &log, &records).await.unwrap();
+    assert_eq!(log.lines("a/letter"), ["a/letter 1"]);
+}
+
+#[tokio::test]
+async fn without_its_dead_letter_an_entity_gets_no_more_commands() {
+    let (client, log) = serve(1, |_, _| (422, "rejected")).await;
+    assert!(matches!(write(client, &log, &records(&["full", "full"])).await, Err(Error::Outage(_))));
+    assert_eq!(log.lines(""), ["full/add f/s;n=1-0"]);
+}
+
+#[tokio::test]
+async fn overload_and_outages_pause_and_make_no_dead_letter() {
+    let rule: Rule = |_, before| [(429, "overloaded"), (504, "unknown-outcome"), (200, "")][before];
+    let (client, log) = serve(1, rule).await;
+    write(client, &log, &records(&["a"])).await.unwrap();
+    let request = "a/add f/s;n=1-0";
+    assert_eq!(log.lines(""), [request, "pause 0", request, "pause 1", request]);
+}
+
+#[tokio::test]
+async fn faults_of_the_flow_make_no_dead_letter() {
+    let rules: [(Rule, bool); 5] = [
+        (|_, _| (431, "too-large"), true),
+        (|_, _| (404, "unknown-command"), true),
+        (|_, _| (500, "internal"), true),
+        (|_, _| (400, ""), true),
+        (|_, _| (403, "forbidden"), false),
+    ];
+    for (rule, is_fatal) in rules {
+        let (client, log) = serve(1, rule).await;
+        let error = write(client, &log, &records(&["a", "a"])).await.unwrap_err();
+        assert_eq!((matches!(error, Error::Fatal(_)), log.lines("").len()), (is_fatal, 1), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn each_output_has_its_own_number_or_key() {
+    let (client, log) = serve(1, |_, _| (200, "")).await;
+    let mut records = records(&["a", "a", "a"]);
+    records[0].output = 7;
+    records[1].sequence = None;
+    records[2].sequence = Some(Sequence { sender: "ü".repeat(400).into(), number: 3 });
+    write(client, &log, &records).await.unwrap();
+    let hash = blake3::hash(format!("f/{}", "ü".repeat(400)).as_bytes());
+    let expected = ["f/s;n=1-7".to_owned(), records[1].id("f"), format!("{hash};n=3-0")];
+    assert_eq!(log.lines(""), expected.map(|once| format!("a/add {once}")));
+}
+
+#[tokio::test]
+async fn send_ends_an_entity_at_its_first_failure() {
+    let (client, _) = serve(1, |line, before| match (&line[..1], before) {
+        ("a", _) => (422, "rejected"),
+        ("b", _) => (409, "repeated"),
+        ("c", 0) => (504, "unknown-outcome"),
+        ("c" | "d", _) => (403, "forbidden"),
+        _ => (200, ""),
+    })
+    .await;
+    let order = |record: &Record| Order {
+        command: Command::parse(record.value.get()).unwrap(),
+        once: Once::Key(record.position.clone()),
+    };
+    let orders: Vec<Order> = records(&["a", "b", "c", "d", "e", "a", "b"]).iter().map(order).collect();
+    let sent = send(&client, &orders).await;
+    assert!(
+        matches!(
+            sent[..],
+            [
+                Sent::Failed(_),
+                Sent::Repeated,
+                Sent::Stopped { may_have_applied: true, .. },
+                Sent::Stopped { may_have_applied: false, .. },
+                Sent::Applied,
+                Sent::NotSent,
+                Sent::Repeated
+            ]
+        ),
+        "{sent:?}"
+    );
+}
