@@ -34,9 +34,11 @@ export function entitiesView({ root, signal, path }) {
   let page = {};
   /** @type {Index[]} */
   let indexes = [];
+  let isSearching = false;
   const kindOf = () => path[0] ?? kinds.data?.[0]?.kind;
 
   const load = coalesce(signal, 0, async () => {
+    isSearching = true;
     if (!kinds.data) kinds = await attempt(sortedKinds(signal));
     draw();
     const kind = kindOf();
@@ -46,6 +48,7 @@ export function entitiesView({ root, signal, path }) {
     );
     page = await attempt(search(kind, signal));
     indexes = (await declared).data?.indexes ?? [];
+    isSearching = false;
     draw();
   });
 
@@ -62,7 +65,12 @@ export function entitiesView({ root, signal, path }) {
     );
     const refresh = h("button.quiet", { type: "button", onclick: load }, "Refresh");
     const found = page.error ? failure(page.error, load) : page.data ? results(kind, page.data) : loading("entities");
-    const content = card(kind, refresh, h("div.filters", null, idForm(kind), queryForm(kind, indexes)), found);
+    const content = card(
+      kind,
+      refresh,
+      h("div.filters", null, idForm(kind), queryForm(kind, indexes)),
+      h("div.found", { "aria-busy": String(isSearching) }, found),
+    );
     render(root, heading("Entities"), h("div.sided", null, h("nav.side", { "aria-label": "Kinds" }, links), content));
   }
 
