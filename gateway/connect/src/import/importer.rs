@@ -15,7 +15,7 @@ use crate::commands::{Command, Once, Order, Sent};
 use crate::files::Place;
 
 /// Limits on a window. The first has one line and each next one four times as many, so that a wrong program stops early.
-const WINDOW_COMMANDS: usize = 4096;
+const WINDOW_COMMANDS: usize = 8192;
 const WINDOW_BYTES: usize = 16 << 20;
 /// A window that takes longer ends the run. An entity's commands are sent one by one, so the longest queue adds to the time.
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -22,7 +22,8 @@ use crate::jq::Jq;
 
 const CHUNK_LINES: usize = 256;
 const CHUNK_BYTES: usize = 1 << 20;
-const CHUNKS_AHEAD: usize = 16;
+/// Enough for the next window.
+const CHUNKS_AHEAD: usize = 32;
 
 /// The file stays open, so that all scans see the same one even if it is replaced meanwhile.
 pub(super) struct Input {
