@@ -140,7 +140,9 @@ impl<R: Runtime> RaftGroup<R> {
         let sizes = self.journal.shard_sizes();
         let log_bytes = sizes.iter().find(|size| size.shard == self.shard).map_or(0, |size| size.bytes);
         let keep_bytes = (log_bytes / 4).min(LOG_KEPT_BYTES_MAX);
-        let room = || Some(self.journal.entries_to_purge(self.shard, keep_bytes)?.min(self.needless()));
+        // An entry that makes up most of its log would stay until enough follow it, which a full journal prevents.
+        let oldest = || self.journal.is_nearly_full().then(|| self.purged() + 1);
+        let room = || Some(self.journal.entries_to_purge(self.shard, keep_bytes).or_else(oldest)?.min(self.needless()));
         if room().is_none_or(|upto| upto <= self.purged()) {
             return Ok(());
         }
@@ -437,7 +439,11 @@ impl<R: Runtime> Group for RaftGroup<R> {
     }
 
     fn expect_half(&self, half: ShardId) -> bool {
-        !self.founder.has_other_replica(&self.machine, half) && self.founder.halves.expect(half)
+        let is_free = !self.founder.has_other_replica(&self.machine, half) && self.founder.halves.expect(half);
+        if !is_free && self.machine.machine().head().incarnation > 0 {
+            self.founder.halves.note_in_the_way(half);
+        }
+        is_free
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

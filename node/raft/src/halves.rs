@@ -51,6 +51,8 @@ struct State {
     /// Shards without a running group, for which a message has named this node's id as the replica.
     missed: BTreeSet<ShardId>,
     running: BTreeSet<ShardId>,
+    /// Halves whose replica from before a recovery has kept a split from being prepared.
+    in_the_way: BTreeSet<ShardId>,
 }
 
 impl Halves {
@@ -62,6 +64,17 @@ impl Halves {
     /// Takes the halves that were founded since the last call.
     pub fn take_founded(&self) -> Vec<NewHalf> {
         std::mem::take(&mut self.state.lock().founded)
+    }
+
+    /// Takes the shards that were in the way of a split since the last call.
+    pub fn take_in_the_way(&self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut self.state.lock().in_the_way)
+    }
+
+    /// Notes that a recovered shard cannot split, because this node has a replica of its upper half already.
+    pub(super) fn note_in_the_way(&self, shard: ShardId) {
+        self.state.lock().in_the_way.insert(shard);
+        self.changed.notify_one();
     }
 
     /// Shards whose groups expect a replica with this node's id here. Some of them may be no upper halves.

@@ -33,6 +33,11 @@ impl Replicas {
             for half in halves.take_founded() {
                 spawner.spawn(self.clone().open_founded(half));
             }
+            for shard in halves.take_in_the_way() {
+                if let Err(error) = Box::pin(self.discard_blank(shard)).await {
+                    tracing::error!(%shard, "cannot delete a blank replica that is in the way of a split: {error}");
+                }
+            }
             let mut waiting = false;
             let deferred: Vec<ShardId> = self.deferred.lock().iter().copied().collect();
             for shard in deferred.into_iter().chain(halves.missed()) {
@@ -97,6 +102,27 @@ impl Replicas {
             self.open_claimed(shard, &[], false).await?;
         }
         Ok(true)
+    }
+
+    /// Deletes the replica of `shard` if it is blank. A half with data goes once a quorum confirms that a recovered ancestor holds
+    /// its keys, but a blank one belongs to no incarnation, and would keep that ancestor from splitting for ever.
+    async fn discard_blank(&self, shard: ShardId) -> Result<(), Error> {
+        let Parts { groups, journal, store, .. } = &self.parts;
+        let is_blank = || journal.log_state(shard).last.is_none() && !is_stored(store, shard);
+        let Some(_claim) = self.claim(shard) else { return Ok(()) };
+        if !is_blank() || groups.halves().is_founding(shard) {
+            return Ok(());
+        }
+        if let Some(hosted) = self.hosted(shard) {
+            self.stop(&hosted).await;
+        }
+        // Its group may have written to it until now.
+        if !is_blank() {
+            return self.open_claimed(shard, &[], false).await;
+        }
+        tracing::warn!(%shard, "deleting a blank replica: its keys were recovered from before its split");
+        self.deferred.lock().remove(&shard);
+        Ok(crate::replica_files::delete_replica(journal, store, shard).await?)
     }
 
     /// The part that has split into `shard`, if its group counts on this node and the journal has never known it. A replica that

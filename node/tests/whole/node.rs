@@ -249,6 +249,23 @@ async fn the_journal_drops_what_the_store_holds_and_nothing_is_missing_after_a_r
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_large_entry_in_each_log_does_not_keep_the_journal_full() {
+    let seams = Seams::simulated(4);
+    let mut small = config();
+    small.cluster.shards = Some(16);
+    small.journal.live_size = ByteSize(1 << 20);
+    let node = start(small, Arc::new(SimulatedDisk::new()), &seams).await;
+    let caller = Caller::new(&seams, 16);
+    let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(200_000));
+    for id in (0..24).map(|n| format!("d{n}")) {
+        let answer = caller.execute(&Call::new("document", &id, "put", &body, "k")).await.unwrap();
+        assert!(matches!(decode(&answer), Response::Executed(_)), "{id}: {:?}", decode(&answer));
+        seams.spawner.sleep(Duration::from_millis(500)).await;
+    }
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_with_a_credential_answers_only_those_who_share_it() {
     let seams = Seams::simulated(5);
     // The secret alone is enough, without a mode.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node::disk::SimulatedDisk;
+use berth_node::journal::{self, Journal};
 use berth_shared::config::HumanDuration;
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{ReplicaId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::recovery_view::{LostShard, RecoveryView};
@@ -144,6 +145,25 @@ async fn halves_that_return_give_way_to_their_recovered_parent() {
     cluster.expect_next("after", |_| 2).await;
     cluster.bring_back_former_members().await;
     cluster.expect_next("later", |_| 3).await;
+}
+
+/// The upper half was on its way to this node when the cluster was lost.
+#[tokio::test(start_paused = true)]
+async fn a_blank_half_from_before_a_recovery_does_not_block_the_split() {
+    let mut cluster = Cluster::start(3, one_shard).await;
+    cluster.count_to(1).await;
+    cluster.pass(1).await;
+    let unsplit = cluster.machines[0].disk.process_killed();
+    cluster.survive_on(unsplit).await;
+    cluster.recover_everything().await;
+    cluster.stop(0).await;
+    let journal = Journal::open(&cluster.machines[0].disk, journal::Config::default(), cluster.seams.clone());
+    let journal = journal.await.unwrap();
+    journal.create_replica(ShardId(1), ReplicaId(77)).await.unwrap();
+    journal.close().await;
+    cluster.run(0).await.unwrap();
+    cluster.split(2).await;
+    cluster.expect_next("after", |_| 2).await;
 }
 
 /// The former members have a plan with a higher epoch and fewer shards than the one that was made after the recovery.
