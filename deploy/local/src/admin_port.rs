@@ -145,6 +145,9 @@ pub(crate) enum Error {
     /// The admin port answered with a problem document; this is its detail.
     #[error("{0}")]
     Problem(String),
+    /// The same with the status 503.
+    #[error("{0}")]
+    Unavailable(String),
     #[error(
         "{address} answers {path} with {status}: is it an admin port? By default, that is 8090 on a gateway and 7490 on a node"
     )]
@@ -261,6 +264,7 @@ impl Asking<'_> {
         }
         // Any other port of Berth answers an unknown path with a 404 problem document too, which then means "no admin port".
         match serde_json::from_slice::<Problem>(&body) {
+            Ok(problem) if status == StatusCode::SERVICE_UNAVAILABLE => Err(Error::Unavailable(problem.detail)),
             Ok(problem) if status != StatusCode::NOT_FOUND || path.starts_with("/v1/recovery/") => {
                 Err(Error::Problem(problem.detail))
             }

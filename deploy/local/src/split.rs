@@ -13,10 +13,12 @@ use crate::admin_port::{Access, Address, Asking, Error, ask};
 use crate::{output, status};
 
 const HINT: &str = "Give the admin port of a gateway or a node with --address URL";
-/// Interval between looks at the progress.
+/// Interval between looks at the progress, and between repeated requests.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
-/// `--wait` gives up after this many failed looks in a row. A node may restart meanwhile.
-const FAILURES_MAX: usize = 20;
+/// Time for which the request is repeated while the cluster cannot decide it, as during the election of a planner.
+const REPEATING_MAX: Duration = Duration::from_secs(10);
+/// `--wait` gives up when it has not seen the progress for this long. A node or the gateway may restart meanwhile.
+const UNSEEN_MAX: Duration = Duration::from_secs(60);
 
 /// Doubles the number of shards while the cluster serves. This cannot be undone.
 #[derive(Clone, Debug, Args)]
@@ -39,13 +41,7 @@ pub(crate) struct Arguments {
 
 pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let seams = Seams::system();
-    let body = serde_json::to_vec(&SplitRequest { to: arguments.to, confirm: arguments.confirm })?;
-    let (address, access) = (&arguments.address, &arguments.access);
-    let asked = ask(&seams, address, access, HINT, async |asking| asking.post("/v1/cluster/split", body).await).await;
-    let view: SplitView = asked.map_err(|error| match error {
-        Error::Refused { .. } => anyhow::anyhow!("{error}. Programs of release 0.1.0 cannot split: update them first"),
-        error => error.into(),
-    })?;
+    let view = request(&seams, arguments).await?;
     output::write(&describe(&view, arguments.wait))?;
     if arguments.wait {
         wait(&seams, arguments, view.to).await?;
@@ -53,9 +49,26 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Sends the request, and repeats it after a 503, which is harmless.
+async fn request(seams: &Seams, arguments: &Arguments) -> anyhow::Result<SplitView> {
+    let body = serde_json::to_vec(&SplitRequest { to: arguments.to, confirm: arguments.confirm })?;
+    let began = seams.clock.now();
+    loop {
+        let post = async |asking: &mut Asking<'_>| asking.post("/v1/cluster/split", body.clone()).await;
+        match ask(seams, &arguments.address, &arguments.access, HINT, post).await {
+            Err(Error::Unavailable(_)) if seams.clock.now().since(began) < REPEATING_MAX => {}
+            Err(error @ Error::Refused { .. }) => {
+                anyhow::bail!("{error}. Programs of release 0.1.0 cannot split: update them first")
+            }
+            result => return Ok(result?),
+        }
+        seams.spawner.sleep(LOOK_PAUSE).await;
+    }
+}
+
 /// Prints each change of the progress, until `to` shards exist.
 async fn wait(seams: &Seams, arguments: &Arguments, to: u16) -> anyhow::Result<()> {
-    let (mut shown, mut failures) = (String::new(), 0);
+    let (mut shown, mut seen) = (String::new(), seams.clock.now());
     loop {
         let look = async |asking: &mut Asking<'_>| asking.get::<ClusterView>("/v1/cluster").await;
         match ask(seams, &arguments.address, &arguments.access, HINT, look).await.map(|view| view.splits) {
@@ -67,9 +80,9 @@ async fn wait(seams: &Seams, arguments: &Arguments, to: u16) -> anyhow::Result<(
                 if splits.shards == splits.planned {
                     return Ok(());
                 }
-                (shown, failures) = (progress, 0);
+                (shown, seen) = (progress, seams.clock.now());
             }
-            _ if failures < FAILURES_MAX => failures += 1,
+            _ if seams.clock.now().since(seen) < UNSEEN_MAX => {}
             Ok(_) => anyhow::bail!("no node reports a plan with {to} shards; see `berth status`"),
             Err(error) => anyhow::bail!("the split goes on, but its progress is unknown: {error}"),
         }
@@ -99,4 +112,36 @@ fn describe(view: &SplitView, waits: bool) -> String {
 fn progress(splits: &SplitsView) -> String {
     let reasons = status::split_reasons(splits).into_iter().map(|reason| format!("  waiting for {reason}\n"));
     format!("{} of {} shards exist.\n{}", splits.shards, splits.planned, reasons.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Asks an admin port that answers 503 `refusals` times, and then accepts.
+    async fn request_after(refusals: usize) -> anyhow::Result<SplitView> {
+        let seams = Seams::simulated(1);
+        let mut listener = seams.network.listen("gateway:8090").await.unwrap();
+        let refusal = (503, r#"{"detail":"the system shard has no owner"}"#);
+        let started = (200, r#"{"outcome":"started","from":2,"to":4,"warnings":[]}"#);
+        seams.spawner.spawn(async move {
+            for (status, body) in std::iter::repeat_n(refusal, refusals).chain([started]) {
+                let mut stream = listener.accept().await.unwrap().0;
+                while stream.read_u8().await.unwrap() != b'}' {}
+                let answer = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                while stream.read_u8().await.is_ok() {}
+            }
+        });
+        let address = "gateway:8090".parse().unwrap();
+        request(&seams, &Arguments { to: 4, confirm: true, wait: false, address, access: Access::default() }).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_request_outlasts_an_election_but_not_an_outage() {
+        assert_eq!(request_after(8).await.unwrap().outcome, Outcome::Started);
+        assert_eq!(request_after(1000).await.unwrap_err().to_string(), "the system shard has no owner");
+    }
 }
