@@ -81,24 +81,22 @@ impl<'de> Deserialize<'de> for Addresses {
 impl Incoming<'_> {
     /// Adds the message to the page's records, or to the unreadable ones if it is not JSON.
     pub(crate) fn add_to(self, page: &mut Page) {
-        #[derive(Serialize)]
-        struct Whole<'a> {
-            #[serde(flatten)]
-            envelope: &'a Envelope<'a>,
-            data: &'a RawValue,
-        }
-        let whole = |data| to_raw_value(&Whole { envelope: &self.envelope, data }).map_err(|error| error.to_string());
+        let envelope = encode(&self.envelope);
+        let whole = |data: &str| format!("{},\"data\":{data}}}", &envelope[..envelope.len() - 1]);
+        // A dead letter has the text of the whole record, so that a replay works once its data is repaired. The prefixes keep it
+        // from being JSON before that.
+        let unreadable = |data: String, cause: String| (string(&whole(&data)), Some(cause));
         let (value, cause) = match std::str::from_utf8(self.payload) {
             Ok(text) => {
                 let json = if text.is_empty() { "null" } else { text.trim_start_matches('\u{feff}') };
-                match serde_json::from_str(json).map_err(|error| error.to_string()).and_then(whole) {
+                match serde_json::from_str::<&RawValue>(json).and_then(|data| RawValue::from_string(whole(data.get())))
+                {
                     Ok(value) => (value, None),
-                    Err(error) => (string(text), Some(format!("the message is not JSON: {error}"))),
+                    Err(error) => unreadable(format!("text:{text}"), format!("the message is not JSON: {error}")),
                 }
             }
             Err(_) => {
-                let cause = "the message is not JSON in UTF-8; its bytes are shown in base64";
-                (string(&STANDARD.encode(self.payload)), Some(cause.to_owned()))
+                unreadable(format!("base64:{}", STANDARD.encode(self.payload)), "the message is not UTF-8".to_owned())
             }
         };
         let mut record = Record::new(value, self.key, self.position);
@@ -120,8 +118,8 @@ pub(crate) fn decode<T: DeserializeOwned>(position: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(position).map_err(|error| Error::Fatal(format!("the stored position is damaged: {error}")))
 }
 
-pub(crate) fn encode(position: &impl Serialize) -> String {
-    serde_json::to_string(position).expect("positions consist of numbers and strings")
+pub(crate) fn encode(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("positions and envelopes consist of numbers and strings")
 }
 
 fn string(text: &str) -> Json {
@@ -152,10 +150,12 @@ mod tests {
 
     #[test]
     fn other_payloads_are_kept_as_unreadable() {
-        for (payload, kept) in [(&b"1, \"subject\": 2"[..], r#""1, \"subject\": 2""#), (&[0xff, 0], r#""/wA=""#)] {
+        for (payload, kept) in [(&b"1, \"subject\": 2"[..], r#"text:1, "subject": 2"#), (&[0xff, 0], "base64:/wA=")] {
             let page = page_of(payload);
             assert!(page.records.is_empty());
-            assert_eq!(page.unreadable[0].record.value.get(), kept);
+            let text: String = serde_json::from_str(page.unreadable[0].record.value.get()).unwrap();
+            assert!(serde_json::from_str::<Value>(&text).is_err());
+            assert_eq!(text.replace(kept, "5"), page_of(b"5").records[0].value.get());
         }
     }
 

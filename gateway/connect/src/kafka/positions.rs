@@ -14,7 +14,7 @@ use super::cluster::{Cluster, Producer};
 use crate::driver::{Error, Invalid, Unfit};
 
 /// The open transaction of a killed process holds readers up until its timeout of 30 seconds, and the broker's next check.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+const LOAD_MAX: Duration = Duration::from_secs(45);
 /// Only closed segments are compacted, and every start reads the whole topic.
 const CONFIG: [(&str, &str); 3] =
     [("cleanup.policy", "compact"), ("segment.ms", "600000"), ("min.cleanable.dirty.ratio", "0.1")];
@@ -24,13 +24,13 @@ pub(super) struct Positions {
     topic: String,
     /// What the keys of this sink or source begin with.
     prefix: String,
+    is_prepared: Mutex<bool>,
     read: Mutex<Read>,
 }
 
 /// What has been read of the topic.
 #[derive(Default)]
 struct Read {
-    is_prepared: bool,
     offset_next: Option<i64>,
     by_key: BTreeMap<Vec<u8>, String>,
 }
@@ -42,7 +42,7 @@ impl Positions {
             return Err(Invalid::new("topic", format!("{topic} is the topic of positions; choose another")));
         }
         let prefix = format!("berth-connect/{}/{role}/{of_topic}/", cluster.flow());
-        Ok(Self { cluster, topic, prefix, read: Mutex::default() })
+        Ok(Self { cluster, topic, prefix, is_prepared: Mutex::default(), read: Mutex::default() })
     }
 
     pub(super) fn key(&self, partition: &str) -> String {
@@ -63,21 +63,25 @@ impl Positions {
 
     /// Creates the topic if it is missing, with as many replicas as the flow's topic has.
     pub(super) async fn prepare(&self, of_topic: &str) -> Result<(), Error> {
-        let mut read = self.read.lock().await;
-        if !read.is_prepared && !self.exists().await? {
+        let mut is_prepared = self.is_prepared.lock().await;
+        if !*is_prepared && !self.exists().await? {
             let replicas = self.cluster.existing_topic(of_topic).await?.replicas;
             self.cluster.create_topic(&self.topic, replicas, &CONFIG).await?;
-            *read = Read::default();
+            *self.read.lock().await = Read::default();
         }
-        read.is_prepared = true;
+        *is_prepared = true;
         Ok(())
     }
 
-    /// Returns a partition's position, including every write that has ended before this call.
+    /// Returns a partition's position, including every write that has ended before this call. After a failure, the next call
+    /// continues where this one has stopped reading.
     pub(super) async fn load(&self, partition: &str) -> Result<Option<String>, Error> {
-        let loaded = self.catch_up(partition).await;
+        let loaded = tokio::time::timeout(LOAD_MAX, self.catch_up(partition)).await.unwrap_or_else(|_| {
+            let what = format!("cannot read the topic {} to its end", self.topic);
+            Err(self.cluster.outage(&what, "a transaction stays open, or the broker is slow"))
+        });
         if loaded.is_err() {
-            self.read.lock().await.is_prepared = false;
+            *self.is_prepared.lock().await = false;
         }
         loaded
     }
@@ -107,13 +111,10 @@ impl Positions {
         self.cluster.assign(&consumer, &self.topic, 0, read.offset_next.map_or(Offset::Beginning, Offset::Offset))?;
         let what = format!("cannot read the topic {}", self.topic);
         while read.offset_next.is_none_or(|offset| offset <= marker) {
-            let message = match tokio::time::timeout(SILENCE_MAX, consumer.recv()).await {
-                Ok(Ok(message)) => message,
-                Ok(Err(KafkaError::PartitionEOF(_))) => continue,
-                Ok(Err(error)) => return Err(self.cluster.outage(&what, error)),
-                Err(_) => {
-                    return Err(self.cluster.outage(&what, "a transaction stays open, or the broker does not answer"));
-                }
+            let message = match consumer.recv().await {
+                Ok(message) => message,
+                Err(KafkaError::PartitionEOF(_)) => continue,
+                Err(error) => return Err(self.cluster.outage(&what, error)),
             };
             read.offset_next = Some(message.offset() + 1);
             if let Some(key) = message.key().filter(|key| key.starts_with(self.prefix.as_bytes())) {

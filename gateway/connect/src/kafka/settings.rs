@@ -11,11 +11,10 @@ use crate::broker::Addresses;
 use crate::driver::{Context, Invalid, SecretRef, Tls};
 
 /// The properties that a flow may set. They tune speed and memory, and none weakens a guarantee or holds a secret.
-const TUNABLE: [&str; 12] = [
+const TUNABLE: [&str; 11] = [
     "batch.size",
     "broker.address.family",
     "client.id",
-    "client.rack",
     "compression.level",
     "compression.type",
     "connections.max.idle.ms",

@@ -1,11 +1,13 @@
 //! Reads a stream in order through a consumer of its own, which the server removes once it is idle. Nothing is acknowledged or
 //! redelivered: if a delivery may have been lost, a new consumer begins at the position.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::{StatusCode, jetstream};
 use futures_util::StreamExt;
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -195,13 +197,15 @@ impl StreamReader {
 
     fn incoming<'a>(&self, message: &'a jetstream::Message, sequence: u64, time: i64) -> Incoming<'a> {
         let headers = message.headers.iter().flat_map(async_nats::HeaderMap::iter);
-        let headers =
+        let headers: BTreeMap<_, _> =
             headers.filter_map(|(name, values)| Some((name.to_string(), values.last()?.to_string()))).collect();
+        // Our sink publishes all entities under one subject.
+        let key = headers.get("Berth-Key").map(|key| percent_decode_str(key).decode_utf8_lossy().into_owned());
         let time = jiff::Timestamp::from_nanosecond(time.into()).ok().map(|time| time.to_string());
         Incoming {
             envelope: Envelope { place: Place::Nats { subject: &message.subject, sequence }, time, headers },
             payload: &message.payload,
-            key: message.subject.to_string(),
+            key: key.unwrap_or_else(|| message.subject.to_string()),
             position: format!("{} message {sequence}", self.stream.name),
             sequence: Sequence { sender: Arc::clone(&self.sender), number: sequence },
         }
