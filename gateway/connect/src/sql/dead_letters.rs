@@ -20,6 +20,8 @@ const COLUMNS: [(&str, &str); 9] = [
     ("replays", "bigint not null"),
     ("record", TEXT),
 ];
+/// The second one gives replays an index in their order.
+const CONSTRAINTS: [&str; 2] = ["primary key (flow, id)", "unique (flow, time, id)"];
 
 struct LetterTable {
     database: Box<dyn Database>,
@@ -104,7 +106,7 @@ impl DeadLetters for LetterTable {
 
 impl LetterTable {
     async fn ensure(&self) -> Result<(), Failure> {
-        let layout = Layout { table: &self.table, columns: &COLUMNS, key: "flow, id" };
+        let layout = Layout { table: &self.table, columns: &COLUMNS, constraints: &CONSTRAINTS };
         self.exists.get_or_try_init(|| layout.ensure(&*self.database)).await.copied()
     }
 

@@ -27,7 +27,7 @@ const OUTBOXES: Layout<'_> = Layout {
         ("sender", "text not null"),
         ("last_number", "bigint not null"),
     ],
-    key: "name",
+    constraints: &["primary key (name)"],
 };
 const REGISTER: &str =
     "insert into berth_outboxes (name, flow, sender, last_number) values ($1, $2, $3, 0) on conflict do nothing";
@@ -93,7 +93,7 @@ impl Outbox {
         let (database, dialect, name) = (&*self.database, self.database.dialect(), self.table.name());
         let columns =
             [("id", dialect.serial), ("key", "text"), ("payload", dialect.json), ("berth_number", "bigint unique")];
-        Layout { table: &self.table.to_string(), columns: &columns, key: "" }.require(database).await?;
+        Layout { table: &self.table.to_string(), columns: &columns, constraints: &[] }.require(database).await?;
         if self.is_preview {
             return Ok("preview".to_owned());
         }

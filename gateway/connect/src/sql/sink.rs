@@ -17,7 +17,7 @@ use crate::driver::{Batch, BoxFuture, Context, Error, Invalid, Opened, Record, R
 const POSITIONS: Layout<'_> = Layout {
     table: "berth_positions",
     columns: &[("flow", "text"), ("partition", "text"), ("holder", "text not null"), ("position", "text not null")],
-    key: "flow, partition",
+    constraints: &["primary key (flow, partition)"],
 };
 const TAKE_OVER: &str = "insert into berth_positions (flow, partition, holder, position) values ($1, $2, $3, '') \
                          on conflict (flow, partition) do update set holder = excluded.holder returning position";

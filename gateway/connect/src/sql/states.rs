@@ -43,7 +43,9 @@ impl States {
     pub(super) async fn ensure(&self, database: &dyn Database) -> Result<(), Failure> {
         let Dialect { json, time, .. } = database.dialect();
         let columns = [("kind", "text"), ("id", "text"), ("version", "bigint"), ("updated", *time), ("state", *json)];
-        Layout { table: &self.table.to_string(), columns: &columns, key: "kind, id" }.ensure(database).await
+        Layout { table: &self.table.to_string(), columns: &columns, constraints: &["primary key (kind, id)"] }
+            .ensure(database)
+            .await
     }
 
     /// A deletion and an erasure both remove the row. Versions are not compared, because they may fall after a recovery.

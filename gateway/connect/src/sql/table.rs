@@ -45,7 +45,7 @@ pub(super) struct Layout<'a> {
     pub table: &'a str,
     /// Names and types.
     pub columns: &'a [(&'a str, &'a str)],
-    pub key: &'a str,
+    pub constraints: &'a [&'a str],
 }
 
 impl Layout<'_> {
@@ -71,9 +71,7 @@ impl Layout<'_> {
 
     fn creation(&self) -> String {
         let mut parts: Vec<String> = self.columns.iter().map(|(name, kind)| format!("{name} {kind}")).collect();
-        if !self.key.is_empty() {
-            parts.push(format!("primary key ({})", self.key));
-        }
+        parts.extend(self.constraints.iter().map(|constraint| (*constraint).to_owned()));
         format!("create table {} ({})", self.table, parts.join(", "))
     }
 
