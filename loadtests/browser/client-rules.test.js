@@ -75,6 +75,7 @@ test("a refused token is renewed once for all calls", async () => {
   const { berth } = scripted([accept], { token: async () => `t${(issued += 1)}` });
   await Promise.all(Array.from({ length: 20 }, () => berth.counter("x").add()));
   assert.equal(issued, 2);
+  assert.ok((await scripted([accept], { headers: { authorization: "Bearer t2" } }).berth.counter("x").add()).ok);
 
   const refused = scripted([accept], { token: () => "wrong" });
   await assert.rejects(refused.berth.counter("x").add(), { code: "unauthenticated" });

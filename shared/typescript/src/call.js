@@ -154,7 +154,7 @@ export class Transport {
     const headers = headersOf({
       ...(typeof own === "function" ? own() : own),
       accept: "application/json",
-      authorization: token ? `Bearer ${token}` : undefined,
+      ...(token ? { authorization: `Bearer ${token}` } : {}),
       "berth-session": carried.token,
       "content-type": call.body === undefined ? undefined : "application/json",
       prefer: call.waitMs ? undefined : `wait=${seconds}`,
