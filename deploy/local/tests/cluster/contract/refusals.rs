@@ -51,7 +51,10 @@ pub(crate) fn errors() -> Vec<Line> {
         ("GET", "/v1/kinds/boat", [], "" => 404 "unknown-kind", []),
         ("POST", "/v1/entities/counter/errors/fly", [], "" => 404 "unknown-command", []),
         ("GET", "/v1/entities/counter/nobody", [], "" => 404 "not-found", []),
-        ("GET", "/", [], "" => 404 "not-found", []),
+        ("GET", "/", [], "" => 302 "", [("location", "docs")]),
+        ("GET", "/v1/watch", [], "" => 405 "method-not-allowed", [("allow", "OPTIONS, POST")]),
+        ("POST", "/v1/watch", [], r#"{"entities":[]}"# => 400 "invalid-request", []),
+        ("POST", "/berth.v1.Entities/Get", [("content-type", "application/grpc-web+proto")], "" => 415 "unsupported-media-type", []),
         ("GET", "/v1/entities/counter/a/b/c", [], "" => 404 "not-found", []),
         // 405, 406, 415
         ("PUT", entity, [], "" => 405 "method-not-allowed", [("allow", "*")]),
