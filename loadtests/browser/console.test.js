@@ -21,24 +21,31 @@ describe("the console", { concurrency: !full }, () => {
   describe("of four nodes", { concurrency: false }, ofFourNodes);
 });
 
-/** Defines a test with a page of its own. `visit` opens a route, with each part of the path escaped. */
-function scenario(name, clusterOf, body) {
-  test(name, async (context) => {
-    const { page, problems } = await openPage(await browser);
-    const visit = (path, query = "") =>
-      page.goto(`${clusterOf().admin}/console/#/${path.map(encodeURIComponent).join("/")}${query}`);
-    try {
-      await body({ page, visit, problems, note: (text) => context.diagnostic(text) });
-      assert.deepEqual(problems, []);
-    } catch (error) {
-      context.diagnostic(
-        `${page.url()}\n${problems.join("\n")}\n${(await page.locator("body").innerText()).slice(0, 3000)}`,
-      );
-      throw error;
-    } finally {
-      await page.context().close();
-    }
-  });
+/**
+ * Makes the function that defines the tests of one cluster. They share a page, because opening one costs more than most
+ * tests. `visit` opens a route, with each part of the path escaped.
+ */
+function scenarios(clusterOf) {
+  let opened;
+  return (name, body) =>
+    test(name, async (context) => {
+      const { page, problems } = (opened ??= await openPage(await browser));
+      const visit = (path, query = "") =>
+        page.goto(`${clusterOf().admin}/console/#/${path.map(encodeURIComponent).join("/")}${query}`);
+      try {
+        await body({ page, visit, problems, note: (text) => context.diagnostic(text) });
+        // This ends the polls of the last view.
+        await page.evaluate(() => (location.hash = "#/nowhere"));
+        assert.deepEqual(problems, []);
+      } catch (error) {
+        opened = undefined;
+        context.diagnostic(
+          `${page.url()}\n${problems.join("\n")}\n${(await page.locator("body").innerText()).slice(0, 3000)}`,
+        );
+        await page.context().close();
+        throw error;
+      }
+    });
 }
 
 const card = (page, name) => page.getByRole("region", { name, exact: true });
@@ -80,7 +87,7 @@ async function withinASecond(page, note, what, action) {
 
 function ofOneNode() {
   let cluster, berth;
-  const it = (name, body) => scenario(name, () => cluster, body);
+  const it = scenarios(() => cluster);
   const turnstile = (id) => berth.entity("turnstile", id);
   const parked = async () => (await (await fetch(`${cluster.admin}/console/api/messages`)).json()).parked;
 
@@ -218,9 +225,31 @@ function ofOneNode() {
     await sees(page, "Rejected: not-open");
   });
 
+  it("an unknown outcome stays unknown until a repetition settles it", async ({ page, visit }) => {
+    await visit(["entities", "counter", "unsure"], "?command=add");
+    await page.getByLabel("by").fill("1");
+    // Like a command that the browser has sent again by itself, the first one is applied although the page sees a refusal.
+    for (const [button, status, code] of [
+      ["Run add", 429, "overloaded"],
+      ["Ask again", 403, "forbidden"],
+    ]) {
+      const refuse = async (route) => {
+        if (status === 429) await route.fetch();
+        const headers = { "content-type": "application/problem+json", "retry-after": "60" };
+        await route.fulfill({ status, headers, json: { code, detail: `it is ${code}` } });
+      };
+      await page.route("**/unsure/add", refuse, { times: 1 });
+      await page.getByRole("button", { name: button }).click();
+      await sees(page.getByRole("status").filter({ hasText: "The outcome is unknown" }), `It is ${code}`);
+    }
+    await page.getByRole("button", { name: "Ask again" }).click();
+    await sees(page, "Done, at version 1");
+  });
+
   it("the keyboard finds an entity, runs a command and goes back in time", async ({ page, visit }) => {
     await berth.entity("counter", "keys").execute("add", { by: 5 });
     await visit(["cluster"]);
+    await page.reload();
     const { keyboard } = page;
     const choose = async (role, name) => {
       await tabTo(page, page.getByRole(role, { name, exact: true }));
@@ -329,6 +358,7 @@ function ofOneNode() {
       await park("sender", "retried");
     }
     await sees(page, "Delivered turn to turnstile/retried");
+    await page.unroute("**/api/messages/*");
     assert.deepEqual(
       [(await turnstile("retried").get()).state.turns, (await turnstile("dropped").get()).state.turns],
       [turns, 0],
@@ -340,19 +370,30 @@ function ofOneNode() {
       berth.entity("berth-consumer", group).execute("sync", { member: "a", filter: { kinds: ["cart"] }, ...body });
     await Promise.all([sync("stopped").then(() => sync("stopped", { leave: true })), sync("working"), sync("slow")]);
     // A real group would take too long to fall behind.
-    await page.route("**/entities/berth-consumer?*", async (route) => {
-      await Promise.all([sync("working"), sync("slow")]);
-      const json = await (await route.fetch()).json();
-      json.entities.find(({ id }) => id === "slow").state.partitions[3].upTo = new Date(Date.now() - 3 * 3_600_000);
-      await route.fulfill({ json });
+    await page.route(
+      "**/entities/berth-consumer?*",
+      async (route) => {
+        await Promise.all([sync("working"), sync("slow")]);
+        const json = await (await route.fetch()).json();
+        json.entities.find(({ id }) => id === "slow").state.partitions[3].upTo = new Date(Date.now() - 3 * 3_600_000);
+        await route.fulfill({ json });
+      },
+      { times: 1 },
+    );
+    await visit(["nowhere"]);
+    await page.evaluate(async () => {
+      const { now } = Date;
+      Date.now = () => now() + 5 * 86_400_000;
+      await (await import("/console/api.js")).fetchAccess();
     });
-    await page.clock.setSystemTime("2040-01-01");
     await visit(["consumers"]);
-    await sees(page.getByRole("row", { name: "stopped" }), "No members");
-    await sees(page.getByRole("row", { name: "slow" }), /^Behind$/);
-    await sees(page.getByRole("row", { name: "slow" }), /^3 h$/);
-    await sees(page.getByRole("row", { name: "working" }), /^\d+ s$/);
-    await page.unrouteAll({ behavior: "wait" });
+    const rows = await page.waitForFunction(() => document.querySelector("tbody")?.innerText);
+    const text = await rows.jsonValue();
+    assert.match(text, /stopped\s+cart\s+\d+ s\s+No members/);
+    assert.match(text, /slow\s+cart\s+a\s+3 h\s+Behind/);
+    assert.match(text, /working\s+cart\s+a\s+\d+ s/);
+    await visit(["nowhere"]);
+    await page.reload();
   });
 
   it("a history of 100,000 events draws within a second", async ({ page, visit, note }) => {
@@ -433,6 +474,7 @@ function ofOneNode() {
     );
     await sees(card(page, "Needs attention"), "berth-7 does not answer");
     await sees(card(page, "Moves and splits"), "Copying to berth-3");
+    await page.unroute("**/api/overview");
   });
 
   it("differences, rates and quantiles are computed exactly", async ({ page, visit }) => {
@@ -474,7 +516,7 @@ function ofOneNode() {
 
 function withCredentials() {
   let cluster;
-  const it = (name, body) => scenario(name, () => cluster, body);
+  const it = scenarios(() => cluster);
   const secret = (name) => `${name}-0123456789abcdef0123456789abcdef`;
   const key = (name, role) =>
     `{ name = "${name}", hash = "sha256:${createHash("sha256").update(secret(name)).digest("hex")}", roles = ["${role}"] }`;
@@ -499,7 +541,8 @@ function withCredentials() {
 
   it("a credential for monitoring reads no entity", async ({ page, visit }) => {
     const bodies = [];
-    page.on("response", (response) => response.url().includes("/api/") && bodies.push(response.text().catch(() => "")));
+    const keep = (response) => response.url().includes("/api/") && bodies.push(response.text().catch(() => ""));
+    page.on("response", keep);
     await visit(["cluster"]);
     await signIn(page, "unknown");
     await sees(page, "The admin port refuses this credential");
@@ -513,6 +556,7 @@ function withCredentials() {
       await visit(path);
       await sees(page, "with the role admin, which key:monitor lacks");
     }
+    page.off("response", keep);
     assert.doesNotMatch((await Promise.all(bodies)).join(), /private/);
 
     // The gateway refuses too, whatever the page shows.
@@ -545,6 +589,7 @@ function withCredentials() {
 
   it("a shared link opens after signing in, and nothing is stored", async ({ page, visit }) => {
     await visit(["entities", "transfer", "private"], "?version=1");
+    await page.reload();
     await signIn(page, "operator");
     await sees(page, "This also needs a credential for the API");
     await signIn(page, "operator", "carts");
@@ -561,7 +606,7 @@ function withCredentials() {
 
 function ofFourNodes() {
   let cluster;
-  const it = (name, body) => scenario(name, () => cluster, body);
+  const it = scenarios(() => cluster);
   const overview = async () => (await fetch(`${cluster.admin}/console/api/overview`)).json();
 
   before(async () => (cluster = await startCluster({ nodes: 4, shards: 4, node: `cluster.replace_after = "1s"` })));

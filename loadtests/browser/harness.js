@@ -191,8 +191,14 @@ async function serveWorkingTree(context) {
   const files = /\/console\/(client\/)?([\w-]+\.\w+)?$/;
   await context.route(files, async (route) => {
     const [, isClient, name = "index.html"] = files.exec(route.request().url()) ?? [];
-    const { "content-length": _, ...headers } = (await route.fetch()).headers();
-    await route.fulfill({ headers, path: join(root, isClient ? "shared/typescript/src" : "gateway/console", name) });
+    const path = join(root, isClient ? "shared/typescript/src" : "gateway/console", name);
+    try {
+      const { "content-length": _, ...headers } = (await route.fetch()).headers();
+      await route.fulfill({ headers, path });
+    } catch {
+      // The browser asks for the icon at any time, even while a test stops the gateway or closes the page.
+      await route.abort().catch(() => {});
+    }
   });
 }
 
