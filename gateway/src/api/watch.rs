@@ -124,7 +124,7 @@ impl<N: Nodes> Api<N> {
     }
 }
 
-/// `{"kind","id","version","state"?,"deleted"?}`, or a refusal.
+/// `{"kind","id","version","state"?,"deleted"?}`, `{"kind","id","stale"}`, or a refusal.
 fn message(kind: &str, id: &str, snapshot: Snapshot, trace_id: u128) -> Bytes {
     let mut out = begin(kind, id);
     match snapshot {
@@ -138,6 +138,7 @@ fn message(kind: &str, id: &str, snapshot: Snapshot, trace_id: u128) -> Bytes {
             put_number(&mut out, ",\"version\":", version);
             out.put_slice(b",\"deleted\":true");
         }
+        Snapshot::Stale => out.put_slice(b",\"stale\":true"),
         Snapshot::Refused(Code::UnknownKind, detail) => {
             let problem = Problem::new(Code::UnknownKind, detail).with_hint("GET /v1/kinds lists the kinds");
             return refusal(kind, id, problem, trace_id);

@@ -192,12 +192,33 @@ async fn a_watch_of_256_entities_continues_through_a_failover() {
     drop(first);
     assert!(watcher.read(SECOND).await.is_empty());
     let expected = raise(&entities, 0..256, 2);
-    assert!(watcher.read(30 * SECOND).await.is_empty() && !watcher.has_ended);
+    assert!(watcher.read(20 * SECOND).await.is_empty() && !watcher.has_ended);
     second.learn(owners("node-2:1", 2));
     second.push(SHARDS, owners("node-2:1", 2));
     assert_eq!(watcher.versions(3 * SECOND).await, expected);
     let expected = raise(&entities, 0..256, 3);
     assert_eq!(watcher.versions(SECOND).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_is_announced_and_so_is_its_end() {
+    let seams = Seams::simulated(1);
+    // Only four entities get a long poll.
+    let (entities, node, _gateway) = start(&seams, Config { streams_max: 8, ..Config::default() }).await;
+    let expected = raise(&entities, 0..100, 1);
+    let mut watcher = Watcher::open(&seams, &counters(0..100)).await;
+    assert_eq!(watcher.versions(SECOND).await, expected);
+    assert!(watcher.read(45 * SECOND).await.is_empty(), "idle entities are not stale");
+
+    drop(node);
+    let count_stale = |messages: Vec<Value>| messages.iter().filter(|message| message["stale"] == true).count();
+    assert_eq!(count_stale(watcher.read(31 * SECOND).await), 100);
+    assert_eq!(count_stale(Watcher::open(&seams, &counters(99..101)).await.read(6 * SECOND).await), 2);
+    assert!(watcher.read(40 * SECOND).await.is_empty() && !watcher.has_ended);
+
+    let node = ScriptedNode::start(&seams, "node-1:1", CLUSTER, SHARDS, owners("node-1:1", 2)).await;
+    node.does(Does::Keep(entities));
+    assert_eq!(watcher.versions(30 * SECOND).await, expected, "unchanged states come again");
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,6 +20,10 @@ use crate::nodes::Nodes;
 const KEPT_BYTES_MAX: usize = 4 * 1024;
 /// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state.
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Time without an answer from the owner after which watches are told that their state may be out of date.
+const STALE_AFTER: Duration = Duration::from_secs(30);
+/// Likewise for the first read, which follows no wait.
+const STALE_AFTER_FIRST: Duration = Duration::from_secs(5);
 /// Minimum time between the starts of two reads, which bounds the cost of a busy entity.
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// Back-off after failed reads: doubles up to the maximum.
@@ -40,6 +44,9 @@ pub(super) struct Board {
     /// The number of the last read that has succeeded.
     finished: watch::Sender<u64>,
     read_wanted: Notify,
+    /// Notified whenever the owner has shown that `news` is current.
+    confirmed: Notify,
+    is_stale: watch::Sender<bool>,
     pub(super) stop: CancellationToken,
 }
 
@@ -68,7 +75,8 @@ struct Checking<'a>(&'a Waits);
 impl Board {
     pub(super) fn new(stop: CancellationToken) -> Self {
         let (news, finished) = (watch::Sender::new(None), watch::Sender::new(0));
-        Self { news, begun: AtomicU64::new(0), finished, read_wanted: Notify::new(), stop }
+        let (read_wanted, confirmed, is_stale) = (Notify::new(), Notify::new(), watch::Sender::new(false));
+        Self { news, begun: AtomicU64::new(0), finished, read_wanted, confirmed, is_stale, stop }
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<News>> {
@@ -91,6 +99,23 @@ impl Board {
         let _ = self.finished.subscribe().wait_for(|finished| *finished > round).await;
     }
 
+    /// Waits until the news is stale, or until it is not.
+    pub(super) async fn until_stale(&self, wanted: bool) {
+        // Fails only without a sender, and `self` has one.
+        let _ = self.is_stale.subscribe().wait_for(|is_stale| *is_stale == wanted).await;
+    }
+
+    /// Marks the news as stale while confirmations are overdue. This runs beside the reads, because in an outage those wait long
+    /// for their turns.
+    async fn track_staleness(&self, seams: &Seams) {
+        let mut limit = STALE_AFTER_FIRST;
+        loop {
+            let is_stale = seams.spawner.timeout(limit, self.confirmed.notified()).await.is_none();
+            self.is_stale.send_if_modified(|old| std::mem::replace(old, is_stale) != is_stale);
+            limit = STALE_AFTER;
+        }
+    }
+
     fn publish(&self, round: u64, snapshot: Snapshot) -> Mark {
         let mark = snapshot.mark();
         let snapshot = match snapshot {
@@ -102,6 +127,7 @@ impl Board {
         self.news
             .send_if_modified(|news| news.replace(News { round, mark, snapshot }).is_none_or(|old| old.mark != mark));
         self.finished.send_replace(round);
+        self.confirmed.notify_one();
         mark
     }
 }
@@ -135,11 +161,15 @@ pub(super) async fn follow<N: Nodes>(
     waits: Arc<Waits>,
     seams: Seams,
 ) {
+    tokio::join!(read_changes(&key, &board, &reader, &waits, &seams), board.track_staleness(&seams));
+}
+
+async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<N>, waits: &Waits, seams: &Seams) {
     let (mut version, mut pause, mut poll) = (0, PAUSE_FIRST, None);
     loop {
         let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
         // Boxed, because most followers wait most of the time, and should be small then.
-        let Some(snapshot) = Box::pin(reader.snapshot(&key, version)).await else {
+        let Some(snapshot) = Box::pin(reader.snapshot(key, version)).await else {
             seams.spawner.sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
             continue;
@@ -151,7 +181,7 @@ pub(super) async fn follow<N: Nodes>(
         tokio::select! {
             biased;
             () = board.read_wanted.notified() => {}
-            () = await_event(&key, version, &mut poll, &reader, &waits, &seams), if !is_refused => {}
+            () = await_event(key, version, &mut poll, board, reader, waits, seams), if !is_refused => {}
         }
         let rest = READ_INTERVAL_MIN.saturating_sub(seams.clock.now().since(began));
         if !rest.is_zero() {
@@ -166,6 +196,7 @@ async fn await_event<N: Nodes>(
     key: &EntityKey,
     version: Version,
     poll: &mut Option<OwnedSemaphorePermit>,
+    board: &Board,
     reader: &Reader<N>,
     waits: &Waits,
     seams: &Seams,
@@ -183,8 +214,10 @@ async fn await_event<N: Nodes>(
             // The node has not waited, for example because it has too many long polls.
         }
         waits.pause(seams).await;
-        if Box::pin(reader.has_event(key, version)).await {
-            return;
+        match Box::pin(reader.has_event(key, version)).await {
+            Some(true) => return,
+            Some(false) => board.confirmed.notify_one(),
+            None => {}
         }
     }
 }

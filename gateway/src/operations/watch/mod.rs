@@ -64,6 +64,8 @@ pub(crate) enum Snapshot {
     Deleted(Version),
     /// The entity cannot be read, and a retry makes no sense.
     Refused(Code, String),
+    /// The owner has not answered for a while, so the last snapshot may be out of date. Another follows when it answers.
+    Stale,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,8 @@ struct Subscription {
     claimed: Option<Version>,
     /// Identifies the snapshot that the client has, once the first one is known.
     sent: Option<Mark>,
+    /// True if the client was last sent [`Snapshot::Stale`].
+    is_stale: bool,
 }
 
 /// Tells snapshots apart. The version alone does not, because a recovery may reuse it for another state.
@@ -96,7 +100,7 @@ struct Mark {
 }
 
 /// The subscriptions of one watch, each waiting for news.
-type Waiting = FuturesUnordered<BoxFuture<'static, (Subscription, News)>>;
+type Waiting = FuturesUnordered<BoxFuture<'static, (Subscription, Option<News>)>>;
 
 impl Snapshot {
     fn mark(&self) -> Mark {
@@ -104,7 +108,7 @@ impl Snapshot {
             Self::Absent => Mark { version: 0, checksum: 0 },
             Self::State(version, state) => Mark { version: *version, checksum: crc32c::crc32c(state) },
             Self::Deleted(version) => Mark { version: *version, checksum: 0 },
-            Self::Refused(..) => Mark { version: Version::MAX, checksum: 0 },
+            Self::Refused(..) | Self::Stale => Mark { version: Version::MAX, checksum: 0 },
         }
     }
 }
@@ -125,7 +129,7 @@ impl<N: Nodes> Watches<N> {
     /// Streams a snapshot of each entity, and another whenever it has changed. The first ones include everything that was
     /// acknowledged before this call. The stream ends once all entities are refused.
     pub(crate) fn watch(&self, wanted: Vec<Wanted>) -> Result<BoxStream<'static, (EntityKey, Snapshot)>, Problem> {
-        let waiting: Waiting = self.subscribe(wanted)?.into_iter().map(|one| one.news().boxed()).collect();
+        let waiting: Waiting = self.subscribe(wanted)?.into_iter().map(|one| one.next().boxed()).collect();
         let state = (waiting, self.reader.clone(), self.seams.clone());
         let changes = stream::unfold(state, |(mut waiting, reader, seams)| async move {
             let change = next_change(&mut waiting, &reader, &seams).await?;
@@ -150,7 +154,7 @@ impl<N: Nodes> Watches<N> {
                 _ => board.ask_for_read(),
             }
             let (news, followed) = (board.subscribe(), self.followed.clone());
-            Subscription { key, board, news, followed, outdated_round, claimed: version, sent: None }
+            Subscription { key, board, news, followed, outdated_round, claimed: version, sent: None, is_stale: false }
         };
         Ok(wanted.into_iter().map(subscribe).collect())
     }
@@ -177,11 +181,19 @@ async fn next_change<N: Nodes>(
 ) -> Option<(EntityKey, Snapshot)> {
     loop {
         let (mut subscription, news) = waiting.next().await?;
+        let Some(news) = news else {
+            // Whatever is read next is sent, even if it is unchanged, so that the client learns that the outage is over.
+            (subscription.claimed, subscription.sent, subscription.is_stale) = (None, None, true);
+            subscription.board.ask_for_read();
+            let key = subscription.key.clone();
+            waiting.push(subscription.next().boxed());
+            return Some((key, Snapshot::Stale));
+        };
         // The news may have waited for the client, and a newer one may have come meanwhile.
         let news = subscription.news.borrow_and_update().clone().unwrap_or(news);
         if subscription.has(news.mark) {
             subscription.sent = Some(news.mark);
-            waiting.push(subscription.news().boxed());
+            waiting.push(subscription.next().boxed());
             continue;
         }
         let snapshot = match news.snapshot {
@@ -190,21 +202,37 @@ async fn next_change<N: Nodes>(
         };
         let Some(snapshot) = snapshot else {
             let spawner = seams.spawner;
-            waiting.push(async move { spawner.sleep(OWN_READ_PAUSE).await }.then(|()| subscription.news()).boxed());
+            waiting.push(async move { spawner.sleep(OWN_READ_PAUSE).await }.then(|()| subscription.next()).boxed());
             continue;
         };
         let key = subscription.key.clone();
         if !matches!(snapshot, Snapshot::Refused(..)) {
-            subscription.sent = Some(snapshot.mark());
-            waiting.push(subscription.news().boxed());
+            (subscription.sent, subscription.is_stale) = (Some(snapshot.mark()), false);
+            waiting.push(subscription.next().boxed());
         }
         return Some((key, snapshot));
     }
 }
 
 impl Subscription {
+    /// Waits for news. `None` if the client must be told that its state is stale.
+    async fn next(mut self) -> (Self, Option<News>) {
+        let board = self.board.clone();
+        let news = if self.is_stale {
+            board.until_stale(false).await;
+            Some(self.news().await)
+        } else {
+            tokio::select! {
+                biased;
+                () = board.until_stale(true) => None,
+                news = self.news() => Some(news),
+            }
+        };
+        (self, news)
+    }
+
     /// Waits until the follower has found something else than the client was sent, and nothing older.
-    async fn news(mut self) -> (Self, News) {
+    async fn news(&mut self) -> News {
         if self.sent.is_none() {
             self.board.read_after(self.outdated_round).await;
         }
@@ -217,7 +245,7 @@ impl Subscription {
                 }
             };
             if let Some(news) = news.filter(is_new) {
-                return (self, news);
+                return news;
             }
             // Fails only without a sender, which `self.board` is.
             let _ = self.news.changed().await;

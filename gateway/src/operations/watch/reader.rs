@@ -53,13 +53,13 @@ impl<N: Nodes> Reader<N> {
         }
     }
 
-    /// Returns whether the entity is known to have an event after `version`.
-    pub(super) async fn has_event(&self, key: &EntityKey, version: Version) -> bool {
+    /// Returns whether the entity has an event after `version`. `None` if the owner does not answer.
+    pub(super) async fn has_event(&self, key: &EntityKey, version: Version) -> Option<bool> {
         let _turn = self.turn(key).await;
-        self.first_event(key, version, Duration::ZERO).await.is_some_and(|reply| has_events(&reply))
+        self.first_event(key, version, Duration::ZERO).await.map(|reply| has_events(&reply))
     }
 
-    /// Likewise, but waits for the event up to `wait`.
+    /// Waits for such an event up to `wait`, and returns whether one is known to have come.
     pub(super) async fn poll(&self, key: &EntityKey, version: Version, wait: Duration) -> bool {
         self.first_event(key, version, wait).await.is_some_and(|reply| has_events(&reply))
     }

@@ -19,7 +19,7 @@ use crate::api::watch::{PATH, Request};
 struct WatchMessage<'a> {
     kind: String,
     id: String,
-    /// 0 if the entity does not exist yet. Absent with `problem`.
+    /// 0 if the entity does not exist yet. Absent with `stale` or `problem`.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
     /// The state at `version`, if the entity exists and is not deleted.
@@ -28,6 +28,9 @@ struct WatchMessage<'a> {
     /// True if the entity is deleted, and absent otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<bool>,
+    /// True if the gateway cannot read the entity, so that its last state may be out of date. Its state follows when it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale: Option<bool>,
     /// Ends the watch of this entity. The others continue.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<Document<'a>>,
