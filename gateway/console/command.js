@@ -5,7 +5,7 @@ import { RefusedError, UnknownOutcomeError, stringifyJson } from "./client/index
 import { h, submitting } from "./dom.js";
 import { formOf, valueOf } from "./fields.js";
 import { count, shorten } from "./format.js";
-import { card, empty, failure, loading, sentence, verbatim } from "./notices.js";
+import { card, empty, explain, failure, loading, sentence, verbatim } from "./notices.js";
 import { attempt } from "./poll.js";
 import { current, linkHere } from "./routes.js";
 
@@ -175,7 +175,7 @@ function outcomeOf({ command, body, violations, data, error }, repeat) {
     return notice(
       "warn",
       "The outcome is unknown",
-      "The command may have been applied. Asking again cannot apply it twice, but running it again can.",
+      `The command may have been applied. Asking again cannot apply it twice, but running it again can.\n${explain(error.cause)}`,
       again,
     );
   }

@@ -21,7 +21,7 @@ import { timelineCard } from "./timeline.js";
  */
 
 /** @type {import("./main.js").View} */
-export function entityView({ root, signal, path: [kind = "", id = ""] }) {
+export function entityView({ root, signal, access, path: [kind = "", id = ""] }) {
   const back = h("a", { href: link(["entities", kind]) }, verbatim(kind));
   const title = h("h1", null, back, h("span.muted", null, " / "), verbatim(id));
   let entity;
@@ -41,7 +41,7 @@ export function entityView({ root, signal, path: [kind = "", id = ""] }) {
   let frame = 0;
   /** @type {Subject} */
   const subject = { entity, head: null, signal, draw, refresh };
-  const [state, timeline, command] = [stateCard(subject), timelineCard(subject), commandCard(subject)];
+  const [state, timeline, command] = [stateCard(subject), timelineCard(subject, access), commandCard(subject)];
 
   function draw() {
     frame ||= requestAnimationFrame(() => {
@@ -51,7 +51,7 @@ export function entityView({ root, signal, path: [kind = "", id = ""] }) {
       const cards = h("div.columns.even", null, h("div.stack", null, state.view(), command.view()), timeline.view());
       const waiting = isConnected
         ? loading("the entity")
-        : empty("No answer yet", "The console keeps trying to reach the gateway.");
+        : empty("No answer yet", "The gateway or the entity's shard is unavailable. The console keeps trying.");
       render(root, h("div.heading", null, title, status), error ? failure(error) : head ? cards : waiting);
     });
   }

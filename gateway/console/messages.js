@@ -47,9 +47,11 @@ export function messagesView({ root, signal, access }) {
       call(`messages/${encodeURIComponent(message.id)}`, { method: action === "drop" ? "DELETE" : "POST" }),
     );
     const name = `${message.command} to ${message.to}`;
+    const isRefused = error instanceof RefusedError && error.status < 500;
     const isGone = !error || (error instanceof RefusedError && error.status === 404);
     if (!error) outcome = { tone: "good", text: action === "drop" ? `Dropped ${name}.` : `Delivered ${name}.` };
-    else outcome = { tone: "warn", text: `Could not ${action} ${name}. ${explain(error)}` };
+    else if (isRefused) outcome = { tone: "warn", text: `Could not ${action} ${name}. ${explain(error)}` };
+    else outcome = { tone: "warn", text: `The ${action} of ${name} may or may not have happened. ${explain(error)}` };
     if (!error) taken.set(message.id, "gone");
     else taken.delete(message.id);
     draw();

@@ -20,9 +20,10 @@ const PAUSE_MS = 250;
 
 /**
  * @param {Subject} subject
+ * @param {import("./api.js").Access} access
  * @returns {import("./entity.js").Card}
  */
-export function timelineCard(subject) {
+export function timelineCard(subject, access) {
   /** @type {import("./poll.js").Loaded<Window>} */
   let loaded = {};
   let loadedAt = subject.head;
@@ -70,7 +71,10 @@ export function timelineCard(subject) {
     const range = events.length > 0 && `${count(oldest)}–${count(top)} of ${count(newest)}`;
     const removed =
       !hasOlder && (oldest > 1 || !events.length) && h("p.muted.padded", null, "Earlier events are no longer kept.");
-    return card("Timeline", [range, steps], list, removed);
+    const lacksCauses = access.principal !== null && events.length > 0 && !events.some(causeOf);
+    const hint =
+      lacksCauses && h("p.muted.padded", null, "To see the causes of events, the API credential needs the role audit.");
+    return card("Timeline", [range, steps], list, removed, hint);
   }
 
   return { load, view };

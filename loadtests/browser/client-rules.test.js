@@ -41,6 +41,7 @@ test("the error says whether a command may have been applied", async () => {
     [[problem(429, "overloaded", {}, { "retry-after": "60" })], RefusedError, 1],
     [[proxy(301)], RefusedError, 1],
     [[lost, problem(412, "version-mismatch")], RefusedError, 2],
+    [[problem(409, "in-progress")], UnknownOutcomeError, 3],
     [[proxy(503)], UnknownOutcomeError, 3],
     [[proxy(200)], UnknownOutcomeError, 1],
     [[lost, unreached], UnknownOutcomeError, 3],
@@ -55,6 +56,13 @@ test("the error says whether a command may have been applied", async () => {
   await assert.rejects(scripted([lost]).berth.counter("x").get(), UnavailableError);
   const rejected = await scripted([lost, problem(422, "rejected", { reason: "taken" })]).berth.seat("x").hold();
   assert.equal(rejected.rejected, "taken");
+});
+
+test("a refused repetition leaves the outcome unknown", async () => {
+  const { berth } = scripted([lost, problem(503, "unavailable"), problem(401, "unauthenticated"), problem(412, "version-mismatch")], { attemptsMax: 1 });
+  for (const expected of [UnknownOutcomeError, UnknownOutcomeError, UnknownOutcomeError, RefusedError]) {
+    await assert.rejects(berth.counter("x").add({}, { idempotencyKey: "k" }), expected);
+  }
 });
 
 test("a deadline, a signal or closing ends a call", async () => {
@@ -143,9 +151,9 @@ test("an event stream may be cut anywhere", () => {
   }
 });
 
-test("watches share streams, resume with their versions and end alone", async () => {
-  const streams = [];
-  const open = ({ body, signal }) => {
+/** Answers with an event stream, and adds its controls to `streams`. */
+function streaming(streams) {
+  return ({ body, signal }) => {
     const start = (controller) => {
       signal.addEventListener("abort", () => controller.error(signal.reason));
       const send = (message) => controller.enqueue(new TextEncoder().encode(`data: ${JSON.stringify({ kind: "seat", ...message })}\n\n`));
@@ -153,7 +161,11 @@ test("watches share streams, resume with their versions and end alone", async ()
     };
     return new Response(new ReadableStream({ start }), { headers: { "content-type": "text/event-stream" } });
   };
-  const { berth } = scripted([open]);
+}
+
+test("watches share streams, keep their versions until an outage, and end alone", async () => {
+  const streams = [];
+  const { berth } = scripted([streaming(streams)]);
   const heard = [];
   const watch = (id) => berth.seat(id).watch(({ version }) => heard.push(`${id}@${version}`), { onError: ({ code }) => heard.push(`${id} ${code}`) });
   for (let id = 0; id < 258; id += 1) watch(String(id));
@@ -161,16 +173,42 @@ test("watches share streams, resume with their versions and end alone", async ()
   assert.deepEqual(streams.map(({ entities }) => entities.length), [256, 2]);
 
   streams[1].send({ id: "256", version: 4, state: null });
-  streams[1].end();
+  await until("the state", () => heard.length === 1);
+  watch("258");
   await until("a new stream", () => streams.length === 3);
-  assert.deepEqual(streams[2].entities, [{ kind: "seat", id: "256", version: 4 }, { kind: "seat", id: "257" }]);
+  assert.deepEqual(streams[2].entities.map(({ version }) => version), [4, undefined, undefined]);
+  streams[2].end();
+  await until("a stream after the outage", () => streams.length === 4);
+  assert.ok(streams[3].entities.every(({ version }) => version === undefined));
+  streams[3].send({ id: "256", version: 4, state: null });
   const stop = watch("256");
   await until("the known state for a second watcher", () => heard.length === 2);
   stop();
-  streams[2].send({ id: "257", problem: { status: 403, code: "forbidden", detail: "" } });
-  streams[2].send({ id: "256", version: 2, state: null });
+  streams[3].send({ id: "257", problem: { status: 403, code: "forbidden", detail: "" } });
+  streams[3].send({ id: "256", version: 2, state: null });
   await until("both messages", () => heard.length === 4);
   assert.deepEqual(heard, ["256@4", "256@4", "257 forbidden", "256@2"]);
   berth.close();
   assert.ok(streams.every(({ signal }) => signal.aborted));
+});
+
+test("a stale state is reported, and a gateway that can read nothing is left", async () => {
+  const streams = [];
+  const { berth, sent } = scripted([streaming(streams)], { url: ["http://a.invalid", "http://b.invalid"] });
+  const heard = { a: [], b: [] };
+  for (const id of ["a", "b"]) berth.seat(id).watch(({ state }) => heard[id].push(state), { onStatus: (isLive) => heard[id].push(isLive) });
+  await until("a stream", () => streams.length === 1);
+  for (const id of ["a", "b"]) streams[0].send({ id, version: 1, state: "old" });
+  streams[0].send({ id: "a", stale: true });
+  await until("the report", () => heard.a.length === 3);
+  assert.deepEqual(heard, { a: [true, "old", false], b: [true, "old"] });
+  streams[0].send({ id: "b", stale: true });
+  await until("another stream", () => streams.length === 2);
+  streams[1].send({ id: "a", version: 1, state: "old" });
+  await until("the end of the outage", () => heard.a.length === 4);
+  assert.deepEqual([heard.b, sent[1].url], [[true, "old", false], "http://b.invalid/v1/watch"]);
+  streams[1].send({ id: "b", version: 1, state: "restored" });
+  await until("the restored state", () => heard.b.length === 5);
+  assert.deepEqual(heard, { a: [true, "old", false, true], b: [true, "old", false, true, "restored"] });
+  berth.close();
 });

@@ -39,7 +39,7 @@ test("two guests compete for a seat, one hold expires and one is bought", async 
   await ann.page.keyboard.press("Enter");
   await bob.seat("B1, held").click();
   await bob.page.getByText("Sorry, B1 is taken.").waitFor();
-  await ann.page.getByText("Buy 1 ticket").click();
+  await ann.page.getByText("Buy 1 ticket").dblclick();
   await Promise.all([ann.seat("B1, your ticket").waitFor(), bob.page.getByText("sold to <b>Ann</b>").waitFor()]);
 
   await bob.page.getByLabel("Hold for").selectOption("3");
@@ -47,6 +47,7 @@ test("two guests compete for a seat, one hold expires and one is bought", async 
   await bob.page.getByText("Your hold on C7 has expired.").waitFor();
   const { events } = await (await fetch(`${addresses.api}/v1/entities/seat/C7/events`)).json();
   assert.deepEqual(events.map(({ type }) => type), ["held", "expired"]);
+  await ann.page.getByText("Enjoy the show!").waitFor();
   await ann.seat("C7, free").click();
   await bob.seat("C7, held").waitFor();
   assert.deepEqual([...ann.problems, ...bob.problems], []);

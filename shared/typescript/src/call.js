@@ -35,6 +35,7 @@ const GRACE_MS = 1000;
 /** A timer with a longer delay fires at once. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
 const RETRY_AFTER_MAX_MS = 3_600_000;
+const DOUBTFUL_KEYS_MAX = 1000;
 /** The errors of Node.js before a connection exists. Browsers do not tell these from a lost answer. */
 const UNREACHED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
@@ -46,6 +47,8 @@ export class Transport {
   /** @type {Promise<string | undefined> | undefined} The token function's result, which all requests share until a 401. */
   #token;
   #closing = new AbortController();
+  /** @type {Set<string | undefined>} The latest keys whose outcome was unknown. Refusing a repetition does not settle that. */
+  #doubtful = new Set();
 
   /** @param {Options} options */
   constructor(options) {
@@ -87,6 +90,7 @@ export class Transport {
     const attemptMs = positive("attemptMs", options.attemptMs ?? this.attemptMs);
     const deadline = performance.now() + deadlineMs + (call.waitMs ?? 0);
     const retry = this.newRetry(this.attemptsMax);
+    retry.isUnknown = this.#doubtful.has(call.idempotencyKey);
     const scope = this.scope(options.signal);
     try {
       for (;;) {
@@ -100,6 +104,8 @@ export class Transport {
         await sleep(pause, scope.signal);
       }
     } catch (error) {
+      if (retry.isUnknown && call.idempotencyKey !== undefined) this.#doubtful.add(call.idempotencyKey);
+      if (this.#doubtful.size > DOUBTFUL_KEYS_MAX) this.#doubtful.delete(this.#doubtful.values().next().value);
       throw retry.conclude(error, call.idempotencyKey);
     } finally {
       scope.abort(DONE);

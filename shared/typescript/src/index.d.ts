@@ -162,7 +162,7 @@ export interface WriteOptions extends CallOptions {
 export interface FollowOptions {
   /** Ends the iteration without an error. */
   signal?: AbortSignal;
-  /** Called with true when the stream is open, and with false and the cause while the client reconnects. */
+  /** Called with true when the stream is open, and with false and the cause while the client reconnects or a watched state is stale. */
   onStatus?: (connected: boolean, cause?: BerthError) => void;
 }
 
@@ -335,7 +335,7 @@ export interface Problem {
 
 export class BerthError extends Error {}
 
-/** The gateway has refused the request. A command was not applied. */
+/** The gateway has refused the request. This call has not applied a command. */
 export class RefusedError extends BerthError {
   constructor(problem: Problem);
   readonly status: number;
@@ -343,7 +343,7 @@ export class RefusedError extends BerthError {
   readonly problem: Problem;
 }
 
-/** No gateway has answered in time. A command was not applied. */
+/** No gateway has answered in time. This call has not applied a command. */
 export class UnavailableError extends BerthError {}
 
 /** The command may have been applied. Repeat it with this `idempotencyKey` to get its outcome. */

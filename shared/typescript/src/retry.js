@@ -1,5 +1,5 @@
 // Decides whether and when to retry, and what is known about a command in the end. The rules are those of the Rust client in
-// shared/client. This module does no I/O.
+// shared/client, but more cautious about attempts that a browser or a proxy makes by itself. This module does no I/O.
 
 import { RefusedError, UnavailableError, UnknownOutcomeError, describe } from "./errors.js";
 
@@ -11,7 +11,9 @@ const RETRYABLE = ["overloaded", "unavailable", "unknown-outcome", "in-progress"
 /** These are decided after the check of the key, so they also tell what became of earlier attempts. */
 const SETTLED = ["version-mismatch", "rejected", "key-reused", "not-found", "too-large"];
 /** These only say that the attempt that they answer was not applied, although their status may also come from a proxy. */
-const NOT_APPLIED = ["overloaded", "unavailable", "in-progress", "request-timeout", "building", "internal"];
+const NOT_APPLIED = ["overloaded", "unavailable", "request-timeout", "building", "internal"];
+/** Browsers silently send a request again if its connection breaks, so a refusal may answer only the second copy. */
+const HIDES_ATTEMPTS = globalThis.location !== undefined;
 
 /** An attempt that brought no result. */
 export class Failure extends Error {
@@ -48,6 +50,7 @@ export class Failure extends Error {
   get leavesUnknown() {
     if (this.problem === undefined) return this.kind === "lost";
     const { code = "", status } = this.problem;
+    if (HIDES_ATTEMPTS && this.isRetryable) return true;
     return !NOT_APPLIED.includes(code) && (status >= 500 || [408, 409, 425, 429].includes(status));
   }
 
@@ -62,7 +65,7 @@ export class Retry {
   #attempts = 0;
   #hasRenewed = false;
   /** True if an attempt may have been applied. */
-  #isUnknown = false;
+  isUnknown = false;
   #attemptsMax;
   /** The number of further addresses to try without a pause. */
   #unpaused;
@@ -82,7 +85,7 @@ export class Retry {
    * @param {number} remainingMs
    */
   judge(failure, remainingMs) {
-    this.#isUnknown ||= failure.leavesUnknown;
+    this.isUnknown ||= failure.leavesUnknown;
     // A 401 right after a renewal is final.
     this.#hasRenewed = failure.renewsToken && !this.#hasRenewed;
     if (this.#hasRenewed && remainingMs > 0) return 0;
@@ -102,8 +105,8 @@ export class Retry {
    * @param {string | undefined} idempotencyKey
    */
   conclude(error, idempotencyKey) {
-    const isSettled = error instanceof RefusedError && SETTLED.includes(error.code ?? "");
-    if (idempotencyKey === undefined || !this.#isUnknown || isSettled) return error;
+    const code = (error instanceof RefusedError && error.code) || "";
+    if (idempotencyKey === undefined || !this.isUnknown || SETTLED.includes(code)) return error;
     return new UnknownOutcomeError(idempotencyKey, error);
   }
 }

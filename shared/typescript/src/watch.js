@@ -2,7 +2,8 @@
 // stream for each entity, none would be left for commands.
 
 import { objectOf, onAbort } from "./call.js";
-import { RefusedError, checkOptions, isolate } from "./errors.js";
+import { RefusedError, UnavailableError, checkOptions, isolate } from "./errors.js";
+import { Failure } from "./retry.js";
 import { WATCH_OPTIONS, changesTo, fail, listen } from "./stream.js";
 
 /** @typedef {import("./call.js").Transport} Transport */
@@ -14,12 +15,22 @@ import { WATCH_OPTIONS, changesTo, fail, listen } from "./stream.js";
  * @property {(error: Error) => void} end
  * @property {Update} [seen]
  */
-/** @typedef {{ kind: string, id: string, watchers: Set<Watcher>, newest?: Update }} Entry */
+/**
+ * @typedef {object} Entry
+ * @property {string} kind
+ * @property {string} id
+ * @property {Set<Watcher>} watchers
+ * @property {Update} [newest]
+ * @property {string} [text] The message that `newest` came in.
+ * @property {boolean} [isCurrent] False from an outage until the next state, because a recovery may have reused its version.
+ * @property {number} [staleIn] The number of the request that last reported it as stale, until its next state.
+ */
 
 /** The most entities that a gateway serves in one stream. */
 const ENTITIES_MAX = 256;
 /** Each change of the entities takes a new request. Changes within this time share one. */
 const REOPEN_GAP_MS = 200;
+const STALE = "the gateway cannot read the entity, so its state may be out of date";
 
 export class Watches {
   #transport;
@@ -73,6 +84,7 @@ class Channel {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
   #openedAt = -Infinity;
+  #requests = 0;
   /** @type {Parameters<Watcher["report"]> | undefined} */
   #status;
 
@@ -93,7 +105,7 @@ class Channel {
     if (this.entries.has(key)) {
       // The gateway will not repeat what the entity's other watchers have been told.
       queueMicrotask(() => {
-        if (this.#status && entry.watchers.has(watcher)) watcher.report(...this.#status);
+        this.#report(entry);
         deliver(entry, watcher);
       });
     } else {
@@ -128,28 +140,49 @@ class Channel {
     /** @type {Watcher["report"]} */
     const onStatus = (...status) => {
       this.#status = status;
-      this.entries.forEach(({ watchers }) => watchers.forEach((watcher) => watcher.report(...status)));
+      for (const entry of this.entries.values()) {
+        entry.isCurrent &&= status[0];
+        this.#report(entry);
+      }
     };
     const listening = listen(this.#transport, () => this.#request(), (data) => this.#receive(data), { signal, onStatus });
     listening.catch((error) => this.#end([...this.entries.values()], error));
   }
 
+  /** @param {Entry} entry */
+  #report({ watchers, staleIn }) {
+    /** @type {Parameters<Watcher["report"]> | undefined} */
+    const status = staleIn === undefined ? this.#status : [false, new UnavailableError(STALE)];
+    if (status) watchers.forEach((watcher) => watcher.report(...status));
+  }
+
   /** @returns {import("./call.js").Call} */
   #request() {
-    const entities = Array.from(this.entries.values(), ({ kind, id, newest }) => ({ kind, id, version: newest?.version }));
+    this.#requests += 1;
+    const entities = Array.from(this.entries.values(), ({ kind, id, newest, isCurrent }) => ({
+      kind,
+      id,
+      version: isCurrent ? newest?.version : undefined,
+    }));
     return { method: "POST", path: ["watch"], body: JSON.stringify({ entities }) };
   }
 
   /** @param {string} data */
   #receive(data) {
     const message = objectOf(data, "id");
-    const { kind, id, version, state, problem } = message;
+    const { kind, id, version, state, stale, problem } = message;
     const entry = this.entries.get(keyOf(kind, id));
     if (entry === undefined) return;
     if (problem) {
       this.#end([entry], new RefusedError(problem));
       return;
     }
+    [entry.isCurrent, entry.staleIn] = [!stale, stale ? this.#requests : undefined];
+    this.#report(entry);
+    // A gateway that can read nothing may be cut off from the nodes, so another one is tried.
+    if (stale && [...this.entries.values()].every(({ staleIn }) => staleIn === this.#requests)) throw new Failure("lost", STALE);
+    if (stale || data === entry.text) return;
+    entry.text = data;
     // The newest message counts even if its version is lower, as after a restore from a backup.
     entry.newest = "state" in message ? { kind, id, version, exists: true, state } : { kind, id, version, exists: false };
     entry.watchers.forEach((watcher) => deliver(entry, watcher));

@@ -3,7 +3,7 @@
 import { connect, url } from "./berth.js";
 
 /** @typedef {import("./kinds.js").SeatState} State The types come from `seats types > kinds.d.ts`. */
-/** @typedef {{ id: string, button: HTMLButtonElement, state?: State }} Seat */
+/** @typedef {{ id: string, button: HTMLButtonElement, state?: State, version?: number }} Seat */
 
 const ROWS = "ABCDEFGHJK";
 const COLUMNS = 20;
@@ -16,6 +16,8 @@ const seconds = /** @type {HTMLSelectElement} */ (byId("seconds"));
 const crowd = /** @type {HTMLInputElement} */ (byId("crowd"));
 /** @type {Seat[]} */
 const seats = [];
+/** @type {Set<Seat>} The seats whose states may be out of date. */
+const unsure = new Set();
 
 guest.value = sessionStorage.guest ??= `Guest ${100 + random(900)}`;
 layOut();
@@ -23,11 +25,11 @@ layOut();
 // All 200 watches share one connection.
 for (const seat of seats) {
   berth.seat(seat.id).watch(
-    ({ state = { status: "free" } }) => {
+    ({ version, state = { status: "free" } }) => {
       if (seat.state) announce(seat.id, seat.state, state);
-      seat.state = state;
+      Object.assign(seat, { version, state });
     },
-    { onStatus: showConnection, onError: (error) => tell(error.message) },
+    { onStatus: (isConnected) => showConnection(seat, isConnected), onError: (error) => tell(error.message) },
   );
 }
 
@@ -43,9 +45,13 @@ async function choose(seat) {
 }
 
 async function buy() {
-  const mine = seats.filter((seat) => lookOf(seat) === "mine").map(({ id }) => id);
-  const results = await Promise.all(mine.map((id) => berth.seat(id).buy({ guest: guest.value })));
-  const lost = mine.filter((_, index) => results[index].rejected);
+  const mine = seats.filter((seat) => lookOf(seat) === "mine");
+  if (mine.length === 0) return;
+  // The key names the hold, so a second click gets the outcome of the first instead of a rejection.
+  const results = await Promise.all(
+    mine.map(({ id, version }) => berth.seat(id).buy({ guest: guest.value }, { idempotencyKey: `buy-${version}` })),
+  );
+  const lost = mine.filter((_, index) => results[index].rejected).map(({ id }) => id);
   tell(lost.length > 0 ? `Your hold on ${lost.join(", ")} ended before the purchase.` : "Enjoy the show!");
 }
 
@@ -124,10 +130,15 @@ function announce(id, before, now) {
   if (hasExpired && before.guest === guest.value) tell(`Your hold on ${id} has expired.`);
 }
 
-/** @param {boolean} isConnected */
-function showConnection(isConnected) {
-  byId("connection").textContent = isConnected ? "Live" : "Reconnecting";
-  byId("connection").classList.toggle("live", isConnected);
+/**
+ * @param {Seat} seat
+ * @param {boolean} isConnected
+ */
+function showConnection(seat, isConnected) {
+  if (isConnected) unsure.delete(seat);
+  else unsure.add(seat);
+  byId("connection").textContent = unsure.size === 0 ? "Live" : "Reconnecting";
+  byId("connection").classList.toggle("live", unsure.size === 0);
 }
 
 /** @param {string} text */
