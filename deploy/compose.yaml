@@ -2,8 +2,9 @@
 #   docker build --file deploy/image/Dockerfile --tag berth:0.1.1 .      (or deploy/image/build image && docker load --input berth.tar)
 #   docker compose --file deploy/compose.yaml up --wait
 #   curl -H 'Content-Type: application/json' -d '{"by":1}' http://127.0.0.1:8080/v1/entities/counter/visits/add
+# The console is at http://127.0.0.1:8090/.
 #
-# Needs Docker Compose 2.23.1 or later. There are no credentials: only this machine reaches nginx, and nothing else reaches the cluster's own
+# Needs Docker Compose 2.23.1 or later. You need no credentials: only this machine reaches nginx, and nothing else reaches the cluster's own
 # network. For anything else use the chart in deploy/chart, which is closed by default.
 
 x-node: &node
@@ -44,6 +45,10 @@ x-gateway: &gateway
     BERTH_LISTEN: 0.0.0.0:8080
     BERTH_NODES: node-1:7400,node-2:7400,node-3:7400
     BERTH_AUTH__ALLOW_ANONYMOUS: "true"
+    BERTH_ADMIN_LISTEN: 0.0.0.0:8090
+    BERTH_ADMIN_AUTH__ANONYMOUS_ROLES: read
+    # Beyond loopback, the console shows entities only for a key. nginx sends this one, which is no secret.
+    BERTH_ADMIN_AUTH__KEYS: '[{name = "console", hash = "sha256:44c31d11a5534002c52e42ac3e99c10ef266a00eb3c71db69fa17b783a2a9985", roles = ["admin"]}]'
     BERTH_PEER__ALLOW_INSECURE: "true"
   healthcheck:
     <<: *health
@@ -71,7 +76,7 @@ services:
     image: nginx:1.28-alpine
     networks: [cluster, public]
     restart: unless-stopped
-    ports: ["127.0.0.1:${BERTH_PORT:-8080}:8000"]
+    ports: ["127.0.0.1:${BERTH_PORT:-8080}:8000", "127.0.0.1:${BERTH_CONSOLE_PORT:-8090}:8001"]
     depends_on:
       gateway-1: {condition: service_healthy}
       gateway-2: {condition: service_healthy}
@@ -120,6 +125,29 @@ configs:
                   proxy_read_timeout 60s;
                   proxy_next_upstream error timeout;
                   proxy_next_upstream_tries 2;
+              }
+          }
+          # The console's rates are those of one gateway, so it does not alternate between them.
+          upstream console {
+              server gateway-1:8090;
+              server gateway-2:8090 backup;
+          }
+          # Other names are refused, or any web page could point its own name at this port and get the key's rights.
+          server {
+              listen 8001 default_server;
+              return 421 "Open the console under the name localhost or 127.0.0.1.\n";
+          }
+          server {
+              listen 8001;
+              server_name localhost 127.0.0.1;
+              location = / {
+                  proxy_pass http://console;
+              }
+              location /console {
+                  proxy_pass http://console;
+                  proxy_http_version 1.1;
+                  proxy_set_header Host $$http_host;
+                  proxy_set_header Authorization "Bearer compose-console";
               }
           }
       }

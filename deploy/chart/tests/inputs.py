@@ -259,8 +259,10 @@ def the_notes_work_as_pasted(helm: str) -> None:
 
     text = notes(helm, "ingress: {enabled: true, hosts: ['*.example.com']}")
     commands = "\n".join(line for line in text.splitlines() if line.startswith("  ") and "helm test" not in line)
+    assert "port-forward service/berth-admin 8090" in commands and "{.data.admin-key}" in commands, commands
     assert set(re.findall(r"https?://([^/]+)", commands)) == {"127.0.0.1:8080"}, commands
-    kubectl = 'kubectl() { case "$*" in *" get secret "*) printf secret | base64 ;; *port-forward*) exec sleep 30 ;; esac; }'
+    kubectl = 'kubectl() { case "$*" in *" get secret "*) printf secret | base64 ;; '
+    kubectl += '*" 8090") ;; *port-forward*) exec sleep 30 ;; esac; }'
     with http.server.HTTPServer(("127.0.0.1", 0), Gateway, bind_and_activate=False) as server:
         server.server_bind()
         script = f"set -e\n{kubectl}\ncurl() {{ echo; command curl -q \"$@\"; }}\n{commands.replace('8080', str(server.server_port))}"
