@@ -157,7 +157,8 @@ async fn find(context: &Context, hosted: &Replica, asked: &Asked) -> Result<Foun
     family.extend(asked.family(context, shard));
     let mut holdings: Vec<_> = family.iter().filter(|(_, holding)| holding.shard == shard).copied().collect();
     // A leader that has lost its quorum, or was replaced while it was cut off, still reports that it leads.
-    let may_own = |node, term| node != context.links.node && term >= survivor.last.term;
+    let lacks_quorum = |node| holdings.iter().any(|(other, holding)| *other == node && !holding.sees_quorum);
+    let may_own = |node, term| node != context.links.node && term >= survivor.last.term && !lacks_quorum(node);
     let has_owner = hosted.group.is_serving() || leader_among(context, shard, may_own).is_some();
     if !has_owner && cannot_elect(&hosted.group.status().voters, &holdings) {
         holdings.iter_mut().for_each(|(_, holding)| holding.sees_quorum = false);

@@ -256,8 +256,8 @@ async fn one_large_entry_in_each_log_does_not_keep_the_journal_full() {
     small.journal.live_size = ByteSize(1 << 20);
     let node = start(small, Arc::new(SimulatedDisk::new()), &seams).await;
     let caller = Caller::new(&seams, 16);
-    let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(200_000));
-    for id in (0..24).map(|n| format!("d{n}")) {
+    let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(100_000));
+    for id in (0..40).map(|n| format!("d{n}")) {
         let answer = caller.execute(&Call::new("document", &id, "put", &body, "k")).await.unwrap();
         assert!(matches!(decode(&answer), Response::Executed(_)), "{id}: {:?}", decode(&answer));
         seams.spawner.sleep(Duration::from_millis(500)).await;

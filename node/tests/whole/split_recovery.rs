@@ -147,10 +147,35 @@ async fn halves_that_return_give_way_to_their_recovered_parent() {
     cluster.expect_next("later", |_| 3).await;
 }
 
+/// Each of the two survivors still leads a shard, and the returning node counts them as a quorum of the voters that it knows.
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_a_quorum_and_a_former_member_do_not_block_the_other_survivor() {
+    let mut cluster = Cluster::start(5, |config| {
+        (config.cluster.shards, config.cluster.replicas) = (Some(5), 5);
+        config.cluster.replace_after = HumanDuration(Duration::from_secs(3));
+    })
+    .await;
+    cluster.count_to(1).await;
+    cluster.stop(4).await;
+    cluster.join().await;
+    cluster.pass(15).await;
+    for place in [2, 3, 5] {
+        cluster.stop(place).await;
+    }
+    assert!((0..2).all(|place| !cluster.node(place).owned().is_empty()));
+    cluster.run(4).await.unwrap();
+    cluster.recover_everything().await;
+    cluster.expect_next("after", |_| 2).await;
+}
+
 /// The upper half was on its way to this node when the cluster was lost.
 #[tokio::test(start_paused = true)]
 async fn a_blank_half_from_before_a_recovery_does_not_block_the_split() {
-    let mut cluster = Cluster::start(3, one_shard).await;
+    let mut cluster = Cluster::start(3, |config| {
+        one_shard(config);
+        config.cluster.replace_after = HumanDuration(Duration::from_secs(3));
+    })
+    .await;
     cluster.count_to(1).await;
     cluster.pass(1).await;
     let unsplit = cluster.machines[0].disk.process_killed();
