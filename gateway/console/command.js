@@ -73,12 +73,12 @@ export function commandCard({ entity, signal, draw }) {
       draw();
     };
     const actions = [
-      h("button.primary", { "aria-disabled": isRunning && "true" }, `Run ${command}`),
+      h("button.primary", { "aria-disabled": isRunning && "true", onclick: ignoreRepetition }, `Run ${command}`),
       h("button.quiet", { type: "button", onclick: toggle }, isRaw ? "Use the form" : "Write JSON"),
     ];
     const content = h(
       "form.stack.padded",
-      { key: command, onsubmit },
+      { key: command, onsubmit, onkeydown: ignoreRepetition },
       control(form, shown?.violations ?? []),
       h("div.row", null, actions),
     );
@@ -92,6 +92,14 @@ export function commandCard({ entity, signal, draw }) {
   }
 
   return { load, view };
+}
+
+/**
+ * A command is often done before the second half of a double click, or before a held Enter key repeats.
+ * @param {MouseEvent | KeyboardEvent} event
+ */
+function ignoreRepetition(event) {
+  if (event instanceof KeyboardEvent ? event.repeat && event.key === "Enter" : event.detail > 1) event.preventDefault();
 }
 
 /**

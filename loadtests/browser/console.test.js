@@ -246,6 +246,22 @@ function ofOneNode() {
     await sees(page, "Done, at version 1");
   });
 
+  it("a double click or a held key runs a command once", async ({ page, visit }) => {
+    await visit(["entities", "counter", "once"], "?command=add");
+    await page.getByLabel("by").fill("1");
+    await page.keyboard.down("Enter");
+    await sees(page, "Done, at version 1");
+    await page.keyboard.down("Enter");
+    await page.keyboard.up("Enter");
+    await page.getByRole("button", { name: "Run add" }).hover();
+    // This is the second half of a double click.
+    await page.mouse.down({ clickCount: 2 });
+    await page.mouse.up({ clickCount: 2 });
+    await page.getByLabel("by").fill("10");
+    await page.getByRole("button", { name: "Run add" }).click();
+    await sees(page.getByRole("status"), "Reply 11");
+  });
+
   it("the keyboard finds an entity, runs a command and goes back in time", async ({ page, visit }) => {
     await berth.entity("counter", "keys").execute("add", { by: 5 });
     await visit(["cluster"]);
