@@ -73,6 +73,17 @@ impl DeadLetters for Folder {
         })
     }
 
+    fn is_empty(&self) -> Reply<'_, bool> {
+        self.blocking(|files| {
+            for entry in if_found(fs::read_dir(&files.path))?.into_iter().flatten() {
+                if is_letter(&entry?.path()) {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })
+    }
+
     fn list<'a>(&'a self, after: Option<(&'a str, &'a str)>, limit: usize) -> Reply<'a, Vec<DeadLetter>> {
         let after = after.map(|(time, id)| (time.to_owned(), id.to_owned()));
         self.blocking(move |files| files.list(after, limit))
@@ -125,7 +136,7 @@ impl Files {
         let mut order = BTreeSet::new();
         for entry in fs::read_dir(&self.path)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "json") {
+            if is_letter(&path) {
                 order.extend(self.read(&path)?.map(|letter| (letter.time, letter.id)));
             }
         }
@@ -145,6 +156,10 @@ impl Files {
         }
         Ok(Some(letter))
     }
+}
+
+fn is_letter(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "json")
 }
 
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -178,7 +193,9 @@ mod tests {
         assert_eq!(rest[0].value.get(), "123456789012345678901234567890");
         assert_eq!(ids(rest), ["a"]);
         assert_eq!(store.find(&["d".to_owned(), "b".to_owned()]).await, Ok(vec![("b".to_owned(), Stage::Sink)]));
-        assert!(folder(root.path(), "other").unwrap().list(None, 1).await.unwrap().is_empty());
+        let other = folder(root.path(), "other").unwrap();
+        assert!(other.list(None, 1).await.unwrap().is_empty());
+        assert_eq!((store.is_empty().await, other.is_empty().await), (Ok(false), Ok(true)));
 
         fs::write(root.path().join("orders/b.json"), "{").unwrap();
         assert!(matches!(store.list(None, 1).await, Err(Error::Fatal(cause)) if cause.contains("b.json")));

@@ -100,7 +100,7 @@ impl Definition {
     }
 
     fn steps(&self) -> Result<Steps, Invalid> {
-        let mut steps = Steps::default();
+        let mut steps = Steps::new(self.settings.to.get("commands").is_some());
         for (index, table) in self.settings.steps.iter().enumerate() {
             let pushed = match (table.get("jq"), table.get("enrich")) {
                 (Some(_), None) => decode(table).and_then(|settings| steps.push_jq(settings)),
@@ -122,6 +122,14 @@ impl Definition {
                     table.entry(key).or_insert_with(|| value.clone());
                 }
             }
+            if !table.contains_key("postgres") && !table.contains_key("sqlite") {
+                let cause =
+                    "needs a database, and the sink has none; add `postgres` or `sqlite`, or use `folder` instead";
+                return Err(Invalid::new("table", cause));
+            }
+        }
+        if table.as_object().is_none_or(|table| !table.contains_key("table") && !table.contains_key("folder")) {
+            return Err(Invalid::new("", "must be a table with one of the keys folder, table"));
         }
         registry::build(DEAD_LETTERS, &table, &self.context).await.map(Some)
     }
@@ -187,7 +195,7 @@ mod tests {
             (from.to_owned(), "flows.f: missing key `to`"),
             (format!("{from}{to}step = []"), "flows.f.step: unknown key `step`"),
             (format!("{to}from = []"), "flows.f.from: needs a source"),
-            (format!("{to}from = {{ feed = 'cart' }}"), "flows.f.from: invalid type: map, expected a list"),
+            (format!("{to}from = {{ feed = 'cart' }}"), "flows.f.from: expected a list, not a table"),
             (format!("{to}from = [{{ fed = 'cart' }}]"), "flows.f.from[0]: must be a table with one of the keys"),
             (format!("{to}from = [{{ feed = 'cart', view = 'state' }}]"), "flows.f.from[0].view: unknown variant"),
             (format!("{to}from = [{{ feed = 'cart', from = 'today' }}]"), "flows.f.from[0].from: must be"),
@@ -196,6 +204,7 @@ mod tests {
             (format!("{from}{to}steps = [{{ enrich = 'a', id = '.id' }}]"), "flows.f.steps[0]: missing key `as`"),
             (format!("{from}to = {{ commands = true, files = 'x' }}"), "flows.f.to: may have only one of"),
             (format!("{from}{to}dead_letters = 'failed'"), "flows.f.dead_letters: must be a table"),
+            (format!("{from}{to}dead_letters = {{ table = 'x' }}"), "flows.f.dead_letters.table: needs a database"),
         ] {
             let error = refusal(&text).await;
             assert!(error.starts_with(expected), "{text}\n{error}");

@@ -46,6 +46,6 @@ pub(crate) async fn run(sources: &[Box<dyn Source>], steps: &Steps, limit: usize
     if failed > 0 {
         bail!("{failed} of the first {} results are failures", shown + failed);
     }
-    eprintln!("{shown} results from {read} records; nothing was written");
+    eprintln!("records read: {read}, results: {shown}; nothing was written");
     Ok(())
 }

@@ -77,9 +77,13 @@ pub(crate) fn decode<T: DeserializeOwned>(table: &Value) -> Result<T, Invalid> {
         // A text in the wrong place may be a secret.
         let cause = match (cause.starts_with("invalid type: string"), cause.rsplit_once(", expected ")) {
             (true, Some((_, expected))) => format!("expected {expected}, not a text"),
+            (_, Some(("invalid type: map", expected))) => format!("expected {expected}, not a table"),
             _ => cause,
         };
         let cause = cause.replace("a sequence", "a list").replace("a map", "a table");
+        let cause = ["u16", "u32", "u64", "usize"]
+            .iter()
+            .fold(cause, |cause, name| cause.replace(&format!("expected {name}"), "expected a whole number"));
         Invalid::new(if key == "." { "" } else { &key }, cause)
     })
 }

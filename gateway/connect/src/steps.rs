@@ -21,7 +21,11 @@ const READS_MAX: usize = 8;
 static RUNNING: Semaphore = Semaphore::const_new(8);
 
 #[derive(Default)]
-pub(crate) struct Steps(Vec<Step>);
+pub(crate) struct Steps {
+    list: Vec<Step>,
+    /// True if the outputs are commands.
+    makes_commands: bool,
+}
 
 enum Step {
     Jq(Arc<Jq>),
@@ -51,6 +55,14 @@ struct Enrich {
     merge: Arc<Jq>,
 }
 
+/// What `enrich` attaches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum States {
+    Current,
+    /// Null for every entity, which shows what depends on the states.
+    Absent,
+}
+
 /// What the steps made of a page.
 #[derive(Debug, Default)]
 pub(crate) struct Applied {
@@ -67,12 +79,16 @@ struct Values {
 }
 
 impl Steps {
+    pub(crate) fn new(makes_commands: bool) -> Self {
+        Self { list: Vec::new(), makes_commands }
+    }
+
     pub(crate) fn jq(code: &str) -> Result<Self, String> {
-        Ok(Self(vec![Step::Jq(Arc::new(Jq::compile(code)?))]))
+        Ok(Self { list: vec![Step::Jq(Arc::new(Jq::compile(code)?))], makes_commands: false })
     }
 
     pub(crate) fn push_jq(&mut self, settings: JqSettings) -> Result<(), Invalid> {
-        self.0.extend(Self::jq(&settings.jq).map_err(|cause| Invalid::new("jq", cause))?.0);
+        self.list.extend(Self::jq(&settings.jq).map_err(|cause| Invalid::new("jq", cause))?.list);
         Ok(())
     }
 
@@ -83,13 +99,13 @@ impl Steps {
         }
         let compile = |code| Jq::compile(code).map(Arc::new).map_err(|cause| Invalid::new("id", cause));
         let (id, merge) = (compile(&id)?, compile(".[0] + .[1]")?);
-        self.0.push(Step::Enrich(Enrich { client: client.clone(), kind, id, field, merge }));
+        self.list.push(Step::Enrich(Enrich { client: client.clone(), kind, id, field, merge }));
         Ok(())
     }
 
     /// Asks Berth whether the kinds of `enrich` exist.
     pub(crate) async fn check(&self) -> Result<(), Unfit> {
-        for (index, step) in self.0.iter().enumerate() {
+        for (index, step) in self.list.iter().enumerate() {
             if let Step::Enrich(Enrich { client, kind, .. }) = step {
                 let known = client.kind(kind).await;
                 known.map_err(|error| crate::feed::unfit(&format!("[{index}].enrich"), &error))?;
@@ -100,18 +116,19 @@ impl Steps {
 
     /// Returns `None` if the results exceed `bytes_max`.
     pub(crate) async fn apply(&self, records: Vec<Record>, bytes_max: usize) -> Result<Option<Applied>, Error> {
-        if self.0.is_empty() || records.is_empty() {
+        if self.list.is_empty() || records.is_empty() {
             return Ok(Some(Applied { outputs: records, failed: Vec::new() }));
         }
-        let values = records.iter().map(|record| record.value.clone()).enumerate().collect();
-        let mut values = Values { values, failed: BTreeMap::new() };
-        for step in &self.0 {
-            let next = match step {
-                Step::Jq(jq) => values.through(jq.clone(), bytes_max).await?,
-                Step::Enrich(enrich) => enrich.apply(values, bytes_max).await?,
-            };
-            let Some(next) = next else { return Ok(None) };
-            values = next;
+        let Some(mut values) = self.run(&records, States::Current, bytes_max).await? else { return Ok(None) };
+        if self.makes_commands && self.list.iter().any(|step| matches!(step, Step::Enrich(_))) {
+            let Some(plain) = self.run(&records, States::Absent, bytes_max).await? else { return Ok(None) };
+            if let Some(origin) = values.first_with_other_target(&plain) {
+                return Err(Error::Fatal(format!(
+                    "{}: the `kind` or `id` of its command depends on `enrich`, so a repetition could have a second effect \
+                     on another entity. Take them from the record itself",
+                    records[origin].position
+                )));
+            }
         }
         let mut applied = Applied::default();
         let mut outputs = values.values.into_iter().peekable();
@@ -129,9 +146,37 @@ impl Steps {
         }
         Ok(Some(applied))
     }
+
+    async fn run(&self, records: &[Record], states: States, bytes_max: usize) -> Result<Option<Values>, Error> {
+        let values = records.iter().map(|record| record.value.clone()).enumerate().collect();
+        let mut values = Values { values, failed: BTreeMap::new() };
+        for step in &self.list {
+            let next = match step {
+                Step::Jq(jq) => values.through(jq.clone(), bytes_max).await?,
+                Step::Enrich(enrich) => enrich.apply(values, states, bytes_max).await?,
+            };
+            let Some(next) = next else { return Ok(None) };
+            values = next;
+        }
+        Ok(Some(values))
+    }
 }
 
 impl Values {
+    /// Finds a record whose commands go to other entities in `other`. Outputs that only one side has cannot be compared, so a
+    /// dependence stays unnoticed if the steps drop or fail the record without its states.
+    fn first_with_other_target(&self, other: &Self) -> Option<usize> {
+        let target = |json| {
+            let members: HashMap<String, &RawValue> = serde_json::from_str(RawValue::get(json)).unwrap_or_default();
+            ["kind", "id"].map(|name| members.get(name).map(|value| value.get()))
+        };
+        let others: HashMap<_, _> = other.values.chunk_by(|a, b| a.0 == b.0).map(|own| (own[0].0, own)).collect();
+        self.values.chunk_by(|a, b| a.0 == b.0).find_map(|own| {
+            let mut pairs = own.iter().zip(*others.get(&own[0].0)?);
+            pairs.any(|(a, b)| target(&a.1) != target(&b.1)).then_some(own[0].0)
+        })
+    }
+
     async fn through(self, jq: Arc<Jq>, bytes_max: usize) -> Result<Option<Self>, Error> {
         blocking(move || {
             let (mut next, mut bytes) = (Self { values: Vec::new(), failed: self.failed }, 0);
@@ -169,9 +214,11 @@ fn run_all(jq: &Jq, values: &[(usize, Json)]) -> Result<Vec<Json>, String> {
 }
 
 impl Enrich {
-    async fn apply(&self, values: Values, bytes_max: usize) -> Result<Option<Values>, Error> {
+    async fn apply(&self, values: Values, states: States, bytes_max: usize) -> Result<Option<Values>, Error> {
         let (Values { values, mut failed }, program) = (values, self.id.clone());
-        let with_id = move |(origin, value): (usize, Json)| (origin, id_of(&program, &value), value);
+        let with_id = move |(origin, value): (usize, Json)| {
+            (origin, id_of(&program, &value).map(|id| id.filter(|_| states == States::Current)), value)
+        };
         let values: Vec<_> = blocking(move || values.into_iter().map(with_id).collect()).await?;
         let ids: BTreeSet<String> = values.iter().filter_map(|(_, id, _)| id.clone().ok().flatten()).collect();
         let mut reads = stream::iter(ids).map(|id| self.read(id)).buffer_unordered(READS_MAX);

@@ -100,6 +100,14 @@ macro_rules! settings {
             self
         }
 
+        /// Continues the trace with this W3C `traceparent`. A malformed one is ignored.
+        pub fn traceparent(mut self, traceparent: &str) -> Self {
+            if let Ok(value) = traceparent.parse() {
+                change(&mut self.call, |call| drop(call.headers.insert("traceparent", value)));
+            }
+            self
+        }
+
         /// Only if the entity is at this version; else it is refused with [`Code::VersionMismatch`](crate::Code).
         pub fn if_version(mut self, version: u64) -> Self {
             change(&mut self.call, |call| call.condition(&format!("\"{version}\""), ""));

@@ -21,10 +21,8 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 pub(crate) use command::Command;
-pub(crate) use order::{Once, Order};
+pub(crate) use order::{Once, Order, Outcome};
 pub(crate) use sink::sink;
-
-use order::Outcome;
 
 /// Limit on unanswered commands, per sink and per call of [`send`].
 const IN_FLIGHT_MAX: usize = 256;
@@ -65,7 +63,7 @@ pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
     let send_queue = |queue: Vec<usize>| async move {
         let mut results = Vec::with_capacity(queue.len());
         for place in queue {
-            let sent = Sent::from(orders[place].send(client, pause).await);
+            let sent = Sent::from(orders[place].send(client, None, pause).await);
             let goes_on = matches!(sent, Sent::Applied | Sent::Repeated);
             results.push((place, sent));
             if !goes_on {
@@ -108,7 +106,7 @@ impl From<Outcome> for Sent {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::Applied => Self::Applied,
-            Outcome::Repeated | Outcome::Passed => Self::Repeated,
+            Outcome::Repeated | Outcome::Passed | Outcome::Changed => Self::Repeated,
             Outcome::Failed(cause) => Self::Failed(cause),
             Outcome::Stopped { cause, may_have_applied, .. } => Self::Stopped { cause, may_have_applied },
         }

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_client::{Client, Code, Error, Execute, Problem};
+use berth_shared::telemetry::{Traceparent, TraceparentText};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::Command;
+use crate::driver::{Delivery, Record};
 
 /// Time for which the client retries by itself, before the outage is reported. It waits for `Retry-After` after a 429, while the
 /// command keeps its place among those in flight. So an overloaded cluster gets fewer commands, and the source is not read on.
@@ -29,11 +32,13 @@ pub(crate) enum Once {
 
 /// See [`super::Sent`].
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Applied,
     Repeated,
     /// A higher number has arrived, so this one's outcome is no longer known.
     Passed,
+    /// The key was used for another version of the command, which was either applied or rejected.
+    Changed,
     Failed(String),
     Stopped {
         cause: String,
@@ -46,10 +51,17 @@ pub(super) enum Outcome {
 pub(super) type Pause<'a> = dyn Fn(u32, String) -> BoxFuture<'a, ()> + Sync + 'a;
 
 impl Order {
-    pub(super) async fn send(&self, client: &Client, pause: &Pause<'_>) -> Outcome {
+    /// Sends a command that a flow has made of `record`, within the record's trace.
+    pub(crate) async fn deliver(&self, client: &Client, record: &Record, delivery: &dyn Delivery) -> Outcome {
+        let pause = |attempt, cause: String| async move { delivery.pause(attempt, &cause).await }.boxed();
+        let parent = record.traceparent.as_deref().and_then(Traceparent::parse).map(Traceparent::text);
+        self.send(client, parent.as_ref().map(TraceparentText::as_str), &pause).await
+    }
+
+    pub(super) async fn send(&self, client: &Client, traceparent: Option<&str>, pause: &Pause<'_>) -> Outcome {
         let (mut pauses, mut may_have_applied) = (0_u32, false);
         loop {
-            let error = match self.request(client).await {
+            let error = match traceparent.into_iter().fold(self.request(client), Execute::traceparent).await {
                 Ok(outcome) if outcome.replayed => return Outcome::Repeated,
                 Ok(_) => return Outcome::Applied,
                 Err(error) if !error.is_retryable() => return self.judge(&error, may_have_applied),
@@ -78,8 +90,7 @@ impl Order {
         let cause = format!("{name} on {kind}/{id}: {error}");
         match error.problem() {
             Some(Problem { code: Code::Repeated, .. }) => Outcome::Passed,
-            // A key is reused if a step gave another result in a repetition. The first version of the command has counted.
-            Some(Problem { code: Code::KeyReused, .. }) => Outcome::Repeated,
+            Some(Problem { code: Code::KeyReused, .. }) => Outcome::Changed,
             Some(problem) if is_fault_of_record(problem) => Outcome::Failed(cause),
             problem => {
                 let is_about_credential = problem.is_some_and(|problem| matches!(problem.status, 401 | 403));

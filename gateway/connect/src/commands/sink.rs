@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use berth_client::Client;
+use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
@@ -86,10 +86,9 @@ impl Commands {
         orders: &[Order],
         delivery: &dyn Delivery,
     ) -> Result<(), Error> {
-        let pause = |attempt, cause: String| async move { delivery.pause(attempt, &cause).await }.boxed();
         for place in queue {
             let permit = self.in_flight.acquire().await;
-            let outcome = orders[place].send(&self.client, &pause).await;
+            let outcome = orders[place].deliver(&self.client, records[place], delivery).await;
             drop(permit);
             match outcome {
                 // The source has written the letter again, which has reset its count of replays. The letter must stay until that
@@ -97,7 +96,8 @@ impl Commands {
                 Outcome::Passed if records[place].is_replay() => {
                     delivery.reject(records[place], "this letter was replayed before; replay it again").await?;
                 }
-                Outcome::Applied | Outcome::Repeated | Outcome::Passed => {}
+                // If a step has given another result in a repetition, the first version of the command has counted.
+                Outcome::Applied | Outcome::Repeated | Outcome::Passed | Outcome::Changed => {}
                 // After a kill at this point, the repetition fails in the same way, because no later number was sent.
                 Outcome::Failed(cause) => delivery.reject(records[place], &cause).await?,
                 Outcome::Stopped { cause, is_about_credential: true, .. } => return Err(Error::Outage(cause)),

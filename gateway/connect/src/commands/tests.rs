@@ -30,6 +30,10 @@ async fn serve(together: usize, rule: Rule) -> (Client, Log) {
         let line = format!("{} {once}", uri.path().strip_prefix("/v1/entities/counter/").unwrap());
         let (status, code) = rule(&line, requests.lines("").iter().filter(|earlier| **earlier == line).count());
         requests.0.lock().push(line);
+        requests
+            .0
+            .lock()
+            .extend(headers.get("traceparent").map(|parent| format!("trace {}", parent.to_str().unwrap())));
         barrier.wait().await;
         let body = json!({ "version": 1, "code": code }).to_string();
         (StatusCode::from_u16(status).unwrap(), [("content-type", "application/problem+json")], body)
@@ -90,6 +94,16 @@ async fn entities_go_in_parallel_and_each_in_order() {
     lines.chunks_mut(3).for_each(<[String]>::sort);
     assert_eq!(lines[..3], ["a/add f/s;n=1-0", "b/add f/s;n=3-0", "c/add f/s;n=4-0"]);
     assert_eq!(lines[3..], ["a/add f/s;n=2-0", "b/add f/s;n=6-0", "c/add f/s;n=5-0"]);
+}
+
+#[tokio::test]
+async fn a_command_continues_the_trace_of_its_record() {
+    let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    let (client, log) = serve(1, |_, _| (200, "")).await;
+    let mut records = records(&["a", "b"]);
+    (records[0].traceparent, records[1].traceparent) = (Some(parent.to_owned()), Some("malformed".to_owned()));
+    write(client, &log, &records).await.unwrap();
+    assert_eq!(log.lines("trace"), [format!("trace {parent}")]);
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ pub trait DeadLetters: Send + Sync {
     /// Returns the id and stage of those letters with these ids that exist.
     fn find<'a>(&'a self, ids: &'a [String]) -> Reply<'a, Vec<(String, Stage)>>;
 
+    fn is_empty(&self) -> Reply<'_, bool>;
+
     /// Returns up to `limit` letters in the order of `(time, id)`, beginning after that pair.
     fn list<'a>(&'a self, after: Option<(&'a str, &'a str)>, limit: usize) -> Reply<'a, Vec<DeadLetter>>;
 

@@ -15,6 +15,8 @@ use super::Invalid;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Shorter values are not redacted, because they would match ordinary words.
 const REDACTED_BYTES_MIN: usize = 6;
+/// Default passwords that are words of our own messages. Redacting them would garble those, and so give the password away.
+const COMMON_WORDS: [&str; 3] = ["postgres", "password", "secret"];
 /// Bounds the list, which grows when files are rotated.
 const KNOWN_MAX: usize = 1024;
 
@@ -61,7 +63,7 @@ impl Secret {
     pub fn new(value: impl Into<String>) -> Self {
         let value = value.into();
         let mut known = KNOWN.lock();
-        if value.len() >= REDACTED_BYTES_MIN && !known.contains(&value) {
+        if value.len() >= REDACTED_BYTES_MIN && !COMMON_WORDS.contains(&&*value) && !known.contains(&value) {
             if known.len() == KNOWN_MAX {
                 known.remove(0);
             }

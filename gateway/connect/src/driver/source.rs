@@ -28,6 +28,11 @@ pub trait Source: Send + Sync {
     /// got the acknowledgement for it. Without a position, reading begins after the last acknowledged page.
     fn open<'a>(&'a self, partition: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>>;
 
+    /// False if the source keeps no record that is done. `berth-connect reset` leaves such a source as it is.
+    fn keeps_records(&self) -> bool {
+        self.sharing() == Sharing::Leased
+    }
+
     /// Stores a position as if it had been acknowledged, or goes back to the beginning. No process reads the partition meanwhile.
     fn reposition<'a>(&'a self, _partition: &'a str, _position: Option<&'a str>) -> Reply<'a, ()> {
         Box::pin(async { Err(Error::Fatal(format!("{} cannot be read again", self.name()))) })

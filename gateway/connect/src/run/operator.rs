@@ -27,9 +27,17 @@ pub(crate) async fn repair(
     repair: Repair,
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
-    let sources = runtime.flow.sources.iter().filter(|source| source.sharing() == Sharing::Leased);
+    let (sources, others): (Vec<_>, Vec<_>) = runtime.flow.sources.iter().partition(|source| match repair {
+        Repair::Resume => source.sharing() == Sharing::Leased,
+        Repair::Reset => source.keeps_records(),
+    });
+    if repair == Repair::Reset && sources.is_empty() {
+        return Err(Error::Fatal(
+            "the flow cannot be reset, because its sources keep no record that is done".to_owned(),
+        ));
+    }
     let groups: Vec<_> =
-        sources.map(|source| (&**source, leases::group(client, &runtime.flow.name, &**source))).collect();
+        sources.into_iter().map(|source| (&**source, leases::group(client, &runtime.flow.name, &**source))).collect();
     for (_, group) in &groups {
         await_no_members(group).await?;
     }
@@ -58,6 +66,9 @@ pub(crate) async fn repair(
         };
         let left = member.leave(reports).await.map_err(|error| refused(&error));
         result.and(left)?;
+    }
+    for source in others {
+        say(&format!("{} keeps no record that is done, and continues where it was", source.name()));
     }
     Ok(())
 }

@@ -220,6 +220,10 @@ impl DeadLetters for World {
         })
     }
 
+    fn is_empty(&self) -> Reply<'_, bool> {
+        self.call(|contents| Ok(contents.letters.is_empty()))
+    }
+
     fn list<'a>(&'a self, after: Option<(&'a str, &'a str)>, limit: usize) -> Reply<'a, Vec<DeadLetter>> {
         let after = after.map(|(time, id)| (time.to_owned(), id.to_owned()));
         self.call(move |contents| {

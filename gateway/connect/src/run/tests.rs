@@ -107,6 +107,20 @@ async fn a_dead_record_stays_dead_when_read_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_dead_record_stays_dead_in_a_long_repetition() {
+    let world = World::of(0..4000);
+    world.0.lock().refused = Some("3999");
+    run(world.flow(".")).await.unwrap();
+    // The database loses its commits, and no longer refuses the record.
+    let letters = world.0.lock().letters.clone();
+    let world = World::of(0..4000);
+    world.0.lock().letters = letters;
+    run(world.flow(".")).await.unwrap();
+    replay::letters(world.flow(".")).await.unwrap();
+    assert_eq!(world.0.lock().rows.len(), 4000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn pages_shrink_when_steps_expand_them() {
     let world = World::of(0..20);
     run(world.flow(r#"[., "x" * 400000]"#)).await.unwrap();

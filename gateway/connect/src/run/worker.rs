@@ -14,7 +14,7 @@ use tracing::Instrument;
 
 use super::status::Status;
 use super::{Runtime, position};
-use crate::driver::{Batch, Error, Opened, PAGE_BYTES, Page, Record, Source, Stage, Writer};
+use crate::driver::{Batch, Error, Opened, PAGE_BYTES, Page, Record, Sharing, Source, Stage, Writer};
 use crate::steps::Applied;
 
 /// The memory that one page of each partition in this process should take together. A partition has up to five copies: the page
@@ -26,7 +26,8 @@ const RESULT_BYTES_MAX: usize = 4 * PAGE_BYTES;
 const PAGE_MILLIS: usize = 2000;
 const LIMIT_FIRST: usize = 16;
 const LIMIT_MAX: usize = 1000;
-/// After a partition is opened, this many records are checked for dead letters. That covers a page that was not committed.
+/// After a partition is opened, at least this many records are checked for dead letters, which its previous holder may still be
+/// writing.
 const REPEATED_MAX: usize = 2 * LIMIT_MAX;
 /// How often the sink stores a position that has moved without any record.
 const IDLE_STORE_INTERVAL: Duration = Duration::from_secs(60);
@@ -57,6 +58,8 @@ pub(super) struct Worker<'a> {
     /// Failed attempts since the last page that was done.
     failures: u32,
     read_since_opening: usize,
+    /// Whether records that have dead letters may still come, once that is known.
+    may_meet_dead: Option<bool>,
     stored_at: Instant,
 }
 
@@ -82,6 +85,7 @@ impl<'a> Worker<'a> {
             limit: LIMIT_FIRST,
             failures: 0,
             read_since_opening: 0,
+            may_meet_dead: None,
             stored_at: Instant::now(),
         }
     }
@@ -119,7 +123,7 @@ impl<'a> Worker<'a> {
         };
         let Some(opened) = finish.run_until_cancelled(opening).await else { return Ok(End::Finished) };
         let (mut writer, mut reader, mut page) = opened?;
-        self.read_since_opening = 0;
+        (self.read_since_opening, self.may_meet_dead) = (0, None);
         loop {
             let limit = self.limit;
             let mut next = pin!(maybe_done(async { reader.pull(limit).await }));
@@ -163,7 +167,7 @@ impl<'a> Worker<'a> {
         let unreadable = unreadable.into_iter().map(|bad| (Stage::Source, bad.record, bad.cause));
         let mut failed =
             unreadable.chain(failed.into_iter().map(|(record, cause)| (Stage::Steps, record, cause))).collect();
-        if self.read_since_opening < REPEATED_MAX {
+        if self.may_meet_dead().await? {
             runtime.skip_dead(&mut outputs, &mut failed).await?;
         }
         self.read_since_opening += read;
@@ -186,10 +190,24 @@ impl<'a> Worker<'a> {
         self.failures = 0;
         self.adapt_limit(count, page_bytes, began.elapsed());
         if caught_up {
+            self.may_meet_dead = Some(false);
             let mut status = self.status.lock();
             (status.behind_since, status.has_caught_up) = (None, true);
         }
         Ok(true)
+    }
+
+    /// Looking for dead letters costs a query per page. It is needless if there are none, or once the partition has caught up,
+    /// because all further records are new. Only the senders of webhooks repeat records at any time.
+    async fn may_meet_dead(&mut self) -> Result<bool, Error> {
+        let Some(letters) = &self.runtime.flow.dead_letters else { return Ok(false) };
+        if self.read_since_opening < REPEATED_MAX || self.source.sharing() == Sharing::Everywhere {
+            return Ok(true);
+        }
+        if self.may_meet_dead.is_none() {
+            self.may_meet_dead = Some(!letters.is_empty().await?);
+        }
+        Ok(self.may_meet_dead == Some(true))
     }
 
     /// Returns the number of records that the sink has accepted.

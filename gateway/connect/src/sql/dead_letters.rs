@@ -79,6 +79,14 @@ impl DeadLetters for LetterTable {
         })
     }
 
+    fn is_empty(&self) -> Reply<'_, bool> {
+        Box::pin(async move {
+            self.ensure().await?;
+            let statement = format!("select id from {} where flow = $1 limit 1", self.table);
+            Ok(self.database.run(&[Step(&statement, &[&self.flow])]).await?.is_empty())
+        })
+    }
+
     fn list<'a>(&'a self, after: Option<(&'a str, &'a str)>, limit: usize) -> Reply<'a, Vec<DeadLetter>> {
         Box::pin(async move {
             self.ensure().await?;

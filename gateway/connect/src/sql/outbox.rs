@@ -69,6 +69,10 @@ impl Source for OutboxSource {
         Box::pin(async move { self.0.register().await.map(drop).map_err(unfit) })
     }
 
+    fn keeps_records(&self) -> bool {
+        false
+    }
+
     fn partitions(&self) -> Reply<'_, Vec<String>> {
         Box::pin(async { Ok(vec!["0".to_owned()]) })
     }

@@ -99,17 +99,18 @@ impl Sink for SqlSink {
         Box::pin(async move {
             let (sink, holder) = (&self.0, super::random_name());
             let database = &*sink.database;
+            let partition = sink.states.as_ref().map(States::prefix).unwrap_or_default() + partition;
             POSITIONS.ensure(database).await?;
             // A frozen holder may have the row locked.
             if let Some(evict) = database.dialect().evict {
-                database.run(&[Step(evict, &[&sink.flow, partition])]).await?;
+                database.run(&[Step(evict, &[&sink.flow, &partition])]).await?;
             }
             // The check at the start is skipped if the server is down then.
             sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
-            let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, partition, &holder])]).await?;
+            let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, &partition, &holder])]).await?;
             let position = rows.into_iter().flatten().next().unwrap_or_default();
             let stored = (!position.is_empty()).then(|| position.clone());
-            let writer = PartitionWriter { sink: sink.clone(), partition: partition.to_owned(), holder, position };
+            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position };
             Ok(Opened { writer: Box::new(writer), position: stored })
         })
     }
@@ -118,6 +119,7 @@ impl Sink for SqlSink {
 impl Shared {
     async fn check_statements(&self) -> Result<(), Failure> {
         if let Some(states) = &self.states {
+            POSITIONS.ensure(&*self.database).await?;
             states.ensure(&*self.database).await?;
         }
         for statement in &self.statements {

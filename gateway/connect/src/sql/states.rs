@@ -6,12 +6,14 @@ use berth_client::{Client, Code};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::database::{Database, Dialect, Failure};
+use super::database::{Database, Dialect, Failure, Step};
 use super::table::{Layout, Table};
 use crate::driver::{Error, Record};
 
 const SUMMARY: &str = "berth-summary";
 const DELETED: &str = "berth-deleted";
+/// Makes the partitions whose names begin with `$1` start again, and fences their writers.
+const REWIND: &str = "update berth_positions set position = '' where substr(partition, 1, length($1)) = $1";
 
 pub(super) struct States {
     pub table: Table,
@@ -40,11 +42,17 @@ struct Change<'a> {
 }
 
 impl States {
+    /// The start of the partitions' names in `berth_positions`. Positions belong to the table, so that another one is filled too.
+    pub(super) fn prefix(&self) -> String {
+        format!("{}/", self.table.name())
+    }
+
+    /// A table that has been dropped is filled again.
     pub(super) async fn ensure(&self, database: &dyn Database) -> Result<(), Failure> {
         let Dialect { json, time, .. } = database.dialect();
         let columns = [("kind", "text"), ("id", "text"), ("version", "bigint"), ("updated", *time), ("state", *json)];
         Layout { table: &self.table.to_string(), columns: &columns, constraints: &["primary key (kind, id)"] }
-            .ensure(database)
+            .ensure_with(database, &[Step(REWIND, &[&self.prefix()])])
             .await
     }
 

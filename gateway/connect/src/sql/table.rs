@@ -51,12 +51,19 @@ pub(super) struct Layout<'a> {
 impl Layout<'_> {
     /// Creates the table if it is missing. Looking comes first, so that a role may lack the privilege to create tables.
     pub(super) async fn ensure(&self, database: &dyn Database) -> Result<(), Failure> {
+        self.ensure_with(database, &[]).await
+    }
+
+    /// Also runs the steps in the transaction that creates the table.
+    pub(super) async fn ensure_with(&self, database: &dyn Database, steps: &[Step<'_>]) -> Result<(), Failure> {
         match self.require(database).await {
             Err(Failure::MissingTable(_)) => {}
             found => return found,
         }
+        let creation = self.creation();
+        let steps = [&[Step(&creation, &[])], steps].concat();
         // This can fail because another process creates the table at the same time.
-        let Err(failure) = database.run(&[Step(&self.creation(), &[])]).await else { return Ok(()) };
+        let Err(failure) = database.run(&steps).await else { return Ok(()) };
         match self.require(database).await {
             Err(Failure::MissingTable(_)) => Err(self.explain(failure)),
             found => found,

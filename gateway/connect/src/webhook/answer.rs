@@ -9,13 +9,21 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::endpoint::ANSWER_BYTES_MAX;
-use crate::commands::{self, Command, Once, Order, Sent};
-use crate::driver::{Error, Json, Record};
+use crate::commands::{Command, Once, Order, Outcome};
+use crate::driver::{Delivery, Error, Json, Record};
 use crate::jq::Jq;
 
 pub(super) struct Answer {
     pub filter: Arc<Jq>,
     pub client: Client,
+}
+
+/// The webhook that is answered.
+#[derive(Clone, Copy)]
+pub(super) struct About<'a> {
+    pub id: &'a str,
+    pub record: &'a Record,
+    pub delivery: &'a dyn Delivery,
 }
 
 /// The input of the filter.
@@ -30,8 +38,7 @@ impl Answer {
     /// Returns the cause if the record must become a dead letter.
     pub(super) async fn feed_back(
         &self,
-        id: &str,
-        record: &Record,
+        about: About<'_>,
         status: u16,
         body: Option<Bytes>,
     ) -> Result<Option<String>, Error> {
@@ -39,14 +46,15 @@ impl Answer {
         let Some(body) = body else {
             return unusable(format!("its answer is longer than {ANSWER_BYTES_MAX} bytes"));
         };
-        let commands = match self.commands(record, status, &body).await {
+        let commands = match self.commands(about.record, status, &body).await {
             Ok(commands) => commands,
             Err(cause) => return unusable(format!("`answer` has failed: {cause}")),
         };
-        let replays = record.sequence.as_ref().filter(|_| record.is_replay()).map_or(0, |sequence| sequence.number);
+        let count = commands.len();
         for (output, command) in commands.into_iter().enumerate() {
-            if let Some(cause) = self.send(command, &format!("answer-{id}-{output}"), replays).await? {
-                return unusable(format!("Berth has refused its answer: {cause}"));
+            let key = format!("answer-{}-{output}", about.id);
+            if let Some(cause) = self.send(command, &key, output + 1 == count, about).await? {
+                return unusable(cause);
             }
         }
         Ok(None)
@@ -63,16 +71,34 @@ impl Answer {
     }
 
     /// Berth remembers a rejection under its key, so each replay needs a new one. The earlier keys are tried first, because this
-    /// command may have been applied, and a later one rejected.
-    async fn send(&self, command: Command, key: &str, replays: u64) -> Result<Option<String>, Error> {
+    /// command may have been applied, and a later one rejected. Returns the cause if the command has not taken effect.
+    async fn send(
+        &self,
+        command: Command,
+        key: &str,
+        is_last: bool,
+        about: About<'_>,
+    ) -> Result<Option<String>, Error> {
+        let About { record, delivery, .. } = about;
+        let replays = record.sequence.as_ref().filter(|_| record.is_replay()).map_or(0, |sequence| sequence.number);
         let mut refusal = None;
         for replay in 0..=replays {
             let order = Order { command: command.clone(), once: Once::Key(format!("{key}-{replay}")) };
-            match commands::send(&self.client, &[order]).await.pop() {
-                Some(Sent::Applied | Sent::Repeated) => return Ok(None),
-                Some(Sent::Failed(cause)) => refusal = Some(cause),
-                Some(Sent::Stopped { cause, .. }) => return Err(Error::Fatal(format!("answer: {cause}"))),
-                Some(Sent::NotSent) | None => return Err(Error::Outage("a command was not sent".to_owned())),
+            match order.deliver(&self.client, record, delivery).await {
+                // The last command's earlier version was rejected, or there would be no letter.
+                Outcome::Changed if replay < replays && is_last => {}
+                Outcome::Changed if replay < replays => {
+                    let [kind, id, name, _] = command.parts();
+                    return Ok(Some(format!(
+                        "{name} on {kind}/{id} differs from its earlier version, which may have taken effect; check the \
+                         entity, send the missing commands yourself, and delete this letter"
+                    )));
+                }
+                Outcome::Applied | Outcome::Repeated | Outcome::Passed | Outcome::Changed => return Ok(None),
+                Outcome::Failed(cause) => refusal = Some(format!("Berth has refused its answer: {cause}")),
+                Outcome::Stopped { cause, .. } => {
+                    return Err(Error::Fatal(format!("{}: `answer`: {cause}", record.position)));
+                }
             }
         }
         Ok(refusal)

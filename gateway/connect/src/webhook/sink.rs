@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
-use super::answer::Answer;
+use super::answer::{About, Answer};
 use super::endpoint::{self, Attempt, Endpoint};
 use super::rotating::Rotating;
 use super::signature::Keys;
@@ -113,7 +113,7 @@ impl Shared {
             let attempt = self.endpoint.send(&id, record).await;
             match (attempt, &self.answer) {
                 (Attempt::Delivered { status, body }, Some(answer)) => {
-                    break answer.feed_back(&id, record, status, body).await?;
+                    break answer.feed_back(About { id: &id, record, delivery }, status, body).await?;
                 }
                 (Attempt::Delivered { .. }, None) => break None,
                 (Attempt::Refused(cause), _) => break Some(cause),

@@ -15,8 +15,9 @@ pub(super) fn of_statement(error: &Error) -> Failure {
         return Failure::MissingTable(cause);
     }
     match state.code().get(..2) {
-        // Data exception and integrity constraint violation.
-        Some("22" | "23") => Failure::Value(cause),
+        // Cardinality violation, data exception, integrity constraint violation, a view's check option, and PL/pgSQL's own errors,
+        // such as `raise exception` in a trigger.
+        Some("21" | "22" | "23" | "44" | "P0") => Failure::Value(cause),
         // Program limit exceeded: a value is too long for an index, or nested too deeply. The code is also used for a server that
         // has run out of transaction ids, which is not the record's fault.
         Some("54") if !is_about_server(error) => Failure::Value(cause),

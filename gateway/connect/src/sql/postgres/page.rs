@@ -15,6 +15,7 @@ use super::{Postgres, failure};
 use crate::sql::database::{Applied, Failure, Input, Step, Work};
 
 const TAKE_TURN: &str = "select pg_advisory_xact_lock(hashtext('berth-connect'))";
+const BEGIN_RECORD: &str = "set constraints all deferred; savepoint record";
 
 impl Postgres {
     pub(super) async fn apply_page(&self, mut connection: Loan<'_, '_>, work: Work<'_>) -> Result<Applied, Error> {
@@ -85,15 +86,17 @@ impl Postgres {
             return Ok(Applied::Fenced);
         }
         let client = &connection.client;
-        // A deferred constraint would fail at the commit, where it names no record.
-        client.batch_execute("set constraints all immediate; savepoint record").await?;
+        client.batch_execute(BEGIN_RECORD).await?;
+        // A deferred constraint would fail at the commit, where it names no record. So it is checked after each record, but not
+        // between the statements of one.
+        let next_record = format!("set constraints all immediate; release record; {BEGIN_RECORD}");
         let mut refused = Vec::new();
         for (index, input) in work.inputs.iter().enumerate() {
             let applied = async {
                 for statement in work.statements {
                     execute(client, statement, Some(input)).await?;
                 }
-                client.batch_execute("release record; savepoint record").await
+                client.batch_execute(&next_record).await
             };
             if let Err(error) = applied.await {
                 let Failure::Value(cause) = failure::of_statement(&error) else { return Err(error) };

@@ -1,10 +1,13 @@
 //! Compiles and runs jq programs within limits, so that a program that never ends fails one record instead of the process.
 //! Integers of any size stay exact. Programs can read neither the environment nor files. Pure, except for `now`.
 
+mod guard;
+
 use std::cell::Cell;
 use std::fmt::{self, Write as _};
 use std::panic::{self, AssertUnwindSafe};
 
+use jaq_core::load::parse::Def;
 use jaq_core::load::{self, Arena, File, Loader};
 use jaq_core::{Compiler, Ctx, DataT, Filter, Lut, Vars, data::HasLut};
 use jaq_json::Val;
@@ -37,9 +40,22 @@ impl Jq {
         if code.trim().is_empty() {
             return Err("the jq program is empty".to_owned());
         }
-        let replacements = load::parse(REPLACEMENTS, |parser| parser.defs()).unwrap_or_default();
-        let definitions =
-            replacements.into_iter().chain(jaq_core::defs()).chain(jaq_std::defs()).chain(jaq_json::defs());
+        let arena = Arena::default();
+        let load = |definitions: Vec<_>, main| {
+            Loader::new(definitions)
+                .load(&arena, File { code: main, path: () })
+                .map_err(|errors| errors.first().map_or_else(String::new, |(_, error)| syntax_error(code, error)))
+        };
+        // Only the loader says where a syntax error is, and it takes a syntax tree only as a definition.
+        load(Vec::new(), code)?;
+        let mut body = load::parse(code, |parser| parser.term()).ok_or("a jq program cannot import files")?;
+        guard::guard(&mut body)?;
+        let parse = |text| load::parse(text, |parser| parser.defs()).unwrap_or_default();
+        let library = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
+        let ours = parse(REPLACEMENTS).into_iter().chain(library).chain(parse(guard::DEFINITIONS));
+        let mut definitions: Vec<Def<&str>> = ours.collect::<Vec<Def>>();
+        definitions.push(Def { name: "guarded_program", args: Vec::new(), body });
+        let modules = load(definitions, "guarded_program")?;
         let functions = jaq_core::funs().chain(jaq_std::funs()).chain(jaq_json::funs());
         let functions = functions.filter(|(name, ..)| *name != "env").map(|(name, arguments, function)| {
             let name = match name {
@@ -49,13 +65,6 @@ impl Jq {
             };
             (name, arguments, function)
         });
-        let arena = Arena::default();
-        let loader = Loader::new(definitions);
-        let modules = loader
-            .load(&arena, File { code, path: () })
-            .map_err(|errors| errors.first().map_or_else(String::new, |(_, error)| syntax_error(code, error)))?;
-        let imports = load::import(&modules, |_| Err("files cannot be imported".to_owned()));
-        imports.map_err(|_| "a jq program cannot import files".to_owned())?;
         let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
             let undefined = errors.iter().flat_map(|(_, errors)| errors);
             let told: Vec<_> = undefined.map(|(name, what)| format!("jq has no {} `{name}`", what.as_str())).collect();
@@ -212,6 +221,8 @@ mod tests {
             ("try ([range(1e12)] | length) catch 0", "does not end"),
             ("def f: 1 + f; f", "recurses too deeply"),
             (r#"reduce range(40) as $i ("x" * 100000; [., .])"#, "more than 4 MiB"),
+            (r#"{total: ("12" * 999999999999)}"#, "tonumber"),
+            (r#"{a: 999999999999} | .a *= "12""#, "tonumber"),
             ("nan", "not JSON"),
             ("halt", "halted"),
         ] {
@@ -219,6 +230,20 @@ mod tests {
             assert!(error.contains(cause), "{code}: {error}");
         }
         assert_eq!(run("[range(3)], [range(5; 1; -2)]", "null").unwrap(), "[0,1,2] [5,3]");
+    }
+
+    #[test]
+    fn bounded_products_keep_their_meaning() {
+        assert_eq!(run(r#"1 + 2 * 3, "ab" * 2, {a: 1} * {b: 2}"#, "null").unwrap(), r#"7 "abab" {"a":1,"b":2}"#);
+        assert_eq!(run(".[] *= .[0]", "[2,3]").unwrap(), "[4,6]");
+    }
+
+    #[test]
+    fn an_assignment_is_no_condition() {
+        for code in [r#"select(.type = "paid") | .id"#, "{a: map(select(.b and (.c = 1)))}", "if .a = 1 then 2 end"] {
+            assert!(run(code, "{}").unwrap_err().contains("`==`"), "{code}");
+        }
+        assert_eq!(run("select(.a = 1 | .a == 1) | if true then .b = 2 end", "{}").unwrap(), r#"{"b":2}"#);
     }
 
     #[test]
