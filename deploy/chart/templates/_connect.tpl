@@ -18,6 +18,7 @@
 {{- $parts := list -}}
 {{- if kindIs "map" .value -}}
 {{- range $key, $value := .value }}{{ if not (kindIs "invalid" $value) -}}
+{{- include "berth.checkNamesSecret" (dict "where" (printf "%s.%s" $.where $key) "key" $key "value" $value) -}}
 {{- $text := include "berth.toml" (dict "where" (printf "%s.%s" $.where $key) "value" $value) -}}
 {{- $parts = append $parts (printf "%s = %s" (include "berth.tomlKey" $key) $text) -}}
 {{- end }}{{ end -}}
@@ -29,6 +30,16 @@
 {{ toRawJson .value }}
 {{- else -}}
 {{ include "berth.text" . }}
+{{- end -}}
+{{- end -}}
+
+{{/* Takes {where, key, value}. The program refuses a secret in its file too, but by then the ConfigMap has shown it. */}}
+{{- define "berth.checkNamesSecret" -}}
+{{- $text := toString .value -}}
+{{- $isSecret := has .key (list "postgres" "password" "secret" "authorization" "token" "nkey" "credentials") -}}
+{{- $isSecret = or $isSecret (hasSuffix ".to.webhook" .where) (and (has .key (list "kafka" "nats")) (contains "@" $text)) -}}
+{{- if and $isSecret (not (kindIs "map" .value)) (not (regexMatch "^[A-Z][A-Z0-9_]*$" $text)) -}}
+{{- fail (printf "%s would be readable in a ConfigMap: put it into a Secret of connect.variableSecrets, and give its variable's name, such as SHOP_URL" .where) -}}
 {{- end -}}
 {{- end -}}
 

@@ -55,7 +55,20 @@ def flows_that_cannot_work_are_refused(helm: str) -> None:
     refused(helm, json.dumps({"connect": {"flows": {"Large Orders": FLOW}}}), "Large Orders")
 
 
+def secrets_never_reach_the_config_map(helm: str) -> None:
+    for key, part in (
+        ("to.postgres", {"to": {"postgres": "postgres://shop:hunter2@db/shop"}}),
+        ("to.webhook", {"to": {"webhook": "https://example.com/hunter2"}}),
+        ("from.nats", {"from": [{"nats": "nats://shop:hunter2@broker"}]}),
+        ("from.auth.password", {"from": [{"kafka": "broker:9092", "auth": {"password": 1234}}]}),
+    ):
+        refused(helm, with_flow({**FLOW, **part}), f"connect.flows.carts.{key} would be readable")
+    named = {"webhook": "HOOK_URL", "secret": {"file": "/etc/berth/connect/hook/secret"}}
+    assert file_of(Rendered(helm, with_flow({**FLOW, "to": named})))["flows"]["carts"]["to"] == named
+
+
 CHECKS = [
+    secrets_never_reach_the_config_map,
     flows_reach_the_program_unchanged,
     only_a_changed_flow_replaces_the_pods,
     flows_get_a_credential_where_they_need_one,
