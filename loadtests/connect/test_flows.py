@@ -19,57 +19,26 @@ class Flow:
     """A flow from the feed of the ids with its own prefix into a table of texts."""
 
     def __init__(self, berth=None):
-        self.berth, self.name, self.folder = (
-            berth or shared_berth(),
-            unique("flow"),
-            folder("flow"),
-        )
-        self.prefix, self.database, self.letters = (
-            f"{self.name}/",
-            self.folder / "out.db",
-            self.folder / "failed",
-        )
-        self.query(
-            "create table results (record text check (record not like '%refused%'))"
-        )
+        self.berth, self.name, self.folder = berth or shared_berth(), unique("flow"), folder("flow")
+        self.prefix, self.database, self.letters = f"{self.name}/", self.folder / "out.db", self.folder / "failed"
+        self.query("create table results (record text check (record not like '%refused%'))")
 
     def connector(self, *steps, kinds=("counter",), source="", more="", variables=None):
-        sources = ", ".join(
-            f'{{ feed = "{kind}", prefix = "{self.prefix}"{source} }}' for kind in kinds
-        )
-        steps = ", ".join(
-            step if step.startswith("{ enrich") else f"{{ jq = '{step}' }}"
-            for step in steps
-        )
-        sink = (
-            f'{{ sqlite = "{self.database}", sql = "insert into results values ($1)" }}'
-        )
-        return Connector(
-            self.berth,
-            f"[flows.{self.name}]\nfrom = [{sources}]\nsteps = [{steps}]\nto = {sink}\n{more}",
-            variables,
-        )
+        sources = ", ".join(f'{{ feed = "{kind}", prefix = "{self.prefix}"{source} }}' for kind in kinds)
+        steps = ", ".join(step if step.startswith("{ enrich") else f"{{ jq = '{step}' }}" for step in steps)
+        sink = f'{{ sqlite = "{self.database}", sql = "insert into results values ($1)" }}'
+        return Connector(self.berth, f"[flows.{self.name}]\nfrom = [{sources}]\nsteps = [{steps}]\nto = {sink}\n{more}", variables)
 
     def query(self, statement):
-        with (
-            contextlib.closing(
-                sqlite3.connect(self.database, timeout=30)
-            ) as connection,
-            connection,
-        ):
+        with contextlib.closing(sqlite3.connect(self.database, timeout=30)) as connection, connection:
             return connection.execute(statement).fetchall()
 
     def results(self):
-        return [
-            json.loads(record)
-            for (record,) in self.query("select record from results order by rowid")
-        ]
+        return [json.loads(record) for (record,) in self.query("select record from results order by rowid")]
 
     def add(self, *amounts):
         for amount in amounts:
-            self.berth.command(
-                "counter", f"{self.prefix}{amount % 40}", "add", {"by": amount}
-            )
+            self.berth.command("counter", f"{self.prefix}{amount % 40}", "add", {"by": amount})
 
     def put(self, entity, value):
         self.berth.command("document", self.prefix + entity, "put", {"value": value})
@@ -96,52 +65,27 @@ class Flows(unittest.TestCase):
             "(.data.by // .data.value.large) | select(. != 2) | {n: .}, {n: (. + 10)}",
             f'{{ enrich = "document", id = \'{ids}\', as = "with" }}',
         ]
-        expected = [
-            {"n": 1, "with": {"large": large}},
-            *({"n": n, "with": None} for n in (11, 3, 13, large, large + 10)),
-        ]
+        expected = [{"n": 1, "with": {"large": large}}, *({"n": n, "with": None} for n in (11, 3, 13, large, large + 10))]
         connector = flow.connector(*steps, kinds=("counter", "document"))
 
         preview = connector.run("try", flow.name)
         self.assertEqual(preview.returncode, 0, preview.stderr)
         self.assertCountEqual(map(json.loads, preview.stdout.splitlines()), expected)
-        self.assertEqual(
-            len(connector.run("try", flow.name, "--limit", "2").stdout.splitlines()), 2
-        )
-        self.assertEqual(
-            (flow.results(), flow.berth.state("berth-consumer", flow.group())),
-            ([], None),
-        )
+        self.assertEqual(len(connector.run("try", flow.name, "--limit", "2").stdout.splitlines()), 2)
+        self.assertEqual((flow.results(), flow.berth.state("berth-consumer", flow.group())), ([], None))
 
         with connector:
             flow.expect(expected)
-            until(
-                "the metrics agree",
-                lambda: (
-                    connector.metric(
-                        "berth_connect_records_written_total", flow=flow.name
-                    )
-                    == 6
-                ),
-            )
+            until("the metrics agree", lambda: connector.metric("berth_connect_records_written_total", flow=flow.name) == 6)
             self.assertEqual(connector.metric("berth_connect_records_read_total"), 4)
-            self.assertEqual(
-                [
-                    ask(connector.admin_port, "GET", path)[0]
-                    for path in ("/livez", "/readyz")
-                ],
-                [200, 200],
-            )
+            self.assertEqual([ask(connector.admin_port, "GET", path)[0] for path in ("/livez", "/readyz")], [200, 200])
             self.assertEqual(connector.stop(), 0)
 
     def test_the_target_of_a_command_may_not_depend_on_enrich(self):
         flow = Flow()
         flow.put("known", {"name": "alice"})
         flow.add(1)
-        for target, body, is_refused in (
-            (".id", ".with", False),
-            (".with.name", "1", True),
-        ):
+        for target, body, is_refused in ((".id", ".with", False), (".with.name", "1", True)):
             config = f"""
                 [flows.{flow.name}]
                 from = [{{ feed = "counter", prefix = "{flow.prefix}" }}]
@@ -152,27 +96,15 @@ class Flows(unittest.TestCase):
                 to = {{ commands = true }}
             """
             preview = Connector(flow.berth, config).run("try", flow.name)
-            self.assertEqual(
-                (preview.returncode, "depends on `enrich`" in preview.stderr),
-                (is_refused, is_refused),
-                preview.stderr,
-            )
+            self.assertEqual((preview.returncode, "depends on `enrich`" in preview.stderr), (is_refused, is_refused), preview.stderr)
 
     def test_a_wrong_flow_is_refused_with_file_key_and_cause(self):
         flow = Flow()
         for connector, key, cause in [
             (flow.connector(".data | selct(.by)"), "steps[0].jq", "selct"),
             (flow.connector(kinds=("counter", "countr")), "from[1].feed", "countr"),
-            (
-                flow.connector('{ enrich = "documnt", id = ".id", as = "x" }'),
-                "steps[0].enrich",
-                "no such kind",
-            ),
-            (
-                flow.connector(more=f'dead_letters = {{ folder = "{flow.database}" }}'),
-                "dead_letters.folder",
-                "cannot write",
-            ),
+            (flow.connector('{ enrich = "documnt", id = ".id", as = "x" }'), "steps[0].enrich", "no such kind"),
+            (flow.connector(more=f'dead_letters = {{ folder = "{flow.database}" }}'), "dead_letters.folder", "cannot write"),
         ]:
             refusal = connector.refusal()
             self.assertIn(f"{connector.config}: flows.{flow.name}.{key}: ", refusal)
@@ -184,9 +116,7 @@ class Flows(unittest.TestCase):
     def test_a_bad_record_stops_its_partition_until_there_are_dead_letters(self):
         flow = Flow()
         flow.add(1, 41, 81, 121)
-        step = (
-            '.data.by | if . == 41 then error("no 41") elif . == 81 then "refused" end'
-        )
+        step = '.data.by | if . == 41 then error("no 41") elif . == 81 then "refused" end'
         with flow.connector(step) as connector:
             until("a partition has stopped", lambda: connector.metric(STOPPED) == 1)
             self.assertRegex(connector.log(), f"{flow.prefix}1 version 2 at .*no 41")
@@ -196,47 +126,26 @@ class Flows(unittest.TestCase):
         letters = f'dead_letters = {{ folder = "{flow.letters}" }}'
         with flow.connector(step, more=letters) as connector:
             flow.expect([1, 121])
-            self.assertEqual(
-                (
-                    connector.metric("berth_connect_dead_letters_total"),
-                    connector.metric(STOPPED),
-                ),
-                (2, 0),
-            )
-            self.assertEqual(
-                flow.connector(".data.by", more=letters)
-                .run("replay", flow.name)
-                .returncode,
-                1,
-            )
+            self.assertEqual((connector.metric("berth_connect_dead_letters_total"), connector.metric(STOPPED)), (2, 0))
+            self.assertEqual(flow.connector(".data.by", more=letters).run("replay", flow.name).returncode, 1)
             flow.expect([1, 41, 121])
 
         [file] = Path(flow.letters, flow.name).iterdir()
         letter = json.loads(file.read_text())
-        self.assertEqual(
-            (letter["stage"], letter["value"], letter["replays"]),
-            ("sink", "refused", 1),
-        )
+        self.assertEqual((letter["stage"], letter["value"], letter["replays"]), ("sink", "refused", 1))
         self.assertIn(f"{flow.prefix}1 version 3", letter["position"])
         file.write_text(json.dumps({**letter, "value": 81}))
         self.assertEqual(connector.run("replay", flow.name).returncode, 0)
-        self.assertEqual(
-            (sorted(flow.results()), file.exists()), ([1, 41, 81, 121], False)
-        )
+        self.assertEqual((sorted(flow.results()), file.exists()), ([1, 41, 81, 121], False))
 
     def test_processes_share_a_flow_and_hand_it_over(self):
         flow = Flow()
         with flow.connector(".data.by") as first, flow.connector(".data.by") as second:
             flow.add(*range(1, 41))
-            until(
-                "each has half",
-                lambda: first.metric(PARTITIONS) == second.metric(PARTITIONS) == 8,
-            )
+            until("each has half", lambda: first.metric(PARTITIONS) == second.metric(PARTITIONS) == 8)
             flow.add(*range(41, 81))
             self.assertEqual(first.stop(), 0)
-            self.assertEqual(
-                len(flow.berth.state("berth-consumer", flow.group())["members"]), 1
-            )
+            self.assertEqual(len(flow.berth.state("berth-consumer", flow.group())["members"]), 1)
             flow.add(*range(81, 121))
             flow.expect(range(1, 121))
 
@@ -253,12 +162,7 @@ class Flows(unittest.TestCase):
 
         run_until(range(1, 41))
         # The positions in the sink win over those of the group.
-        flow.berth.command(
-            "berth-consumer",
-            flow.group(),
-            "reset",
-            {"filter": {"kinds": ["counter"], "prefix": flow.prefix}},
-        )
+        flow.berth.command("berth-consumer", flow.group(), "reset", {"filter": {"kinds": ["counter"], "prefix": flow.prefix}})
         flow.berth.command("berth-consumer", flow.group(), "double")
         flow.add(*range(41, 81))
         run_until(range(1, 81))
@@ -286,32 +190,19 @@ class Flows(unittest.TestCase):
                 self.end_headers()
 
         with ThreadingHTTPServer((HOST, 0), Collector) as collector:
-            threading.Thread(
-                target=collector.serve_forever, args=(0.05,), daemon=True
-            ).start()
+            threading.Thread(target=collector.serve_forever, args=(0.05,), daemon=True).start()
             self.addCleanup(collector.shutdown)
             address = f"http://{HOST}:{collector.server_port}"
-            variables = {
-                "OTEL_EXPORTER_OTLP_ENDPOINT": address,
-                "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
-            }
+            variables = {"OTEL_EXPORTER_OTLP_ENDPOINT": address, "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf"}
             flow.add(1)
             with flow.connector(".data.by", variables=variables) as connector:
                 flow.expect([1])
                 self.assertEqual(connector.stop(), 0)
-        self.assertTrue(
-            any(
-                b"write page" in export and flow.name.encode() in export
-                for export in exports
-            ),
-            exports,
-        )
+        self.assertTrue(any(b"write page" in export and flow.name.encode() in export for export in exports), exports)
 
     @full_only
     def test_a_running_flow_is_not_reset(self):
         flow = Flow()
         with flow.connector() as connector:
             until("it has the partitions", lambda: connector.metric(PARTITIONS) == 16)
-            self.assertIn(
-                "stop all its processes", connector.run("reset", flow.name).stderr
-            )
+            self.assertIn("stop all its processes", connector.run("reset", flow.name).stderr)

@@ -21,18 +21,14 @@ class Case(unittest.TestCase):
     def prepare(self, schema=EVENTS):
         self.database = shared_postgres().database(schema)
 
-    def connector(
-        self, to=f'sql = "{INSERT}"', more="", feed='feed = "counter"', **variables
-    ):
+    def connector(self, to=f'sql = "{INSERT}"', more="", feed='feed = "counter"', **variables):
         config = f"""
             [flows.{self.flow}]
             from = [{{ {feed}, prefix = "{self.prefix}" }}]
             to = {{ postgres = "DATABASE", {to} }}
             {more}
         """
-        return Connector(
-            self.berth, config, {"DATABASE": self.database.url, **variables}
-        )
+        return Connector(self.berth, config, {"DATABASE": self.database.url, **variables})
 
     def add(self, *amounts, entity="a"):
         for amount in amounts:
@@ -46,15 +42,10 @@ class Case(unittest.TestCase):
         until(query, is_equal)
 
     def expect_amounts(self, *amounts):
-        self.expect(
-            "select amount from events order by id, version",
-            [(amount,) for amount in amounts],
-        )
+        self.expect("select amount from events order by id, version", [(amount,) for amount in amounts])
 
     def sessions(self, condition):
-        return self.database.rows(
-            f"select pid from pg_stat_activity where datname = current_database() and {condition}"
-        )
+        return self.database.rows(f"select pid from pg_stat_activity where datname = current_database() and {condition}")
 
 
 class Sink(Case):
@@ -63,9 +54,7 @@ class Sink(Case):
         self.add(1, 500, 2, 1 << 40, 3)
         with self.connector(more=LETTERS) as connector:
             self.expect_amounts(1, 2, 3)
-            letters = self.database.rows(
-                "select position, cause from letters order by time"
-            )
+            letters = self.database.rows("select position, cause from letters order by time")
             self.assertEqual(len(letters), 2)
             self.assertIn(f"counter/{self.prefix}a version 2", letters[0][0])
             self.assertIn("is_small", letters[0][1])
@@ -79,10 +68,7 @@ class Sink(Case):
         self.prepare()
         self.add(1, 500, 2)
         with self.connector() as connector:
-            until(
-                "the partition stops",
-                lambda: connector.metric("berth_connect_partitions_stopped") == 1,
-            )
+            until("the partition stops", lambda: connector.metric("berth_connect_partitions_stopped") == 1)
             self.assertIn("is_small", connector.log())
             self.database.rows("alter table events drop constraint is_small")
             connector.kill()
@@ -96,42 +82,24 @@ class Sink(Case):
             self.berth.command("document", self.prefix + "it's", "put", {"value": text})
         statement = r"""sql = '''insert into texts values ($2, $1->'data'->>'value' || '\' || $$'$$) -- a comment'''"""
         with self.connector(statement, LETTERS, 'feed = "document"'):
-            self.expect(
-                "select value from texts order by value",
-                [(f"{text}\\'",) for text in sorted(texts) if "\0" not in text],
-            )
-            self.expect(
-                "select count(distinct id), min(length(id)) from texts", [(3, 32)]
-            )
-            self.assertIn(
-                r"a\u0000b", self.database.value("select record from letters")
-            )
+            self.expect("select value from texts order by value", [(f"{text}\\'",) for text in sorted(texts) if "\0" not in text])
+            self.expect("select count(distinct id), min(length(id)) from texts", [(3, 32)])
+            self.assertIn(r"a\u0000b", self.database.value("select record from letters"))
 
     def test_a_page_is_one_query(self):
-        self.prepare(
-            "create table queries (began timestamptz, record jsonb, text text)"
-        )
+        self.prepare("create table queries (began timestamptz, record jsonb, text text)")
         self.add(1, 2, 3)
-        with self.connector(
-            r"""sql = '''insert into queries values (statement_timestamp(), $1, '\' || $$'$$); -- a comment'''"""
-        ):
-            self.expect(
-                "select count(*), count(distinct began), min(text) from queries",
-                [(3, 1, "\\'")],
-            )
+        with self.connector(r"""sql = '''insert into queries values (statement_timestamp(), $1, '\' || $$'$$); -- a comment'''"""):
+            self.expect("select count(*), count(distinct began), min(text) from queries", [(3, 1, "\\'")])
 
     def test_a_deferred_constraint_names_its_record(self):
-        self.prepare(
-            "create table events (id text, version int, amount int unique deferrable initially deferred)"
-        )
+        self.prepare("create table events (id text, version int, amount int unique deferrable initially deferred)")
         self.add(1, 1, 2)
         with self.connector(more=LETTERS):
             self.expect_amounts(1, 2)
             self.expect("select count(*) from letters", [(1,)])
 
-    def test_a_trigger_refuses_one_record_and_constraints_stay_deferred_for_the_others(
-        self,
-    ):
+    def test_a_trigger_refuses_one_record_and_constraints_stay_deferred_for_the_others(self):
         self.prepare(
             "create table ids (id text primary key); "
             "create table events (id text references ids deferrable initially deferred, version int, amount int); "
@@ -139,29 +107,18 @@ class Sink(Case):
             "create trigger refuse before insert on events for each row when (new.amount > 100) execute function refuse()"
         )
         self.add(1, 500, 2)
-        with self.connector(
-            f"""sql = ["{INSERT}", "insert into ids values ($1->>'id') on conflict do nothing"]""",
-            LETTERS,
-        ):
+        with self.connector(f"""sql = ["{INSERT}", "insert into ids values ($1->>'id') on conflict do nothing"]""", LETTERS):
             self.expect_amounts(1, 2)
-            self.expect(
-                "select position('too large' in cause) > 0 from letters", [(True,)]
-            )
+            self.expect("select position('too large' in cause) > 0 from letters", [(True,)])
 
     def test_a_role_needs_only_privileges_on_tables(self):
         self.prepare(
             f"{EVENTS}; create table berth_positions (flow text, partition text, holder text, position text, primary key (flow, partition))"
         )
-        self.database.rows(
-            f"revoke temporary on database {self.database.name} from public; create role {self.flow}"
-        )
+        self.database.rows(f"revoke temporary on database {self.database.name} from public; create role {self.flow}")
         url = f"{self.database.url}&options=-crole%3D{self.flow}"
-        self.assertIn(
-            "permission denied for table events", self.connector(DATABASE=url).refusal()
-        )
-        self.database.rows(
-            f"grant insert on events to {self.flow}; grant select, insert, update on berth_positions to {self.flow}"
-        )
+        self.assertIn("permission denied for table events", self.connector(DATABASE=url).refusal())
+        self.database.rows(f"grant insert on events to {self.flow}; grant select, insert, update on berth_positions to {self.flow}")
         self.add(1, 2)
         with self.connector(DATABASE=url):
             self.expect_amounts(1, 2)
@@ -170,60 +127,34 @@ class Sink(Case):
         self.prepare()
         for to, key, cause in [
             ('sql = "insert into evnts values ($1)"', "sql", '"evnts" does not exist'),
-            (
-                'sql = "insert into events (id) values ($1) on conflict (id) do nothing"',
-                "sql",
-                "no unique or exclusion constraint",
-            ),
-            (
-                'sql = "insert into events (id, version) values ($1, $3)"',
-                "sql",
-                "no parameter $3",
-            ),
-            (
-                "sql = \"insert into events values ($1, 'one')\"",
-                "sql",
-                "invalid input syntax",
-            ),
+            ('sql = "insert into events (id) values ($1) on conflict (id) do nothing"', "sql", "no unique or exclusion constraint"),
+            ('sql = "insert into events (id, version) values ($1, $3)"', "sql", "no parameter $3"),
+            ("sql = \"insert into events values ($1, 'one')\"", "sql", "invalid input syntax"),
             ('sql = "delete from events"', "sql", "must use $1"),
             ('table = "states"', "table", 'view = "states"'),
         ]:
             said = self.connector(to).refusal()
             for part in ("connect.toml", f"flows.{self.flow}.to.{key}", cause):
                 self.assertIn(part, said)
-        self.assertIn(
-            "the flow needs this table",
-            self.connector(
-                'table = "events"', feed='feed = "counter", view = "states"'
-            ).refusal(),
-        )
+        self.assertIn("the flow needs this table", self.connector('table = "events"', feed='feed = "counter", view = "states"').refusal())
 
     def test_a_missing_table_is_an_outage_and_no_dead_letter(self):
         self.prepare()
         with self.connector(more=LETTERS) as connector:
             self.database.rows("alter table events rename to elsewhere")
             self.add(1, 2)
-            until(
-                "the flow retries",
-                lambda: connector.metric("berth_connect_retries_total") > 1,
-            )
+            until("the flow retries", lambda: connector.metric("berth_connect_retries_total") > 1)
             self.database.rows("alter table elsewhere rename to events")
             self.expect_amounts(1, 2)
             self.expect("select count(*) from letters", [(0,)])
 
     def test_partitions_that_deadlock_still_count_once(self):
-        self.prepare(
-            "create table totals (parity int primary key, total int); insert into totals values (0, 0), (1, 0)"
-        )
-        self.database.rows(
-            f"alter database {self.database.name} set deadlock_timeout = 20"
-        )
+        self.prepare("create table totals (parity int primary key, total int); insert into totals values (0, 0), (1, 0)")
+        self.database.rows(f"alter database {self.database.name} set deadlock_timeout = 20")
         for entity in range(8):
             self.add(1 + entity % 2, 2 - entity % 2, entity=str(entity))
         by = "($1->'data'->>'by')::int"
-        with self.connector(
-            f'sql = ["update totals set total = total + {by} where parity = {by} % 2", "select pg_sleep(0.02)"]'
-        ):
+        with self.connector(f'sql = ["update totals set total = total + {by} where parity = {by} % 2", "select pg_sleep(0.02)"]'):
             self.expect("select total from totals order by parity", [(16,), (8,)])
 
 
@@ -242,13 +173,7 @@ class Fencing(Case):
                 for amount in range(2, 100):
                     self.add(amount)
                     is_done = f"select 1 from events where amount = {amount}"
-                    until(
-                        "the commit ends or waits",
-                        lambda: (
-                            self.sessions("wait_event = 'SyncRep'")
-                            or self.database.rows(is_done)
-                        ),
-                    )
+                    until("the commit ends or waits", lambda: self.sessions("wait_event = 'SyncRep'") or self.database.rows(is_done))
                     if waiting := self.sessions("wait_event = 'SyncRep'"):
                         break
                 server.rows("select pg_terminate_backend(%s)", waiting[0][0])
@@ -261,30 +186,20 @@ class Fencing(Case):
     def test_a_frozen_holder_with_an_open_transaction_is_evicted(self):
         self.prepare()
         # With the same name, the successor need not wait for the lease.
-        frozen, successor = (
-            self.connector(BERTH_CONNECT_MEMBER="same") for _ in range(2)
-        )
+        frozen, successor = (self.connector(BERTH_CONNECT_MEMBER="same") for _ in range(2))
         with frozen:
             self.add(1)
             self.expect_amounts(1)
             with self.database.connect() as blocker, blocker.transaction():
                 blocker.execute("lock table events")
                 self.add(2)
-                is_writing = (
-                    "backend_xid is not null and application_name like 'berth-connect%'"
-                )
-                [(pid,)] = until(
-                    "the page waits",
-                    lambda: self.sessions(f"wait_event = 'relation' and {is_writing}"),
-                )
+                is_writing = "backend_xid is not null and application_name like 'berth-connect%'"
+                [(pid,)] = until("the page waits", lambda: self.sessions(f"wait_event = 'relation' and {is_writing}"))
                 frozen.pause()
             with successor:
                 self.add(3)
                 self.expect_amounts(1, 2, 3)
-                self.assertRegex(
-                    shared_postgres().log(),
-                    rf"\[{pid}\] FATAL: +terminating connection due to administrator command",
-                )
+                self.assertRegex(shared_postgres().log(), rf"\[{pid}\] FATAL: +terminating connection due to administrator command")
                 frozen.resume()
                 self.add(4)
                 self.expect_amounts(1, 2, 3, 4)
@@ -313,9 +228,7 @@ class States(Case):
         query = """select right(id, 1), version, state from "My Shop"."a""; drop" order by id"""
         for entity in "abcd":
             self.add(1, entity=entity)
-        with self.connector(
-            """table = 'My Shop.a"; drop'""", feed=self.FEED
-        ) as connector:
+        with self.connector("""table = 'My Shop.a"; drop'""", feed=self.FEED) as connector:
             self.expect(query, [(entity, 1, {"value": 1}) for entity in "abcd"])
             connector.kill()
             self.add(1 << 60)
@@ -324,9 +237,7 @@ class States(Case):
             self.berth.delete("counter", self.prefix + "d", erase=True)
             self.add(7, entity="d")
             connector.start()
-            self.expect(
-                query, [("a", 2, {"value": (1 << 60) + 1}), ("d", 3, {"value": 7})]
-            )
+            self.expect(query, [("a", 2, {"value": (1 << 60) + 1}), ("d", 3, {"value": 7})])
 
     def test_a_dropped_or_another_table_is_filled(self):
         self.prepare()
@@ -368,40 +279,26 @@ class Outbox(Case):
 
     def expect_added(self, *amounts):
         self.expect("select count(*) from outbox", [(0,)])
-        self.assertEqual(
-            [
-                event["data"]["by"]
-                for event in self.berth.history("counter", self.prefix + "a")
-            ],
-            list(amounts),
-        )
+        self.assertEqual([event["data"]["by"] for event in self.berth.history("counter", self.prefix + "a")], list(amounts))
 
     def test_a_late_commit_is_not_skipped(self):
         self.prepare(OUTBOX)
         with self.reader(), self.database.connect() as slow:
             with slow.transaction():
                 slow.execute("insert into outbox (payload) values ('1')")
-                self.database.rows(
-                    """insert into outbox (payload) values ('2'), (null), ('"text"'), ('3')"""
-                )
+                self.database.rows("""insert into outbox (payload) values ('2'), (null), ('"text"'), ('3')""")
                 self.expect_added(2, 3)
             self.expect_added(2, 3, 1)
-            self.expect(
-                "select stage from letters order by position", [("source",), ("sink",)]
-            )
+            self.expect("select stage from letters order by position", [("source",), ("sink",)])
 
     def test_a_restored_database_repeats_nothing_and_loses_nothing(self):
         self.prepare(f"{OUTBOX}; create table sent (like outbox)")
-        self.database.rows(
-            "create rule keep as on delete to outbox do also insert into sent select old.*"
-        )
+        self.database.rows("create rule keep as on delete to outbox do also insert into sent select old.*")
         with self.reader() as connector:
             self.database.rows("insert into outbox (payload) values ('1'), ('2')")
             self.expect_added(1, 2)
             connector.kill()
-            self.database.rows(
-                "insert into outbox overriding system value table sent; update berth_outboxes set last_number = 0"
-            )
+            self.database.rows("insert into outbox overriding system value table sent; update berth_outboxes set last_number = 0")
             self.database.rows("insert into outbox (payload) values ('3')")
             connector.start()
             self.expect_added(1, 2, 3)
@@ -409,15 +306,10 @@ class Outbox(Case):
     def test_a_preview_changes_nothing(self):
         self.prepare(f"{OUTBOX}; insert into outbox (payload) values ('41')")
         self.assertIn("41", self.reader().run("try", self.flow).stdout)
-        self.expect(
-            "select berth_number, to_regclass('berth_outboxes') from outbox",
-            [(None, None)],
-        )
+        self.expect("select berth_number, to_regclass('berth_outboxes') from outbox", [(None, None)])
 
     def test_a_misspelt_or_shared_outbox_is_refused(self):
         self.prepare(OUTBOX)
         self.assertIn('create table "outbx"', self.reader(table="outbx").refusal())
         with self.reader():
-            self.assertIn(
-                f"is read by the flow {self.flow}", self.reader("second").refusal()
-            )
+            self.assertIn(f"is read by the flow {self.flow}", self.reader("second").refusal())

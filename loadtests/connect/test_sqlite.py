@@ -17,18 +17,13 @@ class Sqlite(unittest.TestCase):
 
     def rows(self, statement):
         try:
-            with contextlib.closing(
-                sqlite3.connect(self.file, timeout=30, isolation_level=None)
-            ) as connection:
+            with contextlib.closing(sqlite3.connect(self.file, timeout=30, isolation_level=None)) as connection:
                 return connection.execute(statement).fetchall()
         except sqlite3.OperationalError as error:
             raise AssertionError(error) from error
 
     def test_a_new_file_gets_a_table_of_states(self):
-        berth, query = (
-            shared_berth(),
-            "select id, version, state from counters order by id",
-        )
+        berth, query = shared_berth(), "select id, version, state from counters order by id"
         config = f"""
             [flows.{self.flow}]
             from = [{{ feed = "counter", view = "states", prefix = "state-" }}]
@@ -41,18 +36,11 @@ class Sqlite(unittest.TestCase):
             berth.command("counter", "state-a", "add", {"by": 1 << 60})
             berth.delete("counter", "state-b")
             berth.delete("counter", "state-c", erase=True)
-            until(
-                "the table follows",
-                lambda: (
-                    self.rows(query) == [("state-a", 2, f'{{"value":{(1 << 60) + 1}}}')]
-                ),
-            )
+            until("the table follows", lambda: self.rows(query) == [("state-a", 2, f'{{"value":{(1 << 60) + 1}}}')])
 
     def test_an_outbox_feeds_commands_and_keeps_bad_rows_as_dead_letters(self):
         berth = shared_berth()
-        self.rows(
-            "create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)"
-        )
+        self.rows("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
         config = f"""
             [flows.{self.flow}]
             from = [{{ sqlite = "{self.file}", outbox = "outbox" }}]
@@ -64,35 +52,18 @@ class Sqlite(unittest.TestCase):
             # SQLite uses the ids of deleted rows again.
             for rows in ("('1'), ('{oops'), ('2')", "('3')"):
                 self.rows(f"insert into outbox (payload) values {rows}")
-                until(
-                    "the outbox is empty", lambda: not self.rows("select 1 from outbox")
-                )
-        self.assertEqual(
-            [event["data"]["by"] for event in berth.history("counter", "outbox")],
-            [1, 2, 3],
-        )
+                until("the outbox is empty", lambda: not self.rows("select 1 from outbox"))
+        self.assertEqual([event["data"]["by"] for event in berth.history("counter", "outbox")], [1, 2, 3])
         self.assertEqual(self.rows("select record from letters"), [('"{oops"',)])
 
     def test_a_reset_passes_over_an_outbox(self):
-        self.rows(
-            "create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)"
-        )
+        self.rows("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
         outbox = f'{{ sqlite = "{self.file}", outbox = "outbox" }}'
         flow = f'[flows.{self.flow}]\nto = {{ files = "out" }}\n'
-        reset = Connector(
-            shared_berth(), f'{flow}from = [{outbox}, {{ feed = "cart" }}]'
-        ).run("reset", self.flow)
+        reset = Connector(shared_berth(), f'{flow}from = [{outbox}, {{ feed = "cart" }}]').run("reset", self.flow)
         self.assertEqual(reset.returncode, 0, reset.stderr)
-        self.assertRegex(
-            reset.stdout,
-            "feed:cart begins again\noutbox:outbox .* continues where it was",
-        )
-        self.assertIn(
-            "cannot be reset",
-            Connector(shared_berth(), f"{flow}from = [{outbox}]")
-            .run("reset", self.flow)
-            .stderr,
-        )
+        self.assertRegex(reset.stdout, "feed:cart begins again\noutbox:outbox .* continues where it was")
+        self.assertIn("cannot be reset", Connector(shared_berth(), f"{flow}from = [{outbox}]").run("reset", self.flow).stderr)
 
     @full_only
     def test_the_table_equals_the_histories_after_kills(self):
@@ -109,9 +80,6 @@ class Sqlite(unittest.TestCase):
             {},
             None,
             progress=lambda: self.rows("select count(*) from events")[0][0],
-            output=lambda: [
-                json.loads(event)
-                for (event,) in self.rows("select event from events order by rowid")
-            ],
+            output=lambda: [json.loads(event) for (event,) in self.rows("select event from events order by rowid")],
             freezes=False,
         )

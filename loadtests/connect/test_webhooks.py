@@ -15,25 +15,13 @@ from chaos.servers import Certificates
 
 from connect.cluster import ask, shared_berth
 from connect.connector import Connector
-from connect.harness import (
-    HOST,
-    folder,
-    free_port,
-    full_only,
-    is_listening,
-    unique,
-    until,
-)
+from connect.harness import HOST, folder, free_port, full_only, is_listening, unique, until
 from connect.receiver import Receiver, Reply, new_key, webhook
 
 
 class Case(unittest.TestCase):
     def setUp(self):
-        self.berth, self.flow, self.place = (
-            shared_berth(),
-            unique("flow"),
-            folder("webhook"),
-        )
+        self.berth, self.flow, self.place = shared_berth(), unique("flow"), folder("webhook")
         self.keys = self.place / "keys"
         self.dead_letters = f'dead_letters = {{ folder = "{self.place}/letters" }}'
 
@@ -42,10 +30,7 @@ class Case(unittest.TestCase):
         (self.place / "new").rename(self.keys)
 
     def letters(self):
-        return [
-            json.loads(path.read_text())
-            for path in sorted((self.place / "letters").rglob("*.json"))
-        ]
+        return [json.loads(path.read_text()) for path in sorted((self.place / "letters").rglob("*.json"))]
 
 
 class Outgoing(Case):
@@ -85,18 +70,10 @@ class Outgoing(Case):
         with self.connector(receiver):
             until("all have arrived", lambda: len(receiver.calls) == 12)
         for entity in "abcé":
-            sent = [
-                call.body["data"]
-                for call in receiver.calls
-                if call.body["id"] == self.flow + entity
-            ]
+            sent = [call.body["data"] for call in receiver.calls if call.body["id"] == self.flow + entity]
             self.assertEqual(sent, [{"by": 1}, {"by": 2}, {"by": 3}])
-        self.assertEqual(
-            (set(overlaps), receiver.unverified, together.broken), ({1}, 0, False)
-        )
-        self.assertEqual(
-            len({call.headers["webhook-id"] for call in receiver.calls}), 12
-        )
+        self.assertEqual((set(overlaps), receiver.unverified, together.broken), ({1}, 0, False))
+        self.assertEqual(len({call.headers["webhook-id"] for call in receiver.calls}), 12)
 
     def test_outages_are_retried_with_the_same_id_and_redirects_are_not_followed(self):
         elsewhere, long = Receiver(), "x" * 200_000
@@ -111,46 +88,25 @@ class Outgoing(Case):
         with self.connector(receiver) as connector:
             until("the second event arrives", lambda: len(receiver.calls) == 5)
             self.assertIn("redirects are not followed", connector.log())
-        self.assertEqual(
-            [call.body["version"] for call in receiver.calls], [1, 1, 1, 1, 2]
-        )
-        self.assertEqual(
-            len({call.headers["webhook-id"] for call in receiver.calls}), 2
-        )
+        self.assertEqual([call.body["version"] for call in receiver.calls], [1, 1, 1, 1, 2])
+        self.assertEqual(len({call.headers["webhook-id"] for call in receiver.calls}), 2)
         self.assertGreaterEqual(receiver.calls[3].time - receiver.calls[2].time, 1)
-        self.assertEqual(
-            (elsewhere.calls, elsewhere.unverified, self.letters()), ([], 0, [])
-        )
+        self.assertEqual((elsewhere.calls, elsewhere.unverified, self.letters()), ([], 0, []))
 
     def test_a_refusal_is_a_dead_letter_and_410_stops_the_partition(self):
-        receiver = Receiver(
-            lambda call: Reply(
-                call.body["data"]["by"],
-                f"no: {call.headers['authorization'].split()[1]}",
-            )
-        )
+        receiver = Receiver(lambda call: Reply(call.body["data"]["by"], f"no: {call.headers['authorization'].split()[1]}"))
         self.add(400, 413, 422, 200)
-        with self.connector(
-            receiver, 'authorization = "TOKEN"', TOKEN="Bearer private-token"
-        ) as connector:
+        with self.connector(receiver, 'authorization = "TOKEN"', TOKEN="Bearer private-token") as connector:
             until("all have been sent", lambda: len(receiver.calls) == 4)
             self.add(410)
-            until(
-                "the partition stops",
-                lambda: connector.metric("berth_connect_partitions_stopped"),
-            )
-        self.assertEqual(
-            sorted(letter["value"]["data"]["by"] for letter in self.letters()),
-            [400, 413, 422],
-        )
+            until("the partition stops", lambda: connector.metric("berth_connect_partitions_stopped"))
+        self.assertEqual(sorted(letter["value"]["data"]["by"] for letter in self.letters()), [400, 413, 422])
         self.assertIn("no: [secret]", self.letters()[0]["cause"])
 
     def test_keys_rotate_without_a_restart_over_tls(self):
         certificates = Certificates(self.place / "server")
         receiver, key = Receiver(tls=certificates), new_key()
-        with self.connector(
-            receiver, f'tls = {{ ca_file = "{certificates.authority}" }}'
-        ) as connector:
+        with self.connector(receiver, f'tls = {{ ca_file = "{certificates.authority}" }}') as connector:
             self.add(1)
             until("the old key works", lambda: receiver.calls)
             receiver.verifier = webhook(key)
@@ -158,9 +114,7 @@ class Outgoing(Case):
             until("the old key fails", lambda: receiver.unverified)
             self.write_keys(receiver.key, key)
             until("the new key works", lambda: len(receiver.calls) == 2)
-            self.assertEqual(
-                len(receiver.calls[1].headers["webhook-signature"].split()), 2
-            )
+            self.assertEqual(len(receiver.calls[1].headers["webhook-signature"].split()), 2)
             self.assertNotIn(receiver.key[6:], connector.log())
 
     def test_an_answer_has_one_effect_although_its_webhook_is_repeated(self):
@@ -179,17 +133,9 @@ class Outgoing(Case):
             connector.kill()
             has_died.set()
             connector.start()
-            until(
-                "both are repeated",
-                lambda: connector.metric("berth_connect_records_written_total") == 2,
-            )
-        self.assertEqual(
-            [call.body["version"] for call in receiver.calls], [1, 2, 1, 2]
-        )
-        self.assertEqual(
-            [event["data"]["by"] for event in self.berth.history("counter", total)],
-            [10, 20],
-        )
+            until("both are repeated", lambda: connector.metric("berth_connect_records_written_total") == 2)
+        self.assertEqual([call.body["version"] for call in receiver.calls], [1, 2, 1, 2])
+        self.assertEqual([event["data"]["by"] for event in self.berth.history("counter", total)], [10, 20])
 
     def test_a_replay_keeps_the_id_and_repeats_only_the_rejected_command(self):
         receiver, target = Receiver(), f"target-{self.flow}"
@@ -201,16 +147,8 @@ class Outgoing(Case):
             self.assertIn("was delivered with status 200", letter["cause"])
             self.berth.command("account", target, "open")
             self.assertEqual(connector.run("replay", self.flow).returncode, 0)
-        self.assertEqual(
-            [call.headers["webhook-id"] for call in receiver.calls], [letter["id"]] * 2
-        )
-        self.assertEqual(
-            (
-                self.berth.state("counter", target)["value"],
-                self.berth.state("account", target)["balanceCents"],
-            ),
-            (1, 5),
-        )
+        self.assertEqual([call.headers["webhook-id"] for call in receiver.calls], [letter["id"]] * 2)
+        self.assertEqual((self.berth.state("counter", target)["value"], self.berth.state("account", target)["balanceCents"]), (1, 5))
 
     def test_a_replay_sends_a_repaired_answer(self):
         receiver, target = Receiver(), f"target-{self.flow}"
@@ -220,19 +158,13 @@ class Outgoing(Case):
         answer = f"""answer = '{{kind: "account", id: "{target}", command: "withdraw", body: {{amountCents: %d}}}}'"""
         with self.connector(receiver, answer % 300):
             until("the withdrawal is rejected", self.letters)
-        self.assertEqual(
-            self.connector(receiver, answer % 3).run("replay", self.flow).returncode, 0
-        )
+        self.assertEqual(self.connector(receiver, answer % 3).run("replay", self.flow).returncode, 0)
         self.assertEqual(self.berth.state("account", target)["balanceCents"], 7)
 
     def test_wrong_settings_are_refused_without_their_secrets(self):
         receiver = Receiver()
-        self.assertIn(
-            "to.answer", self.connector(receiver, "answer = '{kind'").refusal()
-        )
-        said = self.connector(
-            receiver, ADDRESS=f"http://user:hunter2@{HOST}:1/"
-        ).refusal()
+        self.assertIn("to.answer", self.connector(receiver, "answer = '{kind'").refusal())
+        said = self.connector(receiver, ADDRESS=f"http://user:hunter2@{HOST}:1/").refusal()
         self.assertIn("to.webhook", said)
         self.assertNotIn("hunter2", said)
         connector = self.connector(receiver)
@@ -260,16 +192,10 @@ class Incoming(Case):
     def headers(self, name, body, key=None, age=0):
         sent = datetime.now(UTC) - timedelta(seconds=age)
         signature = webhook(key or self.key).sign(name, sent, body)
-        return {
-            "webhook-id": name,
-            "webhook-timestamp": str(int(sent.timestamp())),
-            "webhook-signature": signature,
-        }
+        return {"webhook-id": name, "webhook-timestamp": str(int(sent.timestamp())), "webhook-signature": signature}
 
     def post(self, name, body='{"amount": 1}', **options):
-        return ask(
-            self.port, "POST", "/", body.encode(), self.headers(name, body, **options)
-        )[0]
+        return ask(self.port, "POST", "/", body.encode(), self.headers(name, body, **options))[0]
 
     def total(self):
         return (self.berth.state("counter", self.flow) or {}).get("value")
@@ -277,19 +203,13 @@ class Incoming(Case):
     def test_success_comes_after_the_effect_and_a_repetition_has_none(self):
         with self.listening() as connector:
             for number in range(1, 6):
-                self.assertEqual(
-                    (self.post(f"msg_{number}"), self.total()), (204, number)
-                )
+                self.assertEqual((self.post(f"msg_{number}"), self.total()), (204, number))
             connector.kill()
             connector.start()
             until("the port is open", lambda: is_listening(self.port))
             self.assertEqual((self.post("msg_1"), self.total()), (204, 5))
-            self.assertEqual(
-                (self.post("msg_bad", '{"amount": "é"}'), self.total()), (204, 5)
-            )
-            self.assertEqual(
-                [letter["position"] for letter in self.letters()], ["webhook msg_bad"]
-            )
+            self.assertEqual((self.post("msg_bad", '{"amount": "é"}'), self.total()), (204, 5))
+            self.assertEqual([letter["position"] for letter in self.letters()], ["webhook msg_bad"])
 
     def test_what_is_not_signed_now_has_no_effect(self):
         with self.listening(more=', tolerance = "1min"'):
@@ -302,18 +222,9 @@ class Incoming(Case):
                 ask(self.port, "POST", "/", b'{"amount": 1}')[0],
                 ask(self.port, "GET", "/", None, signed)[0],
                 self.post("a", "amount=1"),
-                ask(
-                    self.port,
-                    "POST",
-                    "/",
-                    None,
-                    {**signed, "content-length": str(2 << 20)},
-                )[0],
+                ask(self.port, "POST", "/", None, {**signed, "content-length": str(2 << 20)})[0],
             ]
-            self.assertEqual(
-                (statuses, self.total(), self.letters()),
-                ([401, 401, 401, 401, 401, 405, 400, 413], None, []),
-            )
+            self.assertEqual((statuses, self.total(), self.letters()), ([401, 401, 401, 401, 401, 405, 400, 413], None, []))
             self.assertEqual(self.post("a", age=30), 204)
 
     def test_keys_rotate_without_a_restart(self):
@@ -327,53 +238,28 @@ class Incoming(Case):
 
     def test_the_port_speaks_tls(self):
         certificates, body = Certificates(self.place / "server"), '{"amount": 7}'
-        with self.listening(
-            more=f', tls = {{ certificate_file = "{certificates.certificate}", key_file = "{certificates.key}" }}'
-        ):
+        with self.listening(more=f', tls = {{ certificate_file = "{certificates.certificate}", key_file = "{certificates.key}" }}'):
             context = ssl.create_default_context(cafile=certificates.authority)
-            with contextlib.closing(
-                http.client.HTTPSConnection(HOST, self.port, context=context)
-            ) as connection:
+            with contextlib.closing(http.client.HTTPSConnection(HOST, self.port, context=context)) as connection:
                 connection.request("POST", "/", body, self.headers("a", body))
-                self.assertEqual(
-                    (connection.getresponse().status, self.total()), (204, 7)
-                )
+                self.assertEqual((connection.getresponse().status, self.total()), (204, 7))
 
     def stall(self, requests):
         """Sends requests while the sink is stalled. Exactly those that succeed may have an effect."""
         is_free = threading.Event()
         receiver = Receiver(lambda _: Reply(200 if is_free.wait(60) else 500))
-        with (
-            self.listening(
-                'webhook = "ADDRESS", secret = "KEY"',
-                ADDRESS=receiver.url,
-                KEY=receiver.key,
-            ),
-            ThreadPoolExecutor(400) as pool,
-        ):
+        with self.listening('webhook = "ADDRESS", secret = "KEY"', ADDRESS=receiver.url, KEY=receiver.key), ThreadPoolExecutor(400) as pool:
             results = [pool.submit(self.post, "first", '{"amount": 0}')]
             until("the sink stalls", lambda: receiver.calls)
-            results += [
-                pool.submit(self.post, str(number), json.dumps({"amount": number}))
-                for number in range(1, requests)
-            ]
-            until(
-                "one is refused",
-                lambda: any(
-                    result.done() and result.result() == 429 for result in results
-                ),
-            )
-            self.assertNotIn(
-                204, [result.result() for result in results if result.done()]
-            )
+            results += [pool.submit(self.post, str(number), json.dumps({"amount": number})) for number in range(1, requests)]
+            until("one is refused", lambda: any(result.done() and result.result() == 429 for result in results))
+            self.assertNotIn(204, [result.result() for result in results if result.done()])
             is_free.set()
             statuses = [result.result() for result in results]
             self.assertEqual(self.post("last", '{"amount": -1}'), 204)
         arrived = {call.body["body"]["by"] for call in receiver.calls}
         for number, status in enumerate(statuses):
-            self.assertIn(
-                (status, number in arrived), [(204, True), (429, False), (503, True)]
-            )
+            self.assertIn((status, number in arrived), [(204, True), (429, False), (503, True)])
 
     def test_a_full_queue_answers_429(self):
         self.stall(320)
