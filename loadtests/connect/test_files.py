@@ -19,7 +19,7 @@ def save(path, text):
     """Makes the file appear whole, and old enough to be read at once."""
     draft = path.with_name(".draft")
     draft.write_text(text)
-    os.utime(draft, (0, draft.stat().st_mtime - 10))
+    os.utime(draft, (0, draft.stat().st_mtime - 60))
     draft.rename(path)
 
 
@@ -73,6 +73,17 @@ class Files(unittest.TestCase):
             save(second, f'{{"id": "{self.name}", "by": 6}}\n')
             until("the changed file stops the flow", lambda: "2.ndjson has changed" in connector.log())
         self.assertEqual(self.added(), [1, 2, 3, 4, 5])
+
+    def test_backups_and_half_a_line_have_no_effect(self):
+        path, whole = self.folder / "a.csv", f"id;by\n{self.name};1200\n"
+        for name in ("0.csv~", "0.csv.BAK", "0.csv.filepart", "#0.csv#"):
+            save(self.folder / name, whole)
+        path.write_text(whole[:-3])
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }") as connector:
+            until("the flow waits for the rest", lambda: "the last line has no end" in connector.log())
+            save(path, whole)
+            until("the line is read", self.added)
+        self.assertEqual(self.added(), [1200])
 
     def test_a_killed_source_has_one_effect_in_a_database(self):
         for file in range(20):

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::io;
 use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,12 +13,19 @@ use std::time::{Duration, SystemTime};
 use berth_client::Client;
 use serde::Deserialize;
 
+use super::cursor::name_of;
 use super::reading::{Position, Reading, rewind};
 use super::{Delimiter, Encoding, Format, Options, blocking};
 use crate::driver::{BoxFuture, Context, Error, Invalid, Page, Reader, Reply, Source, Unfit};
 
 /// A file that has changed more recently may still be being written.
 const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The same for a file whose last line has no end. If its writer has only stalled, a cut number would take effect.
+const QUIET_TIME_WITHIN_LINE: Duration = Duration::from_secs(30);
+/// Programs give these to files that they have not finished, and editors to backups. Each line would take effect a second time.
+const IGNORED_ENDINGS: [&str; 11] =
+    ["~", "#", ".bak", ".orig", ".swp", ".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload"];
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FILES_MAX: usize = 100_000;
 
@@ -56,6 +64,8 @@ struct FolderReader {
     waiting: BTreeMap<PathBuf, Stamp>,
     finished: HashMap<PathBuf, Stamp>,
     has_pulled: bool,
+    /// The file about whose unfinished line the log has told.
+    awaited: Option<PathBuf>,
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
@@ -90,8 +100,15 @@ impl Source for Files {
         Box::pin(async move {
             let stored = position.map(parse).transpose()?;
             let (waiting, finished) = (BTreeMap::new(), HashMap::new());
-            let reader =
-                FolderReader { files: self.clone(), stored, current: None, waiting, finished, has_pulled: false };
+            let reader = FolderReader {
+                files: self.clone(),
+                stored,
+                current: None,
+                waiting,
+                finished,
+                has_pulled: false,
+                awaited: None,
+            };
             Ok(Box::new(reader) as Box<dyn Reader>)
         })
     }
@@ -120,7 +137,7 @@ impl Files {
     }
 }
 
-/// Leaves out subfolders, and the names that programs give to files which they have not finished.
+/// Leaves out subfolders, hidden files, unfinished files and backups.
 fn list(path: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     let metadata = fs::metadata(path)?;
     if metadata.is_file() {
@@ -129,8 +146,8 @@ fn list(path: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
-        let is_hidden = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(['.', '_', '~']));
-        if is_hidden || path.extension().is_some_and(|extension| extension == "tmp" || extension == "part") {
+        let name = name_of(&path).to_ascii_lowercase();
+        if name.starts_with(['.', '_', '~']) || IGNORED_ENDINGS.iter().any(|ending| name.ends_with(ending)) {
             continue;
         }
         match fs::metadata(&path) {
@@ -143,6 +160,22 @@ fn list(path: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
         }
     }
     Ok(files)
+}
+
+/// A file server's clock may be a little ahead of ours. A time far ahead is wrong, and must not hold the folder up.
+fn age(changed: SystemTime, now: SystemTime) -> Duration {
+    match now.duration_since(changed) {
+        Ok(age) => age,
+        Err(ahead) if ahead.duration() <= CLOCK_SKEW_MAX => Duration::ZERO,
+        Err(_) => Duration::MAX,
+    }
+}
+
+/// Looks at two bytes, because of UTF-16. A file that cannot be read is reported when it is opened.
+fn ends_within_line(path: &Path, bytes: u64) -> bool {
+    let mut end = [0; 2];
+    let read = fs::File::open(path).and_then(|file| file.read_exact_at(&mut end, bytes.saturating_sub(2)));
+    read.is_ok() && !matches!(end, [_, b'\n' | b'\r'] | [b'\n' | b'\r', 0])
 }
 
 impl Reader for FolderReader {
@@ -188,11 +221,36 @@ impl FolderReader {
         let listed = self.files.list().await.map_err(Error::Outage)?;
         self.finished.retain(|path, stamp| listed.get(path) == Some(stamp));
         for (path, stamp) in listed.into_iter().filter(|(path, _)| !self.finished.contains_key(path)) {
-            if stamp.1.elapsed().is_ok_and(|age| age < QUIET_TIME) {
+            let age = age(stamp.1, SystemTime::now());
+            if age < QUIET_TIME {
                 return Ok(false);
+            }
+            if age < QUIET_TIME_WITHIN_LINE && !self.files.is_preview {
+                let checked = path.clone();
+                if blocking(move || ends_within_line(&checked, stamp.0)).await {
+                    if self.awaited.replace(path.clone()).as_ref() != Some(&path) {
+                        let file = name_of(&path);
+                        tracing::info!(
+                            file,
+                            "the last line has no end, so the file is read once it has been unchanged for 30 s"
+                        );
+                    }
+                    return Ok(false);
+                }
             }
             self.waiting.insert(path, stamp);
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_from_a_clock_that_is_ahead_is_not_quiet() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+        assert_eq!([7, 11, 3610].map(|changed| age(at(changed), at(10)) < QUIET_TIME), [false, true, false]);
     }
 }
