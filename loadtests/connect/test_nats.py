@@ -34,5 +34,12 @@ class Streams(broker_cases.Cases):
             until("the second event is stored", lambda: [event["version"] for _, event in self.broker.read(stream)] == [2])
         self.assertEqual(self.dead_letters(), [])
 
+    def test_messages_beyond_a_limit_per_subject_are_reported(self):
+        stream = self.broker.create(max_msgs_per_subject=2)
+        self.broker.publish(stream, [("first", additions(self.entity, 1)[0][1]), *additions(self.entity, 2, 3, 4)])
+        with self.reader_of(stream) as connector:
+            self.await_added(1, 3, 4)
+            until("the log tells of the loss", lambda: "deleted before they were read" in connector.log())
+
     def test_a_work_queue_is_refused(self):
         self.assertIn("retention limits", self.reader_of(self.broker.create(unique("queue"), retention="workqueue")).refusal())

@@ -74,6 +74,10 @@ impl Access {
         config.set("client.id", format!("berth-connect-{}", context.flow)).set("reconnect.backoff.max.ms", "1000");
         config.set("allow.auto.create.topics", "false").set("socket.keepalive.enable", "true");
         if let Some(tls) = &self.tls {
+            // An OpenSSL that is built from source knows only /usr/local/ssl and these variables.
+            if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| context.environment.get(name).is_none()) {
+                config.set("ssl.ca.location", "probe");
+            }
             let files = [("ca", &tls.ca_file), ("certificate", &tls.certificate_file), ("key", &tls.key_file)];
             for (name, file) in files.into_iter().filter_map(|(name, file)| Some((name, file.as_ref()?))) {
                 config.set(format!("ssl.{name}.location"), file.to_string_lossy());

@@ -188,7 +188,8 @@ impl StreamReader {
                 self.incoming(&message, sequence, time).add_to(&mut page);
             }
         }
-        if deleted > 0 && info.config.max_msgs_per_subject <= 0 {
+        // A stream with one message per subject is meant to give only the latest.
+        if deleted > 0 && info.config.max_msgs_per_subject != 1 {
             let (flow, stream) = (self.stream.server.flow(), self.stream.name.as_str());
             tracing::warn!(flow, stream, deleted, after = start, "single messages were deleted before they were read");
         }
