@@ -67,6 +67,8 @@ test("a refused repetition leaves the outcome unknown", async () => {
 
 test("a deadline, a signal or closing ends a call", async () => {
   await assert.rejects(scripted([silent]).berth.counter("x").add({}, { deadlineMs: 20 }), UnknownOutcomeError);
+  const endless = () => new Response(new ReadableStream());
+  await assert.rejects(scripted([endless]).berth.counter("x").add({}, { deadlineMs: 20 }), UnknownOutcomeError);
   await assert.rejects(scripted([done()], { token: () => new Promise(() => {}), deadlineMs: 20 }).berth.kinds(), /token function/);
   const { berth, sent } = scripted([silent]);
   await assert.rejects(berth.counter("x").add({}, { signal: AbortSignal.abort("no") }), (reason) => reason === "no");

@@ -176,8 +176,9 @@ export class Transport {
         // A redirect that was followed could turn a command into a read.
         const response = await send(url, { method, headers, body, signal, cache, redirect: "manual" });
         this.session.answered(carried, response.headers.get("berth-session"));
-        if (response.ok) return await consume(response);
-        const failure = refusalOf(await readAnswer(response));
+        // In Node.js 20, a read of the body never ends if the abort comes just after its last byte.
+        if (response.ok) return await unlessAborted(consume(response), signal);
+        const failure = refusalOf(await unlessAborted(readAnswer(response), signal));
         failure.renewsToken = response.status === 401 && source !== undefined;
         if (failure.renewsToken && this.#token === source) this.#token = undefined;
         throw failure;
@@ -193,8 +194,7 @@ export class Transport {
     if (typeof token !== "function") return { token };
     const source = (this.#token ??= (async () => token())());
     try {
-      const aborted = new Promise((_, reject) => onAbort(signal, () => reject(signal.reason)));
-      return { token: await Promise.race([source, aborted]), source };
+      return { token: await unlessAborted(source, signal), source };
     } catch (error) {
       if (this.#token === source) this.#token = undefined;
       throw new Failure("unreached", `the token function has failed: ${messageOf(error)}`, error);
@@ -280,6 +280,18 @@ export function onAbort(signal, callback) {
   }
   callbacks.add(callback);
   return () => callbacks.delete(callback);
+}
+
+/**
+ * @template T
+ * @param {Promise<T>} promise
+ * @param {AbortSignal} signal
+ * @returns {Promise<T>}
+ */
+function unlessAborted(promise, signal) {
+  return new Promise((resolve, reject) => {
+    promise.then(resolve, reject).finally(onAbort(signal, () => reject(signal.reason)));
+  });
 }
 
 /** @param {(AbortSignal | undefined)[]} parents */
