@@ -14,7 +14,8 @@ import { causeOf } from "./timeline.js";
 
 /**
  * @import { FeedEvent, FeedQuery } from "./client/index.js"
- * @typedef {{ events: FeedEvent[], cursor: string, caughtUp: boolean }} Batch
+ * @typedef {{ events: FeedEvent[], cursor: string, caughtUp: boolean, isSample?: boolean }} Batch
+ *   `isSample` means that events arrived too quickly to find the newest ones.
  * @typedef {(start: Pick<FeedQuery, "from" | "cursor">) => Promise<Batch>} Reader
  */
 
@@ -123,11 +124,14 @@ async function advance(read, known) {
     if (known && error instanceof RefusedError && error.code === "history-changed") return advance(read, undefined);
     throw error;
   }
+  // The burst is over, so its last events can be found now.
+  if (known?.isSample && batch.events.length === 0) return advance(read, undefined);
+  const isSample = known ? isTooLong(batch) : batch.isSample === true;
   const cursor = isTooLong(batch) ? (await read({ from: "now" })).cursor : batch.cursor;
   const events = [...batch.events, ...(known?.events ?? [])].toSorted(
     (a, b) => Date.parse(b.time) - Date.parse(a.time) || b.version - a.version,
   );
-  return { events: events.slice(0, ROWS_MAX), cursor, caughtUp: batch.caughtUp };
+  return { events: events.slice(0, ROWS_MAX), cursor, caughtUp: batch.caughtUp, isSample };
 }
 
 /**
@@ -150,7 +154,8 @@ async function newest(read) {
       const first = Math.min(...batch.events.map((event) => Date.parse(event.time)));
       tooMany = { from: Math.max(from, Math.min(first, tooFew)), batch };
       // While events pour in, any recent ones will do.
-      if (probe === 0 || tooFew - tooMany.from < 2) break;
+      if (probe === 0) return { ...batch, isSample: true };
+      if (tooFew - tooMany.from < 2) break;
     } else {
       [best, tooFew] = [batch, from];
       if (batch.events.length >= ENOUGH || from === 0) break;
