@@ -14,6 +14,7 @@
 //! | 11 | 0.1.1 | splits of shards. Nothing is stored in a new format before the first split |
 //! | 12 | 0.1.1 | commands with sequence numbers, and the rows that keep those numbers |
 //! | 13 | 0.1.1 | replicated kinds, with their events, tombstones and requests, and the messages of a cluster in several regions |
+//! | 14 | 0.2.0 | the formats and rules of release 0.2.0 |
 
 use std::fmt;
 use std::sync::Arc;
@@ -70,13 +71,14 @@ impl ClusterVersion {
     /// Nodes and gateways tell each other about regions and round trips.
     pub const REGIONS: Self = Self(13);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(13);
+    pub const NEWEST: Self = Self(14);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
             8..=13 => "release 0.1.1 or later".to_owned(),
+            14 => "release 0.2.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

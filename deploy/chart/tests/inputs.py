@@ -141,10 +141,10 @@ def tokens_need_no_mode(helm: str) -> None:
 
 def usual_spellings_are_accepted(helm: str) -> None:
     values = f"""
-        {{image: {{tag: "0.1.1@{DIGEST}"}}, auth: {{mode: off}}, peer: {{security: off}},
+        {{image: {{tag: "0.2.0@{DIGEST}"}}, auth: {{mode: off}}, peer: {{security: off}},
           nodes: {{image: {{repository: shop}}, resources: {{requests: {{cpu: 0.5}}, limits: {{cpu: ""}}}}}}}}"""
     rendered = Rendered(helm, values)
-    assert [rendered.container(component)["image"] for component in ("gateways", "nodes")] == [f"berth:0.1.1@{DIGEST}", "shop:0.1.1"]
+    assert [rendered.container(component)["image"] for component in ("gateways", "nodes")] == [f"berth:0.2.0@{DIGEST}", "shop:0.2.0"]
     assert rendered.container("nodes")["resources"] == {"requests": {"cpu": 0.5, "memory": "1536Mi"}, "limits": {"memory": "1536Mi"}}
     assert [rendered.variables("gateways")[name] for name in ("BERTH_AUTH__MODE", "BERTH_PEER__SECURITY")] == ["off", "off"]
     refused(helm, f"image: {{tag: '1@{DIGEST}', digest: 'sha256:{'b' * 64}'}}", "different digests")
@@ -216,9 +216,9 @@ def the_chart_works_as_a_dependency(helm: str) -> None:
         rendered = Rendered(helm, values, release="a" * 40, chart=parent)
     pods = {found["metadata"]["name"]: found["spec"]["template"]["spec"] for found in rendered.objects if found["kind"] == "Deployment"}
     assert len(pods) == 4 and all(re.fullmatch("[-a-z0-9]+", name) for name in pods), list(pods)
-    assert {pod["containers"][0]["image"] for pod in pods.values()} == {"mirror.example/berth:0.1.1", "localhost:5000/berth:0.1.1"}
+    assert {pod["containers"][0]["image"] for pod in pods.values()} == {"mirror.example/berth:0.2.0", "localhost:5000/berth:0.2.0"}
     assert all(sorted(secret["name"] for secret in pod["imagePullSecrets"]) == ["mirror", "own"] for pod in pods.values())
-    assert Rendered(helm, "global: {imagePullSecrets: one, imageRegistry: {of: another}}").container("nodes")["image"] == "berth:0.1.1"
+    assert Rendered(helm, "global: {imagePullSecrets: one, imageRegistry: {of: another}}").container("nodes")["image"] == "berth:0.2.0"
     refused(helm, "enabled: false", "condition: berth.enabled")
 
 

@@ -10,8 +10,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -38,8 +38,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -83,8 +83,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -116,8 +116,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -137,8 +137,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -159,8 +159,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -180,8 +180,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 data:
   connect.toml: |
     token = { file = "/etc/berth/token/token" }
@@ -205,8 +205,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "3"
@@ -227,8 +227,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -249,8 +249,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   selector:
     app.kubernetes.io/name: berth
@@ -271,8 +271,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   type: ClusterIP
   selector:
@@ -297,8 +297,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -320,8 +320,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -344,8 +344,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: connect
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   replicas: 2
   selector:
@@ -396,7 +396,7 @@ spec:
               app.kubernetes.io/component: connect
       containers:
         - name: connect
-          image: berth:0.1.1
+          image: berth:0.2.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-connect, run]
           terminationMessagePolicy: FallbackToLogsOnError
@@ -471,8 +471,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   replicas: 2
   selector:
@@ -520,7 +520,7 @@ spec:
               app.kubernetes.io/component: gateways
       containers:
         - name: gateway
-          image: berth:0.1.1
+          image: berth:0.2.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-gateway]
           env:
@@ -612,8 +612,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
 spec:
   replicas: 3
   selector:
@@ -664,7 +664,7 @@ spec:
               app.kubernetes.io/component: nodes
       containers:
         - name: node
-          image: berth:0.1.1
+          image: berth:0.2.0
           imagePullPolicy: IfNotPresent
           command: [/bin/berth-node]
           env:
@@ -772,8 +772,8 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
-    helm.sh/chart: berth-0.1.1
+    app.kubernetes.io/version: 0.2.0
+    helm.sh/chart: berth-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
@@ -791,7 +791,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: status
-      image: berth:0.1.1
+      image: berth:0.2.0
       imagePullPolicy: IfNotPresent
       command: [/bin/berth, status, --check, --address, "http://berth-admin:8090", --credential-file, /etc/berth/keys/admin-key]
       env:

@@ -10,9 +10,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -56,9 +56,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   podSelector:
     matchLabels:
@@ -90,9 +90,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -113,9 +113,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   maxUnavailable: 1
   selector:
@@ -136,9 +136,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 type: Opaque
 stringData:
   cluster-id: "example"
@@ -171,9 +171,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: secrets
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 type: Opaque
 stringData:
   api-key: "example-of-an-api-key-01"
@@ -190,9 +190,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: "5"
@@ -213,9 +213,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   type: LoadBalancer
   loadBalancerSourceRanges: ["203.0.113.0/24"]
@@ -241,9 +241,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   publishNotReadyAddresses: true
   selector:
@@ -265,9 +265,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -291,9 +291,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
   annotations:
     traefik.ingress.kubernetes.io/service.serversscheme: https
 spec:
@@ -318,9 +318,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   selector:
     matchLabels:
@@ -479,9 +479,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: nodes
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   replicas: 5
   selector:
@@ -697,9 +697,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: berth-gateways}
   minReplicas: 2
@@ -721,9 +721,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: HTTPS
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
@@ -758,9 +758,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
   annotations:
     nginx.ingress.kubernetes.io/backend-protocol: GRPCS
     nginx.ingress.kubernetes.io/proxy-body-size: 2m
@@ -818,9 +818,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   parentRefs:
     - name: public
@@ -849,9 +849,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: gateways
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   parentRefs:
     - name: public
@@ -888,9 +888,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
 spec:
   groups:
     - name: berth
@@ -1114,9 +1114,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: monitoring
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
     release: prometheus
 spec:
   selector:
@@ -1139,9 +1139,9 @@ metadata:
     app.kubernetes.io/instance: berth
     app.kubernetes.io/component: test
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.1.1
+    app.kubernetes.io/version: 0.2.0
     example.com/cost: shop
-    helm.sh/chart: berth-0.1.1
+    helm.sh/chart: berth-0.2.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
