@@ -2,8 +2,8 @@
 //! that it owns to another voter, so that no request waits for an election. Its replicas and its place in the plan stay.
 //!
 //! A node cannot tell a restart from a scale-down. If several nodes go at once, a shard could lose its majority for good, so
-//! they drain instead, provided that enough other nodes stay. While a planned node is away, no drain can finish; the node then
-//! only waits a little for it.
+//! they drain instead, provided that enough other nodes stay. If too few stay, or a planned node is away, no drain can finish. A
+//! node that a shard needs then waits a little for the others to return. Nobody waits when the whole cluster stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
+use berth_shared::report::NodeState;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 
 use super::context::NodeContext;
+use crate::cluster::membership::Member;
 use crate::shard::table::Replica;
 
 /// Interval between checks of the progress.
@@ -38,11 +40,15 @@ pub(crate) async fn run(context: &NodeContext, seams: &Seams) -> Then {
     let (node, began) = (context.identity.node, seams.clock.now());
     give_up_ownership(context, seams).await;
     let mut has_said = false;
-    while is_needed(context) && enough_stay(context) {
-        let Some(absent) = absent(context) else {
+    loop {
+        let (staying, absent) = (staying(context), absent(context));
+        if absent.is_none() && enough_stay(context) && is_needed(context, &staying) {
             tracing::warn!(%node, "other nodes stop too, and shards would lose their majority: this node drains first");
             return Then::Drain;
-        };
+        }
+        if staying.is_empty() || !is_needed(context, &dependable(context)) {
+            break;
+        }
         if seams.clock.now().since(began) >= HAND_OVER_MAX {
             tracing::warn!(%node, absent, "stopping although a node is away: shards have no quorum until one of the two is back");
             break;
@@ -89,12 +95,11 @@ async fn give_up_ownership(context: &NodeContext, seams: &Seams) {
     }
 }
 
-/// True if a shard would have no majority without this node.
-fn is_needed(context: &NodeContext) -> bool {
-    let staying = staying(context);
+/// True if a shard would have no majority among the nodes that `remain`.
+fn is_needed(context: &NodeContext, remain: &BTreeSet<NodeId>) -> bool {
     let needs_this_node = |hosted: Arc<Replica>| {
         let voters = hosted.group.status().voters;
-        let others = voters.iter().filter(|voter| staying.contains(voter)).count();
+        let others = voters.iter().filter(|voter| remain.contains(voter)).count();
         // With one or two voters, every restart interrupts the shard. That is no reason to move it.
         voters.len() > 2 && voters.contains(&context.identity.node) && others <= voters.len() / 2
     };
@@ -122,8 +127,22 @@ fn enough_stay(context: &NodeContext) -> bool {
 
 /// The other nodes that are heard, and neither drain nor stop.
 fn staying(context: &NodeContext) -> BTreeSet<NodeId> {
+    others(context, Member::stays)
+}
+
+/// The other nodes that keep voting after this one has stopped. One that has just returned counts once it has caught up. Nodes
+/// that stop together go in the order of their ids, or each would wait for the other and then both would go.
+fn dependable(context: &NodeContext) -> BTreeSet<NodeId> {
+    let keeps_voting = |member: &Member| match member.facts.is_stopping {
+        true => member.suspected.is_none() && member.node > context.identity.node,
+        false => member.stays() && (member.facts.state == NodeState::Ready || member.facts.is_building),
+    };
+    others(context, |member| keeps_voting(member) && context.peers.is_connected(member.node))
+}
+
+fn others(context: &NodeContext, is_meant: impl Fn(&Member) -> bool) -> BTreeSet<NodeId> {
     let members = context.gossip.members().borrow().clone();
-    let others = members.iter().filter(|member| member.node != context.identity.node && member.stays());
+    let others = members.iter().filter(|member| member.node != context.identity.node && is_meant(member));
     others.map(|member| member.node).collect()
 }
 

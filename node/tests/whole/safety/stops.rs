@@ -112,6 +112,32 @@ async fn a_stop_beside_an_absent_node_waits_a_little_and_moves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_of_three_waits_for_the_absent_node() {
+    let mut cluster = Cluster::start(3, |_| {}).await;
+    cluster.stop(0).await;
+    let (seams, stopping) = (cluster.seams.clone(), cluster.machines[2].node.take().unwrap());
+    let began = seams.clock.now();
+    let stops = async {
+        stopping.hand_over().await;
+        seams.clock.now().since(began)
+    };
+    let returns = async {
+        cluster.pass(5).await;
+        start(&mut cluster, 0).await;
+        seams.clock.now().since(began)
+    };
+    let (stopped, returned) = tokio::join!(stops, returns);
+    assert!(returned <= stopped && stopped < Duration::from_secs(20), "{returned:?} {stopped:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_of_three_stop_in_turn() {
+    let cluster = Cluster::start(3, |_| {}).await;
+    let hands_over = |place| cluster.seams.spawner.timeout(Duration::from_secs(10), cluster.node(place).hand_over());
+    assert_eq!(join_all([0, 1].map(hands_over)).await.iter().flatten().count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn shards_that_are_lost_do_not_keep_a_returning_node_from_being_ready() {
     let mut cluster = Cluster::start(3, |config| {
         (config.cluster.replicas, config.cluster.replace_after) = (1, HumanDuration::from_secs(3));
