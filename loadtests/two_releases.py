@@ -13,6 +13,9 @@ The fourth run switches on the change feed and an index with the update, which i
 indexes in another rolling update, during which no command or query may fail. Feed and indexes must equal the histories, also
 after the restore.
 
+The fifth run updates all nodes and gateways with `cluster.hold_version`, and goes back without the setting. It then updates
+again, and removes the setting, so that the version rises.
+
 Each folder has `berth-node` and `berth-gateway`; the second is target/release by default. Ends with 0 if every write counted
 once and every answer was right. Needs only Python's standard library.
 """
@@ -351,6 +354,34 @@ def complete(cluster: Cluster, earlier: str, now: str) -> None:
     cluster.work("the earlier programs were refused")
 
 
+def hold(cluster: Cluster, earlier: str, now: str) -> None:
+    before = version()["committed"]
+
+    def update_and_hold() -> None:
+        cluster.node_settings = {"BERTH_CLUSTER__HOLD_VERSION": "true"}
+        roll(cluster, NODES, now, "this release, and holds the version")
+        for port in GATEWAYS:
+            cluster.restart(port, now)
+        # Longer than the cluster waits before it commits a version.
+        time.sleep(15)
+        cluster.work("all programs are this release")
+        view = ask(GATEWAYS[1] + 10, "GET", "/v1/cluster")
+        holding = [notice for notice in view.get("notices", []) if "holds the cluster version" in notice]
+        check("the held version, and the nodes that say so", (view["version"]["committed"], len(holding)), (before, len(NODES)))
+        # The earlier program refuses the setting.
+        cluster.node_settings = {}
+
+    update_and_hold()
+    roll(cluster, NODES, earlier, "the earlier one again")
+    for port in GATEWAYS:
+        cluster.restart(port, earlier)
+    cluster.work("all programs are the earlier release again")
+    update_and_hold()
+    roll(cluster, NODES, now, "no longer holding the version")
+    until("the cluster version rises", lambda: version()["committed"] > before)
+    cluster.work(f"the cluster version rose from {before}")
+
+
 def outlive_founders(cluster: Cluster, earlier: str, now: str) -> None:
     for node in NODES:
         cluster.replace(node, earlier)
@@ -449,7 +480,7 @@ def run(scenario: Callable[[Cluster, str, str], None], earlier: str, now: str) -
 
 
 def main() -> None:
-    scenarios = {scenario.__name__: scenario for scenario in (reverse, complete, outlive_founders, add_feed_and_indexes)}
+    scenarios = {scenario.__name__: scenario for scenario in (reverse, complete, outlive_founders, add_feed_and_indexes, hold)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("earlier", help="the folder of the earlier programs")
     parser.add_argument("now", nargs="?", default="target/release", help="the folder of this release's programs")

@@ -16,11 +16,16 @@ use berth_node_transport::wire::NodeRequest;
 /// connections, as after a restart of all nodes, is back within this time.
 pub const SETTLE_TIME: Duration = Duration::from_secs(10);
 
+/// Begins the notice of a node that holds the version. `berth status` merges these notices into one line.
+pub const HOLDS_VERSION: &str = "it holds the cluster version";
+
 /// The versions of this node and of its gateways.
 #[derive(Debug)]
 pub struct NodeVersions {
     pub committed: Committed,
     pub supported: ClusterVersion,
+    /// The setting `cluster.hold_version`.
+    is_held: bool,
     /// Bounded by the connections that the server accepts.
     older_gateways: Mutex<Vec<(PushSender, ClusterVersion)>>,
 }
@@ -33,8 +38,18 @@ pub struct Settling {
 }
 
 impl NodeVersions {
-    pub fn new(committed: ClusterVersion, supported: ClusterVersion) -> Self {
-        Self { committed: Committed::new(committed), supported, older_gateways: Mutex::default() }
+    pub fn new(committed: ClusterVersion, supported: ClusterVersion, is_held: bool) -> Self {
+        Self { committed: Committed::new(committed), supported, is_held, older_gateways: Mutex::default() }
+    }
+
+    /// Says that this node keeps the cluster from a newer version, if it does.
+    pub fn notice(&self) -> Option<String> {
+        let (committed, supported) = (self.committed.get(), self.supported);
+        (self.is_held && committed < supported).then(|| {
+            format!(
+                "{HOLDS_VERSION} at {committed}; remove cluster.hold_version from all nodes to get version {supported}"
+            )
+        })
     }
 
     /// Notes a gateway that supports `version`, for as long as it is connected.
@@ -46,11 +61,14 @@ impl NodeVersions {
         }
     }
 
+    /// A node that holds the version reports no newer one, like an older program. So one such node is enough, and the leaders of
+    /// earlier releases obey it too.
     pub fn report(&self) -> VersionReport {
         let older = self.older_gateways.lock();
         let connected = older.iter().filter(|(connection, _)| !connection.is_closed());
         let older_gateways = connected.map(|(connection, version)| (connection.host().to_owned(), *version)).collect();
-        VersionReport { committed: self.committed.get(), supported: self.supported, older_gateways }
+        let committed = self.committed.get();
+        VersionReport { committed, supported: if self.is_held { committed } else { self.supported }, older_gateways }
     }
 }
 

@@ -158,7 +158,8 @@ impl Node {
         answerer: &Answerer,
     ) -> Result<Arc<NodeContext>, Error> {
         let (config, seams) = (&self.config, &self.seams);
-        let versions = Arc::new(NodeVersions::new(identity.cluster_version(), config.peer.versions.supported()));
+        let supported = config.peer.versions.supported();
+        let versions = Arc::new(NodeVersions::new(identity.cluster_version(), supported, config.cluster.hold_version));
         observe::version(&self.metrics, &versions.committed);
         let peers =
             Peers::refusing_older(seams.for_consensus(), self.speaker(cluster), Some(versions.committed.clone()));
@@ -171,6 +172,7 @@ impl Node {
         let disk_is_low = Arc::new(AtomicBool::new(self.disk_is_low()));
         let notices = Arc::new(Notices::default());
         notices.of_keys(&self.guard);
+        notices.of_version(&versions);
         observe::files(&self.metrics, &journal, &store);
         let groups = Groups::new(identity.node, peers.clone(), &seams.for_consensus());
         let owners = Owners::new(

@@ -49,6 +49,8 @@ pub struct ClusterConfig {
     pub leave_on_sigterm: bool,
     /// Time a draining node waits for a successor if no other node stays.
     pub successor_wait: HumanDuration,
+    /// Keeps the cluster version where it is, so that an upgrade can be reversed. A new cluster still begins with the newest.
+    pub hold_version: bool,
     /// Members of a cluster founded by an operator (`--init --members`). Set by the command line only.
     #[serde(skip)]
     pub init: Option<Vec<String>>,
@@ -107,6 +109,7 @@ impl Default for ClusterConfig {
             drain_deadline,
             leave_on_sigterm: true,
             successor_wait: HumanDuration(Duration::from_secs(7)),
+            hold_version: false,
             init: None,
         }
     }

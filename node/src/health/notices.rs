@@ -20,6 +20,7 @@ use crate::cluster::clock::NodeClock;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::OlderCopies;
+use crate::cluster::version::NodeVersions;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
 use crate::recovery::survey::{ADMIN_PORT_IS, Named};
@@ -144,6 +145,11 @@ impl Notices {
                 Some(notice.to_owned())
             }));
         }
+    }
+
+    pub(crate) fn of_version(&self, versions: &Arc<NodeVersions>) {
+        let versions = versions.clone();
+        self.0.lock().push(Box::new(move || versions.notice()));
     }
 
     pub(crate) fn of_stop(&self) {

@@ -23,7 +23,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Time limit for a node's report.
 const ANSWER_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 
-/// A cluster that `is_founding` has no older gateways to wait for, and no update to reverse.
+/// A cluster that `is_founding` has no older gateways to wait for, and no update to reverse. So it gets its first version
+/// even if nodes hold the version.
 pub(crate) async fn run(
     links: Links,
     versions: Arc<NodeVersions>,
@@ -41,7 +42,8 @@ pub(crate) async fn run(
         }
         let system = links.shard_table.system();
         let leader = system.as_ref().filter(|system| system.group.term().is_some());
-        let reports = ask_all(&links, &versions, &plan, leader.is_some(), &seams).await;
+        let ignores_holds = is_founding && versions.committed.get() == ClusterVersion::FIRST;
+        let reports = ask_all(&links, &versions, &plan, leader.is_some(), ignores_holds, &seams).await;
         let settle_time = if is_founding && pause < PAUSE_MAX { Duration::ZERO } else { SETTLE_TIME };
         // A node that does not lead has not asked everybody, so its wait begins when it leads.
         let settled = settling.observe(if leader.is_some() { &reports } else { &[] }, seams.clock.now(), settle_time);
@@ -71,6 +73,7 @@ async fn ask_all(
     versions: &NodeVersions,
     plan: &Plan,
     leads: bool,
+    ignores_holds: bool,
     seams: &Seams,
 ) -> Vec<Option<VersionReport>> {
     let mut nodes: BTreeSet<NodeId> = plan.system_replicas().map(|member| member.node).collect();
@@ -81,8 +84,16 @@ async fn ask_all(
     }
     nodes.remove(&links.node);
     let deadline = seams.clock.now() + seams.time(ANSWER_MAX);
-    let mut reports = join_all(nodes.into_iter().map(|node| version::ask(&links.peers, node, deadline))).await;
-    reports.push(Some(versions.report()));
+    // The handshake tells what a program supports, whatever its settings.
+    let counted = |report: VersionReport, supported: Option<ClusterVersion>| VersionReport {
+        supported: supported.filter(|_| ignores_holds).unwrap_or(report.supported),
+        ..report
+    };
+    let ask = |node: NodeId| async move {
+        Some(counted(version::ask(&links.peers, node, deadline).await?, links.peers.version(node)))
+    };
+    let mut reports = join_all(nodes.into_iter().map(ask)).await;
+    reports.push(Some(counted(versions.report(), Some(versions.supported))));
     reports
 }
 

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use berth_node::cluster::version::HOLDS_VERSION;
 use berth_shared::cluster_version::VersionView;
 use berth_shared::cluster_view::{GroupView, MemberView, MoveView};
 use berth_shared::ids::NodeId;
@@ -73,9 +74,10 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
         line(&mut out, &style.paint(Colour::Bold, "Waiting for"));
         waited_for.iter().for_each(|what| line(&mut out, &format!("  - {what}")));
     }
-    if !seen.cluster.notices.is_empty() {
+    let notices: Vec<&String> = seen.cluster.notices.iter().filter(|notice| !notice.contains(HOLDS_VERSION)).collect();
+    if !notices.is_empty() {
         line(&mut out, &style.paint(Colour::Bold, "Notices"));
-        seen.cluster.notices.iter().for_each(|notice| line(&mut out, &format!("  - {notice}")));
+        notices.iter().for_each(|notice| line(&mut out, &format!("  - {notice}")));
     }
     out
 }
@@ -95,7 +97,16 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
     let committed = version.map(|version| format!(", cluster version {}", version.committed)).unwrap_or_default();
     line(out, &format!("{}: {numbers}{committed}", style.paint(Colour::Bold, &name)));
     // Not among what the cluster waits for: operators wait for that list to be empty between the steps of an update.
-    if let Some(VersionView { newest, waits_for, .. }) = version.filter(|version| version.committed < version.newest) {
+    let holding = seen.cluster.notices.iter().filter(|notice| notice.contains(HOLDS_VERSION)).count();
+    if holding > 0 {
+        let nodes = counted(holding, "node");
+        line(
+            out,
+            &format!("The version is held by cluster.hold_version on {nodes}. The update can still be reversed."),
+        );
+    } else if let Some(VersionView { newest, waits_for, .. }) =
+        version.filter(|version| version.committed < version.newest)
+    {
         let when = match waits_for.is_empty() {
             true => "all nodes have answered for 10 s".to_owned(),
             false => format!("these are updated: {}", waits_for.join(", ")),

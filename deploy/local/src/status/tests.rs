@@ -88,6 +88,18 @@ fn the_cluster_version_is_shown_with_what_holds_it_back() {
 }
 
 #[test]
+fn a_held_version_takes_one_line() {
+    use berth_node::cluster::version::NodeVersions;
+    use berth_shared::cluster_version::ClusterVersion;
+    let notice = NodeVersions::new(ClusterVersion(13), ClusterVersion(14), true).notice().unwrap();
+    let mut seen = settled();
+    seen.cluster.notices = vec![format!("n1:7400: {notice}"), format!("n2:7400: {notice}")];
+    let shown = show(&seen, Style::of(false, true));
+    assert!(shown.contains("The version is held by cluster.hold_version on 2 nodes."), "{shown}");
+    assert!(shown.contains("The cluster waits for nothing.") && !shown.contains("Notices"), "{shown}");
+}
+
+#[test]
 fn a_cluster_at_rest_is_a_table_and_one_line() {
     let expected = "\
 Cluster 00000000000000000000000000000007: 3 members, 3 shards, plan 8

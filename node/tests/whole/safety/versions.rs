@@ -56,6 +56,35 @@ async fn the_version_rises_once_all_nodes_and_gateways_support_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_cluster_is_not_held() {
+    let cluster = Cluster::start(3, |config| config.cluster.hold_version = true).await;
+    assert_eq!([0, 1, 2].map(|place| committed(&cluster, place)), [u64::from(PROTOCOL_VERSION); 3]);
+    assert!(cluster.view(0).await["notices"].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_one_node_holds_the_version() {
+    let previous = Versions { newest: PROTOCOL_VERSION - 1, ..Versions::default() };
+    let mut cluster = Cluster::start(3, |config| config.peer.versions = previous).await;
+    for holder in 0..3 {
+        // The holder comes first, so that the version is held at every moment.
+        for place in [holder, (holder + 1) % 3, (holder + 2) % 3] {
+            cluster.machines[place].config.cluster.hold_version = place == holder;
+            cluster.restart_as(place, Versions::default()).await;
+        }
+        cluster.pass(15).await;
+        let view = cluster.view(0).await;
+        assert_eq!(view["version"]["committed"], previous.newest);
+        let notice = format!("n{holder}:7400: it holds the cluster version at {}", previous.newest);
+        assert!(view["notices"][0].as_str().unwrap().starts_with(&notice), "{view}");
+    }
+    cluster.machines[2].config.cluster.hold_version = false;
+    cluster.restart_as(2, previous).await;
+    cluster.restart_as(2, Versions::default()).await;
+    cluster.until("the version rises", async || committed(&cluster, 0) == u64::from(PROTOCOL_VERSION)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn older_programs_are_refused_with_what_to_do() {
     let mut cluster = Cluster::start(1, |_| {}).await;
     assert_eq!(cluster.add("a", "first").await, Ok(1));
