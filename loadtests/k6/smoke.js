@@ -4,6 +4,7 @@
 //   k6 run loadtests/k6/smoke.js
 //
 //   BASE_URL   URL of the gateway (http://127.0.0.1:8080)
+//   API_KEY    sent as Authorization: Bearer (none)
 //   PROFILE    smoke (default), load or soak: sets VUS and DURATION
 //   VUS        number of clients, overrides the profile
 //   DURATION   such as 30s, overrides the profile
@@ -15,8 +16,8 @@ import exec from 'k6/execution';
 import { Counter } from 'k6/metrics';
 
 import { body, etagVersion, header } from './lib/responses.js';
+import { API_KEY, BASE_URL } from './lib/settings.js';
 
-const BASE_URL = (__ENV.BASE_URL || 'http://127.0.0.1:8080').replace(/\/+$/, '');
 const PROFILES = {
   smoke: { vus: 8, duration: '20s' },
   load: { vus: 64, duration: '2m' },
@@ -49,10 +50,11 @@ const journeys = new Counter('journeys');
 // ---- Requests
 
 const JSON_HEADERS = { 'Content-Type': 'application/json' };
+const AUTHORIZATION = API_KEY ? { Authorization: `Bearer ${API_KEY}` } : {};
 
 function params(operation, statuses, headers) {
   return {
-    headers: Object.assign({}, JSON_HEADERS, headers),
+    headers: Object.assign({}, JSON_HEADERS, AUTHORIZATION, headers),
     tags: { operation, name: operation },
     responseCallback: http.expectedStatuses(...statuses),
     timeout: '10s',
@@ -297,7 +299,13 @@ function hostileIdJourney(id) {
 export function setup() {
   const deadline = Date.now() + 30000;
   while (Date.now() < deadline) {
-    const response = http.get(`${BASE_URL}/v1/kinds`, { responseCallback: http.expectedStatuses({ min: 0, max: 599 }) });
+    const response = http.get(`${BASE_URL}/v1/kinds`, {
+      headers: AUTHORIZATION,
+      responseCallback: http.expectedStatuses({ min: 0, max: 599 }),
+    });
+    if (response.status === 401 || response.status === 403) {
+      fail(`${BASE_URL} answered ${response.status}: set API_KEY to a key or token with the role "write"`);
+    }
     if (response.status === 200) {
       return { run: `${Date.now().toString(36)}-${Math.floor(Math.random() * 1e9).toString(36)}` };
     }
