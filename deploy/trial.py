@@ -12,6 +12,7 @@ These steps use the release that `install` has made:
 | step | what must hold |
 | --- | --- |
 | install | ready within 60 s, and counters can be written and read through the ingress |
+| smoke | loadtests/k6/smoke.js passes with the release's API key |
 | rollout | nodes and gateways are all replaced twice under load: no request fails, and all sums are right |
 | kill | a node's pod is deleted with --force: every entity is written again within 2 s |
 | scale | from 3 nodes to 5 and back under load: no request fails |
@@ -28,6 +29,9 @@ These install their own:
 | status-after-rollout | `berth status` lists no node that has left |
 | too-few-nodes | Helm refuses one node. After `kubectl scale` the blocked drain is reported, and finishes when nodes return |
 | fixed-values | Helm refuses other numbers of shards and copies, and another name |
+| node-away | with volumes, a node cannot start: Helm refuses to stop another, a repair fails no write, and a stopping node waits |
+| wrong-flow | after upgrades with a wrong flow, setting or Secret, old pods can be replaced and the flow runs on |
+| wrong-install | a first install has a wrong setting: the corrected upgrade and the command in its notes repair it |
 | restore | all nodes are lost: the same gateways serve what the archive restores. Needs --archive-url |
 | replaced | the same without an archive: a log line, a notice and a metric report the empty cluster |
 | kept-volumes | uninstalled and installed again: the data is served, with the same API key |
@@ -47,16 +51,17 @@ import sys
 import time
 from pathlib import Path
 
-from trials import daily, grpc, load, losses
+from trials import daily, grpc, load, losses, mistakes
 from trials.release import Failure, Release
 
 STEPS = {
     step.__name__.replace("_", "-"): step
     for steps in (
         (daily.install, daily.notes, daily.neighbours, daily.too_few_nodes, daily.fixed_values, daily.status_after_rollout),
-        (load.rollout, load.rollout_volumes, load.scale, load.upgrade, load.upgrade_volumes),
+        (load.smoke, load.rollout, load.rollout_volumes, load.scale, load.upgrade, load.upgrade_volumes),
         (losses.kill, losses.reinstall, losses.before_restart, losses.after_restart, losses.restore, losses.replaced),
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
+        (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install),
     )
     for step in steps
 }

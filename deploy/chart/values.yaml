@@ -32,8 +32,8 @@ existingSecret: ""
 
 # The region of this release's nodes and gateways, for a cluster that spans several: see "Several regions" in deploy/KUBERNETES.md.
 region: ""
-# Takes the region from the pod's label topology.kubernetes.io/region instead, which Kubernetes sets from 1.35 on, and spreads the pods over
-# regions. This is for one Kubernetes cluster that spans regions.
+# Takes the region from the pod's label topology.kubernetes.io/region instead, and spreads the pods over regions. This is for one
+# Kubernetes cluster that spans regions, and needs Kubernetes 1.35 or later.
 regionFromLabel: false
 
 # "istio" or "linkerd", if the release runs beside that service mesh: see "Service meshes" in deploy/KUBERNETES.md.
@@ -60,6 +60,9 @@ cluster:
   # How many new nodes the first start waits for. Without a value, nodes.replicas. If a first start is stuck because there is no room
   # for that many, set nodes.replicas and force.nodes to what fits and run `kubectl rollout restart deployment`.
   expect: null
+  # Keeps the cluster version where it is, so that you can try a release and still go back. Set it in the same command as the new image:
+  # see deploy/UPGRADE.md.
+  holdVersion: false
   # The longest round trip between two nodes, such as 80ms. At most 400ms. Time limits grow with it.
   roundTrip: ""
   # The regions that should own the shards, in order, such as [eu-west, eu-north].
@@ -119,7 +122,7 @@ adminAuth:
 
 # The change feed: see gateway/FEED.md.
 feed:
-  # The kinds in the feed, such as [cart, account], or ["*"] for all. Without any, the feed is off.
+  # The kinds in the feed, such as [cart, account], or ["*"] for all. Without any, the feed is off, and so are consumer groups and imports.
   kinds: []
   # Retention spares events that are younger than this, so that live readers get them all. Without a value, 1h.
   keep: ""
@@ -185,6 +188,8 @@ nodes:
     storageClassName: ""
     # How long a restarted node must be ready before a rollout stops the next one, so that gateways have found its new address.
     minReadySeconds: 5
+    # With "OnDelete", a node gets new values only when you delete its pod. That repairs a node that cannot start, without stopping another.
+    updateStrategy: RollingUpdate
   # A limit for the emptyDir, such as 20Gi. A pod that exceeds it is evicted, so leave room.
   ephemeralSize: ""
   # Caches and queues of a node take up to 656 MiB by default. Add 2.5 bytes for each idempotency key of the last 24 hours and 300 MiB
@@ -268,7 +273,7 @@ gateways:
 # berth-connect, which moves records between Berth and databases, brokers and webhooks: see gateway/CONNECT.md. Without flows it is
 # not installed.
 connect:
-  # Flows by name, with the keys of config/connect.toml. They are stored in a ConfigMap, and only name their secrets:
+  # Flows by name, with the keys of config/connect.toml. They are stored in an annotation of the pods, and only name their secrets:
   #   flows:
   #     carts:
   #       from: [{feed: cart, view: states}]

@@ -10,7 +10,7 @@ import time
 import urllib.request
 from collections.abc import Iterator
 
-from .release import CHART, NO_VOLUMES, VOLUMES, Counters, Release, require, wait_for
+from .release import CHART, NO_VOLUMES, VOLUMES, Counters, Release, require, run, wait_for
 
 SCRIPT = CHART.parents[1] / "loadtests" / "k6" / "rollout.js"
 # Nodes log this when they begin to copy a replica.
@@ -88,6 +88,11 @@ def replace_counting_copies(release: Release, times: int, *components: str) -> i
         copies = len(COPY.findall("".join(lines))) + present() - before
         print(f"{copies} replicas were copied")
     return copies
+
+
+def smoke(release: Release) -> None:
+    settings = [f"--env=BASE_URL={release.url}", f"--env=API_KEY={release.key()}"]
+    run(*release.options.k6.split(), "run", "--quiet", "--no-usage-report", "--address=", *settings, str(SCRIPT.with_name("smoke.js")))
 
 
 def rollout(release: Release) -> None:

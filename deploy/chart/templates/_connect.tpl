@@ -1,4 +1,4 @@
-{{/* The configuration of berth-connect, and what the chart derives from its flows. The program checks the flows when it starts. */}}
+{{/* The configuration of berth-connect, and what the chart derives from its flows. _flows.tpl checks them. */}}
 
 {{- define "berth.connectFile" -}}
 {{- $lines := list -}}
@@ -33,13 +33,13 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Takes {where, key, value}. The program refuses a secret in its file too, but by then the ConfigMap has shown it. */}}
+{{/* Takes {where, key, value}. The program refuses a secret in its file too, but by then the pod has shown it. */}}
 {{- define "berth.checkNamesSecret" -}}
 {{- $text := toString .value -}}
 {{- $isSecret := has .key (list "postgres" "password" "secret" "authorization" "token" "nkey" "credentials") -}}
 {{- $isSecret = or $isSecret (hasSuffix ".to.webhook" .where) (and (has .key (list "kafka" "nats")) (contains "@" $text)) -}}
 {{- if and $isSecret (not (kindIs "map" .value)) (not (regexMatch "^[A-Z][A-Z0-9_]*$" $text)) -}}
-{{- fail (printf "%s would be readable in a ConfigMap: put it into a Secret of connect.variableSecrets, and give its variable's name, such as SHOP_URL" .where) -}}
+{{- fail (printf "%s would be readable in the pods' annotations: put it into a Secret of connect.variableSecrets, and give its variable's name, such as SHOP_URL" .where) -}}
 {{- end -}}
 {{- end -}}
 
@@ -72,10 +72,14 @@
 {{ $ports | uniq | sortAlpha | toJson }}
 {{- end -}}
 
+{{/* Not empty if the flows may read a feed that feed.kinds does not describe. */}}
+{{- define "berth.feedIsSetElsewhere" -}}
+{{- if or .Values.connect.url .Values.nodes.extraEnv (hasKey .Values.nodes.settings "feed") }}true{{ end -}}
+{{- end -}}
+
 {{/* Processes share a source through a consumer group, which only nodes with a feed have. */}}
 {{- define "berth.checkConnectFeed" -}}
-{{- $isElsewhere := or .Values.connect.url .Values.nodes.extraEnv (hasKey .Values.nodes.settings "feed") -}}
-{{- if not (or .Values.feed.kinds $isElsewhere) -}}
+{{- if not (or .Values.feed.kinds (include "berth.feedIsSetElsewhere" .)) -}}
 {{- range $name, $flow := .Values.connect.flows }}{{ range $flow.from }}{{ if not .webhook -}}
 {{- fail (printf "connect.flows.%s needs the feed, which is off: set feed.kinds" $name) -}}
 {{- end }}{{ end }}{{ end -}}

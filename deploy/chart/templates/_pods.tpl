@@ -106,7 +106,7 @@ topologySpreadConstraints:
     topologyKey: {{ . }}
     whenUnsatisfiable: ScheduleAnyway
     {{- /* Counting the old pods too, a rolling update could end without a pod in some region. */}}
-    {{- if and $.root.Values.regionFromLabel (semverCompare ">=1.27-0" $.root.Capabilities.KubeVersion.Version) }}
+    {{- if $.root.Values.regionFromLabel }}
     matchLabelKeys: [pod-template-hash]
     {{- end }}
     labelSelector:

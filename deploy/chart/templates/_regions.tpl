@@ -8,6 +8,9 @@
 - name: BERTH_REGION
   value: {{ quote .Values.region | replace "$" "$$" }}
 {{- else if .Values.regionFromLabel }}
+{{- if semverCompare "<1.35-0" .Capabilities.KubeVersion.Version }}
+{{- fail (printf "regionFromLabel needs Kubernetes 1.35 or later, which gives pods the label topology.kubernetes.io/region, but this is %s. Install one release for each region, with `region`. With `helm template`, give the version as --kube-version" .Capabilities.KubeVersion.Version) }}
+{{- end }}
 - name: BERTH_REGION
   valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/region']"}}
 {{- end -}}

@@ -12,16 +12,11 @@
 {{- $token := include "berth.connectTokenSecret" . }}
 {{- $ports := include "berth.webhookPorts" . | fromJsonArray }}
 {{- $file := include "berth.connectFile" . }}
+{{- include "berth.checkFlows" . }}
 {{- $scheme := ternary "https" "http" (not (empty .Values.gateways.tls.existingSecret)) }}
-{{- /* The program reads its flows once, so a change must replace the pods. */}}
-{{- $_ := set $connect "podAnnotations" (merge (dict "checksum/flows" (sha256sum $file)) $connect.podAnnotations) }}
-apiVersion: v1
-kind: ConfigMap
-{{ include "berth.metadata" (dict "root" $ "component" "connect" "name" $name) }}
-data:
-  connect.toml: |
-    {{- $file | nindent 4 }}
----
+{{- if gt (len $file) 250000 }}{{ fail "connect.flows: Kubernetes allows a pod 256 KiB of annotations, and the flows need more. Split them between releases" }}{{ end }}
+{{- /* In the pods' template, not in an object that old and new pods share: after a wrong upgrade, old pods start with the old flows. */}}
+{{- $_ := set $connect "podAnnotations" (merge (dict "berth/flows" (print $file "\n")) $connect.podAnnotations) }}
 # For Prometheus.
 apiVersion: v1
 kind: Service
@@ -114,7 +109,8 @@ spec:
             {{- end }}
       volumes:
         - name: flows
-          configMap: {name: {{ $name }}}
+          downwardAPI:
+            items: [{path: connect.toml, fieldRef: {fieldPath: "metadata.annotations['berth/flows']"}}]
         {{- with $token }}
         - name: token
           secret:
@@ -163,4 +159,6 @@ spec:
     {{- . | nindent 4 }}
     {{- end }}
 {{- end }}
+{{- /* The pods of release 0.1.1 read their flows from it. */}}
+{{- include "berth.keptForOldPods" (dict "root" . "kind" "ConfigMap" "name" $name "component" "connect" "readers" (list "connect")) }}
 {{- end }}

@@ -1,7 +1,7 @@
 {{- include "berth.prepare" . }}
 {{- /* What is random is made once: a later release finds it in the Secrets of the one before. */}}
-{{- if not .Values.existingSecret }}
 {{- $people := printf "%s-keys" (include "berth.fullname" .) }}
+{{- if not .Values.existingSecret }}
 {{- $kept := (lookup "v1" "Secret" .Release.Namespace (include "berth.secret" .)).data | default dict }}
 {{- $keptKeys := (lookup "v1" "Secret" .Release.Namespace $people).data | default dict }}
 {{- $id := get $kept "cluster-id" | b64dec }}
@@ -24,6 +24,13 @@
 {{- end }}
 {{- range $ports }}
 {{- $_ := set . "key" (.auth.key | default (get $keptKeys .plain | b64dec) | default (randAlphaNum 48)) }}
+{{- /* Old pods read the new file too, and none would start with it. */}}
+{{- $where := ternary "auth" "adminAuth" (eq .role "write") }}
+{{- $hashes := list (print "sha256:" (sha256sum .key)) }}
+{{- range .auth.keys }}
+{{- if has (lower .hash) $hashes }}{{ fail (printf "%s.keys: %s has the same hash as another key, or as %s.key. Give each its own key" $where .name $where) }}{{ end }}
+{{- $hashes = append $hashes (lower .hash) }}
+{{- end }}
 {{- end }}
 # For nodes and gateways. Of API keys it holds hashes only.
 apiVersion: v1
@@ -59,4 +66,11 @@ stringData:
   {{ .plain }}: {{ .key | quote }}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- $old := dict "root" . "kind" "Secret" "component" "secrets" }}
+{{- if .Values.existingSecret }}
+{{- include "berth.keptForOldPods" (merge (dict "name" (printf "%s-secrets" (include "berth.fullname" .)) "readers" (list "nodes" "gateways")) $old) }}
+{{- end }}
+{{- if or .Values.existingSecret (not (or (include "berth.takesKeys" .Values.auth) (include "berth.takesKeys" .Values.adminAuth))) }}
+{{- include "berth.keptForOldPods" (merge (dict "name" $people "readers" (list "connect")) $old) }}
 {{- end }}

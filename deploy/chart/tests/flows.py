@@ -1,20 +1,26 @@
 """Checks what the chart makes of `connect.flows`. check.py runs these."""
 
 import json
+import re
 import tomllib
 from typing import Any
 
 from inputs import Rendered, refused
+from support import CHART, cluster
 
-FLOW = {"from": [{"feed": "cart"}], "to": {"postgres": "SHOP_URL", "table": "carts"}}
+FLOW = {"from": [{"feed": "cart"}], "to": {"postgres": "SHOP_URL", "sql": "insert into carts values ($1)"}}
 
 
 def with_flow(flow: dict[str, Any] = FLOW, **others: Any) -> str:
-    return json.dumps({"feed": {"kinds": ["cart"]}, **others, "connect": {"flows": {"carts": flow}, **others.get("connect", {})}})
+    connect = {"flows": {"carts": flow}, "variableSecrets": ["shop"], **others.get("connect", {})}
+    return json.dumps({"feed": {"kinds": ["cart"]}, **others, "connect": connect})
 
 
 def file_of(rendered: Rendered) -> dict[str, Any]:
-    return tomllib.loads(rendered.one("ConfigMap", "-connect")["data"]["connect.toml"])
+    """The flows must come from the pod's own template, which an upgrade leaves to the old pods."""
+    pod = rendered.pod("connect")
+    item = next(volume for volume in pod["spec"]["volumes"] if volume["name"] == "flows")["downwardAPI"]["items"][0]
+    return tomllib.loads(pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]])
 
 
 def flows_reach_the_program_unchanged(helm: str) -> None:
@@ -52,10 +58,50 @@ def alerts_for_flows_come_with_them(helm: str) -> None:
 def flows_that_cannot_work_are_refused(helm: str) -> None:
     refused(helm, with_flow(feed={"kinds": []}), "set feed.kinds")
     refused(helm, with_flow({**FLOW, "from": [{"webhook": "127.0.0.1:8088"}]}), "must listen on 0.0.0.0")
+    parts: dict[str, dict[str, Any]] = {
+        "carts.step is not a key": {"step": []},
+        "carts.from[0] must be a table with exactly one": {"from": [{"fed": "cart"}]},
+        "carts.to must be a table with exactly one": {"to": {"commands": True, "files": "/out"}},
+        "carts.steps[0] must be": {"steps": ["."]},
+        "view must be events or states": {"from": [{"feed": "cart", "view": "state"}]},
+        'Add "account" to feed.kinds': {"from": [{"feed": "account"}]},
+        'Add "*" to feed.kinds': {"from": [{"feed": "*"}]},
+        "needs dead_letters": {"from": [{"webhook": "0.0.0.0:8088"}]},
+        "holds current states": {"to": {"postgres": "SHOP_URL", "table": "carts"}},
+        "needs a database": {"to": {"commands": True}, "dead_letters": {"table": "failed"}},
+    }
+    for said, part in parts.items():
+        refused(helm, with_flow({**FLOW, **part}), said)
     refused(helm, json.dumps({"connect": {"flows": {"Large Orders": FLOW}}}), "Large Orders")
 
 
-def secrets_never_reach_the_config_map(helm: str) -> None:
+def flows_that_may_work_are_accepted(helm: str) -> None:
+    other = {**FLOW, "from": [{"feed": "auction"}]}
+    Rendered(helm, with_flow({**other, "paused": True}))
+    Rendered(helm, with_flow(other, nodes={"image": {"repository": "shop"}}))
+    Rendered(helm, with_flow(connect={"variableSecrets": [], "extraEnv": [{"name": "SHOP_URL", "value": "x"}]}))
+
+
+def a_missing_variable_is_refused(helm: str) -> None:
+    refused(helm, with_flow(connect={"variableSecrets": []}), "names the variable SHOP_URL")
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop"}, "data": {"SHOP_URL": "eA=="}}
+    with cluster({"/api/v1/namespaces/default/secrets/shop": secret}) as online:
+        Rendered(helm, with_flow(), *online)
+        refused(helm, with_flow({**FLOW, "to": {"postgres": "SHOP_URI"}}), "names the variable SHOP_URI", *online)
+
+
+def the_chart_knows_the_programs_keys(helm: str) -> None:
+    source, chart = CHART.parents[1] / "gateway/connect/src", (CHART / "templates/_flows.tpl").read_text()
+    registry, flows = (source / "registry.rs").read_text(), (source / "flows.rs").read_text()
+    known = {"keys": re.findall(r"(?m)^    (\w+):", flows.partition("struct Settings {")[2].partition("\n}")[0])}
+    for name in ("sources", "sinks"):
+        known[name] = re.findall(r'"(\w+)"', registry.partition(f"const {name.upper()}:")[2].partition("];")[0])
+    for name, keys in known.items():
+        listed = re.findall(r'"(\w+)"', chart.partition(f"${name} := list")[2].partition("}}")[0])
+        assert sorted(listed) == sorted(keys), f"${name} in _flows.tpl must be {keys}"
+
+
+def secrets_never_reach_the_annotation(helm: str) -> None:
     for key, part in (
         ("to.postgres", {"to": {"postgres": "postgres://shop:hunter2@db/shop"}}),
         ("to.webhook", {"to": {"webhook": "https://example.com/hunter2"}}),
@@ -68,10 +114,13 @@ def secrets_never_reach_the_config_map(helm: str) -> None:
 
 
 CHECKS = [
-    secrets_never_reach_the_config_map,
+    secrets_never_reach_the_annotation,
     flows_reach_the_program_unchanged,
     only_a_changed_flow_replaces_the_pods,
     flows_get_a_credential_where_they_need_one,
     alerts_for_flows_come_with_them,
     flows_that_cannot_work_are_refused,
+    flows_that_may_work_are_accepted,
+    a_missing_variable_is_refused,
+    the_chart_knows_the_programs_keys,
 ]

@@ -50,11 +50,12 @@ def regions_reach_the_programs(helm: str) -> None:
     assert (nodes["BERTH_REGION"], gateways["BERTH_REGION"], nodes["BERTH_CLUSTER__ROUND_TRIP"]) == ("1", "1", "80ms")
     assert json.loads(nodes["BERTH_CLUSTER__PREFERRED_REGIONS"]) == ["1", "us"]
     assert not [name for name in gateways if name.startswith("BERTH_CLUSTER__")]
-    labelled = rendered_with(helm, regionFromLabel=True)
+    labelled = rendered_with(helm, "--kube-version", "1.35", regionFromLabel=True)
     for component in ("nodes", "gateways"):
         assert ("fieldPath", "metadata.labels['topology.kubernetes.io/region']") in entries(labelled.container(component))
         assert ("topologyKey", "topology.kubernetes.io/region") in entries(labelled.pod(component))
         assert all(rule["matchLabelKeys"] == ["pod-template-hash"] for rule in labelled.pod(component)["spec"]["topologySpreadConstraints"])
+    refused(helm, "regionFromLabel: true", "needs Kubernetes 1.35 or later", "--kube-version", "1.34.3-gke.1")
     refused(helm, "{region: eu, regionFromLabel: true}", "only one of them")
     refused(helm, "cluster: {roundTrip: 401ms}", "the most is 400ms")
     refused(helm, "cluster: {preferredRegions: [eu]}", "set region")

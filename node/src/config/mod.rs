@@ -178,13 +178,11 @@ impl Validate for Config {
             }
         };
         config::region("region", self.region.as_deref())?;
-        let is_placed = self.region.is_some() || self.cluster.preferred_regions.is_empty();
-        allow(
-            is_placed,
-            "region",
-            "no value",
-            "names of this node's region, because cluster.preferred_regions is set",
-        )?;
+        if self.region.is_none() && !self.cluster.preferred_regions.is_empty() {
+            let detail = "the node needs one because cluster.preferred_regions is set, but it is missing or empty. With the \
+                          chart's regionFromLabel, the machine needs the label topology.kubernetes.io/region";
+            return Err(config::Error::Other { key: "region".to_owned(), detail: detail.to_owned(), origin: None });
+        }
         config::zone("zone", self.zone.as_deref())?;
         within("consensus_threads", self.consensus_threads, 0..=CONSENSUS_THREADS_MAX)?;
         within("weight", self.weight, 1..=WEIGHT_MAX)?;

@@ -161,7 +161,10 @@ fn a_bad_value_is_named_with_what_is_allowed() {
         ("cluster.round_trip = \"1s\"", ["cluster.round_trip", "1s", "to 400ms"]),
         ("region = \"eu,us\"", ["region", "eu,us", "without commas"]),
         ("region = \"eu\"\ncluster.preferred_regions = [\"[eu\"]", ["cluster.preferred_regions", "[eu", "brackets"]),
-        ("cluster.preferred_regions = [\"eu\"]", ["region", "no value", "because cluster.preferred_regions is set"]),
+        (
+            "cluster.preferred_regions = [\"eu\"]",
+            ["region", "missing or empty", "because cluster.preferred_regions is set"],
+        ),
         (
             "region = \"eu\"\ncluster.preferred_regions = [\"eu\", \"eu\"]",
             ["cluster.preferred_regions", "eu", "different"],

@@ -169,31 +169,6 @@ spec:
       app.kubernetes.io/instance: berth
       app.kubernetes.io/component: nodes
 ---
-# Source: berth/templates/connect.yaml
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: berth-connect
-  namespace: default
-  labels:
-    app.kubernetes.io/name: berth
-    app.kubernetes.io/instance: berth
-    app.kubernetes.io/component: connect
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/version: 0.2.0
-    helm.sh/chart: berth-0.2.0
-data:
-  connect.toml: |
-    token = { file = "/etc/berth/token/token" }
-    [flows.carts]
-    from = [{ feed = "cart", view = "states" }]
-    to = { postgres = "SHOP_URL", table = "carts" }
-    [flows.orders]
-    dead_letters = { postgres = "SHOP_URL", table = "failed_orders" }
-    from = [{ kafka = "broker:9093", properties = { "fetch.wait.max.ms" = 100 }, tls = { ca_file = "/etc/berth/connect/broker.tls/ca.crt" }, topic = "orders" }, { secret = "ORDERS_SECRET", webhook = "0.0.0.0:8088" }]
-    steps = [{ jq = ".data | select(.quantity > 0)\n| {kind: \"cart\", id: .customer, command: \"add-item\", body: .item}\n" }]
-    to = { commands = true }
----
 # Source: berth/templates/nodes.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -364,7 +339,16 @@ spec:
         app.kubernetes.io/instance: berth
         app.kubernetes.io/component: connect
       annotations:
-        checksum/flows: 91ffcd3332087af22d787e89b0e16510ff8de4903c4a4421ca85a40caa1a76f1
+        berth/flows: |
+          token = { file = "/etc/berth/token/token" }
+          [flows.carts]
+          from = [{ feed = "cart", view = "states" }]
+          to = { postgres = "SHOP_URL", table = "carts" }
+          [flows.orders]
+          dead_letters = { postgres = "SHOP_URL", table = "failed_orders" }
+          from = [{ kafka = "broker:9093", properties = { "fetch.wait.max.ms" = 100 }, tls = { ca_file = "/etc/berth/connect/broker.tls/ca.crt" }, topic = "orders" }, { secret = "ORDERS_SECRET", webhook = "0.0.0.0:8088" }]
+          steps = [{ jq = ".data | select(.quantity > 0)\n| {kind: \"cart\", id: .customer, command: \"add-item\", body: .item}\n" }]
+          to = { commands = true }
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
@@ -451,7 +435,8 @@ spec:
             - {name: secret-0, mountPath: /etc/berth/connect/broker.tls, readOnly: true}
       volumes:
         - name: flows
-          configMap: {name: berth-connect}
+          downwardAPI:
+            items: [{path: connect.toml, fieldRef: {fieldPath: "metadata.annotations['berth/flows']"}}]
         - name: token
           secret:
             secretName: "connect-key"

@@ -363,6 +363,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/version: 0.2.0
     helm.sh/chart: berth-0.2.0
+  annotations:
+    checksum/pods: a642aaaa8f775f009ab1604af0d63aad3321c3735eaa832b3d22590003560b4a
 spec:
   replicas: 3
   selector:

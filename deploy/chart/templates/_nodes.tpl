@@ -1,0 +1,128 @@
+{{/* The template of the nodes' pods, indented for nodes.yaml. It stands apart, so that an upgrade can tell whether it replaces them. */}}
+{{- define "berth.nodePod" }}
+    {{- include "berth.findInstalled" . }}
+    {{- $nodes := .Values.nodes }}
+    {{- $component := dict "root" . "component" "nodes" }}
+    {{- $name := printf "%s-nodes" (include "berth.fullname" .) }}
+    {{- $persistent := $nodes.persistence.enabled }}
+    {{- $settings := mergeOverwrite (deepCopy .Values.settings) (deepCopy $nodes.settings) }}
+    {{- $shards := .Values.cluster.shards | default .berthInstalled.shards | int }}
+    {{- include "berth.podMetadata" $component | nindent 4 }}
+    spec:
+      {{- include "berth.podSettings" (merge (dict "of" $nodes) $component) | nindent 6 }}
+      {{- with $nodes.serviceAccountName }}
+      serviceAccountName: {{ toYaml . }}
+      {{- end }}
+      containers:
+        - name: node
+          image: {{ include "berth.image" (dict "root" . "image" $nodes.image) }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- if $nodes.command }}
+          command: {{ toJson $nodes.command }}
+          {{- else if not $nodes.image.repository }}
+          command: [/bin/berth-node]
+          {{- end }}
+          env:
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- include "berth.commonVariables" (merge (dict "zone" $nodes.zone "idVariable" "BERTH_CLUSTER__ID") $component) | nindent 12 }}
+            {{- /* Not the name of a StatefulSet's pod: DNS caches would send gateways to its old address for up to 30 s after a restart. */}}
+            - name: BERTH_ADVERTISE
+              value: {{ ternary "[$(POD_IP)]:7400" "$(POD_IP):7400" (eq .Values.ipFamily "IPv6") | quote }}
+            - name: BERTH_DATA_DIR
+              value: /data/node
+            - name: BERTH_CLUSTER__SEEDS
+              value: {{ include "berth.seeds" . }}
+            - name: BERTH_CLUSTER__EXPECT
+              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: expect}}
+            {{- with $shards }}
+            - name: BERTH_CLUSTER__SHARDS
+              value: {{ quote . }}
+            {{- end }}
+            {{- with .Values.cluster.split }}
+            - name: BERTH_CLUSTER__SPLIT
+              value: {{ quote . }}
+            {{- end }}
+            {{- with .Values.cluster.shardsPerNode }}
+            - name: BERTH_CLUSTER__SHARDS_PER_NODE
+              value: {{ int . | quote }}
+            {{- end }}
+            {{- with .Values.cluster.shardSize }}
+            {{- $bytes := include "berth.bytes" . | int64 }}
+            {{- if or (lt $bytes 1048576) (gt $bytes 1099511627776) }}{{ fail (printf "cluster.shardSize: %s is not allowed; allowed are 1MiB to 1TiB" .) }}{{ end }}
+            - name: BERTH_CLUSTER__SHARD_SIZE
+              value: {{ quote . }}
+            {{- end }}
+            - name: BERTH_CLUSTER__REPLICAS
+              value: {{ .Values.cluster.replicas | int | quote }}
+            - name: BERTH_CLUSTER__REPLACE_AFTER
+              value: {{ .Values.cluster.replaceAfter | default (ternary "5min" "30s" $persistent) | quote }}
+            {{- if $persistent }}
+            - name: BERTH_CLUSTER__LEAVE_ON_SIGTERM
+              value: "false"
+            {{- else }}
+            - name: BERTH_CLUSTER__SUCCESSOR_WAIT
+              value: {{ $nodes.successorWait | quote }}
+            {{- $given := dig "drain_deadline" "" (get $settings "cluster" | default dict) }}
+            {{- range $nodes.extraEnv }}{{ if eq .name "BERTH_CLUSTER__DRAIN_DEADLINE" }}{{ $given = true }}{{ end }}{{ end }}
+            {{- if not $given }}
+            # Half of the grace period, so that a late drain raises its alert before the pod is killed.
+            - name: BERTH_CLUSTER__DRAIN_DEADLINE
+              value: {{ div $nodes.terminationGracePeriodSeconds 2 | max 1 | printf "%ds" | quote }}
+            {{- end }}
+            {{- end }}
+            {{- with include "berth.holdVariable" . }}
+            {{- . | nindent 12 }}
+            {{- end }}
+            {{- with include "berth.distanceVariables" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
+            {{- include "berth.archiveVariables" . | trim | nindent 12 }}
+            {{- with include "berth.derivedVariables" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
+            {{- with include "berth.variables" (dict "where" "nodes.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
+            {{- with $nodes.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with .Values.archive.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ toYaml . }}}
+          {{- end }}
+          ports:
+            - {name: peer, containerPort: 7400}
+            - {name: admin, containerPort: 7490}
+          {{- include "berth.probes" "" | nindent 10 }}
+          resources:
+            {{- include "berth.resources" $nodes.resources | nindent 12 }}
+          securityContext:
+            {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- with include "berth.secretMounts" $component | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
+            {{- with $nodes.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        {{- if not $persistent }}
+        - name: data
+          emptyDir:
+            {{- if $nodes.ephemeralSize }}
+            sizeLimit: {{ $nodes.ephemeralSize }}
+            {{- else }}
+            {}
+            {{- end }}
+        {{- end }}
+        {{- with include "berth.secretVolumes" $component | trim }}
+        {{- . | nindent 8 }}
+        {{- end }}
+        {{- with $nodes.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+{{- end }}

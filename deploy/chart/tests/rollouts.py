@@ -1,0 +1,119 @@
+"""Checks that a wrong or ill-timed upgrade leaves the running pods alone, and that the next one repairs it. check.py runs these."""
+
+import json
+
+from flows import FLOW, with_flow
+from inputs import DIGEST, Rendered, refused
+from support import CHART, Object, cluster, run
+from upgrades import VOLUMES, expect, installed, one, path
+
+CHANGED = f"{VOLUMES},nodes.podAnnotations.a=b"
+MANUAL = "nodes.persistence.updateStrategy=OnDelete"
+QUORUM = "would cost shards their quorum"
+
+
+def with_pods(helm: str, states: str, values: str = VOLUMES) -> dict[str, Object]:
+    """An install with a pod for each character: + is ready, - is not, ~ is ending, and a blank is missing."""
+    objects = installed(helm, f"{values},nodes.replicas={len(states)}")
+    one(objects, "StatefulSet")["status"] = {"updateRevision": "first"}
+    for number, state in enumerate(states):
+        metadata: Object = {"name": f"berth-nodes-{number}", "labels": {"controller-revision-hash": "first"}}
+        if state == "~":
+            metadata["deletionTimestamp"] = "2026-01-31T12:00:00Z"
+        status = {"conditions": [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": str(state != "-")}]}
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status}
+        if state != " ":
+            objects[path(pod)] = pod
+    return objects
+
+
+def notes(helm: str, objects: dict[str, Object], values: str) -> str:
+    with cluster({**objects}) as online:
+        done = run(helm, "install", "berth", str(CHART), *online, "--set", values)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.partition("\nNOTES:\n")[2]
+
+
+def no_upgrade_stops_a_needed_node(helm: str) -> None:
+    for states, said in {"+++": None, "-++": QUORUM, "+~+": QUORUM, " ++": QUORUM, "++-": None, "---": None}.items():
+        expect(helm, with_pods(helm, states), {CHANGED: said})
+    five = f"{VOLUMES},cluster.replicas=5"
+    for states, said in {"-++++": None, "-+-++": "berth-nodes-0, berth-nodes-2"}.items():
+        expect(helm, with_pods(helm, states, five), {f"{five},nodes.replicas=5,image.tag=next": said})
+
+
+def an_absent_node_can_be_repaired(helm: str) -> None:
+    objects = with_pods(helm, "-++")
+    expect(helm, objects, {f"{VOLUMES},gateways.replicas=3,nodes.replicas=4": None})
+    assert "delete pod berth-nodes-0\n" in notes(helm, objects, f"{CHANGED},{MANUAL}")
+    # Leaving OnDelete starts the rollout, although the template stays.
+    objects = with_pods(helm, "-++", f"{VOLUMES},{MANUAL}")
+    assert one(objects, "StatefulSet")["spec"]["updateStrategy"] == {"type": "OnDelete"}
+    one(objects, "StatefulSet")["status"]["updateRevision"] = "second"
+    expect(helm, objects, {VOLUMES: QUORUM})
+
+
+def removing_a_node_needs_the_others(helm: str) -> None:
+    expect(helm, with_pods(helm, "-+++"), {VOLUMES: "removing a node now", f"{VOLUMES},force.nodes=3": None})
+    expect(helm, with_pods(helm, "+++-"), {VOLUMES: None})
+    expect(helm, with_pods(helm, "++++"), {VOLUMES: None, CHANGED: "Change only nodes.replicas"})
+
+
+def the_notes_repair_a_first_install(helm: str) -> None:
+    starting = with_pods(helm, "---")
+    assert "delete pod berth-nodes-0 berth-nodes-1 berth-nodes-2\n" in notes(helm, starting, CHANGED)
+    assert "ACTION" not in notes(helm, starting, VOLUMES)
+    objects = installed(helm, "nodes.replicas=3")
+    one(objects, "Deployment")["status"] = {"conditions": [{"type": "Progressing", "reason": "ReplicaSetUpdated"}]}
+    assert "delete replicaset --selector" in notes(helm, objects, "image.tag=next")
+    one(objects, "Deployment")["status"]["conditions"][0]["reason"] = "NewReplicaSetAvailable"
+    assert "ACTION" not in notes(helm, objects, "image.tag=next"), "this cluster has had data"
+
+
+def old_pods_keep_their_secrets(helm: str) -> None:
+    objects = installed(helm, "nodes.replicas=3")
+    before = next(found for place, found in objects.items() if place.endswith("/berth-secrets"))
+    with cluster({**objects}) as online:
+        assert Rendered(helm, "existingSecret: own", *online).one("Secret", "berth-secrets")["data"] == before["data"]
+    objects |= installed(helm, "existingSecret=own")
+    for updated, is_kept in ((1, True), (4, False)):
+        one(objects, "Deployment")["status"] = {"replicas": 4, "updatedReplicas": updated}
+        with cluster({**objects}) as online:
+            assert ("berth-secrets" in Rendered(helm, "existingSecret: own", *online).names()) == is_kept
+    twice = [{"name": name, "hash": DIGEST, "roles": ["read"]} for name in "ab"]
+    refused(helm, json.dumps({"adminAuth": {"keys": twice}}), "adminAuth.keys: b has the same hash")
+
+
+def older_connectors_keep_their_config_map(helm: str) -> None:
+    """Those of release 0.1.1 read their flows from one."""
+    metadata = {**one(installed(helm, "nodes.replicas=3"), "ConfigMap")["metadata"], "name": "berth-connect"}
+    flows: Object = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"connect.toml": "[flows.old]\n"}}
+    pod = {"spec": {"volumes": [{"name": "flows", "configMap": {"name": "berth-connect"}}]}}
+    deployment = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {"template": pod}}
+    with cluster({path(flows): flows, path(deployment): deployment}) as online:
+        assert Rendered(helm, with_flow(FLOW), *online).one("ConfigMap", "-connect")["data"] == flows["data"]
+
+
+def only_new_nodes_get_the_hold(helm: str) -> None:
+    name = "BERTH_CLUSTER__HOLD_VERSION"
+    assert name not in Rendered(helm).text
+    assert Rendered(helm, "cluster: {holdVersion: true}").variables("nodes")[name] == "true"
+    refused(helm, "{cluster: {holdVersion: true}, image: {tag: 0.1.1}}", "set cluster.holdVersion=false in the same command")
+    assert name in Rendered(helm, "{cluster: {holdVersion: true}, nodes: {image: {repository: shop, tag: 0.1.1}}}").text
+
+
+def the_notes_name_the_feed_and_indexes(helm: str) -> None:
+    assert all(value in notes(helm, {}, "nodes.replicas=3") for value in ("feed.kinds", "`indexes`"))
+    assert "feed.kinds" not in notes(helm, {}, "feed.kinds={*}")
+
+
+CHECKS = [
+    no_upgrade_stops_a_needed_node,
+    an_absent_node_can_be_repaired,
+    removing_a_node_needs_the_others,
+    the_notes_repair_a_first_install,
+    old_pods_keep_their_secrets,
+    older_connectors_keep_their_config_map,
+    only_new_nodes_get_the_hold,
+    the_notes_name_the_feed_and_indexes,
+]
