@@ -2,7 +2,7 @@
 #   docker build --file deploy/image/Dockerfile --tag berth:0.2.0 .      (or deploy/image/build image && docker load --input berth.tar)
 #   docker compose --file deploy/compose.yaml up --wait
 #   curl -H 'Content-Type: application/json' -d '{"by":1}' http://127.0.0.1:8080/v1/entities/counter/visits/add
-# The console is at http://127.0.0.1:8090/.
+# The console is at http://127.0.0.1:8090/. The change feed, imports and queries need the two settings that are comments below.
 #
 # Needs Docker Compose 2.23.1 or later. You need no credentials: only this machine reaches nginx, and nothing else reaches the cluster's own
 # network. For anything else use the chart in deploy/chart, which is closed by default.
@@ -30,6 +30,10 @@ x-node-environment: &node-environment
   BERTH_CLUSTER__SEEDS: node-1:7400,node-2:7400,node-3:7400
   BERTH_CLUSTER__EXPECT: "3"
   BERTH_PEER__ALLOW_INSECURE: "true"
+  # The setting feed.kinds, for the change feed, connectors and imports:
+  # BERTH_FEED__KINDS: "*"
+  # The setting indexes, here for the queries of the README:
+  # BERTH_INDEXES: '[{kind = "cart", on = ["status", "totalCents"]}]'
 
 x-gateway: &gateway
   image: ${BERTH_IMAGE:-berth:0.2.0}

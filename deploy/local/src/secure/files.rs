@@ -140,7 +140,7 @@ pub(super) fn all(authority: &Authority, keys: &Keys, programs: &[Program]) -> a
     let listed = nodes.iter().map(|node| format!("{:?}", node.address)).collect::<Vec<_>>().join(", ");
     for node @ Program { address, .. } in &nodes {
         let text = format!(
-            "data_dir = \"{}\"\nlisten = \"{}\"\nadvertise = \"{address}\"\nadmin_listen = \"{}\"\n\n[cluster]\nseeds = [{listed}]\nexpect = {}\n{}",
+            "data_dir = \"{}\"\nlisten = \"{}\"\nadvertise = \"{address}\"\nadmin_listen = \"{}\"\n\n[cluster]\nseeds = [{listed}]\nexpect = {}\n{FEED}{}",
             node.name("data", node.is_numbered),
             everywhere(address, 0),
             everywhere(address, NODE_ADMIN_OFFSET),
@@ -162,6 +162,8 @@ pub(super) fn all(authority: &Authority, keys: &Keys, programs: &[Program]) -> a
     Ok(files)
 }
 
+/// As in the program `berth`. Indexes are left to the operator, because a node refuses one for a kind that its program lacks.
+const FEED: &str = "\n[feed]\nkinds = [\"*\"]\n";
 const TLS: &str = "certificate_file = \"pod.crt\"\nkey_file = \"pod.key\"\n";
 
 /// Configuration that nodes and gateways share.
@@ -194,6 +196,7 @@ pub(super) fn told(folder: &Path, programs: &[Program]) -> String {
             "  berth status --address https://{admin} --credential-file {shown}/{OPERATOR_KEY} --ca-file {shown}/{AUTHORITY}"
         );
     }
+    let _ = writeln!(text, "\nA query needs an index: add [[indexes]] to all nodes, as the query's error shows.");
     let _ = writeln!(
         text,
         "\nKeep {AUTHORITY_KEY} off the machines: whoever has it can issue certificates that this cluster \

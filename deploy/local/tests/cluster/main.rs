@@ -15,6 +15,7 @@ mod openapi;
 mod options;
 mod program;
 mod queries;
+mod readme;
 mod released;
 mod replicas;
 mod restored_feed;

@@ -83,6 +83,18 @@ fn a_machine_is_added_and_only_the_addresses_change() {
 }
 
 #[test]
+fn only_a_new_cluster_gets_the_feed() {
+    let mut folder = Folder::of(THREE);
+    assert_eq!(folder.node("10.0.0.1/node.toml").feed.kinds, ["*"]);
+    // As release 0.1.1 wrote it.
+    folder.edit("node.toml", |text| text.replace("\n[feed]\nkinds = [\"*\"]\n", ""));
+    folder.secure(FOUR, GATEWAY).unwrap();
+    for path in ["10.0.0.1/node.toml", "10.0.0.4/node.toml"] {
+        assert!(folder.node(path).feed.kinds.is_empty(), "{path}");
+    }
+}
+
+#[test]
 fn a_revoked_key_does_not_come_back() {
     let mut folder = Folder::of(THREE);
     folder.edit("keys.toml", |text| text.to_owned() + &key("shop"));
