@@ -12,6 +12,8 @@ use crate::error::Error;
 use crate::network::Network;
 use crate::transport::{self, Transport};
 
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
+
 /// What a client is made of. Every setting has a default but the first address.
 ///
 /// ```
@@ -31,9 +33,10 @@ pub struct Builder {
     addresses: Vec<String>,
     bearer: Option<String>,
     roots: Vec<u8>,
-    deadline: Duration,
+    deadline: Option<Duration>,
     attempt: Duration,
-    attempts_max: u32,
+    attempts_max: Option<u32>,
+    is_ordered: bool,
 }
 
 impl Builder {
@@ -42,9 +45,10 @@ impl Builder {
             addresses: vec![address],
             bearer: None,
             roots: Vec::new(),
-            deadline: Duration::from_secs(30),
+            deadline: None,
             attempt: Duration::from_secs(5),
-            attempts_max: 16,
+            attempts_max: None,
+            is_ordered: false,
         }
     }
 
@@ -72,7 +76,7 @@ impl Builder {
 
     /// How long a call may take with all its attempts: 30 s unless set here or at the call.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = Some(deadline);
         self
     }
 
@@ -83,9 +87,21 @@ impl Builder {
         self
     }
 
-    /// How often a request is sent at most, the first time included: 16 unless set here. 1 is no retry at all.
+    /// How often a request is sent at most, the first time included. 1 is no retry at all. The default is 16, or no limit for a
+    /// client or call that sets its own deadline.
     pub fn attempts_max(mut self, attempts_max: u32) -> Self {
-        self.attempts_max = attempts_max;
+        self.attempts_max = Some(attempts_max);
+        self
+    }
+
+    /// Makes the commands and deletions of one entity take effect in the order of the calls, through retries and outages. It is
+    /// off by default, and covers this client, its clones and its sessions.
+    ///
+    /// A write takes its place when it is awaited or turned [`into_future`](IntoFuture::into_future), and is sent once all earlier
+    /// ones have ended. That wait counts towards its deadline. If a write ends with [`Error::UnknownOutcome`], or is dropped after
+    /// it was sent, those waiting behind it fail with [`Error::NotSent`]. Later calls are sent again, so settle that outcome first.
+    pub fn ordered(mut self, is_ordered: bool) -> Self {
+        self.is_ordered = is_ordered;
         self
     }
 
@@ -102,7 +118,7 @@ impl Builder {
     /// With something else in the place of connections.
     pub(crate) fn build_with(self, transport: Box<dyn Transport>) -> Result<Client, Error> {
         let addresses = self.parsed()?;
-        if self.attempts_max == 0 || self.deadline.is_zero() || self.attempt.is_zero() {
+        if self.attempts_max == Some(0) || self.deadline == Some(Duration::ZERO) || self.attempt.is_zero() {
             return Err(Error::Invalid("time limits and the number of attempts must be greater than zero".to_owned()));
         }
         let bearer = self.bearer.map(|credential| HeaderValue::from_str(&format!("Bearer {credential}"))).transpose();
@@ -112,8 +128,10 @@ impl Builder {
         if let Some(bearer) = &mut bearer {
             bearer.set_sensitive(true);
         }
-        let Self { deadline, attempt, attempts_max, .. } = self;
-        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max };
+        let attempts_max = self.attempts_max.or(self.deadline.map(|_| u32::MAX));
+        let (deadline, attempt) = (self.deadline.unwrap_or(DEADLINE_DEFAULT), self.attempt);
+        let order = self.is_ordered.then(Arc::default);
+        let shared = Shared { addresses, transport, bearer, deadline, attempt, attempts_max, order };
         Ok(Client { shared: Arc::new(shared), session: Arc::default() })
     }
 

@@ -16,6 +16,7 @@ use crate::read::Consistency;
 use crate::retry::{Failure, Next, Retry};
 use crate::sequence;
 use crate::session::Carried;
+use crate::status::{Observer, Status};
 use crate::time;
 use crate::transport::Body;
 
@@ -26,6 +27,8 @@ const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFER_SECONDS_MAX: u64 = 30;
 /// What an answer may take beyond the deadline that its gateway was told.
 const GRACE: Duration = Duration::from_secs(1);
+/// Attempts of a call for which neither their number nor a deadline is set.
+const ATTEMPTS_DEFAULT: u32 = 16;
 /// Longest answer that is taken in.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Everything but the unreserved characters (RFC 3986, 2.3).
@@ -53,6 +56,8 @@ pub(crate) struct Call {
     /// How long the gateway waits for something to happen, on top of all deadlines.
     pub(crate) wait: Duration,
     pub(crate) wants_state: bool,
+    /// Hears how each attempt has ended.
+    pub(crate) observer: Option<Observer>,
 }
 
 /// A whole answer that is no refusal.
@@ -82,6 +87,20 @@ impl Call {
             attempt: None,
             wait: Duration::ZERO,
             wants_state: true,
+            observer: None,
+        }
+    }
+
+    /// The part of the path that names an entity: `/v1/entities/KIND/ID`.
+    pub(crate) fn entity(&self) -> String {
+        self.path.split('/').take(5).collect::<Vec<_>>().join("/")
+    }
+
+    /// Tells the observer that an attempt has worked, or how it has failed.
+    pub(crate) fn report(&self, failure: Option<&Failure>) {
+        if let Some(observer) = &self.observer {
+            let cause = failure.cloned().map(Failure::into_error);
+            observer.report(&cause.map_or(Status::Connected, Status::Interrupted));
         }
     }
 
@@ -163,11 +182,14 @@ impl Client {
     pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
         let shared = &*self.shared;
         let deadline = time::now() + call.deadline.unwrap_or(shared.deadline) + call.wait;
-        let mut retry = Retry::new(shared.attempts_max, shared.addresses.len());
+        let attempts_max = shared.attempts_max.or(call.deadline.map(|_| u32::MAX)).unwrap_or(ATTEMPTS_DEFAULT);
+        let mut retry = Retry::new(attempts_max, shared.addresses.len());
         loop {
             let (number, address) = shared.addresses.current();
             let remaining = deadline.saturating_duration_since(time::now());
-            let failure = match self.attempt(call, address, remaining).await? {
+            let attempted = self.attempt(call, address, remaining).await?;
+            call.report(attempted.as_ref().err());
+            let failure = match attempted {
                 Ok(answer) => return Ok(answer),
                 Err(failure) if call.is_sequenced => sequence::explain(failure),
                 Err(failure) => failure,

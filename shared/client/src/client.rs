@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::command::{Delete, Execute};
 use crate::error::Error;
 use crate::feed::Feed;
+use crate::order::Order;
 use crate::query::{Query, ReadTotals};
 use crate::read::{Get, List, ReadHistory};
 use crate::session::Session;
@@ -36,7 +37,10 @@ pub(crate) struct Shared {
     pub(crate) deadline: Duration,
     /// Of one attempt.
     pub(crate) attempt: Duration,
-    pub(crate) attempts_max: u32,
+    /// `None` if it depends on whether a call has its own deadline.
+    pub(crate) attempts_max: Option<u32>,
+    /// Set if writes keep their order.
+    pub(crate) order: Option<Arc<Order>>,
 }
 
 impl Client {

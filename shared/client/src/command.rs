@@ -140,7 +140,7 @@ impl IntoFuture for Execute {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { write(&self.client, self.call?, answer::outcome).await })
+        Box::pin(write_in_order(self.client, self.call, answer::outcome))
     }
 }
 
@@ -149,7 +149,37 @@ impl IntoFuture for Delete {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { write(&self.client, self.call?, answer::deleted).await })
+        Box::pin(write_in_order(self.client, self.call, answer::deleted))
+    }
+}
+
+/// Takes the write's place at once, if the client keeps an order.
+fn write_in_order<T: Send + 'static>(
+    client: Client,
+    call: Result<Call, Error>,
+    read: fn(&Answer, &str) -> Result<T, Error>,
+) -> impl Future<Output = Result<T, Error>> + Send {
+    let turn = client.shared.order.as_ref().zip(call.as_ref().ok()).map(|(order, call)| order.enter(call.entity()));
+    async move {
+        let mut call = call?;
+        let Some(mut turn) = turn else { return write(&client, call, read).await };
+        let time = call.deadline.unwrap_or(client.shared.deadline);
+        let deadline = time::now() + time;
+        let is_next = time::timeout(time, turn.wait()).await;
+        let left = deadline.saturating_duration_since(time::now());
+        if is_next == Some(false) {
+            return Err(Error::NotSent("an earlier command to this entity has an unknown outcome".to_owned()));
+        }
+        if left.is_zero() {
+            return Err(Error::NotSent(
+                "its deadline passed while it waited for earlier ones to this entity".to_owned(),
+            ));
+        }
+        (call.deadline, turn.is_in_doubt) = (Some(left), true);
+        let result = write(&client, call, read).await;
+        turn.is_in_doubt = matches!(result, Err(Error::UnknownOutcome { .. }));
+        drop(turn);
+        result
     }
 }
 

@@ -24,6 +24,9 @@ pub enum Error {
         /// How the last attempt ended.
         last: String,
     },
+    /// A write of an [ordered](crate::Builder::ordered) client could not keep its place, and was not sent.
+    #[error("the command was not sent: {0}")]
+    NotSent(String),
     /// What was asked for cannot be asked; nothing was sent.
     #[error("{0}")]
     Invalid(String),
@@ -59,7 +62,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(problem) => problem.is_retryable(),
-            Self::Unavailable { .. } | Self::UnknownOutcome { .. } => true,
+            Self::Unavailable { .. } | Self::UnknownOutcome { .. } | Self::NotSent(_) => true,
             Self::Invalid(_) | Self::Unexpected(_) => false,
         }
     }

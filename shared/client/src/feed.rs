@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use crate::call::{Answer, Call};
 use crate::client::Client;
 use crate::error::Error;
+use crate::status::{Observer, Status};
 use crate::{answer, time};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
@@ -45,6 +46,7 @@ pub struct Feed {
     pub(crate) wait_behind: Duration,
     deadline: Option<Duration>,
     pub(crate) pace: Pace,
+    pub(crate) observer: Option<Observer>,
 }
 
 /// How the next request is made, which follows from the previous page.
@@ -132,6 +134,7 @@ impl Feed {
             wait_behind: Duration::ZERO,
             deadline: None,
             pace: Pace::Behind,
+            observer: None,
         }
     }
 
@@ -195,6 +198,13 @@ impl Feed {
         self
     }
 
+    /// Calls `callback` at once when a request fails, and when one is answered again, which may take a whole [`wait`](Self::wait).
+    /// It also applies to the members of this reader's [`group`](Self::group).
+    pub fn on_status(mut self, callback: impl FnMut(&Status) + Send + 'static) -> Self {
+        self.observer = Some(Observer::new(callback));
+        self
+    }
+
     /// Returns the next page. Once the reader has caught up, it waits for events, and returns an empty page if none comes in time.
     ///
     /// An error or a dropped future leaves the position as it was, so a later call tries again. After
@@ -252,6 +262,7 @@ impl Feed {
         // The gateway refuses longer waits at once, and they could overflow the deadline.
         call.wait = Duration::from_secs(wait.unwrap_or(0).min(30));
         call.deadline = self.deadline;
+        call.observer.clone_from(&self.observer);
         Ok(call)
     }
 }

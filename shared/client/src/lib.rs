@@ -24,6 +24,7 @@
 //!   chance, and not before the time that a `Retry-After` names, until there is an outcome or the
 //!   [`deadline`](Builder::deadline) passes.
 //! - **Replays.** With a [`sequence`](Execute::sequence) number, a command takes effect once however late it is repeated.
+//! - **Order.** With [`ordered`](Builder::ordered), concurrent writes to one entity take effect in the order of the calls.
 //! - **Failover.** With several [`address`](Builder::address)es, it goes to the next one when a gateway does not answer.
 //! - **An answer that can be trusted.** [`Error::UnknownOutcome`] is the only error after which a command may have been
 //!   applied, and it has the key to try again with. After every other one, nothing was written.
@@ -31,6 +32,7 @@
 //!   session passes that on: a read at any replica ([`Consistency::Session`]) includes what the session has written and read.
 //!   See [`Client::session`].
 //! - **Live histories.** [`Entity::watch`] goes on after whatever ended the stream, without a gap and without doubles.
+//!   Every reader can report its [`Status`].
 //! - **The feed.** [`Client::feed`] reads the events of all entities, and [`Feed::group`] shares that work among processes.
 //! - **Queries.** [`Client::query`] and [`Client::totals`] read a kind's indexes, once or [live](Live).
 //! - **Replication.** [`replication::Replicator`] merges the replicated kinds of one cluster into another.
@@ -49,6 +51,7 @@ mod group;
 mod lineage;
 mod live;
 mod network;
+mod order;
 mod problem;
 mod query;
 mod read;
@@ -57,6 +60,7 @@ mod retry;
 mod sequence;
 mod session;
 mod sse;
+mod status;
 mod subscription;
 mod time;
 mod transport;
@@ -78,4 +82,5 @@ pub use network::Network;
 pub use problem::{Code, HistoryChanged, Problem, Violation};
 pub use query::{Match, Matches, Operator, Query, ReadTotals, Total, Totals};
 pub use read::{Consistency, Get, List, ReadHistory};
+pub use status::Status;
 pub use watch::Watch;

@@ -9,9 +9,8 @@ use serde::de::DeserializeOwned;
 use crate::call::Call;
 use crate::client::Client;
 use crate::error::Error;
-use crate::problem::Problem;
-use crate::retry::Failure;
 use crate::sse::{self, Message};
+use crate::status::{Observer, Status};
 use crate::subscription::Subscription;
 
 /// Follows the result of a query or of totals, through failovers and lost connections.
@@ -41,6 +40,12 @@ impl<T: DeserializeOwned + Send + 'static> Live<T> {
         Self { subscription, received: VecDeque::new(), last: None, result: PhantomData }
     }
 
+    /// Calls `callback` when the stream opens, and at once when it is interrupted, while [`next`](Self::next) keeps trying.
+    pub fn on_status(mut self, callback: impl FnMut(&Status) + Send + 'static) -> Self {
+        self.subscription.call.observer = Some(Observer::new(callback));
+        self
+    }
+
     /// Returns the current result at first, and then each one that differs from the one before. The gateway looks for changes
     /// every second. Dropping the future loses nothing.
     ///
@@ -55,7 +60,7 @@ impl<T: DeserializeOwned + Send + 'static> Live<T> {
                 }
                 Some(Ok(message)) if message.event == "problem" => {
                     self.received.clear();
-                    self.subscription.fail(Failure::Refused(Box::new(Problem::of_message(&message.data))))?;
+                    self.subscription.end_with(&message.data)?;
                     continue;
                 }
                 Some(Ok(message)) => match serde_json::from_str(&message.data) {

@@ -168,7 +168,8 @@ impl Problem {
             | Code::InProgress
             | Code::RequestTimeout
             | Code::Building => true,
-            Code::Other(code) => code.is_empty() && matches!(self.status, 408 | 425 | 429 | 500 | 502..=504),
+            // Proxies have statuses and codes of their own, such as a CDN's 521.
+            Code::Other(code) => self.status >= 500 || (code.is_empty() && matches!(self.status, 408 | 425 | 429)),
             _ => false,
         }
     }

@@ -87,14 +87,19 @@ impl Retry {
             };
             return Error::UnknownOutcome { idempotency_key: idempotency_key.to_owned(), last };
         }
-        match failure {
-            Failure::Refused(problem) => Error::Refused(problem),
-            Failure::Unreached(last) | Failure::Lost(last) => Error::Unavailable { last },
-        }
+        failure.into_error()
     }
 }
 
 impl Failure {
+    /// The error of a call that has changed nothing.
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Self::Refused(problem) => Error::Refused(problem),
+            Self::Unreached(last) | Self::Lost(last) => Error::Unavailable { last },
+        }
+    }
+
     fn leaves_unknown(&self) -> bool {
         match self {
             Self::Unreached(_) => false,

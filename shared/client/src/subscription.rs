@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::call::Call;
 use crate::client::Client;
 use crate::error::Error;
+use crate::problem::Problem;
 use crate::retry::{self, Failure};
 use crate::sse::{self, Message, Parser};
 use crate::time;
@@ -19,6 +20,8 @@ use crate::transport::Body;
 
 /// A stream on which nothing comes for so long, not even the ping that is due every 15 s, is lost.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// Time for which a gateway waits for the nodes before it ends a stream.
+const GATEWAY_PATIENCE: Duration = Duration::from_secs(30);
 /// Longest time that a server can make a reader wait before it comes back.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
@@ -48,7 +51,8 @@ pub(crate) type Received = (Vec<Message>, Result<(), sse::Error>);
 
 impl Subscription {
     pub(crate) fn new(client: Client, mut call: Call) -> Self {
-        call.headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
+        // With the second type, a gateway says why it refuses or ends a stream.
+        call.headers.insert(ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
         Self { client, call, stream: None, failures: 0, failing_since: None, not_before: None, is_doubted: false }
     }
 
@@ -89,8 +93,17 @@ impl Subscription {
         self.fail(Failure::Lost(what))
     }
 
+    /// Ends the stream after its last message, a problem document.
+    pub(crate) fn end_with(&mut self, document: &str) -> Result<(), Error> {
+        self.fail(Failure::Refused(Box::new(Problem::of_message(document))))?;
+        // The gateway's wait counts towards the deadline, but another stream is always tried.
+        self.failing_since = time::now().checked_sub(GATEWAY_PATIENCE);
+        Ok(())
+    }
+
     /// Ends the stream, and decides when to open another. Returns an error after a final refusal, or at the deadline.
-    pub(crate) fn fail(&mut self, failure: Failure) -> Result<(), Error> {
+    fn fail(&mut self, failure: Failure) -> Result<(), Error> {
+        self.call.report(Some(&failure));
         let retry = self.stream.take().and_then(|open| open.parser.retry_millis).map(Duration::from_millis);
         let since = *self.failing_since.get_or_insert_with(time::now);
         self.failures = self.failures.saturating_add(1);
@@ -102,10 +115,7 @@ impl Subscription {
         self.not_before = Some(time::now() + pause);
         if is_over || time::now() + pause >= since + self.call.deadline.unwrap_or(self.client.shared.deadline) {
             self.failing_since = None;
-            return Err(match failure {
-                Failure::Refused(problem) => Error::Refused(problem),
-                Failure::Unreached(last) | Failure::Lost(last) => Error::Unavailable { last },
-            });
+            return Err(failure.into_error());
         }
         Ok(())
     }
@@ -119,7 +129,7 @@ impl Subscription {
             Ok(response) => response,
             Err(failure) => return Ok(Err(failure)),
         };
-        // A refusal that browsers understand: a stream that ends at once.
+        // Gateways before 0.2.0 refuse with a stream that ends at once, as browsers need it.
         if response.headers().contains_key(RETRY_AFTER) {
             return Ok(Err(Failure::Lost("the event stream cannot be served for a while".to_owned())));
         }
@@ -128,6 +138,7 @@ impl Subscription {
             return Err(Error::Unexpected("the answer is not an event stream".to_owned()));
         }
         self.stream = Some(Open { body: response.into_body(), parser: Parser::default() });
+        self.call.report(None);
         Ok(Ok(()))
     }
 }

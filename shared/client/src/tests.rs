@@ -3,11 +3,13 @@
 mod commands;
 mod feed;
 mod groups;
+mod order;
 mod queries;
 mod reads;
 mod regions;
 mod replication;
 mod sequences;
+mod status;
 mod watching;
 
 use std::sync::Arc;

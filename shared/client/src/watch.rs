@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::read::Consistency;
 use crate::sse::Message;
+use crate::status::{Observer, Status};
 use crate::subscription::{Received, Subscription};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -37,6 +38,8 @@ pub struct Watch {
     last: u64,
     /// Received and not yet delivered: at most what came in one piece.
     received: VecDeque<Event>,
+    /// The problem document that has ended the stream after those events.
+    problem: Option<String>,
 }
 
 /// What is read of a CloudEvent (CloudEvents 1.0, JSON format).
@@ -56,11 +59,17 @@ struct CloudEvent {
 impl Watch {
     pub(crate) fn new(client: Client, mut call: Call, after: u64) -> Self {
         call.parameter("after", &after.to_string());
-        Self { subscription: Subscription::new(client, call), last: after, received: VecDeque::new() }
+        Self { subscription: Subscription::new(client, call), last: after, received: VecDeque::new(), problem: None }
     }
 
     pub fn consistency(mut self, consistency: Consistency) -> Self {
         self.subscription.call.consistency = consistency;
+        self
+    }
+
+    /// Calls `callback` when the stream opens, and at once when it is interrupted, while [`next`](Self::next) keeps trying.
+    pub fn on_status(mut self, callback: impl FnMut(&Status) + Send + 'static) -> Self {
+        self.subscription.call.observer = Some(Observer::new(callback));
         self
     }
 
@@ -73,6 +82,9 @@ impl Watch {
         loop {
             if let Some(event) = self.received.pop_front() {
                 return Ok(event);
+            }
+            if let Some(document) = self.problem.take() {
+                self.subscription.end_with(&document)?;
             }
             // As browsers do: the address stays, and the header says where to go on.
             if self.last > 0 {
@@ -93,6 +105,10 @@ impl Watch {
     /// Keeps the events that come next, and leaves out those that were received before. The error says what is wrong.
     fn keep(&mut self, (messages, parsed): Received) -> Result<(), String> {
         for message in messages {
+            if message.event == "problem" {
+                self.problem = Some(message.data);
+                return Ok(());
+            }
             let event = event(&message)?;
             if event.version > self.last + 1 && !begins_history(&event) {
                 return Err(format!("event {} came after event {}", event.version, self.last));

@@ -86,6 +86,7 @@ impl ManualMember {
         }
         let client = &group.feed.client;
         call.attempt = Some(SYNC_ATTEMPT);
+        call.observer.clone_from(&group.feed.observer);
         call.deadline = Some(if *has_joined { SYNC_DEADLINE } else { client.shared.deadline.min(SYNC_DEADLINE) });
         let synced = answer::json(&client.call(&call).await?)?;
         *has_joined = true;

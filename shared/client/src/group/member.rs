@@ -38,8 +38,8 @@ impl Member {
         Ok(Self { holdings, _syncer: time::spawn(Box::pin(syncer.run())) })
     }
 
-    /// Waits for a page with events, through outages of any length. Returns `None` after [`leave`](Self::leave). Dropping the future
-    /// loses nothing.
+    /// Waits for a page with events, through outages of any length, which [`Feed::on_status`](crate::Feed::on_status) reports.
+    /// Returns `None` after [`leave`](Self::leave). Dropping the future loses nothing.
     ///
     /// If the feed refuses a partition, the error is returned, and the member goes on and tries again. After
     /// [`Error::history_changed`], that partition waits for [`resume`](Self::resume). If the group refuses the member, for example

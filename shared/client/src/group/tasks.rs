@@ -14,6 +14,7 @@ use super::protocol::State;
 use crate::error::Error;
 use crate::feed::{Feed, Pace};
 use crate::problem::Code;
+use crate::status::Observer;
 use crate::time::{self, Task};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
@@ -99,6 +100,7 @@ impl Syncer {
     fn feed_of(&self, grant: Grant, state: &State) -> Feed {
         let mut feed = self.member.group.feed.clone().partition(grant.partition, state.partitions.len() as u16);
         feed.parameters.from.clone_from(&state.from);
+        feed.observer = feed.observer.as_ref().map(Observer::fork);
         // Gateways allow few requests without a wait at once, and the partitions of a few members would exceed that.
         feed.wait_behind = Duration::from_secs(1);
         feed.wait = feed.wait.max(feed.wait_behind);

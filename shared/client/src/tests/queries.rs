@@ -62,7 +62,10 @@ async fn live_totals_reconnect_without_repeating_and_report_the_final_problem() 
     }
     let error = live.next().await.unwrap_err();
     assert_eq!((error.code(), error.problem().unwrap().status), (Some(&Code::NoIndex), 400));
-    assert_eq!((script.count(), script.header(1, "accept").as_str()), (3, "text/event-stream"));
+    assert_eq!(
+        (script.count(), script.header(1, "accept").as_str()),
+        (3, "text/event-stream, application/problem+json")
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,7 +43,7 @@ async fn a_history_goes_on_behind_the_last_event_without_gap_or_doubles() {
     assert_eq!(script.request(3).uri().host(), Some("b"));
     let resumed: Vec<String> = (1..=5).map(|n| script.header(n, "last-event-id")).collect();
     assert_eq!(resumed, ["", "1", "1", "1", "1"]);
-    assert_eq!(script.header(5, "accept"), "text/event-stream");
+    assert_eq!(script.header(5, "accept"), "text/event-stream, application/problem+json");
     assert!(script.between(1, 2) >= Duration::from_millis(700), "what the stream asked for");
     assert!(script.between(4, 5) >= Duration::from_secs(1), "what Retry-After asked for");
 }
