@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use berth_shared::auth::{AUDIT, About, Guard, Role, Target};
 use berth_shared::config::is_loopback;
+use berth_shared::http_port::host::Hosts;
 use berth_shared::http_port::origin::Origins;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -40,6 +41,7 @@ pub(crate) struct Admin {
     pub(crate) guard: Arc<Guard>,
     /// Guard of the public port, for notices in the cluster view.
     pub(crate) public_guard: Arc<Guard>,
+    pub(crate) hosts: Hosts,
     /// Serves metrics without a credential.
     pub(crate) metrics_open: bool,
     pub(crate) seams: Seams,
@@ -77,6 +79,10 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
         return next.run(Request::from_parts(parts, body)).await;
     }
     let about = guard::about(&parts);
+    if admin.hosts.refuse(&parts) {
+        admin.guard.note_foreign_page(&about);
+        return admin.problem(Problem::foreign_host(), &parts.uri);
+    }
     let role = if path == SPLIT && parts.method == Method::POST { Role::Admin } else { Role::Read };
     if role == Role::Admin && Origins::new(&[]).refuse(&parts) {
         admin.guard.note_foreign_page(&about);

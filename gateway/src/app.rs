@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_shared::auth::{self, Guard};
 use berth_shared::config::is_loopback;
 use berth_shared::http_port;
+use berth_shared::http_port::host::Hosts;
 use berth_shared::http_port::origin::Origins;
 use berth_shared::ids::ClusterId;
 use berth_shared::peer::{self, security};
@@ -152,6 +153,7 @@ async fn begin(
         connections,
         guard: guards.admin,
         public_guard: guards.public,
+        hosts: Hosts::new(&config.allowed_hosts),
         metrics_open: config.admin_metrics_open,
         seams: seams.clone(),
     });
@@ -177,6 +179,7 @@ fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Con
     Arc::new(Api {
         operations,
         origins: Origins::new(&config.origins()),
+        hosts: Hosts::new(&config.allowed_hosts),
         openapi: OpenApi::default(),
         watches,
         cloud_events: config.cloud_events.clone(),

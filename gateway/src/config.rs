@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::num::{NonZeroU16, NonZeroUsize};
 
 use berth_shared::config::{self, HumanDuration, Validate};
+use berth_shared::http_port::host::ANY_HOST;
 use berth_shared::http_port::origin::ANY_ORIGIN;
 use berth_shared::peer::security;
 use berth_shared::tls::PortConfig;
@@ -64,6 +65,8 @@ pub struct Config {
     pub drain_timeout: HumanDuration,
     /// Origins whose pages may call from a browser (CORS).
     pub cors_origins: Vec<String>,
+    /// Names under which browsers may reach the gateway, besides those of loopback. Empty: any.
+    pub allowed_hosts: Vec<String>,
     /// Request quota of each caller.
     pub rate_limit: RateLimitConfig,
     /// CloudEvents attributes of live histories.
@@ -149,6 +152,7 @@ impl Default for Config {
             leave_delay: HumanDuration::from_secs(5),
             drain_timeout: HumanDuration::from_secs(20),
             cors_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
             rate_limit: RateLimitConfig::default(),
             cloud_events: CloudEventsConfig::default(),
             stream_secret: None,
@@ -247,6 +251,10 @@ impl Validate for Config {
                 ORIGINS,
             )?;
         }
+        for host in &self.allowed_hosts {
+            let is_host = host == ANY_HOST || config::address("", &format!("{host}:1"), 1).is_ok();
+            config::allow(is_host, "allowed_hosts", format_args!("{host:?}"), HOSTS)?;
+        }
         if let Some(security::Secret(secret)) = &self.stream_secret {
             config::allow(secret.len() >= 16, "stream_secret", "a shorter text", "16 bytes or more")?;
         }
@@ -291,6 +299,7 @@ impl Validate for CloudEventsConfig {
     }
 }
 
+const HOSTS: &str = "\"*\" and host names without a scheme, a port or a wildcard, such as \"shop.example\"";
 const ORIGINS: &str =
     "\"*\" and origins without a path or a wildcard, such as \"https://shop.example\" or \"http://localhost:3000\"";
 
@@ -455,6 +464,9 @@ mod tests {
             ("latency_target = \"1ms\"", ["latency_target", "1ms", "100ms to 10min"]),
             ("rate_limit.window = \"1500ms\"", ["rate_limit.window", "1500ms", "whole seconds"]),
             ("rate_limit.callers_max = 0", ["rate_limit.callers_max", "0", "1 to 1000000"]),
+            ("allowed_hosts = [\"shop.test:80\"]", ["allowed_hosts", "shop.test:80", "without a scheme"]),
+            ("allowed_hosts = [\"http://shop.test\"]", ["allowed_hosts", "http://shop.test", "without a scheme"]),
+            ("allowed_hosts = [\"*.shop.test\"]", ["allowed_hosts", "*.shop.test", "wildcard"]),
             ("cors_origins = [\"shop.example\"]", ["cors_origins", "\"shop.example\"", "https://shop.example"]),
             ("cors_origins = [\"https://shop.example/a\"]", ["cors_origins", "shop.example/a", "localhost:3000"]),
             ("in_flight_max = -1", ["in_flight_max", "-1", "1 to 1000000"]),

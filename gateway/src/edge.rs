@@ -12,11 +12,10 @@ use tower::{Layer, ServiceExt, service_fn, util};
 use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, NotForContentType, Predicate, SizeAbove};
 use tower_http::compression::{CompressionBody, CompressionLayer};
-use tower_http::cors::{AllowOrigin, CorsLayer};
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use crate::api::prefer::PREFERENCE_APPLIED;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION, IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED};
-use crate::operations::sequence::BERTH_SEQUENCE;
 
 /// Shorter bodies are not compressed.
 const COMPRESSED_BYTES_MIN: u64 = 1025;
@@ -25,21 +24,6 @@ const LOGGED_ORIGINS_MAX: usize = 32;
 const ORIGIN_BYTES_MAX: usize = 300;
 /// Time that browsers may cache a preflight response.
 const MAX_AGE: Duration = Duration::from_hours(1);
-/// Request headers of the API that a page may send.
-const REQUEST_HEADERS: [HeaderName; 12] = [
-    header::ACCEPT,
-    header::AUTHORIZATION,
-    header::CONTENT_TYPE,
-    header::IF_MATCH,
-    header::IF_NONE_MATCH,
-    IDEMPOTENCY_KEY,
-    BERTH_SEQUENCE,
-    BERTH_SESSION,
-    HeaderName::from_static("prefer"),
-    HeaderName::from_static("last-event-id"),
-    HeaderName::from_static("traceparent"),
-    HeaderName::from_static("tracestate"),
-];
 /// Response headers of the API that a page may read, besides those that CORS always exposes.
 const ANSWER_HEADERS: [HeaderName; 13] = [
     header::ALLOW,
@@ -84,7 +68,8 @@ impl Edge {
         let cors = CorsLayer::new()
             .allow_origin(allowed)
             .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::DELETE])
-            .allow_headers(REQUEST_HEADERS)
+            // Pages add headers of their own, as for tracing.
+            .allow_headers(AllowHeaders::mirror_request())
             .expose_headers(ANSWER_HEADERS)
             .max_age(MAX_AGE);
         let compression = CompressionLayer::new()
@@ -273,13 +258,13 @@ mod tests {
         let asks = [
             ("origin", PAGE),
             ("access-control-request-method", "DELETE"),
-            ("access-control-request-headers", "authorization,idempotency-key"),
+            ("access-control-request-headers", "authorization,baggage,idempotency-key,x-request-id"),
         ];
         let answer = ask(&edge, "OPTIONS", &asks, "application/json", 3).await;
         assert_eq!((answer.status().as_u16(), header(&answer, "etag")), (200, None), "it is not passed on");
         assert!(header(&answer, "access-control-allow-methods").unwrap().contains("DELETE"));
         let allowed = header(&answer, "access-control-allow-headers").unwrap();
-        for name in ["authorization", "idempotency-key", "if-match", "berth-session", "prefer", "last-event-id"] {
+        for name in ["authorization", "idempotency-key", "baggage", "x-request-id"] {
             assert!(allowed.split(',').any(|allowed| allowed == name), "{name} is not in {allowed}");
         }
         for headers in [&[][..], &[("origin", PAGE)]] {

@@ -4,24 +4,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { RefusedError, UnavailableError, UnknownOutcomeError, connect, parseJson, stringifyJson } from "../../shared/typescript/src/index.js";
 import { eventParser } from "../../shared/typescript/src/stream.js";
+import { done, lost, problem, proxy, scripted, silent, streaming, unreached } from "./client-scripts.js";
 import { seeded } from "./client-servers.js";
 import { until } from "./harness.js";
-
-const done = (headers) => () => Response.json({ version: 1, reply: null }, { headers });
-const problem = (status, code, more = {}, headers = {}) => () =>
-  Response.json({ status, code, detail: code, ...more }, { status, headers: { "content-type": "application/problem+json", ...headers } });
-const proxy = (status) => () => new Response("<html>", { status });
-const lost = () => Promise.reject(new TypeError("fetch failed"));
-const unreached = () => Promise.reject(new TypeError("fetch failed", { cause: { code: "ECONNREFUSED" } }));
-const silent = ({ signal }) => new Promise((_, reject) => signal.addEventListener("abort", () => reject(signal.reason)));
-
-/** A client whose requests get these answers in turn. The last one is repeated. */
-function scripted(answers, options = {}) {
-  const sent = [];
-  const fetch = async (url, init) => answers[Math.min(sent.push({ url, ...init }), answers.length) - 1](init);
-  const berth = connect({ url: "http://a.invalid", attemptsMax: 3, fetch, ...options });
-  return { berth, sent, headers: (name) => sent.map((request) => request.headers.get(name)) };
-}
 
 test("attempts share a key and move on to the next gateway", async () => {
   const url = ["http://a.invalid", "http://b.invalid/api/"];
@@ -83,7 +68,7 @@ test("a refused token is renewed once for all calls", async () => {
   let issued = 0;
   const accept = ({ headers }) => (headers.get("authorization") === "Bearer t2" ? done()() : problem(401, "unauthenticated")());
   const { berth } = scripted([accept], { token: async () => `t${(issued += 1)}` });
-  await Promise.all(Array.from({ length: 20 }, () => berth.counter("x").add()));
+  await Promise.all(Array.from({ length: 20 }, (_, id) => berth.counter(String(id)).add()));
   assert.equal(issued, 2);
   assert.ok((await scripted([accept], { headers: { authorization: "Bearer t2" } }).berth.counter("x").add()).ok);
 
@@ -99,7 +84,7 @@ test("session reads go to the owner once answers have overlapped", async () => {
   await counter.add();
   await counter.get({ consistency: "session" });
   assert.deepEqual([headers("berth-session"), berth.sessionToken], [[null, "s1"], "s1"]);
-  await Promise.all([counter.add(), counter.add()]);
+  await Promise.all([counter.add(), berth.counter("y").add()]);
   await counter.get({ consistency: "session" });
   assert.deepEqual([sent[1], sent[4]].map(({ url }) => new URL(url).search), ["?consistency=session", ""]);
   assert.equal(berth.sessionToken, undefined);
@@ -116,6 +101,7 @@ test("mistakes are refused before anything is sent", async () => {
     counter.add({ by: NaN }),
     counter.add({ tags: new Set(["a"]) }),
     counter.add({}, { ifversion: 1 }),
+    counter.add({}, { ordered: "no" }),
     counter.add({}, { idempotencyKey: "" }),
     berth.query("cart", { where: ["status", "eq", "open"] }),
     berth.query("cart", { where: [["status", "eq", undefined]] }),
@@ -152,18 +138,6 @@ test("an event stream may be cut anywhere", () => {
     assert.deepEqual(messages, [["", "1"], ["problem", "[2,\n3]"], ["", "4"]]);
   }
 });
-
-/** Answers with an event stream, and adds its controls to `streams`. */
-function streaming(streams) {
-  return ({ body, signal }) => {
-    const start = (controller) => {
-      signal.addEventListener("abort", () => controller.error(signal.reason));
-      const send = (message) => controller.enqueue(new TextEncoder().encode(`data: ${JSON.stringify({ kind: "seat", ...message })}\n\n`));
-      streams.push({ entities: JSON.parse(body).entities, signal, send, end: () => controller.close() });
-    };
-    return new Response(new ReadableStream({ start }), { headers: { "content-type": "text/event-stream" } });
-  };
-}
 
 test("watches share streams, keep their versions until an outage, and end alone", async () => {
   const streams = [];

@@ -112,7 +112,7 @@ test("commands whose answers are lost at random each take effect once", async (c
   let lost = 0;
   const proxy = await serveProxy(cluster.url, (response) => random() < 0.25 && Boolean(losses[(lost += 1) % losses.length](response) ?? true));
   context.after(proxy.stop);
-  const lossy = connect({ url: proxy.url });
+  const lossy = connect({ url: proxy.url, ordered: false });
   let [next, replayed] = [0, 0];
   await Promise.all(Array.from({ length: workers }, async () => {
     while (next < commands) {

@@ -3,6 +3,7 @@
 
 mod activity;
 mod framing;
+pub mod host;
 pub mod origin;
 mod stalled;
 

@@ -39,6 +39,10 @@ pub(crate) struct Arguments {
     /// Let web pages from this origin call the API, such as `http://localhost:3000`, or "*" for all. May be repeated.
     #[arg(long, value_name = "ORIGIN", value_parser = cors_origin)]
     pub(crate) cors_origin: Vec<String>,
+    /// Let browsers reach the cluster under this host name, as through a proxy, or "*" for all. Names of loopback are always
+    /// allowed. May be repeated.
+    #[arg(long, value_name = "NAME", value_parser = allowed_host)]
+    pub(crate) allowed_host: Vec<String>,
     /// TOML file with further settings: those of config/node.toml in the table "node", and those of config/gateway.toml in the
     /// table "gateway".
     #[arg(long, value_name = "FILE")]
@@ -104,6 +108,11 @@ fn cors_origin(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err("expected \"*\", or a scheme, a host and an optional port, such as http://localhost:3000".to_owned())
+}
+
+fn allowed_host(text: &str) -> Result<String, String> {
+    let config = berth_gateway::Config { allowed_hosts: vec![text.to_owned()], ..berth_gateway::Config::default() };
+    config.validate().map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 fn log_filter(text: &str) -> Result<String, String> {

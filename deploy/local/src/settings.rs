@@ -76,6 +76,9 @@ impl Settings {
             node.archive.restore = Some(Restore::Latest);
         }
         gateway.cors_origins.extend(arguments.cors_origin.iter().cloned());
+        gateway.allowed_hosts.extend(arguments.allowed_host.iter().cloned());
+        // With an empty list, the gateway would check nothing.
+        gateway.allowed_hosts.push("localhost".to_owned());
         self.validate()?;
         Ok(self)
     }
@@ -125,6 +128,7 @@ fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyh
         (arguments.shards.is_some(), "--shards", "node.cluster.shards"),
         (arguments.resident_cap.is_some(), "--resident-cap", "node.shard.resident_bytes_max"),
         (!arguments.cors_origin.is_empty(), "--cors-origin", "gateway.cors_origins"),
+        (!arguments.allowed_host.is_empty(), "--allowed-host", "gateway.allowed_hosts"),
     ] {
         if is_given && has(key) {
             bail!("{option} conflicts with {key} in {name}; remove one of them");

@@ -30,7 +30,8 @@ macro_rules! client {
 }
 
 const CLIENT: Files = client!(
-    "index", "client", "entity", "call", "retry", "session", "errors", "json", "stream", "watch", "feed", "query"
+    "index", "client", "entity", "call", "retry", "session", "errors", "json", "stream", "watch", "feed", "query",
+    "order", "channel"
 );
 
 /// A port that is bound but not served yet. The gateway must know its origins before it starts, and the pages must know the

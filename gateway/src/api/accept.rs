@@ -57,6 +57,13 @@ pub(crate) fn prefers_stream(headers: &HeaderMap) -> Result<bool, Problem> {
     Ok(stream > json || (stream > 0.0 && stream >= json && is_stream_first))
 }
 
+/// Returns whether the client names problem documents. It then understands a refusal of its stream, and is no `EventSource`.
+pub(crate) fn names_problems(headers: &HeaderMap) -> bool {
+    let is_problem =
+        |range: &Range<'_>| range.weight > 0.0 && range.name.eq_ignore_ascii_case("application/problem+json");
+    ranges(headers).is_ok_and(|ranges| ranges.iter().any(is_problem))
+}
+
 /// The media ranges in all lines of the header.
 fn ranges(headers: &HeaderMap) -> Result<Vec<Range<'_>>, Problem> {
     let mut ranges = Vec::new();

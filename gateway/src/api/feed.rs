@@ -96,6 +96,7 @@ impl<N: Nodes> Api<N> {
         }
         let (first, follower, permit) =
             self.operations.follow_feed(parameters, principal, &about, preferences.deadline(), traceparent).await?;
+        self.wait_for_proxy(parts).await;
         let following = (follower, parts.uri.path().to_owned(), traceparent.to_owned());
         let rest = stream::unfold(Some(following), |following| async move {
             let (mut follower, path, traceparent) = following?;
@@ -104,7 +105,7 @@ impl<N: Nodes> Api<N> {
                 Err(problem) => (live::problem_message(problem, &path, &traceparent), None),
             })
         });
-        Ok(live::response(self.event_stream(parts, permit, &message(&first), rest.boxed()), None, None))
+        Ok(live::response(self.event_stream(parts, principal, permit, &message(&first), rest.boxed()), None, None))
     }
 }
 

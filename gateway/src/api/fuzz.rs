@@ -125,7 +125,9 @@ pub fn headers(data: &[u8]) {
 
 /// Parses the body of a watch and of a batch of replicas, and checks the nesting of a command's body. The limit is exact for valid JSON.
 pub fn body(data: &[u8]) {
-    let _ = super::watch::Request::parse(data);
+    if let Ok(request) = super::watch::Request::parse(data) {
+        request.parse_paths();
+    }
     let _ = (super::replicas::parse_reads("crdt-set", data), super::replicas::parse_merges("crdt-set", data));
     let is_accepted = body::check_depth(data).is_ok();
     // This JSON parser accepts twice the depth.

@@ -1,12 +1,18 @@
 //! Authenticates and authorizes requests by their resource.
 
+use std::sync::Arc;
+
 use berth_shared::auth::{Guard, Principal, Role, Target};
+use berth_shared::key::EntityKey;
+use berth_shared::seam::Spawner;
+use futures_util::future::{BoxFuture, select};
 use http::Method;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 
 use super::path::{EVENTS, Replicas, Resource, SLASH_HINT};
 use super::query;
+use crate::operations::credential::Credential;
 use crate::operations::guard::{about, authenticate, authorize};
 use crate::operations::problem::Problem;
 
@@ -19,16 +25,36 @@ pub(super) async fn authenticate_request(
     if is_for_everybody(parts, resource) {
         return Ok(Principal::nobody());
     }
-    // A browser's `EventSource` cannot send headers.
-    if let Some(Resource::Command(key, command)) = resource
-        && command == EVENTS
-        && reads(parts)
-        && !parts.headers.contains_key(AUTHORIZATION)
-        && let Some(token) = query::access_token(parts.uri.query())
-    {
+    if let Some((token, key)) = stream_token(parts, resource) {
         return guard.authenticate_stream(token, key, &about(parts)).map_err(Problem::of_guard);
     }
     authenticate(guard, parts).await
+}
+
+/// Completes with the reason once a credential of the request no longer holds.
+pub(super) fn lapse(
+    guard: &Arc<Guard>,
+    parts: &Parts,
+    principal: &Principal,
+    spawner: Spawner,
+) -> BoxFuture<'static, Problem> {
+    let mut credential = Credential::of(guard, parts, principal);
+    let resource = Resource::parse(parts.uri.path()).ok();
+    if let Some((token, key)) = stream_token(parts, resource.as_ref()) {
+        credential = credential.with_stream_token(token, key);
+    }
+    let own = credential.lapse(spawner);
+    // A request through the console also has a credential of the admin port.
+    let Some(operator) = parts.extensions.get::<Credential>() else { return own };
+    let first = select(own, operator.clone().lapse(spawner));
+    Box::pin(async move { first.await.factor_first().0 })
+}
+
+/// The token in the address of a history, and its entity. A browser's `EventSource` cannot send headers.
+fn stream_token<'a>(parts: &'a Parts, resource: Option<&'a Resource<'_>>) -> Option<(&'a str, &'a EntityKey)> {
+    let Some(Resource::Command(key, command)) = resource else { return None };
+    let applies = command == EVENTS && reads(parts) && !parts.headers.contains_key(AUTHORIZATION);
+    query::access_token(parts.uri.query()).filter(|_| applies).map(|token| (token, key))
 }
 
 /// Checks that the caller may access the resource. Without one, the request proceeds to the error for its path.

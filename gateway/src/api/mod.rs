@@ -29,12 +29,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{self, Principal, Target};
+use berth_shared::http_port::host::Hosts;
 use berth_shared::http_port::origin::Origins;
 use berth_shared::key::EntityKey;
 use berth_shared::replicas::cluster_tag;
 use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::{Role, TraceContext};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::{self as names, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
@@ -54,6 +56,7 @@ use crate::forward::{Action, Command, Page};
 use crate::metrics::Route;
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::credential::unless_lapsed;
 use crate::operations::guard::{check_framing, check_host};
 use crate::operations::header::{IDEMPOTENCY_KEY, IDEMPOTENCY_REPLAYED, check_size, trace_context, tracestate};
 use crate::operations::problem::Problem;
@@ -66,6 +69,8 @@ pub(crate) struct Api<N> {
     pub(crate) operations: Arc<Operations<N>>,
     /// Other origins whose pages may send commands.
     pub(crate) origins: Origins,
+    /// Names under which browsers may call.
+    pub(crate) hosts: Hosts,
     pub(crate) openapi: OpenApi,
     pub(crate) watches: Watches<N>,
     /// CloudEvents attributes of live histories.
@@ -88,10 +93,11 @@ impl<N: Nodes> Api<N> {
         trace.asked(&parts, route.template());
         let traceparent = trace.traceparent.text();
         let passed_on = TraceContext::text_with(&traceparent, received.map_or("", |received| received.state));
-        // Clients that ask for an event stream get a temporary refusal as a stream.
+        // Clients that ask for an event stream get a temporary refusal as a stream, unless they take problem documents.
         let follows = matches!(route, Route::Events | Route::Query | Route::Totals | Route::Feed)
             && reads(&parts.method)
-            && accept::prefers_stream(&parts.headers).unwrap_or(false);
+            && accept::prefers_stream(&parts.headers).unwrap_or(false)
+            && !accept::names_problems(&parts.headers);
         let mut quota = None;
         let served = pin!(async {
             let (principal, spent) = self.check_caller(&parts, resource.as_ref().ok(), started).await;
@@ -112,7 +118,7 @@ impl<N: Nodes> Api<N> {
                 let response = problem.into_response(parts.uri.path(), trace.traceparent.trace_id());
                 refused_with = Some(response.status());
                 match pause {
-                    Some(pause) => self.put_off(&response, pause),
+                    Some(pause) => self.put_off(response, pause, !matches!(route, Route::Events)),
                     None => response,
                 }
             }
@@ -154,11 +160,13 @@ impl<N: Nodes> Api<N> {
             .and_then(|()| check_framing(parts))
             .and_then(|()| check_protocol(parts))
             .and_then(|()| {
-                if !self.origins.refuse(parts) {
-                    return Ok(());
-                }
+                let problem = match (self.hosts.refuse(parts), self.origins.refuse(parts)) {
+                    (true, _) => Problem::foreign_host(),
+                    (_, true) => Problem::cross_origin(),
+                    _ => return Ok(()),
+                };
                 self.operations.guard.note_foreign_page(&operations::guard::about(parts));
-                Err(Problem::cross_origin())
+                Err(problem)
             });
         let caller = match checked {
             Ok(()) => guard::authenticate_request(&self.operations.guard, parts, resource).await,
@@ -199,7 +207,8 @@ impl<N: Nodes> Api<N> {
             }
             Resource::Feed if reads(method) || method == Method::POST => {
                 let conditions = Untagged::parse(&parts.headers)?;
-                conditions.judge(Box::pin(self.feed(parts, body, principal, traceparent)).await?)
+                let feed = Box::pin(self.feed(parts, body, principal, traceparent));
+                conditions.judge(unless_lapsed(self.lapse(parts, principal), feed).await?)
             }
             Resource::Replicas(replicas) => {
                 Box::pin(self.replicas(&replicas, parts, body, principal, traceparent)).await
@@ -237,7 +246,8 @@ impl<N: Nodes> Api<N> {
     ) -> Result<Response<Body>, Problem> {
         match resource {
             Resource::Command(key, command) if command == EVENTS => {
-                self.events(&key, parts, principal, traceparent).await
+                let events = Box::pin(self.events(&key, parts, principal, traceparent));
+                unless_lapsed(self.lapse(parts, principal), events).await
             }
             Resource::Listing(kind) if queries::is_asked_for(parts.uri.query()) => {
                 self.query(&kind, parts, principal, traceparent).await
@@ -340,6 +350,11 @@ impl<N: Nodes> Api<N> {
         Ok(self.tagged(key, uncached(answer::state(key, self.operations.read(request).await?))))
     }
 
+    /// Completes with the reason once a credential of the request no longer holds.
+    fn lapse(&self, parts: &Parts, principal: &Principal) -> BoxFuture<'static, Problem> {
+        guard::lapse(&self.operations.guard, parts, principal, self.operations.seams.spawner)
+    }
+
     /// What follows the version in the entity's tags, if its kind is replicated. Other clusters count their versions separately.
     fn cluster_tag(&self, key: &EntityKey) -> Option<String> {
         let nodes = self.operations.forward.nodes();
@@ -363,7 +378,7 @@ impl<N: Nodes> Api<N> {
     ) -> Result<Response<Body>, Problem> {
         let shows_principals = principal.grants.allow(auth::Role::Audit, Target::Entity(key));
         if accept::prefers_stream(&parts.headers)? {
-            return self.live(key, parts, shows_principals, traceparent).await;
+            return self.live(key, parts, principal, shows_principals, traceparent).await;
         }
         // The last event id is for live histories, but an invalid one is refused here too.
         let (page, _) = query::history(parts.uri.query())?;

@@ -34,7 +34,9 @@ impl<N: Nodes> Api<N> {
             Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
         if accept::prefers_stream(&parts.headers)? {
             let (live, kind) = (self.operations.live_query(request, caller).await?, kind.to_owned());
-            return Ok(self.stream_answers(live, parts, traceparent, move |found| answer::found(&kind, found)));
+            return Ok(
+                self.stream_answers(live, parts, principal, traceparent, move |found| answer::found(&kind, found))
+            );
         }
         accept::check_json(&parts.headers)?;
         let found = self.operations.query(&request, caller).await?;
@@ -54,7 +56,7 @@ impl<N: Nodes> Api<N> {
             Caller { principal, session: &session, time: Preferences::of(&parts.headers).deadline(), traceparent };
         if accept::prefers_stream(&parts.headers)? {
             let live = self.operations.live_totals(request, caller).await?;
-            return Ok(self.stream_answers(live, parts, traceparent, answer::totals));
+            return Ok(self.stream_answers(live, parts, principal, traceparent, answer::totals));
         }
         accept::check_json(&parts.headers)?;
         let totals = self.operations.totals(&request, caller).await?;
@@ -66,6 +68,7 @@ impl<N: Nodes> Api<N> {
         &self,
         live: Live<T>,
         parts: &Parts,
+        principal: &Principal,
         traceparent: &str,
         json: impl Fn(&T) -> Bytes + Send + 'static,
     ) -> Response<Body> {
@@ -76,7 +79,7 @@ impl<N: Nodes> Api<N> {
             Ok(content) => live::message("", &json(&content)),
             Err(problem) => live::problem_message(problem, &path, &traceparent),
         });
-        live::response(self.event_stream(parts, permit, &begin, rest.boxed()), first.session, first.lag)
+        live::response(self.event_stream(parts, principal, permit, &begin, rest.boxed()), first.session, first.lag)
     }
 }
 

@@ -244,6 +244,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         watches: Watches::new(operations.forward.clone(), operations.seams.clone(), WATCHED_MAX, WATCH_POLLS_MAX),
         operations: Arc::new(operations),
         origins: Origins::new(&[]),
+        hosts: Hosts::default(),
         openapi: OpenApi::default(),
         cloud_events: crate::config::CloudEventsConfig::default(),
     }

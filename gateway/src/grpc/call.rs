@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{About, Principal};
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Spawner};
 use berth_shared::sequence::Sequence;
 use berth_shared::telemetry::Traceparent;
+use futures_util::future::{BoxFuture, pending};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
+use crate::operations::credential::Credential;
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
@@ -33,6 +35,8 @@ pub(super) struct Call {
     timeout: Option<Duration>,
     /// The metadata `berth-sequence`, unparsed.
     sequence: Option<HeaderValue>,
+    /// Set if the call may last long.
+    credential: Option<Arc<Credential>>,
 }
 
 impl Call {
@@ -51,7 +55,17 @@ impl Call {
         };
         let (path, from) = ("".into(), "".into());
         let sequence = sequence::header(headers)?.cloned();
-        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout, sequence })
+        Ok(Self {
+            traceparent,
+            passed_on: passed_on.into(),
+            principal,
+            path,
+            from,
+            began,
+            timeout,
+            sequence,
+            credential: None,
+        })
     }
 
     /// The sequence number of a command, if it has one.
@@ -62,6 +76,19 @@ impl Call {
     /// Adds the details for the log of refusals.
     pub(super) fn about(self, about: &About<'_>) -> Self {
         Self { path: about.path.into(), from: about.from.into(), ..self }
+    }
+
+    /// Adds the credential that a stream checks while it runs.
+    pub(super) fn with_credential(self, credential: Credential) -> Self {
+        Self { credential: Some(Arc::new(credential)), ..self }
+    }
+
+    /// Completes with the reason once the call's credential no longer holds.
+    pub(super) fn lapse(&self, spawner: Spawner) -> BoxFuture<'static, Problem> {
+        match self.credential.as_deref() {
+            Some(credential) => credential.clone().lapse(spawner),
+            None => Box::pin(pending()),
+        }
     }
 
     /// The details for the log of refusals.

@@ -17,6 +17,7 @@ use super::status::Refusal;
 use super::stream::Source;
 use crate::nodes::Nodes;
 use crate::operations::DEADLINE_SECONDS_MAX;
+use crate::operations::credential::unless_lapsed;
 use crate::operations::feed::{self, Follower, Page, Parameters};
 use crate::operations::problem::{Problem, ProblemCode};
 
@@ -60,7 +61,8 @@ impl<N: Nodes> Service<N> {
         let (principal, about, traceparent) = (&call.principal, &call.details(), &call.passed_on);
         if let Extent::Page(wait) = extent {
             let (wait, time) = call.with_wait(wait, self.operations.seams.clock.now());
-            let page = self.operations.feed_page(parameters, principal, about, wait, time, traceparent).await?;
+            let page = Box::pin(self.operations.feed_page(parameters, principal, about, wait, time, traceparent));
+            let page = unless_lapsed(call.lapse(self.operations.seams.spawner), page).await?;
             return Ok(stream::iter([Ok(message(page))]).boxed());
         }
         let (first, follower, permit) =

@@ -45,6 +45,7 @@ use self::service::Service;
 use crate::admission::rate::Quota;
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::credential::Credential;
 use crate::operations::problem::Problem;
 use crate::operations::{Operations, guard, header};
 use crate::readiness::Readiness;
@@ -124,7 +125,11 @@ impl<N: Nodes> Grpc<N> {
             let (principal, spent) = self.check_caller(method, &parts, started).await;
             quota = spent;
             let call = Call::parse(&parts.headers, trace.traceparent, &passed_on, principal?, started)?;
-            let call = call.about(&guard::about(&parts));
+            let mut call = call.about(&guard::about(&parts));
+            if !matches!(method, Method::Execute | Method::Delete | Method::Erase | Method::Get) {
+                let credential = Credential::of(&self.operations.guard, &parts, &call.principal);
+                call = call.with_credential(credential);
+            }
             self.serve(method, Request::from_parts(parts, body), call).await
         };
         let mut response = match served.instrument(trace.span.clone()).await {

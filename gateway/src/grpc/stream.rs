@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_shared::problem::Code;
 use berth_shared::seam::Spawner;
 use berth_shared::telemetry::Traceparent;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
@@ -67,6 +68,8 @@ enum Ended {
     Late,
     /// The stream has reached its maximum duration, after which the client must authenticate again.
     Old,
+    /// The credential no longer holds. The client's next call is told why, unless it has renewed it.
+    Lapsed,
     /// The gateway shuts down.
     Over,
     /// The source failed.
@@ -87,7 +90,8 @@ impl<N: Nodes> Service<N> {
             last_word: last_word.clone(),
             permit,
         };
-        seams.spawner.spawn(pump.run(source, limit(self.operations.life(), call.lifetime_left(seams.clock.now()))));
+        let limit = limit(self.operations.life(), call.lifetime_left(seams.clock.now()));
+        seams.spawner.spawn(pump.run(source, limit, call.lapse(seams.spawner)));
         Live { batches, taken: Vec::new().into_iter(), last_word }
     }
 }
@@ -99,12 +103,19 @@ fn limit(life: Option<Duration>, timeout: Option<Duration>) -> Option<(Duration,
 }
 
 impl<T: Send + 'static> Pump<T> {
-    /// Sends the messages of `source`, up to the `limit`.
-    async fn run(self, source: Source<T>, limit: Option<(Duration, Ended)>) {
+    /// Sends the messages of `source`, up to the `limit`, and until `lapse` completes.
+    async fn run(self, source: Source<T>, limit: Option<(Duration, Ended)>, lapse: BoxFuture<'static, Problem>) {
         let remedy = source.remedy;
+        let following = async {
+            tokio::select! {
+                biased;
+                _ = lapse => Ended::Lapsed,
+                ended = self.follow(source) => ended,
+            }
+        };
         let ended = match limit {
-            None => self.follow(source).await,
-            Some((time, ended)) => self.spawner.timeout(time, self.follow(source)).await.unwrap_or(ended),
+            None => following.await,
+            Some((time, ended)) => self.spawner.timeout(time, following).await.unwrap_or(ended),
         };
         if matches!(ended, Ended::Stalled) {
             tracing::debug!("a gRPC stream was closed: its client stopped reading");
@@ -160,6 +171,7 @@ impl Ended {
             Self::Late => return Some(Status::deadline_exceeded("the deadline of this stream has passed")),
             Self::Stalled => Problem::new(Code::Overloaded, "the client has stopped reading this stream"),
             Self::Old => unavailable("this stream has reached its maximum duration"),
+            Self::Lapsed => unavailable("the credential of this stream has expired, was revoked, or has other roles"),
             Self::Over => unavailable("this gateway is shutting down"),
             Self::Refused(problem) => problem,
         };

@@ -1,53 +1,93 @@
-//! Checks the credential of a long-running response again and again, because it may expire, be revoked or lose roles.
+//! Checks the credential of a stream or a long poll again and again, because it may expire, be revoked or lose roles.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{About, Guard, Principal};
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
 use berth_shared::seam::Spawner;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, pending};
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 
 use super::guard;
+use super::problem::Problem;
 
-/// Time between two checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two checks. The manual promises that a stream ends within 5 s.
+const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
-/// A credential that a port has accepted. It has no `Debug`, because it holds a secret.
+/// A credential that a port has accepted. Its `Debug` omits the secret.
 #[derive(Clone)]
 pub(crate) struct Credential {
     guard: Arc<Guard>,
-    header: Option<HeaderValue>,
+    /// `None` for an anonymous caller, whose roles never change.
+    secret: Option<Secret>,
     principal: Principal,
     /// Method, path and sender of the request, for the log of refusals.
     about: [String; 3],
+}
+
+#[derive(Clone)]
+enum Secret {
+    Header(HeaderValue),
+    /// The token for the live history of one entity.
+    StreamToken(String, EntityKey),
 }
 
 impl Credential {
     /// The credential of a request that `guard` has identified as `principal`.
     pub(crate) fn of(guard: &Arc<Guard>, parts: &Parts, principal: &Principal) -> Self {
         let About { method, path, from } = guard::about(parts);
-        let (header, about) = (parts.headers.get(AUTHORIZATION).cloned(), [method, path, from].map(str::to_owned));
-        Self { guard: guard.clone(), header, principal: principal.clone(), about }
+        let secret = parts.headers.get(AUTHORIZATION).cloned().map(Secret::Header);
+        let about = [method, path, from].map(str::to_owned);
+        Self { guard: guard.clone(), secret, principal: principal.clone(), about }
     }
 
-    /// Completes once the credential no longer stands for the same caller with the same roles.
-    pub(crate) fn lapse(self, spawner: Spawner) -> BoxFuture<'static, ()> {
-        let Some(header) = self.header.filter(|_| !self.guard.is_off()) else {
-            // The roles of anonymous callers never change.
-            return Box::pin(std::future::pending());
-        };
+    /// The same for a caller that has shown a token for the history of `key`.
+    pub(crate) fn with_stream_token(self, token: &str, key: &EntityKey) -> Self {
+        Self { secret: Some(Secret::StreamToken(token.to_owned(), key.clone())), ..self }
+    }
+
+    /// Completes with the reason once the credential no longer stands for the same caller with the same roles.
+    pub(crate) fn lapse(self, spawner: Spawner) -> BoxFuture<'static, Problem> {
+        let Self { guard, secret, principal, about } = self;
+        let Some(secret) = secret.filter(|_| !guard.is_off()) else { return Box::pin(pending()) };
         Box::pin(async move {
-            let [method, path, from] = &self.about;
+            let [method, path, from] = &about;
+            let about = About { method, path, from };
             loop {
                 spawner.sleep(CHECK_INTERVAL).await;
-                let found = self.guard.authenticate([header.as_bytes()], &About { method, path, from }).await;
-                if found.as_ref() != Ok(&self.principal) {
-                    return;
+                let found = match &secret {
+                    Secret::Header(header) => guard.authenticate([header.as_bytes()], &about).await,
+                    Secret::StreamToken(token, key) => guard.authenticate_stream(token, key, &about),
+                };
+                match found {
+                    Ok(found) if found == principal => {}
+                    Ok(_) => return Problem::new(Code::Unavailable, "the credential's roles have changed; try again"),
+                    Err(refusal) => return Problem::of_guard(refusal),
                 }
             }
         })
+    }
+}
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").field("principal", &self.principal.name).finish_non_exhaustive()
+    }
+}
+
+/// Runs a request that may wait, and refuses it if the credential lapses first.
+pub(crate) async fn unless_lapsed<T>(
+    lapse: BoxFuture<'static, Problem>,
+    request: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
+    tokio::select! {
+        biased;
+        problem = lapse => Err(problem),
+        result = request => result,
     }
 }

@@ -23,8 +23,9 @@ use crate::nodes::Nodes;
 pub(crate) const PIECE_BYTES_MAX: u32 = 64 * 1024;
 /// Clients that stop reading for this long are disconnected. They can reconnect and resume.
 pub(crate) const STALLED_MAX: Duration = Duration::from_secs(30);
-/// Maximum duration of a live history if credentials are required. Clients then reconnect and authenticate again, because a
-/// credential may have expired.
+/// Time without an answer from the nodes after which a stream tells its client. Failovers take far less.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(30);
+/// Maximum duration of a live history if credentials are required. Clients then reconnect.
 pub(crate) const LIFE_MAX: Duration = Duration::from_secs(300);
 /// Long-poll wait at a node.
 const POLL_WAIT: Duration = Duration::from_secs(20);
@@ -98,42 +99,49 @@ impl<N: Nodes> Operations<N> {
 }
 
 impl<N: Nodes> Polls<N> {
-    /// Polls until there are events, even while no owner can be found. `convert` converts the events that follow a version,
-    /// if there are any, and returns the version of the last one. Fails if a retry makes no sense.
+    /// Polls until there are events, also through failovers. `convert` converts the events that follow a version, if there are
+    /// any, and returns the version of the last one. Fails if a retry makes no sense, or after [`OUTAGE_MAX`] without an answer.
     pub(crate) async fn next<T>(
         &self,
         convert: impl Fn(Version, &[Event<'_>]) -> Option<(Version, T)>,
     ) -> Result<(Version, T), Problem> {
-        let page = Page { wait: POLL_WAIT, ..self.page };
-        let mut pause = PAUSE_FIRST;
+        let (mut pause, mut wait, mut answered_at) = (PAUSE_FIRST, POLL_WAIT, self.seams.clock.now());
         loop {
-            let began = self.seams.clock.now();
+            let (began, page) = (self.seams.clock.now(), Page { wait, ..self.page });
             let polled =
-                self.forward.events(&self.key, page, &self.traceparent, POLL_WAIT + self.seams.time(POLL_GRACE)).await;
+                self.forward.events(&self.key, page, &self.traceparent, wait + self.seams.time(POLL_GRACE)).await;
             // The new cluster may have other events under the versions that the client has seen.
             if self.replacements != self.forward.nodes().replacements() {
                 let detail = "the cluster was replaced, and this history ended with it: read it again from the start";
                 return Err(Problem::new(Code::NotFound, detail));
             }
-            if let Ok(reply) = &polled {
-                match replica::unwrapped(reply.response()).0 {
-                    Response::Events { events, .. } => {
-                        if let Some(events) = convert(page.after, &visible(events, self.shows_principals)) {
-                            return Ok(events);
-                        }
+            let failure = match polled.as_ref().map(|reply| replica::unwrapped(reply.response()).0) {
+                Ok(Response::Events { events, .. }) => {
+                    match convert(page.after, &visible(events, self.shows_principals)) {
+                        Some(events) => return Ok(events),
+                        None => None,
                     }
-                    Response::Refused(refusal) => {
-                        let problem = Problem::refused(&refusal);
-                        if self.is_final(&problem) {
-                            return Err(problem);
-                        }
+                }
+                Ok(Response::Refused(refusal)) => {
+                    let problem = Problem::refused(&refusal);
+                    if self.is_final(&problem) {
+                        return Err(problem);
                     }
-                    _ => {}
+                    (!problem.is_unbegun(page.after)).then_some(refusal.code)
                 }
-                if self.seams.clock.now().since(began) >= POLL_WAIT_MIN {
-                    pause = PAUSE_FIRST;
-                    continue;
-                }
+                Ok(_) => Some(Code::Unavailable),
+                Err(code) => Some(*code),
+            };
+            let now = self.seams.clock.now();
+            match failure {
+                None => (wait, answered_at) = (POLL_WAIT, now),
+                // Only a poll without a wait proves an outage: a node may just have no room for long polls.
+                Some(code) if wait.is_zero() && now.since(answered_at) >= OUTAGE_MAX => return Err(outage(code)),
+                Some(_) => wait = Duration::ZERO,
+            }
+            if polled.is_ok() && now.since(began) >= POLL_WAIT_MIN {
+                pause = PAUSE_FIRST;
+                continue;
             }
             self.seams.spawner.sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -151,6 +159,16 @@ impl<N: Nodes> Polls<N> {
             ProblemCode::Shared(Code::Overloaded | Code::Unavailable | Code::Internal | Code::UnknownOutcome) => false,
             _ => true,
         }
+    }
+}
+
+/// The problem that ends a live history whose polls fail with `code`.
+fn outage(code: Code) -> Problem {
+    match code {
+        Code::Overloaded => {
+            Problem::new(code, "the owner of this entity has too many requests in flight; try again later")
+        }
+        _ => Problem::new(Code::Unavailable, "the owner of this entity has not answered for 30 s; try again later"),
     }
 }
 

@@ -112,6 +112,14 @@ impl Problem {
         )
     }
 
+    pub(crate) fn foreign_host() -> Self {
+        Self::of(
+            ProblemCode::CrossOrigin,
+            "browsers may not use this host name; add it to the gateway's allowed_hosts, or start berth with \
+            --allowed-host. Nothing was applied",
+        )
+    }
+
     pub(crate) fn not_handled(detail: &'static str) -> Self {
         Self::of(ProblemCode::NotHandled, detail)
     }

@@ -5,7 +5,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::problem::Problem;
 
-pub(crate) const BERTH_SEQUENCE: HeaderName = HeaderName::from_static("berth-sequence");
+const BERTH_SEQUENCE: HeaderName = HeaderName::from_static("berth-sequence");
 
 /// The request's sequence number, if it has one.
 pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Sequence<'_>>, Problem> {

@@ -9,7 +9,7 @@ use http::HeaderValue;
 use super::problem::Problem;
 
 /// The client's session token, if it has sent one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Session(Option<Token>);
 
 impl Session {

@@ -108,3 +108,33 @@ async fn a_page_that_may_not_call_changes_nothing() {
     assert_eq!(node.asked(), 0);
     assert_eq!(ask(&seams, "POST", PUBLIC, ADD, &[("sec-fetch-site", "same-origin")], "").await.status, 200);
 }
+
+#[tokio::test(start_paused = true)]
+async fn browsers_must_use_an_allowed_host_name() {
+    let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
+    for (allowed, host, is_refused) in [
+        (&[][..], "rebound.test:8080", false),
+        (&["*"], "rebound.test:8080", false),
+        (&["Shop.test"], "rebound.test:8080", true),
+        (&["Shop.test"], "localhost.rebound.test", true),
+        (&["Shop.test"], "shop.TEST.:8080", false),
+        (&["Shop.test"], "localhost:8080", false),
+        (&["Shop.test"], "app.localhost", false),
+        (&["Shop.test"], "[::1]:8080", false),
+    ] {
+        let seams = Seams::simulated(1);
+        let allowed_hosts = allowed.iter().map(|name| (*name).to_owned()).collect();
+        let (_node, _gateway) = node_and_gateway(&seams, Config { allowed_hosts, ..Config::default() }).await;
+        let origin = format!("http://{host}");
+        for (method, port, path, sign) in [
+            ("POST", PUBLIC, ADD, ("origin", origin.as_str())),
+            ("GET", PUBLIC, ALICE, browser),
+            ("GET", crate::ADMIN, "/metrics", browser),
+        ] {
+            let answer = ask(&seams, method, port, path, &[("host", host), sign], "").await;
+            assert_eq!(answer.status, if is_refused { 403 } else { 200 }, "{host} {path}");
+            assert_eq!(answer.text().contains("allowed_hosts"), is_refused, "{host} {path}");
+            assert_eq!(ask(&seams, method, port, path, &[("host", host)], "").await.status, 200, "no browser");
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod guarded;
 mod histories;
 mod queries;
 mod reading;
+mod streams;
 mod watch;
 
 use std::sync::Arc;

@@ -170,6 +170,8 @@ async fn a_malformed_request_names_its_mistake() {
         (&counters(0..257), "has 257"),
         (r#"{"entities":[{"kind":"counter","id":"a"},{"kind":"counter","id":"a"}]}"#, "/entities/1"),
         (r#"{"entities":[{"kind":"counter","id":"a","after":1}]}"#, "unknown field `after`"),
+        (r#"{"queries":[{"name":"a","path":""},{"name":"a","path":""}]}"#, "/queries/1"),
+        (&json!({ "queries": vec![json!({ "name": "a", "path": "" }); 65] }).to_string(), "has 65"),
     ] {
         let answer = ask(&seams, "POST", PUBLIC, WATCH, &[], body).await;
         assert!(answer.status == 400 && answer.text().contains(remedy), "{body}: {}", answer.text());

@@ -26,7 +26,8 @@ pub(super) async fn guard(State(admin): State<Admin>, request: Request, next: Ne
     }
     let from = parts.extensions.get::<Connection>().map_or("", Connection::from);
     let about = About { method: parts.method.as_str(), path, from };
-    if Origins::new(&[]).refuse(&parts) {
+    // This port serves no page, so one that counts as its origin has pointed its own name here (DNS rebinding).
+    if Origins::new(&[]).refuse(&parts) || (!parts.method.is_safe() && http_port::host::is_of_remote_page(&parts)) {
         admin.guard.note_foreign_page(&about);
         let head = (StatusCode::FORBIDDEN, "forbidden", "Forbidden");
         return admin.problem(

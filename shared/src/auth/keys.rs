@@ -10,8 +10,9 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::grants::{self, Grants};
-use super::{Principal, Refusal};
+use super::{Principal, Refusal, Role, Target};
 use crate::config::without_source;
+use crate::key::EntityKey;
 
 /// Maximum number of keys of one port.
 const KEYS_MAX: usize = 10_000;
@@ -49,6 +50,8 @@ pub(super) struct Ring {
     /// guess was right.
     pepper: [u8; 32],
     keys: HashMap<[u8; 32], Known>,
+    /// The roles of all keys with the same principal's name.
+    grants: HashMap<Arc<str>, Vec<Arc<Grants>>>,
     algorithms: Vec<Algorithm>,
 }
 
@@ -61,7 +64,7 @@ impl Ring {
     /// Combines the keys of the configuration with those of a file. An error names the invalid key.
     pub(super) fn new(configured: &[ApiKey], file: Option<&[u8]>, pepper: [u8; 32]) -> Result<Self, String> {
         let from_file = file.map(parse_file).transpose()?.unwrap_or_default();
-        let mut ring = Self { pepper, keys: HashMap::new(), algorithms: Vec::new() };
+        let mut ring = Self { pepper, keys: HashMap::new(), grants: HashMap::new(), algorithms: Vec::new() };
         for key in configured.iter().chain(&from_file) {
             ring.add(key).map_err(|why| format!("the key {:?}: {why}", key.name))?;
         }
@@ -82,6 +85,11 @@ impl Ring {
             }
         }
         Err(Refusal::UnknownKey)
+    }
+
+    /// True if some key of the principal `name` may read `entity`.
+    pub(super) fn may_read(&self, name: &str, entity: &EntityKey) -> bool {
+        self.grants.get(name).into_iter().flatten().any(|grants| grants.allow(Role::Read, Target::Entity(entity)))
     }
 
     fn add(&mut self, key: &ApiKey) -> Result<(), String> {
@@ -106,6 +114,7 @@ impl Ring {
         if self.keys.len() == KEYS_MAX {
             return Err(format!("there are more than {KEYS_MAX} keys"));
         }
+        self.grants.entry(principal.name.clone()).or_default().push(principal.grants.clone());
         if self.keys.insert(self.place(algorithm, hash), Known { hash, principal }).is_some() {
             return Err("another key has the same hash".to_owned());
         }

@@ -180,17 +180,22 @@ impl Guard {
         self.stream_tokens.issue(caller, entity, self.now_seconds())
     }
 
-    /// Identifies a caller that follows the history of `entity` by such a token.
+    /// Identifies a caller that follows the history of `entity` by such a token. A token ends with the API key that made it.
     pub fn authenticate_stream(
         &self,
         token: &str,
         entity: &EntityKey,
         about: &About<'_>,
     ) -> Result<Principal, Refusal> {
-        if let Policy::Everybody(principal) = &*self.policy {
-            return Ok(principal.clone());
-        }
-        let principal = self.stream_tokens.check(token, entity, self.now_seconds());
+        let keys = match &*self.policy {
+            Policy::Everybody(principal) => return Ok(principal.clone()),
+            Policy::Credentials(credentials) => &credentials.keys,
+        };
+        let principal = self.stream_tokens.check(token, entity, self.now_seconds()).and_then(|principal| {
+            let maker = principal.name.strip_prefix("stream:").filter(|name| name.starts_with("key:"));
+            let is_revoked = keys.as_ref().zip(maker).is_some_and(|(keys, name)| !keys.may_read(name, entity));
+            if is_revoked { Err(Refusal::UnknownKey) } else { Ok(principal) }
+        });
         // Expiry is the usual end of such a token, and no reason for an alert.
         principal.inspect_err(|refusal| match refusal {
             Refusal::Expired => {}
@@ -358,6 +363,13 @@ impl Keys {
         match self {
             Self::Fixed(ring) => ring.find(key),
             Self::Watched(ring) => ring.get().find(key),
+        }
+    }
+
+    fn may_read(&self, name: &str, entity: &EntityKey) -> bool {
+        match self {
+            Self::Fixed(ring) => ring.may_read(name, entity),
+            Self::Watched(ring) => ring.get().may_read(name, entity),
         }
     }
 

@@ -1,7 +1,8 @@
 // Sends requests: it chooses the gateway, adds the credential and the session, limits the time, and retries.
 
-import { BerthError, checkOptions, messageOf } from "./errors.js";
+import { BerthError, NotSentError, UnknownOutcomeError, checkOptions, messageOf } from "./errors.js";
 import { parseJson } from "./json.js";
+import { Order } from "./order.js";
 import { Failure, Retry } from "./retry.js";
 import { Session } from "./session.js";
 
@@ -16,6 +17,7 @@ import { Session } from "./session.js";
  * @property {Record<string, string>} [headers]
  * @property {string} [body]
  * @property {string} [idempotencyKey] Only calls that change something have one.
+ * @property {string} [entity] The entity that the call changes.
  * @property {string} [consistency]
  * @property {number} [waitMs] How long the gateway waits for events, on top of all time limits.
  */
@@ -49,16 +51,20 @@ export class Transport {
   #closing = new AbortController();
   /** @type {Set<string | undefined>} The latest keys whose outcome was unknown. Refusing a repetition does not settle that. */
   #doubtful = new Set();
+  #order = new Order();
+  /** True once a stream or a long poll has worked, which shows that the address is right. */
+  hasStreamed = false;
 
   /** @param {Options} options */
   constructor(options) {
-    checkOptions(options, ["url", "token", "headers", "session", "deadlineMs", "attemptMs", "attemptsMax", "fetch"]);
+    checkOptions(options, ["url", "token", "headers", "session", "deadlineMs", "attemptMs", "attemptsMax", "ordered", "fetch"]);
     this.#options = options;
     this.#addresses = [options.url].flat().map(parseAddress);
     if (this.#addresses.length === 0) throw new TypeError("url must have at least one address");
     this.deadlineMs = positive("deadlineMs", options.deadlineMs ?? 30_000);
     this.attemptMs = positive("attemptMs", options.attemptMs ?? 5000);
-    this.attemptsMax = positive("attemptsMax", options.attemptsMax ?? 16);
+    this.attemptsMax = positive("attemptsMax", options.attemptsMax ?? Infinity);
+    this.ordered = boolean("ordered", options.ordered ?? true);
     this.session = new Session(options.session);
   }
 
@@ -69,9 +75,17 @@ export class Transport {
   /**
    * Returns a controller that is aborted with `signal` or when the client is closed. Abort it when its work is done.
    * @param {AbortSignal | undefined} signal
+   * @param {(closure: BerthError) => void} [onClose] Called if it is the client that ends the work.
    */
-  scope(signal) {
-    return controllerUnder([signal, this.#closing.signal]);
+  scope(signal, onClose) {
+    const closing = this.#closing.signal;
+    const scope = controllerUnder([signal, closing]);
+    if (onClose === undefined) return scope;
+    const notify = () => closing.aborted && scope.signal.reason === closing.reason && onClose(closing.reason);
+    // A handler that starts again on a closed client must not block the page.
+    if (closing.aborted) setTimeout(notify);
+    else onAbort(scope.signal, () => queueMicrotask(notify));
+    return scope;
   }
 
   /** @param {number} attemptsMax */
@@ -82,7 +96,7 @@ export class Transport {
   /**
    * Makes attempts until there is an answer, a refusal that will not change, or no time left.
    * @param {Call} call
-   * @param {import("./index.js").CallOptions} options
+   * @param {import("./index.js").CallOptions & { ordered?: boolean }} options
    * @returns {Promise<Answer>}
    */
   async call(call, options) {
@@ -90,9 +104,12 @@ export class Transport {
     const attemptMs = positive("attemptMs", options.attemptMs ?? this.attemptMs);
     const deadline = performance.now() + deadlineMs + (call.waitMs ?? 0);
     const retry = this.newRetry(this.attemptsMax);
-    retry.isUnknown = this.#doubtful.has(call.idempotencyKey);
+    const turn = call.entity && boolean("ordered", options.ordered ?? this.ordered) ? this.#order.enter(call.entity) : undefined;
     const scope = this.scope(options.signal);
+    /** @type {Error | undefined} */
+    let doubt;
     try {
+      if (turn) await awaitTurn(turn, deadline, scope.signal);
       for (;;) {
         scope.signal.throwIfAborted();
         const limits = { signal: scope.signal, attemptMs, remainingMs: deadline - performance.now() };
@@ -104,10 +121,14 @@ export class Transport {
         await sleep(pause, scope.signal);
       }
     } catch (error) {
+      retry.isUnknown ||= this.#doubtful.has(call.idempotencyKey);
       if (retry.isUnknown && call.idempotencyKey !== undefined) this.#doubtful.add(call.idempotencyKey);
       if (this.#doubtful.size > DOUBTFUL_KEYS_MAX) this.#doubtful.delete(this.#doubtful.values().next().value);
-      throw retry.conclude(error, call.idempotencyKey);
+      const concluded = retry.conclude(error, call.idempotencyKey);
+      if (concluded instanceof UnknownOutcomeError) doubt = concluded;
+      throw concluded;
     } finally {
+      turn?.leave(doubt);
       scope.abort(DONE);
     }
   }
@@ -166,7 +187,7 @@ export class Transport {
       prefer: call.waitMs ? undefined : `wait=${seconds}`,
       ...call.headers,
     });
-    const url = urlOf(address, call, this.session.isWhole);
+    const url = address + pathOf(call, this.session.isWhole);
     /** @type {<T>(consume: (response: Response) => Promise<T>) => Promise<T>} */
     return async (consume) => {
       try {
@@ -203,14 +224,14 @@ export class Transport {
 }
 
 /**
- * Parses the JSON object of an answer. `member` tells Berth's answer from that of another server at the same address.
+ * Parses the JSON object of an answer. One of `members` tells Berth's answer from that of another server at the address.
  * @param {string} text
- * @param {string} member
+ * @param {string[]} members
  * @returns {any}
  */
-export function objectOf(text, member) {
+export function objectOf(text, ...members) {
   const value = objectOrNothing(text);
-  if (value !== undefined && member in value) return value;
+  if (value !== undefined && members.some((member) => member in value)) return value;
   throw new BerthError("the answer does not come from a Berth gateway; check the client's url");
 }
 
@@ -294,6 +315,26 @@ function unlessAborted(promise, signal) {
   });
 }
 
+/**
+ * Waits until a command may be sent.
+ * @param {import("./order.js").Turn} turn
+ * @param {number} deadline
+ * @param {AbortSignal} signal
+ */
+async function awaitTurn(turn, deadline, signal) {
+  const waiting = controllerUnder([signal]);
+  const late = () => new NotSentError("its deadline passed while it waited for earlier ones to this entity");
+  const timer = setTimeout(() => waiting.abort(late()), Math.min(deadline - performance.now(), TIMER_MAX_MS));
+  onAbort(signal, turn.abandon);
+  try {
+    await unlessAborted(turn.ready, waiting.signal);
+    if (performance.now() >= deadline) throw late();
+  } finally {
+    clearTimeout(timer);
+    waiting.abort(DONE);
+  }
+}
+
 /** @param {(AbortSignal | undefined)[]} parents */
 function controllerUnder(parents) {
   const controller = new AbortController();
@@ -325,17 +366,26 @@ function positive(name, value) {
 }
 
 /**
- * @param {string} address
+ * @param {string} name
+ * @param {boolean} value
+ */
+function boolean(name, value) {
+  if (typeof value === "boolean") return value;
+  throw new TypeError(`${name} must be true or false`);
+}
+
+/**
+ * Returns the path of a call, with its parameters.
  * @param {Call} call
  * @param {boolean} isSessionWhole
  */
-function urlOf(address, call, isSessionWhole) {
+export function pathOf(call, isSessionWhole) {
   // The default is a read from the owner, which has all that the session has seen.
   const consistency = call.consistency === "session" && !isSessionWhole ? undefined : call.consistency;
   /** @type {Parameter[]} */
   const parameters = [...(call.query ?? []), ["consistency", consistency]];
   const query = parameters.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${encodeURIComponent(value)}`));
-  return `${address}/v1/${call.path.map(encodeURIComponent).join("/")}${query.length > 0 ? "?" : ""}${query.join("&")}`;
+  return `/v1/${call.path.map(encodeURIComponent).join("/")}${query.length > 0 ? "?" : ""}${query.join("&")}`;
 }
 
 /** @param {Record<string, string | undefined>} values */

@@ -4,7 +4,7 @@ import { CALL_OPTIONS, Transport, objectOf } from "./call.js";
 import { entityOf } from "./entity.js";
 import { checkOptions } from "./errors.js";
 import { followFeed, readFeed } from "./feed.js";
-import { queryAll, queryCall, totalsCall, watchAnswer } from "./query.js";
+import { queryAll, queryCall, totalsCall } from "./query.js";
 import { Watches } from "./watch.js";
 
 /** `await` and `JSON.stringify` call these on any object that has them. */
@@ -17,10 +17,20 @@ const RESERVED = ["then", "toJSON"];
 export function connect(options) {
   const transport = new Transport(options);
   const watches = new Watches(transport);
+  /** @type {Map<string, WeakRef<import("./index.js").EntityMethods>>} The entities that the application still refers to. */
+  const entities = new Map();
+  const collected = new FinalizationRegistry((/** @type {string} */ key) => entities.get(key)?.deref() ?? entities.delete(key));
   /** @type {(kind: string, id: string) => import("./index.js").EntityMethods} */
   const entity = (kind, id) => {
+    // This comes first, because it checks the names.
     const methods = entityOf(transport, watches, kind, id);
-    return withShortcuts(methods, methods.execute);
+    const key = `${kind}/${id}`;
+    const known = entities.get(key)?.deref();
+    if (known) return known;
+    const created = withShortcuts(methods, methods.execute);
+    entities.set(key, new WeakRef(created));
+    collected.register(created, key);
+    return created;
   };
   /** @type {import("./index.js").Client} */
   const client = {
@@ -31,9 +41,9 @@ export function connect(options) {
     },
     query: async (kind, query = {}) => objectOf((await transport.call(queryCall(kind, query), query)).text, "entities"),
     queryAll: (kind, query = {}) => queryAll(transport, kind, query),
-    watchQuery: (kind, query, listener, how = {}) => watchAnswer(transport, queryCall(kind, query), "entities", listener, how),
+    watchQuery: (kind, query, listener, how = {}) => watches.add({ call: queryCall(kind, query) }, listener, how),
     totals: async (kind, query = {}) => objectOf((await transport.call(totalsCall(kind, query), query)).text, "groups"),
-    watchTotals: (kind, query, listener, how = {}) => watchAnswer(transport, totalsCall(kind, query), "groups", listener, how),
+    watchTotals: (kind, query, listener, how = {}) => watches.add({ call: totalsCall(kind, query) }, listener, how),
     feed: (query = {}) => /** @type {Promise<any>} */ (readFeed(transport, query)),
     followFeed: (query = {}) => /** @type {AsyncGenerator<any, void>} */ (followFeed(transport, query)),
     get sessionToken() {
@@ -52,11 +62,14 @@ export function connect(options) {
  * @returns {T}
  */
 function withShortcuts(target, method) {
+  /** @type {Map<string, unknown>} Each shortcut stays the same function, as dependencies of React's hooks must. */
+  const shortcuts = new Map();
   return new Proxy(target, {
     get(_, name) {
       const isShortcut = typeof name === "string" && /^[a-z][a-zA-Z0-9-]*$/.test(name) && !RESERVED.includes(name);
       if (!isShortcut || name in target) return Reflect.get(target, name);
-      return method.bind(undefined, name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`));
+      if (!shortcuts.has(name)) shortcuts.set(name, method.bind(undefined, name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)));
+      return shortcuts.get(name);
     },
   });
 }

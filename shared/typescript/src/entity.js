@@ -11,7 +11,7 @@ import { FOLLOW_OPTIONS, poll } from "./stream.js";
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
 /** @typedef {import("./index.js").WriteOptions} WriteOptions */
 
-const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "ifVersion", "ifExists"];
+const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "ifVersion", "ifExists", "ordered"];
 const ID_BYTES_MAX = 512;
 
 /**
@@ -40,7 +40,7 @@ export function entityOf(transport, watches, kind, id) {
       return { events: page?.events ?? [], next: page?.next ?? null };
     },
     follow: (options = {}) => follow(transport, path, options),
-    watch: (listener, options = {}) => watches.add(kind, id, listener, options),
+    watch: (listener, options = {}) => watches.add({ kind, id }, listener, options),
   };
 }
 
@@ -59,7 +59,7 @@ async function execute(transport, path, command, body, options) {
   const target = { path: [...path, checkName("command", command)], body: stringifyJson(body ?? {}) };
   let answer;
   try {
-    answer = await transport.call({ method: "POST", ...target, headers, idempotencyKey }, options);
+    answer = await transport.call({ method: "POST", ...target, headers, idempotencyKey, entity: path.join("/") }, options);
   } catch (error) {
     if (!(error instanceof RefusedError && error.code === "rejected")) throw error;
     return { ok: false, rejected: error.problem.reason ?? "rejected", detail: error.problem.detail, idempotencyKey };
@@ -82,7 +82,7 @@ async function remove(transport, path, options) {
   checkOptions(options, [...WRITE_OPTIONS, "erase"]);
   const { idempotencyKey, headers } = writing(options);
   const query = Object.entries({ erase: options.erase === undefined ? undefined : String(options.erase) });
-  const answer = await transport.call({ method: "DELETE", path, query, headers, idempotencyKey }, options);
+  const answer = await transport.call({ method: "DELETE", path, query, headers, idempotencyKey, entity: path.join("/") }, options);
   // The tag of a replicated kind also names the cluster.
   const version = /^(?:W\/)?"(\d+)(?:\.[0-9a-f]+)?"$/.exec(answer.headers.get("etag") ?? "")?.[1];
   if (answer.status !== 204 || version === undefined) {
@@ -120,8 +120,8 @@ async function* follow(transport, path, options) {
   /** @type {(wait: number) => Call} */
   const next = (wait) => ({ method: "GET", path: [...path, "events"], query: Object.entries({ after, wait }) });
   // An entity that had events and has none now was lost in a recovery, which the caller must hear of.
-  for await (const text of poll(transport, next, options, (problem) => after === 0 && hasNoEvents(problem))) {
-    for (const event of objectOf(text, "events").events) {
+  for await (const page of poll(transport, next, "events", options, (problem) => after === 0 && hasNoEvents(problem))) {
+    for (const event of page.events) {
       if (options.signal?.aborted) return;
       after = event.version;
       yield event;

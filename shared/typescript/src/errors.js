@@ -20,6 +20,18 @@ export class UnavailableError extends BerthError {
   name = "UnavailableError";
 }
 
+export class NotSentError extends UnavailableError {
+  name = "NotSentError";
+
+  /**
+   * @param {string} reason
+   * @param {unknown} [cause]
+   */
+  constructor(reason, cause) {
+    super(`the command was not sent, because ${reason}`, { cause });
+  }
+}
+
 export class UnknownOutcomeError extends BerthError {
   name = "UnknownOutcomeError";
 

@@ -31,9 +31,7 @@ export async function* followFeed(transport, query) {
   checkOptions(query, [...FEED_OPTIONS, ...FOLLOW_OPTIONS]);
   let { cursor } = query;
   let hasCaughtUp = false;
-  for await (const text of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), query)) {
-    /** @type {FeedPage} */
-    const page = objectOf(text, "cursor");
+  for await (const page of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), "cursor", query)) {
     const isNews = page.events.length > 0 || (page.caughtUp && !hasCaughtUp);
     cursor = page.cursor;
     hasCaughtUp ||= page.caughtUp;

@@ -18,12 +18,14 @@ export interface Options {
   headers?: Record<string, string> | (() => Record<string, string>);
   /** The `sessionToken` of another client, whose session this one continues. */
   session?: string;
-  /** The time for a call with all its attempts. The default is 30,000. */
+  /** The time for a call with all its attempts, and its wait for earlier commands. The default is 30,000. */
   deadlineMs?: number;
   /** The time that a gateway gets for one attempt. The default is 5,000. */
   attemptMs?: number;
-  /** The default is 16. */
+  /** By default, only the deadline limits the attempts. */
   attemptsMax?: number;
+  /** By default, the commands to one entity take effect in the order of the calls. With false, they are sent concurrently. */
+  ordered?: boolean;
   /** Replaces the global `fetch`. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
 }
@@ -69,7 +71,7 @@ export type Berth<Kinds extends KindsShape<Kinds> = AnyKinds> = Client<Kinds> & 
 };
 
 export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
-  /** Names an entity. Nothing is sent. */
+  /** Names an entity. Nothing is sent. The same names give the same object. */
   entity<Name extends keyof Kinds & string>(kind: Name, id: string): Entity<Kinds[Name]>;
   /** Describes the kinds that the caller may see. */
   kinds(options?: CallOptions): Promise<KindDescription[]>;
@@ -80,7 +82,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
     kind: Name,
     query?: Query & ReadOptions,
   ): AsyncGenerator<Listed<Kinds[Name]>, void>;
-  /** Reports the first page of a query whenever it changes. It takes a connection of its own. */
+  /** Reports the first page of a query whenever it changes. It shares the connection of watches. */
   watchQuery<Name extends keyof Kinds & string>(
     kind: Name,
     query: Omit<Query, "cursor" | "prefix">,
@@ -88,7 +90,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
     options?: WatchOptions,
   ): Stop;
   totals(kind: keyof Kinds & string, query?: TotalsQuery & ReadOptions): Promise<Totals>;
-  /** Reports totals whenever they change. It takes a connection of its own. */
+  /** Reports totals whenever they change. They share the connection of watches. */
   watchTotals(
     kind: keyof Kinds & string,
     query: TotalsQuery,
@@ -105,7 +107,7 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   ): AsyncGenerator<FeedPage<Kinds, Name>, void>;
   /** The token of all that this client's calls have seen. Undefined before the first answer, and if answers have overlapped. */
   readonly sessionToken: string | undefined;
-  /** Ends all calls, watches and iterations of this client. */
+  /** Ends all calls, watches and iterations of this client. Their `onStatus` hears of it, or else their `onError`. */
   close(): void;
 }
 
@@ -157,12 +159,14 @@ export interface WriteOptions extends CallOptions {
   ifVersion?: number;
   /** Requires that the entity exists (true), or that it does not (false). */
   ifExists?: boolean;
+  /** Replaces the client's `ordered`. With false, this call waits for no other, and none waits for it. */
+  ordered?: boolean;
 }
 
 export interface FollowOptions {
   /** Ends the iteration without an error. */
   signal?: AbortSignal;
-  /** Called with true when the stream is open, and with false and the cause while the client reconnects or a watched state is stale. */
+  /** Called with true when data flows, and with false and the cause when it does not, or when the kind of the cause changes. */
   onStatus?: (connected: boolean, cause?: BerthError) => void;
 }
 
@@ -350,6 +354,11 @@ export class RefusedError extends BerthError {
 
 /** No gateway has answered in time. This call has not applied a command. */
 export class UnavailableError extends BerthError {}
+
+/** The command could not keep its place in the order. Its `cause` is the `UnknownOutcomeError` of an earlier one, if there is one. */
+export class NotSentError extends UnavailableError {
+  constructor(reason: string, cause?: unknown);
+}
 
 /** The command may have been applied. Repeat it with this `idempotencyKey` to get its outcome. */
 export class UnknownOutcomeError extends BerthError {

@@ -1,9 +1,8 @@
-// Listings, queries and totals, once or live.
+// Builds the requests for listings, queries and totals, and reads their pages.
 
 import { READ_OPTIONS, objectOf } from "./call.js";
-import { checkName, checkOptions, isolate } from "./errors.js";
+import { checkName, checkOptions } from "./errors.js";
 import { stringifyJson } from "./json.js";
-import { WATCH_OPTIONS, fail, listen } from "./stream.js";
 
 /** @typedef {import("./call.js").Call} Call */
 /** @typedef {import("./call.js").Parameter} Parameter */
@@ -51,34 +50,6 @@ export async function* queryAll(transport, kind, query) {
     yield* page.entities;
     cursor = page.next ?? undefined;
   } while (cursor !== undefined);
-}
-
-/**
- * Reports the answer to a call whenever it changes.
- * @param {Transport} transport
- * @param {Call} call
- * @param {string} member A member that each answer has.
- * @param {(answer: any) => void} listener
- * @param {import("./index.js").WatchOptions} options
- * @returns {import("./index.js").Stop}
- */
-export function watchAnswer(transport, call, member, listener, options) {
-  checkOptions(options, WATCH_OPTIONS);
-  if (typeof listener !== "function") throw new TypeError("a live query needs a function that receives the answers");
-  const scope = transport.scope(options.signal);
-  let last = "";
-  const receive = (/** @type {string} */ data) => {
-    // Each new connection begins with the current answer.
-    if (data === last) return;
-    const answer = objectOf(data, member);
-    last = data;
-    isolate(() => listener(answer));
-  };
-  listen(transport, () => call, receive, { signal: scope.signal, onStatus: options.onStatus }).catch((error) => {
-    scope.abort();
-    fail(options, error);
-  });
-  return () => scope.abort();
 }
 
 /**

@@ -43,7 +43,9 @@ export class Failure extends Error {
   get isRetryable() {
     if (this.problem === undefined) return true;
     const { code, status } = this.problem;
-    return code === undefined ? [408, 425, 429, 500, 502, 503, 504].includes(status) : RETRYABLE.includes(code);
+    // Proxies have statuses and codes of their own, such as a CDN's 521.
+    if (status >= 500) return code !== "internal";
+    return code === undefined ? [408, 425, 429].includes(status) : RETRYABLE.includes(code);
   }
 
   /** A proxy that gives up on a gateway sends the same 503 as one that never reached it, so only Berth's codes are trusted. */

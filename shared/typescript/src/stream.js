@@ -2,49 +2,91 @@
 // neither a body nor a credential.
 
 import { TEXT_LENGTH_MAX, objectOf, readAnswer, readPieces, sleep } from "./call.js";
-import { isolate } from "./errors.js";
+import { RefusedError, isolate } from "./errors.js";
 import { Failure } from "./retry.js";
 
 /** @typedef {import("./call.js").Call} Call */
 /** @typedef {import("./call.js").Transport} Transport */
 /** @typedef {import("./index.js").FollowOptions} FollowOptions */
-/** @typedef {import("./index.js").WatchOptions} WatchOptions */
 
 export const FOLLOW_OPTIONS = ["signal", "onStatus"];
-export const WATCH_OPTIONS = [...FOLLOW_OPTIONS, "onError"];
 const POLL_SECONDS = 20;
 /** Gateways send a comment at least every 15 s, so a stream that is silent for this long is dead. */
 const SILENCE_MAX_MS = 35_000;
 /** A stream that has lasted this long has worked, and the pauses after it start short again. */
 const STEADY_MS = 2000;
+/** The least pause after a refusal that a call would take as final. */
+const REFUSED_PAUSE_MS = 500;
+
+/** The failed attempts of a stream since it last worked. A stream waits for more kinds of failures to pass than a call. */
+export class Recovery {
+  #transport;
+  #retry;
+  /** @type {number | undefined} Since when all tokens have been refused. */
+  #refusedAt;
+
+  /** @param {Transport} transport */
+  constructor(transport) {
+    this.#transport = transport;
+    this.#retry = transport.newRetry(Infinity);
+  }
+
+  /**
+   * Returns the milliseconds until the next attempt, or undefined to give up.
+   * @param {Failure} failure
+   */
+  judge(failure) {
+    const now = performance.now();
+    this.#refusedAt = failure.renewsToken ? (this.#refusedAt ?? now) : undefined;
+    // A token function may return its cached token for a while.
+    const mayRenew = this.#refusedAt !== undefined && now - this.#refusedAt < this.#transport.deadlineMs;
+    // At an address that has worked, an answer without a code comes from something on the way, such as a proxy without routes.
+    const isInterposed = this.#transport.hasStreamed && failure.problem?.code === undefined;
+    const pause = this.#retry.judge(failure, Infinity);
+    return pause ?? (mayRenew || isInterposed ? REFUSED_PAUSE_MS * (1 + 2 * Math.random()) : undefined);
+  }
+}
 
 /**
  * Yields the answers of a long poll until the signal is aborted. Only a refusal that will not change is thrown.
  * @param {Transport} transport
  * @param {(waitSeconds: number) => Call} next Builds the next request.
+ * @param {string} member A member that each answer has.
  * @param {FollowOptions} options
  * @param {(problem: import("./index.js").Problem) => boolean} [isEmpty] Selects refusals that only mean "nothing yet".
  */
-export async function* poll(transport, next, { signal, onStatus }, isEmpty = () => false) {
-  const scope = transport.scope(signal);
+export async function* poll(transport, next, member, { signal, onStatus }, isEmpty = () => false) {
   const report = changesTo(onStatus);
+  const scope = transport.scope(signal, (closure) => report(false, closure));
   const limits = { signal: scope.signal, attemptMs: transport.attemptMs, remainingMs: Infinity };
-  let retry = transport.newRetry(Infinity);
+  const read = async (/** @type {Response} */ response) => {
+    const { status, text } = await readAnswer(response);
+    try {
+      return objectOf(text, member);
+    } catch (error) {
+      throw Failure.refused({ status, detail: /** @type {Error} */ (error).message });
+    }
+  };
+  let recovery = new Recovery(transport);
   // The first request, and the first after a failure, does not wait, so that the caller soon learns that it is connected.
   let seconds = 0;
   try {
     while (!scope.signal.aborted) {
-      const outcome = await transport.attempt({ ...next(seconds), waitMs: seconds * 1000 }, limits, readAnswer);
+      const outcome = await transport.attempt({ ...next(seconds), waitMs: seconds * 1000 }, limits, read);
       if (scope.signal.aborted) return;
       const failure = outcome instanceof Failure && !(outcome.problem && isEmpty(outcome.problem)) ? outcome : undefined;
       seconds = failure ? 0 : POLL_SECONDS;
       if (failure) {
-        await recover(retry, failure, report, scope.signal);
+        const [pause, error] = [recovery.judge(failure), failure.toError()];
+        report(false, error);
+        if (pause === undefined) throw error;
+        await sleep(pause, scope.signal);
         continue;
       }
-      retry = transport.newRetry(Infinity);
+      recovery = new Recovery(transport);
+      transport.hasStreamed = true;
       report(true);
-      if (!(outcome instanceof Failure)) yield outcome.text;
+      if (!(outcome instanceof Failure)) yield outcome;
     }
   } finally {
     scope.abort();
@@ -56,78 +98,69 @@ export async function* poll(transport, next, { signal, onStatus }, isEmpty = () 
  * thrown.
  * @param {Transport} transport
  * @param {() => Call} next Builds the next request.
- * @param {(data: string) => void} receive
- * @param {{ signal: AbortSignal, onStatus: FollowOptions["onStatus"] }} options
+ * @param {{ receive: (data: string) => void, interrupt: (cause: Error) => void, signal: AbortSignal }} reader
  */
-export async function listen(transport, next, receive, { signal, onStatus }) {
-  const report = changesTo(onStatus);
-  const limits = { signal, attemptMs: transport.attemptMs, remainingMs: Infinity };
-  let retry = transport.newRetry(Infinity);
+export async function listen(transport, next, { receive, interrupt, signal }) {
+  let recovery = new Recovery(transport);
   while (!signal.aborted) {
-    let opened = Infinity;
-    const call = { ...next(), headers: { accept: "text/event-stream" } };
-    const failure = await transport.attempt(call, limits, async (response, extend) => {
-      if (!response.headers.get("content-type")?.startsWith("text/event-stream")) {
-        throw Failure.refused({ status: response.status, detail: "the answer is no event stream; check the client's url" });
-      }
-      opened = performance.now();
-      extend(SILENCE_MAX_MS);
-      report(true);
-      const parse = eventParser((type, data) => {
-        if (type === "problem") throw Failure.refused(objectOf(data, "code"));
-        if (!signal.aborted) receive(data);
-      });
-      await readPieces(response, (piece) => {
-        extend(SILENCE_MAX_MS);
-        parse(piece);
-      });
-      throw new Failure("lost", "the gateway has ended the stream");
-    });
+    const { failure, lastedMs } = await readStream(transport, next(), receive, signal);
     if (signal.aborted) return;
-    if (performance.now() - opened > STEADY_MS) retry = transport.newRetry(Infinity);
-    await recover(retry, failure, report, signal);
+    if (lastedMs > STEADY_MS) recovery = new Recovery(transport);
+    const pause = recovery.judge(failure);
+    if (pause === undefined) throw failure.toError();
+    interrupt(failure.toError());
+    await sleep(pause, signal);
   }
 }
 
 /**
- * Tells the caller that a watch has ended. Without a handler the error is uncaught, so that a watch never stops unnoticed.
- * @param {WatchOptions} options
- * @param {Error} error
+ * Passes on the messages of one event stream. Returns why it has ended, and how long it was open.
+ * @param {Transport} transport
+ * @param {Call} call
+ * @param {(data: string) => void} receive
+ * @param {AbortSignal} signal
  */
-export function fail({ onError }, error) {
-  isolate(() => {
-    if (!onError) throw error;
-    onError(error);
+export async function readStream(transport, call, receive, signal) {
+  const limits = { signal, attemptMs: transport.attemptMs, remainingMs: Infinity };
+  // With the second type, a gateway refuses with a status instead of an empty stream.
+  const headers = { accept: "text/event-stream, application/problem+json" };
+  let opened = Infinity;
+  const failure = await transport.attempt({ ...call, headers }, limits, async (response, extend) => {
+    if (!response.headers.get("content-type")?.startsWith("text/event-stream")) {
+      throw Failure.refused({ status: response.status, detail: "the answer is no event stream; check the client's url" });
+    }
+    transport.hasStreamed = true;
+    // Gateways before 0.2.0 do not say why.
+    if (response.headers.has("retry-after")) throw new Failure("lost", "the gateway cannot serve the stream for a while");
+    opened = performance.now();
+    extend(SILENCE_MAX_MS);
+    const parse = eventParser((type, data) => {
+      if (type === "problem") throw Failure.refused(objectOf(data, "code"));
+      if (!signal.aborted) receive(data);
+    });
+    await readPieces(response, (piece) => {
+      extend(SILENCE_MAX_MS);
+      parse(piece);
+    });
+    throw new Failure("lost", "the gateway has ended the stream");
   });
+  return { failure, lastedMs: performance.now() - opened };
 }
 
 /**
- * Wraps a status callback so that it hears only of changes.
+ * Wraps a status callback so that it hears only of changes: of the status, or of the kind of its cause.
  * @param {FollowOptions["onStatus"]} onStatus
  * @returns {NonNullable<FollowOptions["onStatus"]>}
  */
 export function changesTo(onStatus) {
-  /** @type {boolean | undefined} */
+  /** @type {unknown} */
   let last;
   return (connected, cause) => {
-    if (connected === last) return;
-    last = connected;
+    const status = cause instanceof RefusedError ? (cause.code ?? cause.status) : (cause?.name ?? connected);
+    if (status === last) return;
+    last = status;
     isolate(() => onStatus?.(connected, cause));
   };
-}
-
-/**
- * Waits for the next attempt, or throws if there is none.
- * @param {import("./retry.js").Retry} retry
- * @param {Failure} failure
- * @param {ReturnType<typeof changesTo>} report
- * @param {AbortSignal} signal
- */
-async function recover(retry, failure, report, signal) {
-  const pause = retry.judge(failure, Infinity);
-  if (pause === undefined) throw failure.toError();
-  report(false, failure.toError());
-  await sleep(pause, signal);
 }
 
 /**

@@ -408,6 +408,7 @@ async fn the_command_line_explains_itself() {
         "--ephemeral",
         "--shards <N>",
         "--cors-origin <ORIGIN>",
+        "--allowed-host <NAME>",
         "--config <FILE>",
         "--nodes <N>",
         "--gateway-port <P>",

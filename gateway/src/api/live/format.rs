@@ -97,8 +97,11 @@ pub(in crate::api) fn message(id: &str, json: &[u8]) -> Bytes {
 /// The last message of a stream that cannot continue: an event of the type `problem`, with the problem document.
 pub(in crate::api) fn problem_message(problem: Problem, path: &str, traceparent: &str) -> Bytes {
     let trace_id = TraceContext::parse(traceparent).map_or(0, |context| context.parent.trace_id());
-    let document = problem::document(&problem.into_content(), path, trace_id);
-    [b"event: problem\n", &*message("", &document)].concat().into()
+    problem_event(&problem::document(&problem.into_content(), path, trace_id))
+}
+
+pub(super) fn problem_event(document: &[u8]) -> Bytes {
+    [b"event: problem\n", &*message("", document)].concat().into()
 }
 
 /// The delay after which a client reconnects when its stream has ended.

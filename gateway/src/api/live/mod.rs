@@ -11,10 +11,11 @@ use berth_shared::auth::{Principal, STREAM_TOKEN_LIFE};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use http::header::{self as names, HeaderValue};
 use http::request::Parts;
 use http::{HeaderName, Method, Response};
+use http_body_util::BodyExt;
 
 pub(super) use self::format::{message, problem_message};
 pub(super) use self::pump::Pieces;
@@ -30,7 +31,6 @@ use super::{Api, query};
 use crate::forward::Page;
 use crate::nodes::Nodes;
 use crate::operations::HistoryRequest;
-use crate::operations::credential::Credential;
 use crate::operations::header::{BERTH_LAG, BERTH_SESSION};
 use crate::operations::problem::Problem;
 use crate::operations::replica::Lag;
@@ -42,6 +42,10 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_SPREAD: Duration = Duration::from_millis(2000);
 /// Turns off nginx's buffering of the response.
 const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+/// Headers that proxies add to a request.
+const PROXY_HEADERS: [&str; 4] = ["x-forwarded-for", "x-forwarded-host", "forwarded", "via"];
+/// Delay of a stream that a proxy has requested with a body.
+const PROXY_PAUSE: Duration = Duration::from_millis(100);
 
 impl<N: Nodes> Api<N> {
     /// Responds once the first page is read, so that the request can still be refused. Later events are streamed.
@@ -49,6 +53,7 @@ impl<N: Nodes> Api<N> {
         &self,
         key: &EntityKey,
         parts: &Parts,
+        principal: &Principal,
         shows_principals: bool,
         traceparent: &str,
     ) -> Result<Response<Body>, Problem> {
@@ -62,18 +67,42 @@ impl<N: Nodes> Api<N> {
         let time = preferences.deadline();
         let request = HistoryRequest { key, page, shows_principals, session: &session, time, traceparent };
         let begun = self.operations.begin_live(request, |after, events| format.messages(after, events)).await?;
-        let rest = stream::unfold((begun.polls, format), |(mut polls, format)| async move {
-            let (last, messages) = polls.next(|after, events| format.messages(after, events)).await.ok()?;
-            polls.page.after = last;
-            Some((messages, (polls, format)))
+        // Other readers may take every message for an event. They learn of the problem when they reconnect.
+        let tells_problem = accept::names_problems(&parts.headers);
+        let following = (begun.polls, format, parts.uri.path().to_owned(), traceparent.to_owned());
+        let rest = stream::unfold(Some(following), move |following| async move {
+            let (mut polls, format, path, traceparent) = following?;
+            match polls.next(|after, events| format.messages(after, events)).await {
+                Ok((last, messages)) => {
+                    polls.page.after = last;
+                    Some((messages, Some((polls, format, path, traceparent))))
+                }
+                Err(problem) => tells_problem.then(|| (problem_message(problem, &path, &traceparent), None)),
+            }
         });
-        let body = self.event_stream(parts, permit, &begun.events.unwrap_or_default(), rest.boxed());
+        let body = self.event_stream(parts, principal, permit, &begun.events.unwrap_or_default(), rest.boxed());
         Ok(response(body, begun.session, begun.lag))
     }
 
+    /// Lets a proxy finish with the request's body before the response begins. Go's HTTP server, which Traefik uses, closes that
+    /// body when it passes the response's headers on. If its client has not seen the body's end by then, it drops the connection
+    /// to the gateway, and nothing tells the gateway when it has.
+    pub(super) async fn wait_for_proxy(&self, parts: &Parts) {
+        if parts.method == Method::POST && PROXY_HEADERS.iter().any(|name| parts.headers.contains_key(*name)) {
+            self.operations.seams.spawner.sleep(PROXY_PAUSE).await;
+        }
+    }
+
     /// Starts the body of an event stream with the messages `first`, and continues it with `rest` in the background.
-    pub(super) fn event_stream(&self, parts: &Parts, permit: StreamPermit, first: &[u8], rest: Pieces) -> Body {
-        self.event_stream_within(self.operations.life(), parts, permit, first, rest)
+    pub(super) fn event_stream(
+        &self,
+        parts: &Parts,
+        principal: &Principal,
+        permit: StreamPermit,
+        first: &[u8],
+        rest: Pieces,
+    ) -> Body {
+        self.event_stream_within(self.operations.life(), parts, principal, permit, first, rest)
     }
 
     /// Likewise, and ends the stream after `life`.
@@ -81,6 +110,7 @@ impl<N: Nodes> Api<N> {
         &self,
         life: Option<Duration>,
         parts: &Parts,
+        principal: &Principal,
         permit: StreamPermit,
         first: &[u8],
         rest: Pieces,
@@ -88,11 +118,6 @@ impl<N: Nodes> Api<N> {
         let retry = format::retry(self.retry_after());
         let begin = [format::PING, &retry, first].concat();
         let (sender, body) = Body::live();
-        // A request through the console also has a credential of the admin port.
-        let rest = match parts.extensions.get::<Credential>() {
-            Some(credential) => rest.take_until(credential.clone().lapse(self.operations.seams.spawner)).boxed(),
-            None => rest,
-        };
         if parts.method != Method::HEAD {
             let pump = Pump {
                 path: parts.uri.path().to_owned(),
@@ -108,7 +133,7 @@ impl<N: Nodes> Api<N> {
                 seams: self.operations.seams.clone(),
                 metrics: self.operations.metrics.clone(),
             };
-            self.operations.seams.spawner.spawn(pump.run(Bytes::from(begin), rest));
+            self.operations.seams.spawner.spawn(pump.run(Bytes::from(begin), rest, self.lapse(parts, principal)));
         }
         body
     }
@@ -135,9 +160,13 @@ impl<N: Nodes> Api<N> {
     }
 
     /// Converts a temporary refusal to a stream that ends at once and says when to reconnect. A browser's `EventSource` heeds
-    /// that, and never reconnects after any other status (HTML standard, 9.2.3).
-    pub(super) fn put_off(&self, refusal: &Response<Body>, pause: Duration) -> Response<Body> {
-        let mut response = response(Body::new(format::retry(pause + self.retry_after())), None, None);
+    /// that, and never reconnects after any other status (HTML standard, 9.2.3). The stream has the problem too, if `tells_problem`.
+    pub(super) fn put_off(&self, mut refusal: Response<Body>, pause: Duration, tells_problem: bool) -> Response<Body> {
+        // The body of a refusal is complete.
+        let document = std::mem::take(refusal.body_mut()).collect().now_or_never().and_then(Result::ok);
+        let problem = document.filter(|_| tells_problem).map(|document| format::problem_event(&document.to_bytes()));
+        let messages = [format::retry(pause + self.retry_after()), problem.unwrap_or_default()].concat();
+        let mut response = response(Body::new(messages.into()), None, None);
         for name in [names::RETRY_AFTER, BERTH_SESSION, BERTH_LAG] {
             if let Some(value) = refusal.headers().get(&name) {
                 response.headers_mut().insert(name, value.clone());

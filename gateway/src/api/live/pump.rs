@@ -8,12 +8,14 @@ use berth_shared::http_port::Connection;
 use berth_shared::seam::Seams;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
 use super::format::PING;
 use crate::api::outgoing::LiveSender;
 use crate::metrics::Metrics;
 use crate::operations::live::STALLED_MAX;
+use crate::operations::problem::Problem;
 use crate::operations::streams::StreamPermit;
 
 /// Silence after which the client is sent a comment, because proxies close idle connections.
@@ -46,19 +48,27 @@ enum Ended {
     Left,
     /// The client stopped reading.
     Stalled,
-    /// The gateway shuts down, or the stream has reached its maximum duration.
+    /// The gateway shuts down, the stream has reached its maximum duration, or its credential has lapsed.
     Over,
     /// There are no more pieces, because the request can no longer be served.
     Refused,
 }
 
 impl Pump {
-    /// Sends `begin`, and then the pieces.
-    pub(super) async fn run(self, begin: Bytes, pieces: Pieces) {
+    /// Sends `begin`, and then the pieces until `lapse` completes. The client learns its reason when it reconnects, because a 401 is
+    /// what makes it renew its credential.
+    pub(super) async fn run(self, begin: Bytes, pieces: Pieces, lapse: BoxFuture<'static, Problem>) {
         let spawner = self.seams.spawner;
+        let following = async {
+            tokio::select! {
+                biased;
+                _ = lapse => Ended::Over,
+                ended = self.follow(begin, pieces) => ended,
+            }
+        };
         let ended = match self.life {
-            None => self.follow(begin, pieces).await,
-            Some(life) => spawner.timeout(life, self.follow(begin, pieces)).await.unwrap_or(Ended::Over),
+            None => following.await,
+            Some(life) => spawner.timeout(life, following).await.unwrap_or(Ended::Over),
         };
         match ended {
             Ended::Left | Ended::Refused => {}

@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_shared::auth::{About, Principal, Role, Target};
 use berth_shared::feed::Selection;
 use berth_shared::problem::Code;
+use berth_shared::seam::Seams;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::parameters::Parameters;
@@ -15,6 +16,7 @@ pub(crate) use crate::forward::feed::FeedEvent;
 use self::parameters::Checked;
 use super::Operations;
 use super::guard::authorize;
+use super::live::OUTAGE_MAX;
 use super::parse::format_time;
 use super::problem::Problem;
 use super::streams::StreamPermit;
@@ -39,6 +41,7 @@ pub(crate) struct Page {
 pub(crate) struct Follower<N> {
     reading: Reading<N>,
     filter: Filter,
+    seams: Seams,
     principal: Principal,
     /// What the previous page has told the reader.
     cursor: String,
@@ -124,25 +127,29 @@ impl<N: Nodes> Operations<N> {
         }
         let wanted = Wanted { selection, view, limit, traceparent: traceparent.to_owned() };
         let reading = Reading::new(self.forward.clone(), wanted, start);
-        Ok(Follower { reading, filter, principal: principal.clone(), cursor: String::new(), is_caught_up: false })
+        let (seams, principal) = (self.seams.clone(), principal.clone());
+        Ok(Follower { reading, filter, seams, principal, cursor: String::new(), is_caught_up: false })
     }
 }
 
 impl<N: Nodes> Follower<N> {
-    /// Waits for the next page that tells the reader something, even while shards have no owner. Fails if a retry makes no sense.
-    /// If the future is dropped, the follower must be dropped too.
+    /// Waits for the next page that tells the reader something, also through failovers. Fails if a retry makes no sense, or if
+    /// there has been no page for [`OUTAGE_MAX`]. If the future is dropped, the follower must be dropped too.
     pub(crate) async fn next(&mut self) -> Result<Page, Problem> {
-        let never = CancellationToken::new();
+        let (never, mut waited) = (CancellationToken::new(), Duration::ZERO);
         loop {
             let patience =
                 Patience { wait: CURSOR_INTERVAL, time: CURSOR_INTERVAL, ends_caught_up: !self.is_caught_up };
-            match self.page(patience, &never).await {
+            let began = self.seams.clock.now();
+            let page = self.page(patience, &never).await;
+            waited = if page.is_ok() { Duration::ZERO } else { waited + self.seams.clock.now().since(began) };
+            match page {
                 Ok(page) if page.cursor == self.cursor && page.is_caught_up == self.is_caught_up => {}
                 Ok(page) => {
                     (self.cursor, self.is_caught_up) = (page.cursor.clone(), page.is_caught_up);
                     return Ok(page);
                 }
-                Err(Failure::Delayed(delay)) if !matches!(delay, Delay::Unreadable(_)) => {}
+                Err(Failure::Delayed(delay)) if waited < OUTAGE_MAX && !matches!(delay, Delay::Unreadable(_)) => {}
                 Err(failure) => return Err(self.problem(failure)),
             }
         }

@@ -19,7 +19,7 @@ use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::answer::{Answer, Entity, Found, Group, Totals};
-pub(crate) use self::live::Live;
+pub(crate) use self::live::{Live, Report};
 pub(crate) use self::request::{
     CONDITIONS_MAX, Caller, Condition, LIMIT_DEFAULT, ListRequest, Operator, Order, Paging, QueryRequest, TotalsRequest,
 };

@@ -11,7 +11,7 @@ use super::guarded::{code_of, with, with_role};
 use super::*;
 
 /// Gives alice `length` events, each at the time of its version in microseconds. Positions after `lost_after` are refused.
-fn has_feed(node: &ScriptedNode, length: u64, lost_after: Option<u64>) {
+pub(super) fn has_feed(node: &ScriptedNode, length: u64, lost_after: Option<u64>) {
     let part = move |read: &Read<'_>, range: &Range| {
         let after = range.after.map_or(length, |position| position.time_micros);
         let has_alice = range.shard == EntityKey::new("counter", "alice").unwrap().shard(crate::SHARDS);
@@ -90,14 +90,14 @@ async fn an_export_ends_once_it_has_caught_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_outlasts_an_outage_and_ends_with_its_gateway() {
+async fn a_stream_outlasts_a_failover_and_ends_with_its_gateway() {
     let seams = Seams::simulated(1);
     let (node, gateway) = node_and_gateway(&seams, Config::default()).await;
     has_feed(&node, 2, None);
     let mut stream = read(&seams, counters()).await.unwrap();
     assert_eq!(versions(&stream.message().await.unwrap().unwrap()), [1, 2]);
     node.does(Does::Refuse(Code::Unavailable));
-    assert!(seams.spawner.timeout(Duration::from_secs(60), stream.message()).await.is_none());
+    assert!(seams.spawner.timeout(Duration::from_secs(20), stream.message()).await.is_none());
     has_feed(&node, 3, None);
     assert_eq!(versions(&stream.message().await.unwrap().unwrap()), [3]);
     let ((_, status), ()) = tokio::join!(rest_of(stream), gateway.shutdown());

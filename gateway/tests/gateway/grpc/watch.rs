@@ -41,10 +41,10 @@ async fn a_watch_goes_on_from_a_version_through_failures_without_gaps_and_double
         let event = stream.message().await.unwrap().unwrap();
         assert_eq!((event.version, event.principal.as_str()), (version, "key:shop"));
     }
-    // Neither a quiet history nor an unavailable owner ends the stream.
+    // Neither a quiet history nor a failover ends the stream.
     assert!(seams.spawner.timeout(Duration::from_secs(60), stream.message()).await.is_none());
     node.does(Does::Refuse(Code::Unavailable));
-    assert!(seams.spawner.timeout(Duration::from_secs(60), stream.message()).await.is_none());
+    assert!(seams.spawner.timeout(Duration::from_secs(20), stream.message()).await.is_none());
     *length.lock() = 260;
     has_events(&node, length.clone());
     for version in 251..=260 {
@@ -106,9 +106,9 @@ async fn a_quiet_watch_waits_at_the_node_and_hears_at_once() {
     assert_eq!(stream.message().await.unwrap().unwrap().version, 1);
     node.does(Does::Hang);
     let before = node.asked();
-    assert!(seams.spawner.timeout(Duration::from_secs(60), stream.message()).await.is_none());
+    assert!(seams.spawner.timeout(Duration::from_secs(20), stream.message()).await.is_none());
     let asked = node.asked() - before;
-    assert!((2..=8).contains(&asked), "{asked} polls in a minute");
+    assert!(asked <= 2, "{asked} polls in 20 s");
     has_events(&node, length.clone());
     *length.lock() = 2;
     let began = seams.clock.now();

@@ -54,6 +54,7 @@ pub(crate) fn errors() -> Vec<Line> {
         ("GET", "/", [], "" => 302 "", [("location", "docs")]),
         ("GET", "/v1/watch", [], "" => 405 "method-not-allowed", [("allow", "OPTIONS, POST")]),
         ("POST", "/v1/watch", [], r#"{"entities":[]}"# => 400 "invalid-request", []),
+        ("POST", "/v1/watch", [], r#"{"queries":[{"name":"","path":"/v1/totals/cart"}]}"# => 400 "invalid-request", []),
         ("POST", "/berth.v1.Entities/Get", [("content-type", "application/grpc-web+proto")], "" => 415 "unsupported-media-type", []),
         ("GET", "/v1/entities/counter/a/b/c", [], "" => 404 "not-found", []),
         // 405, 406, 415

@@ -36,19 +36,40 @@ struct WatchMessage<'a> {
     problem: Option<Document<'a>>,
 }
 
+/// The newest result of a watched query, or the reason why there is none.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "it describes what is written elsewhere")]
+struct WatchQueryMessage<'a> {
+    /// The query's name in the request.
+    query: String,
+    /// What a GET of the query's path would return.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<Value>,
+    /// True if the gateway cannot run the query, so that its last result may be out of date. A result follows when it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale: Option<bool>,
+    /// The reason for `stale`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<Document<'a>>,
+    /// Ends the watch of this query. The others continue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<Document<'a>>,
+}
+
 pub(super) fn add(paths: Paths) -> Paths {
     let entities = ContentBuilder::new()
         .schema(Some(Ref::from_schema_name("WatchRequest")))
         .example(Some(serde_json::json!({ "entities": [{ "kind": "counter", "id": "visits" }] })));
     let body = RequestBodyBuilder::new().required(Some(Required::True)).content("application/json", entities.build());
     let stream = text().description(Some(
-        "A stream of server-sent events, each with a `WatchMessage` in JSON as its `data`. A comment arrives at least every 15 s.",
+        "A stream of server-sent events, each with a `WatchMessage` or a `WatchQueryMessage` in JSON as its `data`. A comment \
+         arrives at least every 15 s.",
     ));
     let stream = ContentBuilder::new().schema(Some(stream.build())).build();
     let operation = OperationBuilder::new()
         .tag(ENTITIES)
         .operation_id(Some("watchEntities"))
-        .summary(Some("Streams the states of up to 256 entities"))
+        .summary(Some("Streams the states of up to 256 entities, and the results of up to 64 queries"))
         .description(Some(
             "Sends the current state of each entity, and the newest one whenever it changes. Slow readers skip versions. The \
              caller needs the role `read` on each entity. The stream continues through failovers. When it ends, repeat the \
@@ -63,4 +84,5 @@ pub(super) fn add(paths: Paths) -> Paths {
 pub(in crate::api::openapi) fn add_schemas(generator: &mut SchemaGenerator) {
     generator.subschema_for::<Request>();
     generator.subschema_for::<WatchMessage<'_>>();
+    generator.subschema_for::<WatchQueryMessage<'_>>();
 }

@@ -13,13 +13,17 @@ async fn open(api: &Api<Scripted>, path: &str) -> Body {
 
 /// The messages of the next half minute, without comments and hints.
 async fn messages(api: &Api<Scripted>, body: &mut Body) -> Vec<String> {
+    messages_within(30, api, body).await
+}
+
+async fn messages_within(seconds: u64, api: &Api<Scripted>, body: &mut Body) -> Vec<String> {
     let mut text = String::new();
     let reading = async {
         while let Some(frame) = body.frame().await {
             text.push_str(std::str::from_utf8(frame.unwrap().data_ref().unwrap()).unwrap());
         }
     };
-    api.operations.seams.spawner.timeout(Duration::from_secs(30), reading).await;
+    api.operations.seams.spawner.timeout(Duration::from_secs(seconds), reading).await;
     text.split("\n\n").filter(|message| message.contains("data: ")).map(str::to_owned).collect()
 }
 
@@ -40,14 +44,14 @@ async fn an_answer_is_sent_again_only_when_it_differs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_live_query_waits_through_an_outage_and_ends_with_its_index() {
+async fn a_live_query_waits_through_a_failover_and_ends_with_its_index() {
     let world = World::new(&[by_total()]);
     let api = World::gateway(&world);
     let mut body = open(&api, TOTALS).await;
     assert_eq!(messages(&api, &mut body).await, count(30));
     world.lock().down = vec![2];
     world.lock().carts.remove("c00");
-    assert_eq!(messages(&api, &mut body).await, [""; 0], "no partial count");
+    assert_eq!(messages_within(20, &api, &mut body).await, [""; 0], "no partial count");
     world.lock().down.clear();
     assert_eq!(messages(&api, &mut body).await, count(29));
     world.lock().indexes.fill(Vec::new());
@@ -116,4 +120,91 @@ async fn a_live_query_fills_its_page_or_is_refused_as_too_broad() {
     assert_eq!(messages(&api, &mut body).await, [""; 0]);
     world.lock().carts.extend((0..200).map(|n| (n.to_string(), json!({ "status": "closed", "total": 1 }))));
     assert!(messages(&api, &mut body).await.concat().contains(r#""code":"too-broad""#));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_ends_a_live_query_with_its_cause() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    let mut body = open(&api, TOTALS).await;
+    assert_eq!(messages(&api, &mut body).await, count(30));
+    world.lock().down = vec![2];
+    let last = messages_within(35, &api, &mut body).await.concat();
+    assert!(last.starts_with("event: problem\ndata: {") && last.contains(r#""code":"unavailable""#), "{last}");
+    assert!(body.frame().await.is_none());
+
+    let again = ask(&api, "GET", TOTALS, &[STREAM], "").await;
+    assert!(again.status == 200 && String::from_utf8_lossy(&again.body).contains("event: problem"), "{:?}", again.body);
+    let accept = ("accept", "text/event-stream, application/problem+json");
+    assert_refused(&ask(&api, "GET", TOTALS, &[accept], "").await, 503, "unavailable", "did not answer");
+}
+
+/// Opens a watch of these paths, which are named by their positions.
+async fn watch(api: &Api<Scripted>, paths: &[&str], headers: &[(&str, &str)]) -> Body {
+    let queries: Vec<_> =
+        paths.iter().enumerate().map(|(name, path)| json!({ "name": name.to_string(), "path": path })).collect();
+    let request = Request::post("/v1/watch").header("host", "gateway");
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let body = Full::new(Bytes::from(json!({ "queries": queries }).to_string()));
+    let response = api.answer(request.body(body).unwrap()).await;
+    assert_eq!(response.status(), 200);
+    response.into_body()
+}
+
+/// The next messages of a watch in short, sorted.
+async fn reports(api: &Api<Scripted>, body: &mut Body) -> Vec<String> {
+    let short = |text: String| {
+        let message: Value = serde_json::from_str(&text["data: ".len()..]).unwrap();
+        let (result, stale) = (&message["result"], if message["stale"] == true { "stale " } else { "" });
+        let values = [&result["groups"][0]["count"], &result["entities"][0]["id"], &message["cause"]["code"]];
+        let value = values.into_iter().find(|value| !value.is_null()).unwrap_or(&message["problem"]["code"]);
+        format!("{} {stale}{value}", message["query"]).replace('"', "")
+    };
+    let mut reports: Vec<_> = messages_within(40, api, body).await.into_iter().map(short).collect();
+    reports.sort();
+    reports
+}
+
+#[tokio::test(start_paused = true)]
+async fn queries_share_a_watch_and_fail_on_their_own() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    let (top, unindexed) = (format!("{CARTS}?order=-total&limit=1"), format!("{CARTS}?order=note"));
+    let mut body = watch(&api, &[TOTALS, &top, &unindexed, CARTS, "/v1/totals/cart?grup=a"], &[]).await;
+    assert_eq!(
+        reports(&api, &mut body).await,
+        ["0 30", "1 c29", "2 no-index", "3 not-acceptable", "4 invalid-request"]
+    );
+    world.lock().carts.remove("c00");
+    assert_eq!(reports(&api, &mut body).await, ["0 29"]);
+    world.lock().down = vec![2];
+    assert_eq!(reports(&api, &mut body).await, ["0 stale unavailable", "1 stale unavailable"]);
+    assert_eq!(reports(&api, &mut body).await, [""; 0]);
+    world.lock().down.clear();
+    assert_eq!(reports(&api, &mut body).await, ["0 29", "1 c29"], "unchanged results come again");
+
+    drop(body);
+    api.operations.seams.spawner.sleep(Duration::from_secs(1)).await;
+    assert_eq!(api.operations.streams.taken(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watched_query_waits_for_a_free_place() {
+    let api = World::gateway(&World::new(&[by_total()]));
+    let mut others = watch(&api, &[TOTALS; WATCHES_MAX], &[]).await;
+    assert_eq!(reports(&api, &mut others).await.len(), WATCHES_MAX);
+    let mut body = watch(&api, &[TOTALS], &[]).await;
+    assert_eq!(reports(&api, &mut body).await, ["0 stale overloaded"]);
+    drop(others);
+    assert_eq!(reports(&api, &mut body).await, ["0 30"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_begins_later_only_behind_a_proxy() {
+    let api = World::gateway(&World::new(&[by_total()]));
+    for (headers, millis) in [(&[][..], 0), (&[("x-forwarded-for", "127.0.0.1")], 100)] {
+        let began = api.operations.seams.clock.now();
+        watch(&api, &[TOTALS], headers).await;
+        assert_eq!(api.operations.seams.clock.now().since(began).as_millis(), millis);
+    }
 }

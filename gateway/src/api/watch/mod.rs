@@ -1,5 +1,7 @@
-//! `POST /v1/watch`: the live states of many entities in one event stream. Browsers open only six HTTP/1.1 connections to a host,
-//! so a page cannot afford a stream per entity.
+//! `POST /v1/watch`: the live states of many entities, and live queries, in one event stream. Browsers open only six HTTP/1.1
+//! connections to a host, so a page cannot afford a stream for each.
+
+mod queries;
 
 use std::collections::BTreeSet;
 
@@ -14,11 +16,11 @@ use http::request::Parts;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use self::queries::{NAME_BYTES_MAX, QUERIES_MAX, Query};
 use super::answer::{put_json, put_number, put_text};
 use super::{Api, Body, header, live, problem, query};
 use crate::nodes::Nodes;
 use crate::operations::body::{self, BODY_BYTES_MAX};
-use crate::operations::credential::Credential;
 use crate::operations::guard;
 use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
@@ -26,14 +28,19 @@ use crate::operations::watch::{ENTITIES_MAX, Snapshot, Wanted};
 
 pub(super) const PATH: &str = "/v1/watch";
 
-/// The entities to watch.
+/// The entities and queries to watch, of which there must be at least one.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "WatchRequest")]
 pub(super) struct Request {
     /// Each entity may appear once.
-    #[schemars(length(min = 1, max = ENTITIES_MAX))]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = ENTITIES_MAX))]
     entities: Vec<Named>,
+    /// Live queries and live totals. Each name may appear once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = QUERIES_MAX))]
+    queries: Vec<Query>,
 }
 
 /// An entity to watch, which need not exist yet.
@@ -55,7 +62,7 @@ impl Request {
         let request: Self = serde_json::from_slice(json)
             .map_err(|error| Problem::invalid(format!("the body must be like {example}: {error}")))?;
         let count = request.entities.len();
-        if !(1..=ENTITIES_MAX).contains(&count) {
+        if count > ENTITIES_MAX || (count == 0 && request.queries.is_empty()) {
             return Err(Problem::invalid(format!(
                 "a watch takes 1 to {ENTITIES_MAX} entities, and this one has {count}; use several watches for more"
             )));
@@ -64,7 +71,32 @@ impl Request {
         if let Some(place) = request.entities.iter().position(|named| !seen.insert((&named.kind, &named.id))) {
             return Err(Problem::invalid(format!("/entities/{place} repeats an earlier entity; list each one once")));
         }
+        request.check_queries()?;
         Ok(request)
+    }
+
+    fn check_queries(&self) -> Result<(), Problem> {
+        let count = self.queries.len();
+        if count > QUERIES_MAX {
+            return Err(Problem::invalid(format!(
+                "a watch takes up to {QUERIES_MAX} queries, and this one has {count}; use several watches for more"
+            )));
+        }
+        let mut seen = BTreeSet::new();
+        for (place, query) in self.queries.iter().enumerate() {
+            if !(1..=NAME_BYTES_MAX).contains(&query.name.len()) || !seen.insert(&query.name) {
+                return Err(Problem::invalid(format!(
+                    "/queries/{place} needs a name of 1 to {NAME_BYTES_MAX} bytes that no other query has"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses the paths of the queries, as a watch does when it begins.
+    #[cfg(any(test, fuzzing))]
+    pub(super) fn parse_paths(&self) {
+        self.queries.iter().for_each(|query| drop(query.parse()));
     }
 }
 
@@ -83,13 +115,16 @@ impl<N: Nodes> Api<N> {
         let operations = &self.operations;
         query::none(parts.uri.query())?;
         header::check_content(&parts.headers)?;
-        // Owners serve the reads, so they satisfy every session.
+        // Owners serve the entities, so only queries use the session.
         header::session(&parts.headers)?;
         // Before the body is read, so that bodies in memory are bounded too.
-        let _permit = operations.admit()?;
+        let permit = operations.admit()?;
         let json = operations.seams.spawner.timeout(operations.body_timeout, body::collect(body, BODY_BYTES_MAX)).await;
         let request = Request::parse(&body::without_mark(&json.ok_or_else(Problem::request_timeout)??)?)?;
-        self.begin_watch(request, parts, principal, traceparent)
+        let response = self.begin_watch(request, parts, principal, traceparent)?;
+        drop(permit);
+        self.wait_for_proxy(parts).await;
+        Ok(response)
     }
 
     fn begin_watch(
@@ -110,10 +145,12 @@ impl<N: Nodes> Api<N> {
         }
         let changes = self.watches.watch(wanted)?;
         let changes = changes.map(move |(key, snapshot)| message(key.kind(), key.id(), snapshot, trace_id));
-        let lapse = Credential::of(&self.operations.guard, parts, principal).lapse(self.operations.seams.spawner);
-        let pieces = stream::iter(refusals).chain(changes).take_until(lapse).boxed();
-        // The stream needs no time limit, because its credential is checked while it runs.
-        Ok(live::response(self.event_stream_within(None, parts, permit, &[], pieces), None, None))
+        let queries =
+            request.queries.iter().map(|query| self.watch_query(query, parts, principal, traceparent, trace_id));
+        // Entities and queries take turns, so a busy one cannot starve the others.
+        let changes = stream::select(changes, stream::select_all(queries));
+        let pieces = stream::iter(refusals).chain(changes).boxed();
+        Ok(live::response(self.event_stream_within(None, parts, principal, permit, &[], pieces), None, None))
     }
 
     fn admit_to_watch(&self, named: &Named, parts: &Parts, principal: &Principal) -> Result<Wanted, Problem> {
@@ -152,10 +189,14 @@ fn message(kind: &str, id: &str, snapshot: Snapshot, trace_id: u128) -> Bytes {
 /// `{"kind","id","problem"}`
 fn refusal(kind: &str, id: &str, problem: Problem, trace_id: u128) -> Bytes {
     let mut out = begin(kind, id);
-    out.put_slice(b",\"problem\":");
-    out.put_slice(&problem::document(&problem.into_content(), PATH, trace_id));
+    put_problem(&mut out, ",\"problem\":", problem, trace_id);
     out.put_u8(b'}');
     live::message("", &out)
+}
+
+fn put_problem(out: &mut BytesMut, before: &str, problem: Problem, trace_id: u128) {
+    out.put_slice(before.as_bytes());
+    out.put_slice(&problem::document(&problem.into_content(), PATH, trace_id));
 }
 
 fn begin(kind: &str, id: &str) -> BytesMut {
