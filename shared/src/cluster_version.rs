@@ -60,6 +60,8 @@ impl ClusterVersion {
     pub const KEYS_ON_DISK: Self = Self(9);
     /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
     pub const FEED_AND_QUERIES: Self = Self(10);
+    /// A store may mark erased replies and old events, and remove them later.
+    pub const DEFERRED_REMOVALS: Self = Self(14);
     /// Shards may split.
     pub const SPLITS: Self = Self(11);
     /// Commands may have sequence numbers.

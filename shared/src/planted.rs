@@ -142,10 +142,12 @@ pub enum Bug {
     ReplicateSkipsMerged,
     /// The connector makes no full pass after a cluster has lost data.
     ReplicateIgnoresIncarnation,
+    /// An erasure rewrites all idempotency keys of its entity in one transaction, however little room the disk has.
+    EraseInOneTransaction,
 }
 
 impl Bug {
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -211,6 +213,7 @@ impl Bug {
         Self::ReplicateStoresPositionEarly,
         Self::ReplicateSkipsMerged,
         Self::ReplicateIgnoresIncarnation,
+        Self::EraseInOneTransaction,
     ];
 
     /// Name on a command line.
@@ -281,6 +284,7 @@ impl Bug {
             Self::ReplicateStoresPositionEarly => "replicate-stores-position-early",
             Self::ReplicateSkipsMerged => "replicate-skips-merged",
             Self::ReplicateIgnoresIncarnation => "replicate-ignores-incarnation",
+            Self::EraseInOneTransaction => "erase-in-one-transaction",
         }
     }
 }

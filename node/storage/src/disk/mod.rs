@@ -79,6 +79,17 @@ impl Space {
     pub fn reserve(self, configured: u64) -> u64 {
         configured.min(self.total / 20)
     }
+
+    /// Counts free pages inside the store's file as free space. They make up at most three quarters of it, because the journal
+    /// cannot use them, and the storage engine may prefer new pages, or need adjacent ones.
+    pub fn with_reusable(self, reusable_bytes: u64) -> Self {
+        Self { free: self.free.saturating_add(reusable_bytes.min(self.free.saturating_mul(3))), ..self }
+    }
+
+    /// True if deletions, erasures and trims may go on. They may use all but an eighth of the reserve.
+    pub fn allows_removals(self, configured: u64) -> bool {
+        self.free >= self.reserve(configured) / 8
+    }
 }
 
 /// A database file on any disk: a storage backend for redb that tracks its size.

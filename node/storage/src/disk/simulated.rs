@@ -78,6 +78,7 @@ struct State {
     free: Option<u64>,
     /// Limit on the bytes of all databases and plain files.
     capacity: Option<u64>,
+    is_sparse: bool,
     has_run_full: bool,
     watcher: Option<Arc<dyn Watcher>>,
 }
@@ -178,6 +179,11 @@ impl SimulatedDisk {
     /// Limits the bytes of all files. The disk reports the rest as free, and a file that would grow beyond it gets an error.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.shared.state.lock().capacity = bytes;
+    }
+
+    /// Lets a database take space only where it was written, as on most file systems, and not for its whole length.
+    pub fn make_sparse(&self) {
+        self.shared.state.lock().is_sparse = true;
     }
 
     /// Bytes of all databases and plain files.
@@ -360,7 +366,8 @@ impl State {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.files.iter().filter(|(name, _)| !is_replaced(name)).map(|(_, file)| file.written.len() as u64).sum()
+        let named = self.files.iter().filter(|(name, _)| !is_replaced(name));
+        named.map(|(_, file)| file.space_with(0..0, self.is_sparse) as u64).sum()
     }
 
     /// Free bytes, if the capacity is limited.
@@ -368,9 +375,12 @@ impl State {
         self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()))
     }
 
-    /// Fails if the file `name` cannot grow to `len` bytes.
-    fn check_room(&mut self, name: &str, len: usize) -> io::Result<()> {
-        let growth = len.saturating_sub(self.files.get(name).map_or(0, |file| file.written.len()));
+    /// Fails if the file `name` has no room for the bytes of `span`.
+    fn check_room(&mut self, name: &str, span: Range<usize>) -> io::Result<()> {
+        let growth = match self.files.get(name) {
+            Some(file) => file.space_with(span, self.is_sparse) - file.space_with(0..0, self.is_sparse),
+            None => span.end,
+        };
         if growth > 0 && self.room().is_some_and(|room| room < growth as u64) {
             self.has_run_full = true;
             return Err(io::ErrorKind::StorageFull.into());
@@ -399,14 +409,14 @@ impl OpenFile {
         Ok(state.files.get_mut(&*self.name.lock()).ok_or(io::ErrorKind::NotFound)?)
     }
 
-    /// Performs `operation`, for which the file needs `len` bytes.
-    fn change(&self, operation: Operation<'_>, len: usize, change: impl FnOnce(&mut File)) -> io::Result<()> {
+    /// Performs `operation`, for which the file needs the bytes of `span`.
+    fn change(&self, operation: Operation<'_>, span: Range<usize>, change: impl FnOnce(&mut File)) -> io::Result<()> {
         let name = self.name.lock().clone();
         self.disk.watched(&name, operation, || {
             let mut state = self.disk.shared.state.lock();
             state.check_power()?;
             fail_if(state.faults.write, "write")?;
-            state.check_room(&name, len)?;
+            state.check_room(&name, span)?;
             // A write during the power cut may survive too.
             change(self.file(&mut state)?);
             state.count_operation()
@@ -442,7 +452,7 @@ impl StorageBackend for OpenFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let operation = Operation::Resize { bytes: len };
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.change(operation, len, |file| file.set_len(len))
+        self.change(operation, len..len, |file| file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -465,7 +475,7 @@ impl StorageBackend for OpenFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let span = span(offset, data.len())?;
-        self.change(Operation::Write { offset, bytes: data }, span.end, |file| file.write(span, data))
+        self.change(Operation::Write { offset, bytes: data }, span.clone(), |file| file.write(span, data))
     }
 }
 

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
+use berth_shared::cluster_version::Committed;
+
+use super::Store;
+
 /// Resolves when the journal has flushed everything it was given before the call. An error means that it never will.
 pub type JournalFlushed = Arc<dyn Fn() -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
@@ -38,6 +42,13 @@ pub struct Config {
     pub reserve_bytes: u64,
     /// Called with the reason when the store can no longer be written, or a page is damaged. The default ends the process.
     pub fatal: FatalHandler,
+}
+
+impl Store {
+    /// Lets the store use the formats that `version` allows. Without it, it writes only those that every release reads.
+    pub fn follow(&self, version: Committed) {
+        self.shared.queue.lock().follow(version);
+    }
 }
 
 impl Default for Config {

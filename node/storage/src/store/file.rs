@@ -12,15 +12,17 @@ use redb::{
 
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
 
 use super::gate::{Gate, GateSwitch};
 use super::layer::{Layer, PendingEntity, SequenceError, ShardLayer};
 use super::layout::{self, EntityHead, RowError};
 use super::model::{Lane, OutcomeRow, ShardHead, Snapshot, StoredEvent};
 use super::place::Place;
-use super::sums::{Summed, Sums};
+use super::removal::{self, Mark};
+use super::sums::{Summed, Sums, WrittenSize};
 use super::tables::Table;
-use super::{Config, Error, key_removal};
+use super::{Config, Error};
 use crate::disk::{Disk, FileSize};
 
 /// An open file.
@@ -28,6 +30,7 @@ use crate::disk::{Disk, FileSize};
 pub(super) struct File {
     pub(super) database: Database,
     pub(super) size: FileSize,
+    pub(super) written: WrittenSize,
     /// Given back when the file is closed, because it locks the data directory.
     pub(super) disk: Arc<dyn Disk>,
     /// Cloned by every read, because a database that is closed ends them.
@@ -58,7 +61,7 @@ impl File {
         let mixed = || io::Error::new(io::ErrorKind::InvalidData, "its pages do not belong together");
         let database = catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(failed(mixed())))?;
         sums.store().map_err(failed)?;
-        Ok((Self { database, size, disk: disk.share(), reads: Arc::default() }, sums))
+        Ok((Self { database, size, written: sums.written(), disk: disk.share(), reads: Arc::default() }, sums))
     }
 
     pub(super) fn begin_read(&self) -> Result<Reading, Error> {
@@ -127,6 +130,7 @@ pub(super) struct EntityTables<T> {
     entities: T,
     snapshots: T,
     events: T,
+    removals: T,
 }
 
 pub(super) type Bytes = &'static [u8];
@@ -134,7 +138,8 @@ pub(super) type Bytes = &'static [u8];
 impl EntityTables<ReadOnlyTable<Bytes, Bytes>> {
     pub(super) fn open(transaction: &ReadTransaction) -> Result<Self, Error> {
         let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-        Ok(Self { entities: open(Table::Entity)?, snapshots: open(Table::Snapshot)?, events: open(Table::Events)? })
+        let (entities, snapshots) = (open(Table::Entity)?, open(Table::Snapshot)?);
+        Ok(Self { entities, snapshots, events: open(Table::Events)?, removals: open(Table::Removal)? })
     }
 }
 
@@ -172,8 +177,9 @@ impl<T: ReadableTable<Bytes, Bytes>> EntityTables<T> {
         if after >= head.version {
             return Ok(());
         }
-        let lowest = layout::events_key(entity_key, 0);
-        let wanted = layout::events_key(entity_key, after + 1);
+        let begins = Mark::read(&self.removals, entity_key)?.events_before;
+        let lowest = layout::events_key(entity_key, begins);
+        let wanted = layout::events_key(entity_key, begins.max(after + 1));
         let highest = layout::events_key(entity_key, Version::MAX);
         // The row that holds the first wanted event starts at or before it.
         let start = match self.events.range::<&[u8]>(lowest.as_slice()..=wanted.as_slice())?.next_back() {
@@ -240,7 +246,8 @@ pub(super) struct Written {
     pub(super) removed: u64,
 }
 
-/// Writes the `wanted` shards of `layer` in one transaction, without an fsync.
+/// Writes the `wanted` shards of `layer` in one transaction, without an fsync. If the layer may leave no marks, the replies that it
+/// erases must be [blank](removal::blank_ahead) already.
 pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId) -> bool) -> Result<Written, Error> {
     let transaction = begin_write(database, Durability::None)?;
     let mut written = Written::default();
@@ -250,6 +257,7 @@ pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId)
             entities: open(Table::Entity)?,
             snapshots: open(Table::Snapshot)?,
             events: open(Table::Events)?,
+            removals: open(Table::Removal)?,
         };
         let mut writer = Writer {
             shards: open(Table::Shard)?,
@@ -257,6 +265,7 @@ pub(super) fn write(database: &Database, layer: &Layer, wanted: &dyn Fn(ShardId)
             outcomes: open(Table::Outcome)?,
             transaction: &transaction,
             written: &mut written,
+            may_mark: layer.may_mark,
         };
         // In key order, so that neighbouring rows share cached pages.
         let mut shards: Vec<_> = layer.shards.iter().filter(|(shard, _)| wanted(**shard)).collect();
@@ -276,6 +285,7 @@ struct Writer<'t> {
     /// Opens the plain tables.
     transaction: &'t WriteTransaction,
     written: &'t mut Written,
+    may_mark: bool,
 }
 
 impl Writer<'_> {
@@ -294,9 +304,13 @@ impl Writer<'_> {
     }
 
     fn plain(&mut self, place: Place, changes: &ShardLayer) -> Result<(), Error> {
-        // First, because the layer's own keys are either erased already, or later than the erasure.
-        if !changes.erased.is_empty() {
-            key_removal::erase_replies(self.transaction, self.written, place, changes.erased.iter())?;
+        if planted::is(Bug::EraseInOneTransaction) {
+            removal::blank(self.transaction, self.written, changes.erasures(place), usize::MAX)?;
+        } else if self.may_mark {
+            for (entity_key, mark) in changes.erasures(place) {
+                let events_before = Mark::read(&self.tables.removals, &entity_key)?.events_before;
+                Mark { events_before, ..mark }.write(&mut self.tables.removals, self.written, &entity_key)?;
+            }
         }
         for (table, rows) in &changes.plain {
             let mut opened = self.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
@@ -352,21 +366,24 @@ impl Writer<'_> {
 
     /// Replaces all events up to that of `beginning` by it.
     fn begin_history(&mut self, entity_key: &[u8], beginning: &StoredEvent) -> Result<(), Error> {
-        let (first, last) = (layout::events_key(entity_key, 0), layout::events_key(entity_key, beginning.version));
-        let mut kept = vec![beginning.clone()];
-        match self.tables.events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next_back() {
-            Some(row) => {
-                let (key, row) = row?;
-                let events = layout::decode_events(key.value(), row.value());
-                let events = events.map_err(|error| Error::damaged("events", key.value(), error))?;
-                // The last of these rows may have later events.
-                kept.extend(events.into_iter().filter(|event| event.version > beginning.version));
-            }
-            // By now, the history begins later.
-            None => return Ok(()),
+        let EntityTables { events, removals, .. } = &mut self.tables;
+        let mark = Mark::read(removals, entity_key)?;
+        let [first, last] = [0, beginning.version].map(|version| layout::events_key(entity_key, version));
+        let found = events.range::<&[u8]>(first.as_slice()..=last.as_slice())?.next_back().transpose()?;
+        let found = found.map(|(key, row)| (key.value().to_vec(), layout::decode_events(key.value(), row.value())));
+        // Otherwise the history begins later by now.
+        let Some((key, row)) = found.filter(|_| mark.events_before <= beginning.version) else { return Ok(()) };
+        // The last of these rows may have later events.
+        let later = row.map_err(|error| Error::damaged("events", &key, error))?;
+        let later = later.into_iter().filter(|event| event.version > beginning.version);
+        let kept: Vec<_> = std::iter::once(beginning.clone()).chain(later).collect();
+        remove(events, self.written, &key)?;
+        if !self.may_mark {
+            remove_range(events, self.written, first.as_slice()..last.as_slice())?;
+        } else if events.range::<&[u8]>(first.as_slice()..last.as_slice())?.next().is_some() {
+            Mark { events_before: beginning.version, ..mark }.write(removals, self.written, entity_key)?;
         }
-        remove_range(&mut self.tables.events, self.written, first.as_slice()..=last.as_slice())?;
-        insert(&mut self.tables.events, self.written, &last, &layout::encode_events(&last, &kept))
+        insert(events, self.written, &last, &layout::encode_events(&last, &kept))
     }
 
     fn outcomes(&mut self, shard: ShardId, changes: &ShardLayer) -> Result<(), Error> {

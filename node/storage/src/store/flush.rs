@@ -10,15 +10,16 @@ use futures_util::FutureExt;
 use tokio::sync::watch;
 
 use berth_shared::ids::ShardId;
-use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
-use super::key_removal::{ClearedKeys, ExpiredKeys};
+use super::change::Change;
 use super::layer::Layer;
 use super::model::{Checkpointed, Prefix, ShardHead};
 use super::queue::{CheckpointTask, Step};
-use super::vacuum::Change;
-use super::{Error, Shared, file, generation, key_removal, sweep};
+use super::{Error, Shared, cleaning, file, sweep};
+
+/// Bytes of pages that a byte of a layer may change, if its rows are small and scattered.
+const PAGE_BYTES_PER_BYTE: u64 = 8;
 
 /// Runs until the store is closed, dropped or has failed. A panic is a failure.
 pub(super) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
@@ -45,9 +46,10 @@ async fn steps(shared: &Arc<Shared>) -> Result<(), Error> {
             }
             Step::Flush => flush(shared).await?,
             Step::Checkpoint => checkpoint(shared).await?,
-            Step::Clear(shard, generation) => clear(shared, shard, generation).await?,
-            Step::ClearKeys(keys) => clear_keys(shared, keys).await?,
-            Step::Sweep(prefix, held) => sweep(shared, prefix, held).await?,
+            Step::Clear(shard, generation) => cleaning::clear(shared, shard, generation).await?,
+            Step::ClearKeys(keys) => cleaning::clear_keys(shared, keys).await?,
+            Step::Remove => cleaning::remove(shared).await?,
+            Step::Sweep(prefix, held) => cleaning::sweep(shared, prefix, held).await?,
             Step::Close => return close(shared).await,
             Step::Stop => return Ok(()),
         }
@@ -63,10 +65,16 @@ async fn flush(shared: &Arc<Shared>) -> Result<(), Error> {
 }
 
 async fn write(shared: &Arc<Shared>, layer: Arc<Layer>) -> Result<(), Error> {
-    let blocking = shared.clone();
-    let work =
-        move || blocking.change(Change::Layer(layer.clone()), |database| file::write(database, &layer, &|_| true));
-    let written = shared.seams.spawner.blocking(work).await?;
+    if !layer.may_mark && !planted::is(Bug::EraseInOneTransaction) {
+        cleaning::blank_ahead(shared, &layer).await?;
+    }
+    let (blocking, page_bytes) = (shared.clone(), layer.bytes as u64 * PAGE_BYTES_PER_BYTE);
+    let work = move || {
+        let write = |database: &_| file::write(database, &layer, &|_| true);
+        blocking.change(Change::Layer(layer.clone()), write).map(|written| (written, blocking.space().free))
+    };
+    let (written, free_bytes) = shared.seams.spawner.blocking(work).await?;
+    shared.queue.lock().copied_pages(page_bytes, free_bytes);
     let layer = shared.queue.lock().written();
     drop(layer);
     shared.progress.notify_waiters();
@@ -154,53 +162,6 @@ impl Replacements {
         }
         Ok(())
     }
-}
-
-/// Clears some rows that are no shard's content, and yields to other tasks.
-async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
-    let blocking = shared.clone();
-    let clear = Change::Clear(shard, generation);
-    let work = move || blocking.change(clear, |database| generation::clear(database, shard, generation));
-    let cleared = shared.seams.spawner.blocking(work).await?;
-    shared.counters.count_growth(0, cleared.bytes as u64);
-    let now = shared.seams.clock.now();
-    shared.queue.lock().cleared(shard, generation, cleared.bytes as u64, cleared.is_all, now);
-    shared.progress.notify_waiters();
-    tokio::task::yield_now().await;
-    Ok(())
-}
-
-/// Clears some expired idempotency keys, and yields to other tasks.
-async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Result<(), Error> {
-    let (blocking, wanted) = (shared.clone(), keys.clone());
-    let work = move || {
-        if !key_removal::may_have_expired(&*blocking.begin_read()?, &wanted)? {
-            return Ok(ClearedKeys::default());
-        }
-        blocking.change(Change::ClearKeys(wanted.clone()), |database| key_removal::clear_expired(database, &wanted))
-    };
-    let cleared = shared.seams.spawner.blocking(work).await?;
-    shared.counters.count_growth(0, cleared.bytes);
-    let now = shared.seams.clock.now();
-    shared.queue.lock().cleared_keys(&keys, cleared, now);
-    tokio::task::yield_now().await;
-    Ok(())
-}
-
-/// Removes some rows under a shared prefix that are in none of the `held` parts, and yields to other tasks.
-async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
-    let blocking = shared.clone();
-    let work =
-        move || blocking.change(Change::Sweep(prefix, held.clone()), |database| sweep::step(database, prefix, &held));
-    let cleared = shared.seams.spawner.blocking(work).await?;
-    shared.counters.count_growth(0, cleared.bytes as u64);
-    let now = shared.seams.clock.now();
-    shared.queue.lock().swept(prefix, cleared, now);
-    if cleared.is_all {
-        tracing::debug!(?prefix, "a shared prefix has only rows that a local shard holds");
-    }
-    tokio::task::yield_now().await;
-    Ok(())
 }
 
 async fn close(shared: &Arc<Shared>) -> Result<(), Error> {

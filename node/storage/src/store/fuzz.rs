@@ -6,7 +6,7 @@ use berth_shared::ids::ShardId;
 
 use super::chunk::Received;
 use super::sweep::Mark;
-use super::{Redaction, Table, place};
+use super::{Redaction, Table, place, removal};
 
 const HEADER_BYTES: usize = 18;
 
@@ -45,13 +45,14 @@ pub fn chunks(data: &[u8]) {
     }
 }
 
-/// Reads bytes as the keys and the mark under a shared prefix.
+/// Reads bytes as the keys and the marks that only their own node has.
 fn shared_row(bytes: &[u8]) {
     for table in Table::ALL.iter().copied() {
         let hash = place::entity_hash(table, bytes);
         assert!(hash.is_none() || place::is_of_entity(table, bytes), "a row that names an entity stays at a split");
     }
     assert!(Mark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "a mark has one spelling");
+    assert!(removal::Mark::decode(bytes).ok().is_none_or(|mark| mark.encode() == bytes), "and so has a removal's");
 }
 
 #[cfg(test)]

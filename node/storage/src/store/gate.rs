@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redb::{BackendError, StorageBackend};
 
+use super::Shared;
 use super::sums::Summed;
 
 #[derive(Debug)]
@@ -19,6 +20,21 @@ pub(super) struct Gate {
 /// Shuts a [`Gate`] for good.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GateSwitch(Arc<AtomicBool>);
+
+/// Stops the store when the last handle is dropped.
+#[derive(Debug)]
+pub(super) struct Abandon {
+    pub(super) shared: Arc<Shared>,
+    pub(super) tasks: [tokio::task::AbortHandle; 3],
+}
+
+impl Drop for Abandon {
+    fn drop(&mut self) {
+        self.shared.stop("it was dropped");
+        self.shared.gate.shut();
+        self.tasks.iter().for_each(tokio::task::AbortHandle::abort);
+    }
+}
 
 impl Gate {
     pub(super) fn new(backend: Summed, switch: GateSwitch) -> Self {

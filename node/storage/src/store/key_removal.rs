@@ -1,24 +1,19 @@
-//! Removes data from the file's table `keys`: the replies of erased entities, and the keys of expired segments. Blocking; callers
-//! decide when.
+//! Removes the keys of expired segments from the file's table `keys`. Blocking; callers decide when.
 
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
-use redb::{Database, Durability, ReadTransaction, ReadableTable, WriteTransaction};
-
-use berth_shared::key::EntityKey;
+use redb::{Database, Durability, ReadTransaction, ReadableTable};
 
 use super::Error;
 use super::file::{self, Bytes, Written};
-use super::keys::{self, Segment, SegmentId};
+use super::keys::{Segment, SegmentId};
 use super::layout::{self, GENERATION_BYTES, RowError};
 use super::model::{Lane, Prefix};
 use super::place::Place;
 use super::tables::Table;
 
-/// Rows that are read before they are changed, and removed in one transaction.
+/// Rows that are removed in one transaction.
 const ROWS_MAX: usize = 1024;
-/// The same in bytes; a single row may be larger.
-const BYTES_MAX: usize = 1 << 20;
 /// Rows of other shards that one transaction passes over.
 const FOREIGN_ROWS_MAX: usize = 16_384;
 
@@ -56,37 +51,6 @@ impl ExpiredKeys {
     }
 }
 
-/// Blanks the replies of these entities in all segments.
-pub(super) fn erase_replies<'e>(
-    transaction: &WriteTransaction,
-    written: &mut Written,
-    place: Place,
-    entities: impl Iterator<Item = &'e EntityKey>,
-) -> Result<(), Error> {
-    let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
-    let (segments, mut table) = (segments(&open(Table::Segment)?, place.own)?, open(Table::Key)?);
-    for (entity, segment) in entities.flat_map(|entity| segments.iter().map(move |segment| (entity, segment))) {
-        let prefix = place.entities().key(&segment.entity_prefix(entity));
-        // The prefix ends with a zero byte.
-        let end = [&prefix[..prefix.len() - 1], &[1]].concat();
-        let mut after = prefix;
-        loop {
-            let rows = page(&table, &after, &end)?;
-            let Some((last, _)) = rows.last() else { break };
-            after.clone_from(last);
-            for (key, row) in rows {
-                let erased = layout::decode_plain(Table::Key, &key, &row).and_then(keys::erased);
-                let erased = erased.map_err(|error| Error::damaged(Table::Key.name(), &key, error))?;
-                let erased = layout::encode_plain(Table::Key, &key, &erased);
-                if erased != row {
-                    file::insert(&mut table, written, &key, &erased)?;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
 /// False if the file has no such keys.
 pub(super) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys) -> Result<bool, Error> {
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
@@ -94,8 +58,9 @@ pub(super) fn may_have_expired(transaction: &ReadTransaction, keys: &ExpiredKeys
     Ok(open(Table::Key)?.range::<&[u8]>(start.as_slice()..end.as_slice())?.next().transpose()?.is_some())
 }
 
-/// Deletes some of these keys, in one transaction without an fsync. Those of other shards expire by the segments of those shards.
-pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys) -> Result<ClearedKeys, Error> {
+/// Deletes some of these keys, in one transaction without an fsync that reads about `bytes_max`. Those of other shards expire
+/// by the segments of those shards.
+pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys, bytes_max: usize) -> Result<ClearedKeys, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let (mut written, mut next) = (Written::default(), None);
     {
@@ -105,11 +70,11 @@ pub(super) fn clear_expired(database: &Database, keys: &ExpiredKeys) -> Result<C
         for row in table.range::<&[u8]>(start.as_slice()..end.as_slice())? {
             let (key, row) = row?;
             let own = &key.value()[GENERATION_BYTES..];
-            if expired.len() == ROWS_MAX || foreign == FOREIGN_ROWS_MAX || bytes >= BYTES_MAX {
+            if expired.len() == ROWS_MAX || foreign == FOREIGN_ROWS_MAX || bytes >= bytes_max {
                 next = Some(own.to_vec());
                 break;
             }
-            bytes += row.value().len();
+            bytes += own.len() + row.value().len();
             if keys.place.is_foreign(Table::Key, own) {
                 foreign += 1;
             } else {
@@ -138,20 +103,4 @@ fn segments(table: &impl ReadableTable<Bytes, Bytes>, prefix: Prefix) -> Result<
         segments.push(segment.map_err(|error| Error::damaged(Table::Segment.name(), key.value(), error))?.id);
     }
     Ok(segments)
-}
-
-type Page = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// The first rows between two keys, both excluded.
-fn page(table: &impl ReadableTable<Bytes, Bytes>, after: &[u8], end: &[u8]) -> Result<Page, Error> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    for row in table.range::<&[u8]>((Bound::Excluded(after), Bound::Excluded(end)))?.take(ROWS_MAX) {
-        let (key, row) = row?;
-        rows.push((key.value().to_vec(), row.value().to_vec()));
-        bytes += row.value().len();
-        if bytes >= BYTES_MAX {
-            break;
-        }
-    }
-    Ok(rows)
 }

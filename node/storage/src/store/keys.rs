@@ -19,6 +19,10 @@
 //! | | 1, lane (1), segment (8) | 64 × 2ⁿ | the blocks of its filter, once it takes no more keys |
 //! | | 2 | 8 | the sum of the shard's gaps |
 //! | | 254 | … | under a shared prefix, the mark of a sweep |
+//!
+//! The halves of a split inherit headers and filters that include each other's keys, and rebuild them in the background. A segment
+//! that takes no more keys, and has only those of its shard's part, has the count of that part as the time at which it stopped. To
+//! every release, that is a time in the past.
 
 use bytes::{Buf, BufMut, Bytes};
 

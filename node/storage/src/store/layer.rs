@@ -3,7 +3,7 @@
 //! There are at most two layers, one that fills and one that is being written. Readers merge them over the content of the
 //! file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
@@ -15,7 +15,8 @@ use bytes::Bytes;
 
 use super::keys::{self, SegmentId};
 use super::model::{Changes, EntityChange, Lane, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEvent};
-use super::place;
+use super::place::{self, Place};
+use super::removal::{Mark, Marks};
 use super::tables::Table;
 use crate::record::AgendaChange;
 
@@ -55,6 +56,8 @@ pub(super) struct Layer {
     pub(super) shards: HashMap<ShardId, Arc<ShardLayer>>,
     /// An upper estimate of the memory held.
     pub(super) bytes: usize,
+    /// True if the cluster version lets the layer leave [marks](super::removal) in the file.
+    pub(super) may_mark: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -66,8 +69,8 @@ pub(super) struct ShardLayer {
     pub(super) expired: RowBounds,
     /// Rows of plain tables that are written, and removed ones as `None`.
     pub(super) plain: BTreeMap<Table, BTreeMap<Bytes, Option<Bytes>>>,
-    /// Entities whose replies in earlier layers and in the file are erased.
-    pub(super) erased: BTreeSet<EntityKey>,
+    /// Entities whose replies in earlier layers and in the file are erased, each with the version of its last erasure.
+    pub(super) erased: BTreeMap<EntityKey, Version>,
 }
 
 #[derive(Clone, Debug)]
@@ -109,7 +112,7 @@ impl Layer {
             match change {
                 RowChange::Put { table, key, row } => shard.set(table, key, Some(row)),
                 RowChange::Remove { table, key } => shard.set(table, key, None),
-                RowChange::EraseReplies(entity) => shard.erase_replies(entity),
+                RowChange::EraseReplies(entity, version) => shard.erase_replies(entity, version),
             }
         }
         for row in changes.outcomes {
@@ -133,7 +136,7 @@ pub(super) fn confine(changes: &mut Changes) -> Result<(), SequenceError> {
     changes.agenda.retain(|change| !place::is_outside(part, Table::Agenda, &change.key));
     changes.rows.retain(|change| match change {
         RowChange::Put { table, key, .. } | RowChange::Remove { table, key } => !place::is_outside(part, *table, key),
-        RowChange::EraseReplies(entity) => part.holds(entity),
+        RowChange::EraseReplies(entity, _) => part.holds(entity),
     });
     Ok(())
 }
@@ -167,11 +170,17 @@ impl ShardLayer {
         rows.filter(|(_, row)| row.is_none()).filter_map(|(key, _)| SegmentId::of_key(key.get(1..)?))
     }
 
+    /// The marks for the replies in the file that the layer erases.
+    pub(super) fn erasures(&self, place: Place) -> Marks {
+        let mark = |version: &Version| Mark { replies_before: *version, ..Mark::default() };
+        self.erased.iter().map(|(entity, version)| (place.entity_key(entity), mark(version))).collect()
+    }
+
     fn set(&mut self, table: Table, key: Bytes, row: Option<Bytes>) {
         self.plain.entry(table).or_default().insert(key, row);
     }
 
-    fn erase_replies(&mut self, entity: EntityKey) {
+    fn erase_replies(&mut self, entity: EntityKey, version: Version) {
         let (rows, mut from) = (self.plain.entry(Table::Key).or_default(), Bytes::new());
         // Each turn takes one segment.
         while let Some(segment) = rows.range(from..).next().and_then(|(key, _)| SegmentId::of_key(key)) {
@@ -186,7 +195,7 @@ impl ShardLayer {
             // No kind begins with this byte, which UTF-8 never uses.
             from = [&segment.prefix()[..], &[u8::MAX]].concat().into();
         }
-        self.erased.insert(entity);
+        self.erased.insert(entity, version);
     }
 
     /// Drops outcomes that expire before they were ever written.
@@ -286,7 +295,7 @@ fn row_bytes(change: &RowChange) -> usize {
     match change {
         RowChange::Put { key, row, .. } => ENTRY_BYTES + key.len() + row.len(),
         RowChange::Remove { key, .. } => ENTRY_BYTES + key.len(),
-        RowChange::EraseReplies(entity) => ENTRY_BYTES + entity.as_str().len(),
+        RowChange::EraseReplies(entity, _) => ENTRY_BYTES + entity.as_str().len(),
     }
 }
 

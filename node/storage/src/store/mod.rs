@@ -25,14 +25,14 @@
 //! | --- | --- |
 //! | `shards` | shard (2) |
 //! | `entities` | shard (2), generation (4), kind, a zero byte, id |
-//! | `snapshots` | like `entities` |
+//! | `snapshots`, `removals` | like `entities` |
 //! | `events` | like `entities`, a zero byte, version of the row's first event (8) |
 //! | `outcomes` | shard (2), generation (4), lane (1): 0 gateway keys, 1 client keys; row (8) |
 //! | `agenda`, `segments`, `keys`, `derived` | shard (2), generation (4), own key |
 //!
 //! Every row starts with a layout version (1 byte: 3 in `shards` with a part, 2 in other `shards`, in `events` with metadata, and in
 //! `snapshots` with a state version, else 1) and a CRC32C (4 bytes)
-//! of the table's number (1 byte: 1 to 9 in the order above), the key and everything after the checksum. The fields follow,
+//! of the table's number (1 byte: as [`tables`] has it), the key and everything after the checksum. The fields follow,
 //! where `n` stands for a length in the bytes before:
 //!
 //! | row | bytes | field |
@@ -71,6 +71,7 @@
 //! | `agenda` | … | all of it, see [`berth_node_shard::messaging::agenda`] |
 //! | `segments`, `keys` | … | see [`keys`]; from cluster version 9 on, they take the place of `outcomes` |
 //! | `derived` | … | rows of the feed and the indexes, see [`berth_node_shard::derived`] |
+//! | `removals` | … | from cluster version 14 on, erased replies and old events that are still in the file, see [`removal`] |
 //!
 //! Events of one entity that are written in the same batch share rows of up to 64 KiB, so that a hot entity costs few rows.
 //! Event rows are immutable. The snapshot is not part of its entity's row, so that a head that changes with every batch does
@@ -89,7 +90,7 @@
 //! | 4 | number of the chunk in the snapshot, from 0 |
 //! | 1 | 1 in the last chunk, else 0 |
 //! | … | rows; each: |
-//! | 1 | table, 1 to 9 as above |
+//! | 1 | table, 1 to 9 |
 //! | 1 | layout version of the row |
 //! | 2 + n | key: the shard in the first row; in the others, the key without shard and generation |
 //! | 4 + n | fields |
@@ -125,7 +126,7 @@
 //! # Free space
 //!
 //! The engine reuses the pages of deleted rows, but its file hardly ever gets shorter. So [`vacuum`] copies the content of a
-//! mostly free file to a new one. [`usage`] tells how much of the file is in use.
+//! mostly free file to a new one. [`usage`] tells how much of the file is in use, and [`room`] paces the removal of rows.
 //!
 //! # Deletion
 //!
@@ -145,7 +146,9 @@
 //! last two checkpoints, which is intact but outdated. Replaying the journal detects that, because its last purged entry must
 //! not be newer than the store's applied one.
 
+mod change;
 mod chunk;
+mod cleaning;
 mod config;
 mod derived;
 mod error;
@@ -169,6 +172,8 @@ mod plain;
 mod queue;
 mod read;
 mod redaction;
+mod removal;
+mod room;
 mod scrub;
 mod snapshot;
 mod split;
@@ -194,12 +199,13 @@ use berth_shared::seam::Seams;
 
 use crate::disk::{Disk, FileSize};
 use file::{File, Reading};
-use gate::GateSwitch;
+use gate::{Abandon, GateSwitch};
 use generations::Generations;
 use key_removal::ExpiredKeys;
 use place::Place;
 use queue::Queue;
 use statistics::Counters;
+use sums::WrittenSize;
 
 pub use chunk::SnapshotError;
 pub use config::{Config, FatalHandler, JournalFlushed};
@@ -214,6 +220,7 @@ pub use model::{
 pub use parts::{Part, Parts};
 pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
+pub use room::Purpose;
 pub use snapshot::SnapshotReader;
 pub use split::Divided;
 pub use staging::{Installed, Staging};
@@ -248,6 +255,9 @@ struct Shared {
     usage: Mutex<Option<usage::Usage>>,
     gate: GateSwitch,
     file_size: Mutex<FileSize>,
+    written_size: Mutex<WrittenSize>,
+    /// Cloned by every read that may keep freed pages from being reused for minutes.
+    long_reads: Arc<()>,
     /// Wakes the flusher.
     work: Notify,
     /// Wakes tasks that wait for room, for a layer to reach the file, or for rows to be cleared. Also notified when the store
@@ -257,13 +267,6 @@ struct Shared {
     journal_flushed: JournalFlushed,
     config: Config,
     seams: Seams,
-}
-
-/// Stops the store when the last handle is dropped.
-#[derive(Debug)]
-struct Abandon {
-    shared: Arc<Shared>,
-    tasks: [tokio::task::AbortHandle; 3],
 }
 
 impl Store {
@@ -403,10 +406,13 @@ impl Shared {
                 queue.mark_sweep(prefix);
             }
         }
+        queue.set_has_marks(removal::first_prefix(&transaction)?.is_some());
         drop(transaction);
         let shared = Self {
             queue: Mutex::new(queue),
             file_size: Mutex::new(file.size.clone()),
+            written_size: Mutex::new(file.written.clone()),
+            long_reads: Arc::default(),
             database: RwLock::new(Some(file)),
             copy: Mutex::default(),
             retired: Mutex::default(),
@@ -477,14 +483,6 @@ impl Shared {
     fn stopped(&self) -> Error {
         let open = self.queue.lock().check_open();
         open.err().unwrap_or_else(|| Error::Stopped("its task has ended".into()))
-    }
-}
-
-impl Drop for Abandon {
-    fn drop(&mut self) {
-        self.shared.stop("it was dropped");
-        self.shared.gate.shut();
-        self.tasks.iter().for_each(tokio::task::AbortHandle::abort);
     }
 }
 

@@ -40,8 +40,9 @@ pub enum RowChange {
         table: Table,
         key: Bytes,
     },
-    /// Blanks the replies that the table `keys` has for this entity so far.
-    EraseReplies(EntityKey),
+    /// Blanks the replies that the table `keys` has for this entity so far. They are of lower versions than the erasure, which has
+    /// this one, and later replies are not.
+    EraseReplies(EntityKey, Version),
 }
 
 /// Applied position of a shard, and the metadata that belongs to it.

@@ -14,6 +14,7 @@ use super::layout::{self, GENERATION_BYTES};
 use super::place::{self, Place};
 use super::queue::Queue;
 use super::read::View;
+use super::removal::Mark;
 use super::tables::Table;
 use super::{Error, Store, sweep};
 
@@ -121,7 +122,7 @@ impl Store {
                 if let Some(row) = layer.plain.get(&Table::Key).and_then(|rows| rows.get(name)) {
                     return (Some(row.clone()), is_erased);
                 }
-                is_erased |= layer.erased.iter().any(|entity| keys::is_of(name, entity));
+                is_erased |= layer.erased.keys().any(|entity| keys::is_of(name, entity));
             }
             (None, is_erased)
         };
@@ -130,6 +131,7 @@ impl Store {
             return Ok(vec![None; names.len()]);
         };
         let table = transaction.open_table(Table::Key.definition()).map_err(redb::Error::from)?;
+        let marks = transaction.open_table(Table::Removal.definition()).map_err(redb::Error::from)?;
         let read = |(name, (pending, is_erased)): (&Bytes, (Option<Option<Bytes>>, bool))| {
             if place.is_foreign(Table::Key, name) {
                 return Ok(None);
@@ -142,7 +144,9 @@ impl Store {
                     .map(|row| layout::decode_plain(Table::Key, &key, row.value()).and_then(KeyRow::decode)),
             };
             let mut row = row.transpose().map_err(|error| Error::damaged(Table::Key.name(), &key, error))?;
-            if let Some(row) = row.as_mut().filter(|_| is_erased) {
+            if let Some(row) = &mut row
+                && (is_erased || row.version < Mark::of_key(&marks, &key)?.replies_before)
+            {
                 row.outcome = super::without_reply(&row.outcome);
             }
             Ok(row)

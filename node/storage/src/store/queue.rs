@@ -2,12 +2,14 @@
 //! checkpoint, and the time of the next step. Pure: the flusher passes time in, and handles lock it only briefly.
 //! [`super::generations`] tracks generations that are not the current content of a shard.
 
+mod pacing;
 mod replacing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{LogId, ShardId};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
@@ -58,6 +60,15 @@ pub(super) struct Queue {
     key_steps_due: usize,
     /// True if rows were cleared since the last write.
     has_cleared: bool,
+    /// True if the file may have [marks](super::removal).
+    has_marks: bool,
+    /// Set if the disk had no room for the last step that rewrites pages. The next one waits until then.
+    cleaning_resumes: Option<BootInstant>,
+    /// An upper estimate of the pages that were copied since the last checkpoint. Only the next one frees their originals.
+    copied_bytes: u64,
+    /// True if those are a large part of the disk's free space.
+    needs_pages_back: bool,
+    version: Committed,
     state: State,
 }
 
@@ -82,6 +93,8 @@ pub(super) enum Step {
     Clear(ShardId, u32),
     /// Delete some expired idempotency keys.
     ClearKeys(ExpiredKeys),
+    /// Work off some marks of erasures and trims.
+    Remove,
     /// Delete some rows under this shared prefix that are in none of these parts.
     Sweep(Prefix, Vec<Part>),
     Close,
@@ -109,8 +122,17 @@ impl Queue {
             expired_keys: BTreeMap::new(),
             key_steps_due: 0,
             has_cleared: false,
+            has_marks: false,
+            cleaning_resumes: None,
+            copied_bytes: 0,
+            needs_pages_back: false,
+            version: Committed::new(ClusterVersion::FIRST),
             state: State::Open,
         }
+    }
+
+    pub(super) fn follow(&mut self, version: Committed) {
+        self.version = version;
     }
 
     pub(super) fn head(&self, shard: ShardId) -> Option<&ShardHead> {
@@ -170,6 +192,7 @@ impl Queue {
         let was_small = self.filling.bytes < enough(config);
         let was_idle = self.filling_since.is_none();
         self.heads.insert(changes.shard, changes.head.clone());
+        self.filling.may_mark = self.version.allows(ClusterVersion::DEFERRED_REMOVALS);
         self.filling.add(changes);
         self.filling_since.get_or_insert(now);
         self.dirty_since.get_or_insert(now);
@@ -218,12 +241,24 @@ impl Queue {
         if let Some((shard, generation)) = self.generations.to_clear().filter(|_| may_clear) {
             return Step::Clear(shard, generation);
         }
+        if let Some(pause) = self.cleaning_resumes.map(|at| at.since(now)).filter(|pause| !pause.is_zero()) {
+            return match step {
+                Step::Wait(wait) => Step::Wait(Some(wait.map_or(pause, |wait| wait.min(pause)))),
+                step => step,
+            };
+        }
+        if self.needs_pages_back && step == Step::Checkpoint {
+            return step;
+        }
         // Always the shard's present place: the segments of an earlier one may be gone, and all its keys would pass for expired.
         if let Some(((shard, lane), from)) = self.expired_keys.first_key_value()
             && (is_idle || self.key_steps_due > 0)
             && let Some(place) = self.place(*shard)
         {
             return Step::ClearKeys(ExpiredKeys { place, lane: *lane, from: from.clone() });
+        }
+        if self.has_marks && may_clear {
+            return Step::Remove;
         }
         may_clear.then(|| self.next_sweep()).flatten().unwrap_or(step)
     }
@@ -234,6 +269,7 @@ impl Queue {
         if !self.waiters.is_empty()
             || self.generations.has_requests()
             || checkpoint_in == Some(Duration::ZERO)
+            || (self.needs_pages_back && checkpoint_in.is_some())
             || self.dirty_bytes + self.filling.bytes as u64 >= config.checkpoint_bytes as u64
         {
             return Step::Checkpoint;
@@ -265,7 +301,10 @@ impl Queue {
         let layer = self.writing.take();
         self.dirty_bytes += layer.as_ref().map_or(0, |layer| layer.bytes as u64);
         self.key_steps_due = layer.as_ref().map_or(0, |layer| layer.bytes.div_ceil(BYTES_PER_KEY_STEP));
+        let may_mark = layer.as_ref().is_some_and(|layer| layer.may_mark);
         for (shard, changes) in layer.iter().flat_map(|layer| &layer.shards) {
+            let begins_histories = changes.entities.values().any(|entity| entity.beginning.is_some());
+            self.has_marks |= may_mark && (begins_histories || !changes.erased.is_empty());
             for segment in changes.removed_segments() {
                 self.mark_expired_keys(*shard, segment.lane, segment.prefix().to_vec());
             }
@@ -294,6 +333,7 @@ impl Queue {
     pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed) {
         self.checkpointed = checkpointed;
         self.dirty_bytes = 0;
+        self.got_pages_back();
     }
 
     /// Number of the last layer with changes of `shard`, if it is not in the file yet. That layer is then flushed at once.

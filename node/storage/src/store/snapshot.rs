@@ -16,10 +16,11 @@ use super::file::{self, Reading};
 use super::layout::{self, GENERATION_BYTES};
 use super::model::ShardHead;
 use super::place::{self, Place, Ranges};
+use super::removal::Mark;
 use super::tables::Table;
 use super::{Error, Store};
 
-/// A chunk ends once this many bytes of other shards' rows were passed over, even if it is empty.
+/// A chunk ends once this many bytes of removed rows, or of other shards' rows, were passed over, even if it is empty.
 const FOREIGN_BYTES_MAX: usize = 8 << 20;
 
 /// A shard at one moment. While this lives the file keeps the pages of that moment, so read it soon, or drop it.
@@ -27,6 +28,7 @@ pub struct SnapshotReader {
     source: Arc<Source>,
     cursor: Cursor,
     spawner: Spawner,
+    _long_read: Arc<()>,
 }
 
 impl Store {
@@ -56,7 +58,7 @@ impl Store {
             progress.await;
         };
         let cursor = Cursor { number: 0, last: None, content: Content::new(shard), is_ended: false };
-        Ok(SnapshotReader { source: Arc::new(source), cursor, spawner })
+        Ok(SnapshotReader { source: Arc::new(source), cursor, spawner, _long_read: self.shared.long_reads.clone() })
     }
 
     /// Returns when everything written to `shard` is in the file, durable or not.
@@ -125,6 +127,7 @@ struct Source {
     head_row: Vec<u8>,
     /// The tables that are sent.
     tables: Vec<(Table, Opened)>,
+    removals: Opened,
     _transaction: Reading,
 }
 
@@ -136,9 +139,10 @@ impl Source {
             open(Table::Shard)?.get(key.as_slice())?.map(|row| row.value().to_vec()).ok_or(Error::Absent(shard))?;
         let head = layout::decode_shard(&key, &head_row).map_err(|error| Error::damaged("shards", &key, error))?;
         let tables = Table::of_generations().filter(|table| has_derived || *table != Table::Derived);
+        let (tables, removals) = (tables.filter(|table| *table != Table::Removal), open(Table::Removal)?);
         let tables = tables.map(|table| open(table).map(|opened| (table, opened)));
         let (tables, chunk_bytes_max) = (tables.collect::<Result<_, _>>()?, CHUNK_BYTES_MAX);
-        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, _transaction: transaction })
+        Ok(Self { shard, number, chunk_bytes_max, head, head_row, tables, removals, _transaction: transaction })
     }
 
     fn chunk(&self, mut cursor: Cursor) -> Result<(Bytes, Cursor), Error> {
@@ -154,7 +158,9 @@ impl Source {
         while let Some((kind, key, row)) = rows.first()?
             && foreign_bytes < FOREIGN_BYTES_MAX
         {
-            if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? {
+            let blanked = if kind == Table::Key { Mark::of_key(&self.removals, key)?.blanked(key, row)? } else { None };
+            let row = blanked.as_deref().unwrap_or(row);
+            if !self.holds(&mut owners, kind, &key[GENERATION_BYTES..])? || self.is_removed(kind, key)? {
                 foreign_bytes += key.len() + row.len();
             } else if chunk.add(kind, key, row).map_err(|error| Error::damaged(kind.name(), key, error))? {
                 cursor.content.next(kind, key, row)?;
@@ -174,6 +180,13 @@ impl Source {
 
     fn place(&self) -> Place {
         Place::of(self.shard, &self.head)
+    }
+
+    /// True for events from before the beginning of their history.
+    fn is_removed(&self, kind: Table, key: &[u8]) -> Result<bool, Error> {
+        let Some(entity_key) = entity_of(kind, key)?.filter(|_| kind == Table::Events) else { return Ok(false) };
+        let begins = Mark::read(&self.removals, entity_key)?.events_before;
+        Ok(layout::first_version_of_events_key(key).is_ok_and(|first| first < begins))
     }
 
     /// False for a row of another shard. `key` is without its prefix.

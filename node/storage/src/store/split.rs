@@ -14,6 +14,7 @@ use super::inheritance::{self, Copied};
 use super::layer::{self, Layer, SequenceError};
 use super::model::{Changes, Prefix, ShardHead};
 use super::place::Place;
+use super::room::Purpose;
 use super::staging::Reservation;
 use super::{Error, Shared, Store};
 
@@ -53,7 +54,7 @@ struct Frozen<'a> {
 impl Store {
     /// Shortens a later [`Self::split`] of `shard` into `halves`: copies its outcomes and filters while it goes on taking
     /// changes, and runs a checkpoint if much is not durable yet. A cancelled or repeated call keeps what was copied. Copies
-    /// that are not used within ten minutes are removed.
+    /// that are not used within ten minutes are removed. It fails once the disk is down to its reserve.
     ///
     /// It does the same for the other shards of that count, which split next. Otherwise their copying would delay the splits
     /// that are under way by then, and the more so the more keys there are.
@@ -190,6 +191,7 @@ fn reserve(shared: &Arc<Shared>, from: Prefix, halves: &[ShardId]) -> Vec<Reserv
 impl Shared {
     /// Copies one slice for a half.
     fn prepare_slice(&self, shard: ShardId, half: ShardId) -> Result<Copied, Error> {
+        self.check_room_for(Purpose::Growth)?;
         // Held throughout, so that no split takes a generation to which a slice is being written.
         let mut preparations = self.preparations.lock();
         let Some(Place { own: from, .. }) = self.queue.lock().place(shard) else { return Ok(Copied::default()) };

@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use berth_shared::ids::{LogId, ShardId};
 
+use super::change::Change;
 use super::chunk::{FileRow, Received, SnapshotError, Taken};
 use super::model::{OutcomeIndexRow, Prefix, ShardHead};
 use super::place::Place;
 use super::plain::{Rows, Scan};
 use super::tables::Table;
-use super::vacuum::Change;
 use super::{Error, Shared, Store, generation};
 use crate::record::{AgendaChange, MEMORY_LANE_MAX};
 

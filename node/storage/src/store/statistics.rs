@@ -10,6 +10,11 @@ use super::file::Written;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     pub file_bytes: u64,
+    /// Estimated free pages in the file, which new rows take before they need more of the disk. It is 0 until the pages were
+    /// [counted](Store::count_pages).
+    pub reusable_bytes: u64,
+    /// Free space that the disk lacks for a vacuum that is due; 0 if none waits.
+    pub vacuum_lacks_bytes: u64,
     /// Memory held by changes that are not in the file yet.
     pub queued_bytes: usize,
     /// Bytes of changes that may not have taken their space on the disk yet: they are queued, or in the engine's cache.
@@ -34,6 +39,7 @@ pub(super) struct Counters {
     checkpoints: AtomicU64,
     checkpoint_last_nanos: AtomicU64,
     pub(super) vacuums: AtomicU64,
+    pub(super) vacuum_lacks_bytes: AtomicU64,
     /// Bytes of rows that were added to the file, less those that were removed.
     pub(super) growth: AtomicI64,
 }
@@ -45,8 +51,11 @@ impl Store {
             let queue = self.shared.queue.lock();
             (queue.bytes(), queue.pending_bytes(&self.shared.config), queue.bytes_queued())
         };
+        let file_bytes = self.shared.file_size.lock().bytes();
         Statistics {
-            file_bytes: self.shared.file_size.lock().bytes(),
+            file_bytes,
+            reusable_bytes: self.shared.reusable_bytes(),
+            vacuum_lacks_bytes: counters.vacuum_lacks_bytes.load(Ordering::Relaxed),
             queued_bytes,
             pending_bytes,
             bytes_queued,

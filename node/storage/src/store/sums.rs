@@ -22,7 +22,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
@@ -61,6 +62,10 @@ pub(super) struct Sums {
     damaged: OnceLock<FatalHandler>,
 }
 
+/// Size of the pages that were ever written. The engine extends its file by holes, which take no space on the disk. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct WrittenSize(Arc<AtomicU64>);
+
 #[derive(Debug, Default)]
 struct State {
     /// `None` until [`Sums::store`] has written all of it.
@@ -70,6 +75,7 @@ struct State {
     pages: Vec<u32>,
     /// Sectors that are newer here than in the file.
     dirty: BTreeSet<usize>,
+    written: WrittenSize,
 }
 
 /// The last two headers of the store's file.
@@ -93,6 +99,7 @@ impl Summed {
             Some(state) => state,
             None => State { pages: sum_all(&backend)?, ..State::default() },
         };
+        state.written.0.store(state.pages.iter().copied().map(written_bytes).sum(), Ordering::Relaxed);
         let sums = Arc::new(Sums { disk: disk.share(), name, state: Mutex::new(state), damaged: OnceLock::new() });
         Ok((Self { backend, sums }, holds))
     }
@@ -102,7 +109,17 @@ impl Summed {
     }
 }
 
+impl WrittenSize {
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 impl Sums {
+    pub(super) fn written(&self) -> WrittenSize {
+        self.state.lock().written.clone()
+    }
+
     /// Writes all checksums, once the file is known to be sound. Does nothing if they are stored already.
     pub(super) fn store(&self) -> io::Result<()> {
         let mut state = self.state.lock();
@@ -191,7 +208,8 @@ impl State {
             self.dirty.extend(1 + self.pages.len() / SUMS_PER_SECTOR..=page / SUMS_PER_SECTOR);
             self.pages.resize(page + 1, 0);
         }
-        self.pages[page] = sum;
+        let before = std::mem::replace(&mut self.pages[page], sum);
+        self.written.0.fetch_add(written_bytes(sum).wrapping_sub(written_bytes(before)), Ordering::Relaxed);
         self.dirty.insert(1 + page / SUMS_PER_SECTOR);
     }
 }
@@ -224,7 +242,7 @@ fn read(file: PlainFile, backend: &Backend) -> io::Result<Option<State>> {
     }
     backend.read(0, &mut now)?;
     let is_known = header.hashes.contains(&xxh3_64(&now));
-    Ok(is_known.then(|| State { file: Some(file), header, pages, dirty: BTreeSet::new() }))
+    Ok(is_known.then(|| State { file: Some(file), header, pages, ..State::default() }))
 }
 
 /// Reads the whole file.
@@ -239,6 +257,12 @@ fn sum_all(backend: &Backend) -> io::Result<Vec<u32>> {
         offset += part.len() as u64;
     }
     Ok(pages)
+}
+
+/// The space that a page with this checksum is known to take. A hole reads as zeros when checksums are made anew.
+fn written_bytes(page_sum: u32) -> u64 {
+    static OF_HOLE: LazyLock<u32> = LazyLock::new(|| sum(&[0; PAGE_BYTES]));
+    if page_sum == 0 || page_sum == *OF_HOLE { 0 } else { PAGE_BYTES as u64 }
 }
 
 /// Never 0.

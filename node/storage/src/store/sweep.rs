@@ -24,9 +24,8 @@ use super::tables::Table;
 
 const MARK_KEY: [u8; 1] = [254];
 
-/// Rows and bytes that one transaction reads; a single row may be larger.
+/// Rows that one transaction reads.
 const READ_ROWS_MAX: usize = 2048;
-const READ_BYTES_MAX: usize = 2 << 20;
 
 /// The state of a sweep.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,12 +67,13 @@ pub(super) fn is_due(transaction: &ReadTransaction, prefix: Prefix) -> Result<bo
     Ok(read_mark(&table, prefix)?.is_some())
 }
 
-/// Continues a sweep in one transaction without an fsync. `held` are the parts of all shards that name the prefix.
-pub(super) fn step(database: &Database, prefix: Prefix, held: &[Part]) -> Result<Cleared, Error> {
+/// Continues a sweep in one transaction without an fsync that reads about `bytes_max`. `held` are the parts of all shards that
+/// name the prefix.
+pub(super) fn step(database: &Database, prefix: Prefix, held: &[Part], bytes_max: usize) -> Result<Cleared, Error> {
     let transaction = file::begin_write(database, Durability::None)?;
     let open = |table: Table| transaction.open_table(table.definition()).map_err(redb::Error::from);
     let Some(mark) = read_mark(&open(Table::Segment)?, prefix)? else { return Ok(Cleared { bytes: 0, is_all: true }) };
-    let mut sweep = Sweep { prefix, held, has_entities: mark.has_entities, rows: 0, bytes: 0 };
+    let mut sweep = Sweep { prefix, held, has_entities: mark.has_entities, bytes_max, rows: 0, bytes: 0 };
     let (mut written, mut next) = (Written::default(), None);
     for table in Table::of_generations().filter(|table| *table >= mark.table) {
         let mut opened = open(table)?;
@@ -97,6 +97,7 @@ struct Sweep<'a> {
     prefix: Prefix,
     held: &'a [Part],
     has_entities: bool,
+    bytes_max: usize,
     /// Read so far.
     rows: usize,
     bytes: usize,
@@ -119,7 +120,7 @@ impl Sweep<'_> {
             for row in opened.range::<&[u8]>(start.as_slice()..end.as_slice())? {
                 let (whole, row) = row?;
                 let key = &whole.value()[GENERATION_BYTES..];
-                if self.rows >= READ_ROWS_MAX || self.bytes >= READ_BYTES_MAX {
+                if self.rows >= READ_ROWS_MAX || self.bytes >= self.bytes_max {
                     return Ok(Some(key.to_vec()));
                 }
                 self.rows += 1;

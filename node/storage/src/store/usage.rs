@@ -38,13 +38,33 @@ impl Store {
         let bytes = usage.page_bytes_now(&self.shared);
         Ok((!self.shared.queue.lock().has_stray_rows()).then_some(bytes))
     }
+
+    /// Updates the basis of [`Statistics::reusable_bytes`](super::Statistics), unless the content has changed by no more than
+    /// `tolerance_bytes` since the last count. It reads the whole file.
+    pub async fn count_pages(&self, tolerance_bytes: u64) -> Result<(), Error> {
+        let (shared, last) = (self.shared.clone(), *self.shared.usage.lock());
+        if last.is_none_or(|usage| usage.grown(&shared).unsigned_abs() > tolerance_bytes) {
+            self.shared.seams.spawner.blocking(move || Usage::count(&shared)).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Shared {
+    /// Estimates the free pages that have their space on the disk already; 0 before the first count.
+    pub(super) fn reusable_bytes(&self) -> u64 {
+        let Some(usage) = *self.usage.lock() else { return 0 };
+        // Added rows count twice, because their pages may be half empty.
+        let used = usage.page_bytes_now(self) + u64::try_from(usage.grown(self)).unwrap_or(0);
+        self.written_size.lock().bytes().saturating_sub(used)
+    }
 }
 
 impl Usage {
     /// Counts the pages, and leaves the result in `shared`.
     pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
         let mut usage = Self { page_bytes: 0, row_bytes: 0, growth: shared.counters.growth.load(Ordering::Relaxed) };
-        let reading = shared.begin_read()?;
+        let (reading, _long_read) = (shared.begin_read()?, shared.long_reads.clone());
         for table in Table::ALL {
             let stats = reading.open_table(table.definition()).map_err(redb::Error::from)?.stats()?;
             // Pages differ in size, so their number would not do. Every byte of a page is in one of these three.

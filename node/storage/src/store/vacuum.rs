@@ -22,17 +22,13 @@ use std::time::Duration;
 use redb::{Durability, ReadTransaction, WriteTransaction};
 
 use berth_shared::ids::ShardId;
-use berth_shared::part::Part;
 
-use super::chunk::FileRow;
+use super::change::Change;
 use super::file::{self, File, Reading, Written};
-use super::key_removal::ExpiredKeys;
-use super::layer::Layer;
-use super::model::Prefix;
 use super::sums::Sums;
 use super::tables::Table;
 use super::usage::Usage;
-use super::{Config, Error, Shared, generation, key_removal, layout, name_of_sums, place, sweep};
+use super::{Config, Error, Shared, generation, layout, name_of_sums, place};
 use crate::disk::Disk;
 
 /// Rows and bytes copied in one transaction; a single row may be larger.
@@ -46,19 +42,6 @@ const LATER_BYTES_MAX: usize = 64 << 20;
 const BACKOFF_DOUBLINGS_MAX: u32 = 8;
 /// A count of pages that leads to no copy is followed by a pause of this many times its duration.
 const PAUSE_PER_COUNT: u32 = 100;
-
-/// A change of the file by one transaction, which can be repeated on a copy.
-#[derive(Clone, Debug)]
-pub(super) enum Change {
-    Layer(Arc<Layer>),
-    Stage(ShardId, Arc<Vec<FileRow>>),
-    Clear(ShardId, u32),
-    ClearKeys(ExpiredKeys),
-    /// The heads and changes of the halves of a split.
-    Split(Arc<Layer>),
-    BeginSweep(Prefix, bool),
-    Sweep(Prefix, Vec<Part>),
-}
 
 /// Shards that are connected by shared prefixes.
 type Family = BTreeSet<ShardId>;
@@ -124,11 +107,27 @@ async fn attempt(shared: &Arc<Shared>, last_bytes: u64) -> Result<bool, Error> {
     let (spawner, clock) = (shared.seams.spawner, &shared.seams.clock);
     let bytes = shared.file_size.lock().bytes();
     if bytes < vacuum_bytes_min || bytes < last_bytes * vacuum_factor.min(2) {
+        shared.counters.vacuum_lacks_bytes.store(0, Ordering::Relaxed);
         return Ok(false);
     }
     let is_due = async |content: u64| {
-        let looking = shared.clone();
-        Ok::<_, Error>(bytes >= content * vacuum_factor && spawner.blocking(move || looking.fits(content)).await?)
+        let (looking, is_mostly_free) = (shared.clone(), bytes >= content * vacuum_factor);
+        // The pages of the copy may be less full than these.
+        let lacking = if is_mostly_free {
+            spawner.blocking(move || looking.lacking_bytes(content + content / 2)).await?
+        } else {
+            0
+        };
+        if shared.counters.vacuum_lacks_bytes.swap(lacking, Ordering::Relaxed) == 0 && lacking > 0 {
+            tracing::warn!(
+                bytes,
+                content,
+                lacking,
+                "most of the store's file is free, but a copy of its content does not fit above store.reserve: make room on the \
+                 disk, or start the node once with a lower store.reserve. New rows reuse the free pages meanwhile"
+            );
+        }
+        Ok::<_, Error>(is_mostly_free && lacking == 0)
     };
     let usage = *shared.usage.lock();
     if let Some(estimate) = usage.map(|usage| usage.page_bytes_now(shared))
@@ -139,14 +138,6 @@ async fn attempt(shared: &Arc<Shared>, last_bytes: u64) -> Result<bool, Error> {
     let (began, counting) = (clock.now(), shared.clone());
     let content = spawner.blocking(move || Usage::count(&counting)).await?.page_bytes;
     if !is_due(content).await? {
-        if bytes >= content * vacuum_factor {
-            tracing::warn!(
-                bytes,
-                content,
-                "most of the store's file is free, but a copy of its content does not fit above store.reserve: make room on the \
-                 disk, or start the node once with a lower store.reserve"
-            );
-        }
         spawner.sleep(clock.now().since(began) * PAUSE_PER_COUNT).await;
         return Ok(false);
     }
@@ -201,24 +192,20 @@ async fn copy(shared: &Arc<Shared>) -> Result<(), Error> {
 }
 
 impl Shared {
-    /// True if a copy of `content` bytes fits on the disk. Its pages may be less full than these.
-    fn fits(&self, content: u64) -> Result<bool, Error> {
-        Ok(self.spare_bytes()? >= content + content / 2)
-    }
-
-    /// Free bytes that a copy may take. It leaves half as much again as the reserve, so that it never makes the node refuse
-    /// commands, and room for the changes that are on their way into the file.
-    fn spare_bytes(&self) -> Result<u64, Error> {
+    /// The free space that the disk lacks for so many bytes of a copy.
+    fn lacking_bytes(&self, bytes: u64) -> Result<u64, Error> {
         let space = self.disk()?.space().map_err(|error| Error::Disk(Arc::new(error)))?;
+        // The copy leaves half as much again as the reserve, so that it never makes the node refuse commands, and room for the
+        // changes that are on their way into the file.
         let (reserve, pending) =
             (space.reserve(self.config.reserve_bytes), self.queue.lock().pending_bytes(&self.config));
-        Ok(space.free.saturating_sub(reserve + reserve / 2 + 2 * pending))
+        Ok((bytes + reserve + reserve / 2 + 2 * pending).saturating_sub(space.free))
     }
 
     /// Fails unless the disk has room for the pages of `copy` that may be in the engine's cache only, and for `bytes` more.
     fn check_room(&self, copy: &Copy, bytes: usize) -> Result<(), Error> {
         let cached = copy.file.size.bytes().min(self.config.cache_bytes as u64);
-        if self.spare_bytes()? >= cached + 2 * bytes as u64 {
+        if self.lacking_bytes(cached + 2 * bytes as u64)? == 0 {
             return Ok(());
         }
         let message = "a copy would take the space that store.reserve keeps free";
@@ -236,7 +223,7 @@ impl Shared {
         Ok(())
     }
 
-    fn disk(&self) -> Result<Arc<dyn Disk>, Error> {
+    pub(super) fn disk(&self) -> Result<Arc<dyn Disk>, Error> {
         self.with_file(|file| Ok(file.disk.clone()))
     }
 
@@ -344,6 +331,7 @@ impl Shared {
         sums.report_to(self.config.fatal.clone());
         let (before, after) = (self.file_size.lock().bytes(), file.size.bytes());
         *self.file_size.lock() = file.size.clone();
+        *self.written_size.lock() = file.written.clone();
         let old = self.database.write().replace(file);
         self.retired.lock().extend(old);
         self.counters.vacuums.fetch_add(1, Ordering::Relaxed);
@@ -385,48 +373,6 @@ impl Slot {
             && let Err(error) = shared.remove_copy()
         {
             tracing::warn!(%error, "cannot remove the copy of the store's file");
-        }
-    }
-}
-
-impl Change {
-    /// Repeats what concerns the shards that are `wanted`.
-    fn repeat(&self, file: &File, wanted: &dyn Fn(ShardId) -> bool) -> Result<(), Error> {
-        let database = &file.database;
-        match self {
-            Self::Layer(layer) | Self::Split(layer) => file::write(database, layer, wanted).map(drop),
-            _ if !self.shard().is_some_and(wanted) => Ok(()),
-            Self::Stage(_, rows) => generation::stage(database, rows).map(drop),
-            Self::Clear(shard, generation) => generation::clear(database, *shard, *generation).map(drop),
-            Self::ClearKeys(keys) => key_removal::clear_expired(database, keys).map(drop),
-            Self::BeginSweep(prefix, has_entities) => sweep::begin(database, *prefix, *has_entities),
-            Self::Sweep(prefix, held) => sweep::step(database, *prefix, held).map(drop),
-        }
-    }
-
-    /// The shard in the keys of the changed rows. `None` for a layer, which has several.
-    fn shard(&self) -> Option<ShardId> {
-        match self {
-            Self::Layer(_) | Self::Split(_) => None,
-            Self::Stage(shard, _) | Self::Clear(shard, _) => Some(*shard),
-            Self::ClearKeys(keys) => Some(keys.place.entities().shard),
-            Self::BeginSweep(prefix, _) | Self::Sweep(prefix, _) => Some(prefix.shard),
-        }
-    }
-
-    fn concerns(&self, shard: ShardId) -> bool {
-        match self {
-            Self::Layer(layer) | Self::Split(layer) => layer.shard(shard).is_some(),
-            _ => self.shard() == Some(shard),
-        }
-    }
-
-    /// Memory that the change takes while it is kept.
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Layer(layer) | Self::Split(layer) => layer.bytes,
-            Self::Stage(_, rows) => rows.iter().map(|row| row.key.len() + row.row.len()).sum(),
-            Self::Clear(..) | Self::ClearKeys(_) | Self::BeginSweep(..) | Self::Sweep(..) => 0,
         }
     }
 }

@@ -7,6 +7,9 @@ use berth_shared::seam::random::SeededRandom;
 
 use super::{SECTOR_BYTES, one_of};
 
+/// The unit in which a file system gives out space.
+const BLOCK_BYTES: usize = 4096;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
     /// Content that reads return.
@@ -18,14 +21,25 @@ pub(super) struct File {
     pub(super) unsynced_lengths: Vec<usize>,
     /// For a plain file, the sectors of the last sync, and those written later but before a power cut.
     pub(super) newest_sectors: Option<BTreeSet<usize>>,
+    /// The blocks that were ever written. The others are holes.
+    pub(super) blocks: BTreeSet<usize>,
 }
 
 impl File {
+    /// The space that the file takes once it has the bytes of `span`. If `is_sparse`, the holes of a database take none.
+    pub(super) fn space_with(&self, span: Range<usize>, is_sparse: bool) -> usize {
+        if !is_sparse || self.newest_sectors.is_some() {
+            return self.written.len().max(span.end);
+        }
+        (self.blocks.len() + blocks_of(span).filter(|block| !self.blocks.contains(block)).count()) * BLOCK_BYTES
+    }
+
     pub(super) fn write(&mut self, span: Range<usize>, data: &[u8]) {
         if span.end > self.written.len() {
             self.set_len(span.end);
         }
         self.written[span.clone()].copy_from_slice(data);
+        self.blocks.extend(blocks_of(span.clone()));
         self.note_versions(span);
     }
 
@@ -35,6 +49,7 @@ impl File {
         if len < before {
             self.written[len..].fill(0);
             self.note_versions(len..before);
+            self.blocks.retain(|block| block * BLOCK_BYTES < len);
         }
         self.written.resize(len, 0);
         self.unsynced_lengths.push(len);
@@ -81,6 +96,11 @@ impl File {
         bytes.resize(len, 0);
         let mut newest_sectors = self.newest_sectors.clone();
         newest_sectors.iter_mut().for_each(|newest| newest.extend(self.unsynced_sectors.keys()));
-        Self { written: bytes.clone(), synced: bytes, newest_sectors, ..Self::default() }
+        let blocks = self.blocks.range(..len.div_ceil(BLOCK_BYTES)).copied().collect();
+        Self { written: bytes.clone(), synced: bytes, newest_sectors, blocks, ..Self::default() }
     }
+}
+
+fn blocks_of(span: Range<usize>) -> Range<usize> {
+    if span.is_empty() { 0..0 } else { span.start / BLOCK_BYTES..span.end.div_ceil(BLOCK_BYTES) }
 }

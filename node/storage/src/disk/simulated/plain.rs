@@ -39,7 +39,7 @@ fn change(disk: &SimulatedDisk, name: &str, file: Option<File>) -> io::Result<()
         let mut state = disk.shared.state.lock();
         state.check_power()?;
         fail_if(state.faults.write, "write")?;
-        state.check_room(name, file.as_ref().map_or(0, |file| file.written.len()))?;
+        state.check_room(name, 0..file.as_ref().map_or(0, |file| file.written.len()))?;
         if state.count_operation().is_err() {
             state.unfinished = vec![(name.to_owned(), file)];
             return state.check_power();

@@ -234,6 +234,7 @@ async fn settle(store: &Store) {
 async fn run(seed: u64, config: Config, operations: u64, tally: &mut Tally) -> Result<(), String> {
     let disk = SimulatedDisk::new();
     let store = Store::open(&disk, flushed_journal(), config, Seams::simulated(seed)).await.unwrap();
+    let store = if seed.is_multiple_of(2) { with_marks(store) } else { store };
     disk.cut_power_after(operations);
     let (random, now, since_durable) = (SeededRandom::new(seed), World::default(), vec![World::default()]);
     let mut run = Run { store, random, now, since_durable, disk, seed, tally };

@@ -328,6 +328,7 @@ impl Run {
 async fn run(seed: u64, steps: Vec<Step>) -> Result<(), String> {
     let disk = SimulatedDisk::new();
     let store = open_with(&disk, idle_config()).await;
+    let store = if seed.is_multiple_of(2) { with_marks(store) } else { store };
     let random = SeededRandom::new(seed);
     let (now, durable) = (Model::default(), Model::default());
     let mut run = Run { disk, store, random, now, durable, taken: None, is_written: false };

@@ -19,6 +19,8 @@ pub(super) struct PlainModel {
     /// The segments that have not expired, oldest first. Halves go on with the same numbers.
     segments: Vec<SegmentId>,
     segments_opened: u64,
+    /// Stands for the version of every entity.
+    erasures: u64,
 }
 
 /// The entities that have plain rows.
@@ -114,16 +116,17 @@ impl PlainModel {
                     .iter_mut()
                     .filter(|((table, _), (of, _))| *table == Table::Key && of.as_ref() == Some(entity));
                 keys.for_each(|(_, (_, row))| *row = keys::erased(row).unwrap());
-                changes.rows.push(RowChange::EraseReplies(entity.clone()));
+                self.erasures += 1;
+                changes.rows.push(RowChange::EraseReplies(entity.clone(), self.erasures));
             }
             draw => {
                 if draw < 4 || self.segments.is_empty() {
                     self.open_segment(changes);
                 }
-                let OutcomeRow { fingerprint, expires_micros, version, outcome, scope, .. } =
+                let OutcomeRow { fingerprint, expires_micros, outcome, scope, .. } =
                     outcome(Lane::Client, random.next_u64() % 200);
                 let key = self.segments[self.segments.len() - 1].key(entity, &scope);
-                let row = KeyRow { fingerprint, expires_micros, version, outcome }.encode();
+                let row = KeyRow { fingerprint, expires_micros, version: self.erasures, outcome }.encode();
                 self.set(changes, Table::Key, key, Some(entity), Some(row));
             }
         }

@@ -139,9 +139,11 @@ async fn no_copy_begins_that_would_take_the_reserve() {
     let before = disk.operations();
     seams.spawner.sleep(Duration::from_mins(3)).await;
     assert_eq!(disk.operations(), before);
+    let lacking = store.statistics().vacuum_lacks_bytes;
+    assert!((49 << 20..60 << 20).contains(&lacking), "it says that it lacks {lacking} bytes");
     disk.set_free(Some(200 << 20));
     seams.spawner.sleep(Duration::from_mins(2)).await;
-    assert_eq!(store.statistics().vacuums, 1);
+    assert_eq!((store.statistics().vacuums, store.statistics().vacuum_lacks_bytes), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]

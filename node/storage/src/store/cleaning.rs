@@ -1,0 +1,152 @@
+//! The flusher's steps that remove rows: those of former generations, of other shards, of expired keys, and of erasures and trims.
+//! Each step is one bounded transaction, and yields to other tasks. Those that rewrite pages keep to [`super::room`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
+
+use super::change::Change;
+use super::key_removal::{ClearedKeys, ExpiredKeys};
+use super::layer::Layer;
+use super::model::Prefix;
+use super::place::Place;
+use super::{Error, Shared, generation, key_removal, removal, sweep};
+
+/// Pause after the disk had no room for a step.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of pages per byte of the rows in them, which may be half empty.
+const PAGE_BYTES_PER_BYTE: u64 = 2;
+
+/// Clears some rows that are no shard's content. They are adjacent, so their pages are freed rather than rewritten.
+pub(super) async fn clear(shared: &Arc<Shared>, shard: ShardId, generation: u32) -> Result<(), Error> {
+    let blocking = shared.clone();
+    let clear = Change::Clear(shard, generation);
+    let work = move || blocking.change(clear, |database| generation::clear(database, shard, generation));
+    let cleared = shared.seams.spawner.blocking(work).await?;
+    shared.counters.count_growth(0, cleared.bytes as u64);
+    let now = shared.seams.clock.now();
+    shared.queue.lock().cleared(shard, generation, cleared.bytes as u64, cleared.is_all, now);
+    shared.progress.notify_waiters();
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Clears some expired idempotency keys.
+pub(super) async fn clear_keys(shared: &Arc<Shared>, keys: ExpiredKeys) -> Result<(), Error> {
+    let wanted = keys.clone();
+    let work = move |shared: &Shared, bytes_max| {
+        if !key_removal::may_have_expired(&*shared.begin_read()?, &wanted)? {
+            return Ok(ClearedKeys::default());
+        }
+        let clear = |database: &_| key_removal::clear_expired(database, &wanted, bytes_max);
+        shared.change(Change::ClearKeys(wanted.clone(), bytes_max), clear)
+    };
+    let Some(cleared) = paced(shared, work).await? else { return Ok(()) };
+    shared.counters.count_growth(0, cleared.bytes);
+    let now = shared.seams.clock.now();
+    shared.queue.lock().cleared_keys(&keys, cleared, now);
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Removes some rows under a shared prefix that are in none of the `held` parts.
+pub(super) async fn sweep(shared: &Arc<Shared>, prefix: Prefix, held: Vec<Part>) -> Result<(), Error> {
+    let work = move |shared: &Shared, bytes_max| {
+        let step = |database: &_| sweep::step(database, prefix, &held, bytes_max);
+        shared.change(Change::Sweep(prefix, held.clone(), bytes_max), step)
+    };
+    let Some(cleared) = paced(shared, work).await? else { return Ok(()) };
+    shared.counters.count_growth(0, cleared.bytes as u64);
+    let now = shared.seams.clock.now();
+    shared.queue.lock().swept(prefix, cleared, now);
+    if cleared.is_all {
+        tracing::debug!(?prefix, "a shared prefix has only rows that a local shard holds");
+    }
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Works off some marks of erasures and trims.
+pub(super) async fn remove(shared: &Arc<Shared>) -> Result<(), Error> {
+    let work = |shared: &Shared, bytes_max| {
+        let Some(prefix) = removal::first_prefix(&*shared.begin_read()?)? else { return Ok(None) };
+        shared
+            .change(Change::Remove(prefix, bytes_max), |database| removal::step(database, prefix, bytes_max))
+            .map(Some)
+    };
+    match paced(shared, work).await? {
+        Some(Some(written)) => {
+            shared.counters.count_growth(written.bytes, written.removed);
+            let now = shared.seams.clock.now();
+            shared.queue.lock().removed(written.removed, now);
+        }
+        Some(None) => shared.queue.lock().set_has_marks(false),
+        None => {}
+    }
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// Blanks the replies in the file that `layer` erases, for a layer that may leave no marks. The steps become durable before the
+/// layer does, which is safe because its entries are committed.
+pub(super) async fn blank_ahead(shared: &Arc<Shared>, layer: &Layer) -> Result<(), Error> {
+    let erasing = layer.shards.iter().filter(|(_, changes)| !changes.erased.is_empty());
+    for (shard, changes) in erasing.collect::<BTreeMap<_, _>>() {
+        let place = Place::of(*shard, &changes.head);
+        let mut marks = changes.erasures(place);
+        while !marks.is_empty() {
+            let due = marks.clone();
+            let work = move |shared: &Shared, bytes_max| {
+                let change = Change::BlankAhead(place.entities(), due.clone(), bytes_max);
+                shared.change(change, |database| removal::blank_ahead(database, due, bytes_max))
+            };
+            let Some((left, written)) = paced(shared, work).await? else {
+                shared.seams.spawner.sleep(PAUSE).await;
+                continue;
+            };
+            marks = left;
+            shared.counters.count_growth(written.bytes, written.removed);
+            if shared.queue.lock().needs_pages_back() {
+                free_pages(shared).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Makes the file durable as it is, without the layer that is being written, so that the engine reuses the replaced pages.
+async fn free_pages(shared: &Arc<Shared>) -> Result<(), Error> {
+    (shared.journal_flushed)().await.map_err(|error| Error::Journal(Arc::new(error)))?;
+    let blocking = shared.clone();
+    shared.seams.spawner.blocking(move || blocking.sync(&generation::Heads::new())).await?;
+    shared.queue.lock().got_pages_back();
+    Ok(())
+}
+
+/// Runs a step with the bytes that the disk allows. `None` if it allows none; such steps then pause.
+async fn paced<T: Send + 'static>(
+    shared: &Arc<Shared>,
+    step: impl FnOnce(&Shared, usize) -> Result<T, Error> + Send + 'static,
+) -> Result<Option<T>, Error> {
+    let blocking = shared.clone();
+    let work = move || {
+        let Some(allowance) = blocking.allowance() else { return Ok(None) };
+        step(&blocking, allowance.step_bytes).map(|done| Some((done, allowance)))
+    };
+    let Some((done, allowance)) = shared.seams.spawner.blocking(work).await? else {
+        let until = shared.seams.clock.now() + PAUSE;
+        if shared.queue.lock().pause_cleaning(Some(until)).is_none() {
+            tracing::warn!(
+                "expired and erased rows are removed later, when the disk has more room or no snapshot is read"
+            );
+        }
+        return Ok(None);
+    };
+    let mut queue = shared.queue.lock();
+    queue.pause_cleaning(None);
+    queue.copied_pages(allowance.step_bytes as u64 * PAGE_BYTES_PER_BYTE, allowance.free_bytes);
+    Ok(Some(done))
+}

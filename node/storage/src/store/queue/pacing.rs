@@ -1,0 +1,39 @@
+//! The queue's part in pacing removals by the room on the disk; see [`crate::store::room`]. Pure.
+
+use berth_shared::seam::BootInstant;
+
+use super::Queue;
+
+/// A checkpoint is due once the copied pages may take this fraction of the free space.
+const CHECKPOINTS_PER_FREE_SPACE: u64 = 4;
+
+impl Queue {
+    /// Records that a transaction may have copied so many bytes of pages, on a disk with so many free ones.
+    pub(in super::super) fn copied_pages(&mut self, bytes: u64, free_bytes: u64) {
+        self.copied_bytes += bytes;
+        self.needs_pages_back = self.copied_bytes >= free_bytes / CHECKPOINTS_PER_FREE_SPACE;
+    }
+
+    pub(in super::super) fn needs_pages_back(&self) -> bool {
+        self.needs_pages_back
+    }
+
+    pub(in super::super) fn got_pages_back(&mut self) {
+        (self.copied_bytes, self.needs_pages_back) = (0, false);
+    }
+
+    /// Holds back the steps that rewrite pages until this time, or lets them run. Returns the former time.
+    pub(in super::super) fn pause_cleaning(&mut self, until: Option<BootInstant>) -> Option<BootInstant> {
+        std::mem::replace(&mut self.cleaning_resumes, until)
+    }
+
+    pub(in super::super) fn set_has_marks(&mut self, has_marks: bool) {
+        self.has_marks = has_marks;
+    }
+
+    /// Records a step of working off marks.
+    pub(in super::super) fn removed(&mut self, bytes: u64, now: BootInstant) {
+        self.has_cleared = true;
+        self.wrote(bytes, now);
+    }
+}

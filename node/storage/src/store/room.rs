@@ -1,0 +1,71 @@
+//! Tells the store's background work how much it may write, by the free space on the disk. Blocking; changes nothing.
+//!
+//! The engine copies every page that it changes, and reuses the old one only after a checkpoint, and after every earlier read has
+//! ended. So even a removal needs room. The less there is, the smaller are its steps, and the sooner a checkpoint follows.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{Error, Shared, Store};
+use crate::disk::Space;
+
+/// Bounds of the bytes of rows that one step of a removal reads or changes.
+const STEP_BYTES_MIN: u64 = 4096;
+const STEP_BYTES_MAX: u64 = 1 << 20;
+/// A step takes at most this fraction of the free space, unless it is the smallest.
+const STEPS_PER_FREE_SPACE: u64 = 32;
+/// Even the smallest step and its checkpoint may need this much.
+const FREE_BYTES_MIN: u64 = 128 << 10;
+
+/// The purpose of background work, which decides how much of the reserve it may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It adds rows, and leaves the reserve alone.
+    Growth,
+    /// It frees room in the end, and may use most of the reserve.
+    Removal,
+}
+
+/// The room for the next step of a removal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowance {
+    pub(super) step_bytes: usize,
+    pub(super) free_bytes: u64,
+}
+
+impl Store {
+    /// Fails if the disk is too full for work of this purpose. Blocks.
+    pub fn check_room(&self, purpose: Purpose) -> Result<(), Error> {
+        self.shared.check_room_for(purpose)
+    }
+}
+
+impl Shared {
+    pub(super) fn check_room_for(&self, purpose: Purpose) -> Result<(), Error> {
+        let (space, reserve) = (self.space(), self.config.reserve_bytes);
+        let has_room = match purpose {
+            Purpose::Growth => space.with_reusable(self.reusable_bytes()).free >= space.reserve(reserve),
+            Purpose::Removal => space.allows_removals(reserve),
+        };
+        if has_room {
+            return Ok(());
+        }
+        let message = "the disk is nearly full; free some space or enlarge the disk";
+        Err(Error::Disk(Arc::new(io::Error::new(io::ErrorKind::StorageFull, message))))
+    }
+
+    /// `None` if removals must wait: nothing fits, or a long read would let them use up the reserve.
+    pub(super) fn allowance(&self) -> Option<Allowance> {
+        let space = self.space();
+        let is_read = Arc::strong_count(&self.long_reads) > 1;
+        let needed = if is_read { space.reserve(self.config.reserve_bytes) / 2 } else { 0 };
+        let step_bytes = (space.free / STEPS_PER_FREE_SPACE).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX) as usize;
+        (space.free >= needed.max(FREE_BYTES_MIN)).then_some(Allowance { step_bytes, free_bytes: space.free })
+    }
+
+    /// A file system that does not tell its space holds nothing up.
+    pub(super) fn space(&self) -> Space {
+        let space = self.disk().ok().and_then(|disk| disk.space().ok());
+        space.unwrap_or(Space { free: u64::MAX, total: u64::MAX })
+    }
+}

@@ -1,0 +1,194 @@
+//! Erasures, trims and expiry on disks with little room.
+
+use redb::{ReadableTable, ReadableTableMetadata};
+
+use super::*;
+use crate::record::EventBody;
+use crate::store::keys::{KeyRow, Segment, SegmentId};
+
+const KEYS: u64 = 1200;
+/// Version of the erasure, which follows one event for each key.
+const ERASURE: Version = KEYS + 1;
+const SECRET: &str = r#""secret""#;
+/// A sixth of the pages that the keys take.
+const ROOM_BYTES: u64 = 400 << 10;
+
+fn busy() -> String {
+    "b".repeat(500)
+}
+
+fn segment(version: Version) -> SegmentId {
+    SegmentId { lane: Lane::Client, number: version / 500 }
+}
+
+fn name(version: Version) -> Bytes {
+    segment(version).key(&key(&busy()), &Scope(u128::from(version).to_le_bytes()))
+}
+
+/// The event and the key of a command.
+fn command(version: Version) -> Changes {
+    let outcome = Outcome { status: Status::Accepted, reply: SECRET.into(), reason: "r".repeat(200).into() };
+    let row = KeyRow { fingerprint: Fingerprint([1; 16]), expires_micros: 1, version, outcome }.encode();
+    let header = Segment { id: segment(version), keys: 0, blocks_log: 0, closes_micros: 0, expires_micros: 0 };
+    let rows = vec![header.change(), RowChange::Put { table: Table::Key, key: name(version), row }];
+    Changes { rows, ..changes(version, vec![added(&busy(), version, version, 1000)]) }
+}
+
+fn erasure() -> Changes {
+    let EventBody { event_type, data } = EventBody::erasure();
+    let tombstone = StoredEvent { event_type, ..event(ERASURE, data) };
+    let (events, beginning) = (vec![tombstone.clone()], Some(tombstone));
+    let entity = EntityChange { deleted: true, events, beginning, ..added(&busy(), ERASURE, ERASURE, 0) };
+    Changes { rows: vec![RowChange::EraseReplies(key(&busy()), ERASURE)], ..changes(ERASURE, vec![entity]) }
+}
+
+/// A disk with the commands of one busy entity.
+async fn filled() -> SimulatedDisk {
+    let disk = SimulatedDisk::new();
+    let store = open(&disk).await;
+    for version in 1..=KEYS {
+        store.write(command(version)).await.unwrap();
+        if version.is_multiple_of(300) {
+            store.checkpoint().await.unwrap();
+        }
+    }
+    store.close().await.unwrap();
+    disk
+}
+
+/// Opens a copy of `disk` that has only [`ROOM_BYTES`] left.
+async fn cramped(disk: &SimulatedDisk, config: Config) -> (SimulatedDisk, Store) {
+    let disk = disk.process_killed();
+    disk.make_sparse();
+    let store = open_with(&disk, config).await;
+    disk.set_capacity(Some(disk.used_bytes() + ROOM_BYTES));
+    (disk, store)
+}
+
+async fn settle() {
+    Seams::simulated(1).spawner.sleep(Duration::from_secs(7)).await;
+}
+
+fn readable_secrets(store: &Store) -> usize {
+    let names: Vec<_> = (1..=KEYS).map(name).collect();
+    store.keys(SHARD, &names).unwrap().into_iter().filter(|row| row.as_ref().unwrap().outcome.reply == SECRET).count()
+}
+
+/// The replies that a release would serve which knows no marks.
+fn stored_secrets(store: &Store) -> usize {
+    let table = store.shared.begin_read().unwrap().open_table(Table::Key.definition()).unwrap();
+    table.iter().unwrap().filter(|row| row.as_ref().unwrap().1.value().ends_with(SECRET.as_bytes())).count()
+}
+
+fn rows(store: &Store, table: Table) -> u64 {
+    store.shared.begin_read().unwrap().open_table(table.definition()).unwrap().len().unwrap()
+}
+
+fn versions_after(store: &Store, after: Version) -> Vec<Version> {
+    let page = store.events(SHARD, &key(&busy()), after, 10, usize::MAX).unwrap().unwrap();
+    page.events.iter().map(|event| event.version).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasing_many_keys_needs_little_room() {
+    let full = filled().await;
+    for has_marks in [true, false] {
+        let fatal = Fatal::default();
+        let (disk, store) = cramped(&full, fatal.config()).await;
+        let store = if has_marks { with_marks(store) } else { store };
+        store.write(erasure()).await.unwrap();
+        assert_eq!(readable_secrets(&store), 0);
+        settle().await;
+        assert_eq!((fatal.said(), disk.has_run_full()), (Vec::new(), false), "marks: {has_marks}");
+        assert_eq!((stored_secrets(&store), rows(&store, Table::Events), rows(&store, Table::Removal)), (0, 1, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_and_snapshots_obey_marks() {
+    let disk = filled().await;
+    let store = with_marks(open(&disk).await);
+    // No step fits, so all rows stay in the file.
+    disk.set_free(Some(0));
+    store.write(erasure()).await.unwrap();
+    store.write(command(ERASURE + 1)).await.unwrap();
+    settle().await;
+    assert!(stored_secrets(&store) == KEYS as usize + 1 && rows(&store, Table::Events) > 10);
+
+    let copy = open(&SimulatedDisk::new()).await;
+    install(&copy, SHARD, chunks_of(&store, SHARD, 50_000).await).await.unwrap();
+    assert_eq!((stored_secrets(&copy), rows(&copy, Table::Removal)), (1, 0));
+    for store in [&store, &copy] {
+        assert_eq!(readable_secrets(store), 0);
+        assert_eq!(store.keys(SHARD, &[name(ERASURE + 1)]).unwrap()[0].as_ref().unwrap().outcome.reply, SECRET);
+        for after in [0, 500, KEYS - 1, KEYS] {
+            assert_eq!(versions_after(store, after), [ERASURE, ERASURE + 1], "after {after}");
+        }
+        assert_eq!(store.entity(SHARD, &key(&busy())).unwrap().unwrap().events.len(), 2);
+    }
+
+    disk.set_free(None);
+    settle().await;
+    assert_eq!((stored_secrets(&store), rows(&store, Table::Events), rows(&store, Table::Removal)), (1, 1, 0));
+}
+
+/// Without marks, the file must be right for earlier releases at every moment.
+#[tokio::test(start_paused = true)]
+async fn no_power_cut_brings_replies_back() {
+    let full = filled().await;
+    for has_marks in [true, false] {
+        let mut interrupted = 0;
+        for operations in [40, 150, 400, 100_000] {
+            let (disk, store) = cramped(&full, Fatal::default().config()).await;
+            let store = if has_marks { with_marks(store) } else { store };
+            disk.cut_power_after(operations);
+            store.write(erasure()).await.unwrap();
+            settle().await;
+
+            let store = open(&disk.power_cut(operations)).await;
+            let (stored, applied) = (stored_secrets(&store), store.shard_head(SHARD).unwrap().applied.unwrap().index);
+            interrupted += usize::from((1..KEYS as usize).contains(&stored));
+            if applied == ERASURE {
+                assert!(has_marks || (stored, rows(&store, Table::Removal)) == (0, 0), "{stored} after {operations}");
+            } else {
+                assert_eq!(versions_after(&store, 0)[0], 1, "the journal repeats the erasure on a whole entity");
+                store.write(erasure()).await.unwrap();
+            }
+            assert_eq!((readable_secrets(&store), versions_after(&store, 0)), (0, vec![ERASURE]));
+            settle().await;
+            assert_eq!((stored_secrets(&store), rows(&store, Table::Events)), (0, 1));
+        }
+        assert!(interrupted > 0, "no power cut came between two steps; marks: {has_marks}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removals_wait_for_snapshots_near_the_reserve() {
+    let (disk, store) = cramped(&filled().await, Config::default()).await;
+    let (store, reader) = (with_marks(store.clone()), store.snapshot(SHARD).await.unwrap());
+    store.write(erasure()).await.unwrap();
+    settle().await;
+    assert_eq!((stored_secrets(&store), disk.has_run_full()), (KEYS as usize, false));
+    drop(reader);
+    settle().await;
+    assert_eq!((stored_secrets(&store), disk.has_run_full()), (0, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_of_expired_keys_are_reusable() {
+    let (disk, store) = cramped(&filled().await, Config { reserve_bytes: 1 << 20, ..Config::default() }).await;
+    store.count_pages(0).await.unwrap();
+    let before = store.statistics().reusable_bytes;
+    assert!(before < 300 << 10, "holes are no free pages, but {before} bytes are counted");
+    assert!(store.check_room(Purpose::Growth).is_err() && store.check_room(Purpose::Removal).is_ok());
+    assert!(store.prepare_split(SHARD, &[SHARD, ShardId(7)]).await.is_err());
+
+    let rows = [0, 500, KEYS].into_iter().flat_map(|version| segment(version).removal()).collect();
+    store.write(Changes { rows, ..changes(KEYS + 1, Vec::new()) }).await.unwrap();
+    settle().await;
+    let estimated = store.statistics().reusable_bytes;
+    store.count_pages(0).await.unwrap();
+    let counted = store.statistics().reusable_bytes;
+    assert!(estimated.min(counted) > before + KEYS * 700, "{estimated} and {counted} after {before}");
+    assert!(store.check_room(Purpose::Growth).is_ok() && !disk.has_run_full());
+}
