@@ -9,6 +9,8 @@ use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt, path};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use berth_node_storage::disk::Space;
+use berth_node_storage::store;
 use berth_shared::ids::ClusterId;
 use berth_shared::private;
 use berth_shared::seam::Seams;
@@ -196,6 +198,21 @@ impl Location {
         Ok(bytes)
     }
 
+    /// Fails if so many bytes would take a folder of this machine near the reserve of its disk, which may be the node's own.
+    pub(super) async fn check_room(&self, name: &str, bytes: u64) -> Result<(), Error> {
+        let Some(folder) = self.storage.local.clone() else { return Ok(()) };
+        // A cluster's own folder comes with its first object.
+        let space = move || folder.ancestors().find_map(|folder| private::space(folder).ok());
+        let Some((free, total)) = self.seams.spawner.blocking(space).await else { return Ok(()) };
+        let reserve = Space { free, total }.reserve(store::Config::default().reserve_bytes);
+        if free.saturating_sub(bytes) >= reserve + reserve / 2 {
+            return Ok(());
+        }
+        let source =
+            format!("only {} MB are free on its disk; free some space or lower archive.keep", free / 1_000_000);
+        Err(self.storage_error(name, object_store::Error::Generic { store: "folder", source: source.into() }))
+    }
+
     pub(super) async fn get<H>(&self, name: &str) -> Result<(H, Bytes), Error>
     where
         H: DeserializeOwned + Send + 'static,
@@ -324,5 +341,21 @@ impl Error {
     /// True if an object itself is at fault, and not the way to it.
     pub(super) fn is_of_object(&self) -> bool {
         self.is_damage() || matches!(self, Self::Object { .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_folder_keeps_its_reserve() {
+        let folder = tempfile::tempdir().unwrap();
+        let (storage, seams) = (folder.path().to_str().unwrap(), Seams::simulated(1));
+        let location = Location::open(storage, KeyFiles::default(), &seams).await.unwrap().of_cluster(ClusterId(1));
+        let (free, _) = private::space(folder.path()).unwrap();
+        location.check_room("base", 1).await.unwrap();
+        let error = berth_shared::cause::in_one_line(&location.check_room("base", free).await.unwrap_err());
+        assert!(error.contains("MB are free"), "{error}");
     }
 }

@@ -10,6 +10,7 @@ pub mod maintenance;
 pub mod messaging;
 pub mod metrics;
 pub mod reads;
+mod room;
 pub mod state;
 pub mod table;
 
@@ -74,6 +75,8 @@ pub struct Shard {
     oldest_use: AtomicU64,
     /// True if the disks of its nodes are too full for commands.
     lacks_room: AtomicBool,
+    /// True if they are too full even for deletions and erasures.
+    is_full: AtomicBool,
     /// See [`refold`].
     outdated_kinds: Mutex<BTreeSet<String>>,
     refolding: tokio::sync::Mutex<()>,
@@ -158,6 +161,7 @@ impl Shard {
             reported_keys: AtomicUsize::new(0),
             oldest_use: AtomicU64::new(u64::MAX),
             lacks_room: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
             refolding: tokio::sync::Mutex::default(),
             deriving: tokio::sync::Mutex::default(),
@@ -207,15 +211,6 @@ impl Shard {
     /// True if the node has as many idempotency keys in memory as it may.
     pub fn is_full_of_keys(&self) -> bool {
         self.residency.is_full_of_keys()
-    }
-
-    /// True if the disks of the shard's nodes are too full for commands.
-    pub fn lacks_room(&self) -> bool {
-        self.lacks_room.load(Ordering::Relaxed)
-    }
-
-    pub fn set_lacks_room(&self, lacks_room: bool) {
-        self.lacks_room.store(lacks_room, Ordering::Relaxed);
     }
 
     fn seams(&self) -> &Seams {

@@ -88,6 +88,7 @@ pub(crate) fn facts(context: &NodeContext, config: &Config, state: NodeState, lo
         version: SOFTWARE.to_owned(),
         load,
         disk_is_low: context.disk_is_low.load(Ordering::Relaxed),
+        disk_takes_removals: context.disk_takes_removals.load(Ordering::Relaxed),
         agenda_is_full: messages::is_full(&context.shard_table, &config.shard),
         is_stopping: context.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&context.shard_table) > 0,

@@ -79,6 +79,8 @@ pub(crate) struct NodeContext {
     pub(crate) outlook: watch::Sender<Option<Outlook>>,
     /// True if this node's disk is nearly full.
     pub(crate) disk_is_low: Arc<AtomicBool>,
+    /// True if it is, and still has room for deletions and erasures.
+    pub(crate) disk_takes_removals: Arc<AtomicBool>,
     pub(crate) notices: Arc<Notices>,
     pub(crate) clock: Arc<NodeClock>,
     pub(crate) versions: Arc<NodeVersions>,
@@ -168,6 +170,7 @@ impl Node {
         let opened = self.open(identity, cluster, &peers, listener, answerer).await?;
         let shards = self.find_shards(&opened, cluster, listener, answerer).await?;
         let Opened { identity, journal, store, gossip } = opened;
+        store.follow(versions.committed.clone());
         let disk_is_low = Arc::new(AtomicBool::new(self.disk_is_low()));
         let notices = Arc::new(Notices::default());
         notices.of_keys(&self.guard);
@@ -248,6 +251,7 @@ impl Node {
             split_turn: tokio::sync::Mutex::default(),
             outlook: observe::outlook(&self.metrics, &shard_table),
             disk_is_low,
+            disk_takes_removals: Arc::default(),
             notices,
             clock,
             versions,
@@ -362,6 +366,7 @@ impl Node {
             version: SOFTWARE.to_owned(),
             load: Load::default(),
             disk_is_low: self.disk_is_low(),
+            disk_takes_removals: false,
             agenda_is_full: false,
             is_stopping: false,
             // Until the replicas are open and tell otherwise.

@@ -34,8 +34,8 @@ use crate::cluster::system;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::entity::Registry;
-use crate::health::{clocks, conflicts, disk_space, journal_marks, observe, round_trips, stored_size};
-use crate::maintenance::{compaction, incarnations, renewal, retention, system_shard, version};
+use crate::health::{clocks, conflicts, disk_space, free_pages, journal_marks, observe, round_trips, stored_size};
+use crate::maintenance::{compaction, incarnations, recounting, renewal, retention, system_shard, version};
 use crate::metrics::Metrics;
 use crate::replica_files;
 use crate::service::Service;
@@ -212,6 +212,7 @@ impl Node {
         let (shard_table, trust) = (context.shard_table.clone(), context.clock.trust.clone());
         let interval = self.config.store.forced_trim_interval;
         self.while_running(retention::run(self.registry.clone(), shard_table, trust, interval, self.seams.clone()));
+        self.while_running(recounting::run(context.shard_table.clone(), self.seams.clone()));
         self.maintain_derived(&context);
         running.archiving = self.archive(&context, &archives);
         self.watch_health(&context);
@@ -254,9 +255,16 @@ impl Node {
             store: context.store.clone(),
             reserve: self.config.store.reserve.0,
             is_low: context.disk_is_low.clone(),
+            takes_removals: context.disk_takes_removals.clone(),
             trend: Arc::default(),
         };
-        context.notices.of_disk(watched.disk.clone(), watched.reserve, watched.trend.clone());
+        context.notices.of_disk(&watched);
+        self.while_running(free_pages::count(
+            watched.disk.clone(),
+            watched.store.clone(),
+            watched.reserve,
+            seams.clone(),
+        ));
         // Wakes the announcer, which watches the stage.
         let announce = move || stage.send_modify(|_| {});
         self.while_running(disk_space::watch(context.links(), watched, announce, seams.clone()));

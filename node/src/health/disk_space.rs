@@ -1,5 +1,6 @@
 //! Watches the free space on the disks, and keeps a cluster readable when they fill up. A node whose disk is full ends. So the
-//! owner of a shard refuses commands before a majority of its nodes would, and accepts them again when there is room.
+//! owner of a shard refuses commands before a majority of its nodes would, and accepts them again when there is room. Free pages in
+//! the store's file count as room. Deletions and erasures may use most of the reserve, because they are the way out.
 //!
 //! The refusal takes effect with a delay, which fast writes must not turn into a full disk. So changes that are still in memory
 //! count as written, a node looks more often the less room it has, and it slows down writes that would use up its room before
@@ -35,6 +36,8 @@ const NEWS_DELAY: Duration = Duration::from_secs(1);
 struct Gauge {
     /// True if less than the reserve is left once the store has written what it holds.
     is_low: bool,
+    /// True if too little is left even for deletions and erasures.
+    is_full: bool,
     /// True if writes at their present speed would reach far into the reserve within [`NEWS_DELAY`].
     is_too_fast: bool,
     /// Bytes of changes in about the last [`NEWS_DELAY`]; older ones fade out.
@@ -50,12 +53,14 @@ pub(crate) struct Watched {
     /// Space that is kept free.
     pub(crate) reserve: u64,
     pub(crate) is_low: Arc<AtomicBool>,
+    /// Set while the disk is low, and not full.
+    pub(crate) takes_removals: Arc<AtomicBool>,
     pub(crate) trend: Arc<Mutex<Trend>>,
 }
 
 /// Looks at this node's disk until dropped. `announce` tells the other nodes at once.
 pub(crate) async fn watch(links: Links, watched: Watched, announce: impl Fn(), seams: Seams) {
-    let Watched { disk, store, reserve, is_low, trend } = watched;
+    let Watched { disk, store, reserve, is_low, takes_removals, trend } = watched;
     let mut gauge = Gauge::default();
     let (mut members, mut decided) = (links.gossip.members(), None);
     loop {
@@ -72,12 +77,14 @@ pub(crate) async fn watch(links: Links, watched: Watched, announce: impl Fn(), s
                 _ => {}
             }
             let lacks_room = gauge.is_low || gauge.is_too_fast;
-            if is_low.swap(lacks_room, Ordering::Relaxed) != lacks_room {
+            let removes = lacks_room && !gauge.is_full && !gauge.is_too_fast;
+            let before = (is_low.swap(lacks_room, Ordering::Relaxed), takes_removals.swap(removes, Ordering::Relaxed));
+            if before != (lacks_room, removes) {
                 announce();
             }
         }
         let low = low_nodes(&members.borrow());
-        let facts = (gauge.is_low, gauge.is_too_fast, low.clone());
+        let facts = (gauge.is_low, gauge.is_full, gauge.is_too_fast, low.clone());
         // Going through all shards is too much work for every look.
         if decided.as_ref().is_none_or(|(at, before)| *before != facts || now.since(*at) >= INTERVAL_MAX / 2) {
             refuse_or_accept(&links, &gauge);
@@ -91,8 +98,10 @@ pub(crate) async fn watch(links: Links, watched: Watched, announce: impl Fn(), s
     }
 }
 
-fn low_nodes(members: &Members) -> Vec<NodeId> {
-    members.iter().filter(|member| member.facts.disk_is_low).map(|member| member.node).collect()
+/// The nodes with a low disk, each with whether it still takes removals.
+fn low_nodes(members: &Members) -> Vec<(NodeId, bool)> {
+    let low = members.iter().filter(|member| member.facts.disk_is_low);
+    low.map(|member| (member.node, member.facts.disk_takes_removals)).collect()
 }
 
 impl Gauge {
@@ -103,13 +112,16 @@ impl Gauge {
             self.recent_bytes = self.recent_bytes * kept + (store.bytes_queued - queued) as f64;
         }
         let free = space.free.saturating_sub(STORE_BYTES_PER_BYTE * store.pending_bytes);
-        self.is_low = is_low_on(Space { free, ..space }, reserve, self.is_low);
+        let left = Space { free, ..space };
+        self.is_low = is_low_on(left.with_reusable(store.reusable_bytes), reserve, self.is_low);
+        self.is_full = !left.allows_removals(reserve);
         let reserve = space.reserve(reserve);
         if reserve == 0 {
             return INTERVAL_MAX;
         }
         // Never less than half of the reserve, so that slow writes go on where only this disk of three is low.
-        let room = (free.saturating_sub(reserve) + reserve / 2) as f64;
+        // If free pages stand in for a part of the reserve, the writes must also fit without them.
+        let room = if self.is_low { reserve / 2 } else { free.saturating_sub(reserve) + free.min(reserve) / 2 } as f64;
         self.is_too_fast = self.recent_bytes * DISK_BYTES_PER_BYTE > room;
         Duration::from_secs_f64((room / BYTES_PER_SECOND_MAX).min(INTERVAL_MAX.as_secs_f64())).max(INTERVAL_MIN)
     }
@@ -128,9 +140,14 @@ fn refuse_or_accept(links: &Links, gauge: &Gauge) {
         Some(member) if member.suspected.is_none() => Some(!member.facts.disk_is_low),
         _ => None,
     };
+    let removes = |node: &NodeId| match members.get(*node) {
+        _ if *node == links.node => Some(!gauge.is_full),
+        member => room(node).map(|room| room || member.is_some_and(|member| member.facts.disk_takes_removals)),
+    };
     for hosted in links.shard_table.all() {
         let voters = hosted.group.status().voters;
         hosted.shard.set_lacks_room(gauge.is_too_fast || lacks_majority(voters.iter().map(room)));
+        hosted.shard.set_full(gauge.is_too_fast || lacks_majority(voters.iter().map(removes)));
     }
 }
 
@@ -188,6 +205,17 @@ mod tests {
         }
         assert_eq!(write(300, 100_000_000_000, 512_000_000).1, 18_000, "a disk with room slows nothing down");
         assert_eq!(write(300, 900_000_000, 0).1, 18_000, "no reserve, no refusals");
+    }
+
+    #[test]
+    fn free_pages_stand_in_for_most_of_the_reserve() {
+        let look = |free, reusable_bytes| {
+            let (mut gauge, store) = (Gauge::default(), Statistics { reusable_bytes, ..Statistics::default() });
+            gauge.look(BootInstant(0), Space { free, total: u64::MAX }, 1000, &store);
+            (gauge.is_low, gauge.is_full)
+        };
+        assert_eq!([look(900, 99), look(900, 100)], [(true, false), (false, false)]);
+        assert_eq!([look(250, 9000), look(249, 9000), look(124, 9000)], [(false, false), (true, false), (true, true)]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub(crate) mod clocks;
 pub(crate) mod conflicts;
 pub(crate) mod disk_space;
 pub(crate) mod disk_trend;
+pub(crate) mod free_pages;
 pub(crate) mod gather;
 pub(crate) mod journal_marks;
 pub(crate) mod messages;

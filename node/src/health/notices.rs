@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use berth_shared::auth::Guard;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 
 use super::clocks;
 use super::disk_space;
-use super::disk_trend::Trend;
 use super::messages;
 use super::round_trips::RoundTrips;
 use crate::archive::Lag;
@@ -21,7 +20,6 @@ use crate::cluster::incarnations::Incarnations;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
-use crate::disk::Disk;
 use crate::recovery::survey::{ADMIN_PORT_IS, Named};
 use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
@@ -39,10 +37,22 @@ impl Notices {
         self.0.lock().iter().filter_map(|source| source()).collect()
     }
 
-    pub(crate) fn of_disk(&self, disk: Weak<dyn Disk>, reserve: u64, trend: Arc<Mutex<Trend>>) {
+    pub(crate) fn of_disk(&self, watched: &disk_space::Watched) {
+        let store = watched.store.clone();
+        self.0.lock().push(Box::new(move || {
+            let megabytes = store.statistics().vacuum_lacks_bytes.div_ceil(1_000_000);
+            (megabytes > 0).then(|| {
+                format!(
+                    "its store is mostly free pages, which it reuses; giving them back to the disk needs {megabytes} MB more of \
+                     free space, or one start with a lower store.reserve"
+                )
+            })
+        }));
+        let (disk, store) = (watched.disk.clone(), watched.store.clone());
+        let (reserve, trend) = (watched.reserve, watched.trend.clone());
         self.0.lock().push(Box::new(move || {
             let now = disk.upgrade()?.space().ok()?;
-            if disk_space::is_low_on(now, reserve, false) {
+            if disk_space::is_low_on(now.with_reusable(store.statistics().reusable_bytes), reserve, false) {
                 return Some(format!("its disk is nearly full: {} MB are free", now.free / 1_000_000));
             }
             let left = trend.lock().full_in()?;

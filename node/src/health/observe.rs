@@ -39,6 +39,9 @@ pub(crate) fn files(metrics: &Metrics, journal: &Journal, store: &Store) {
     let help = "Size of the store's file.";
     page.observed_gauge("berth_node_store_file_bytes", help, &[], move || of.statistics().file_bytes as f64);
     let of = store.clone();
+    let help = "Estimated free pages in the store's file, which count as room on the disk; 0 until they were counted.";
+    page.observed_gauge("berth_node_store_reusable_bytes", help, &[], move || of.statistics().reusable_bytes as f64);
+    let of = store.clone();
     let help = "Bytes of applied changes that wait to be written to the store.";
     page.observed_gauge("berth_node_store_queued_bytes", help, &[], move || of.statistics().queued_bytes as f64);
 }

@@ -4,6 +4,7 @@ pub(crate) mod backfill;
 pub(crate) mod compaction;
 pub(crate) mod consumers;
 pub(crate) mod incarnations;
+pub(crate) mod recounting;
 pub(crate) mod renewal;
 pub(crate) mod retention;
 pub(crate) mod system_shard;

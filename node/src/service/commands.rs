@@ -78,8 +78,15 @@ impl Service {
         if self.journal.is_full() {
             return refuse(reply, Code::Overloaded, "the node's journal is full");
         }
-        if hosted.shard.lacks_room() {
-            let detail = "the disks of the entity's nodes are nearly full; reads still work";
+        if hosted.shard.is_full() {
+            return refuse(
+                reply,
+                Code::Overloaded,
+                "the disks of the entity's nodes are nearly full; reads still work",
+            );
+        }
+        if hosted.shard.lacks_room() && !matches!(write, Some(Write::Delete | Write::Erase)) {
+            let detail = "the disks of the entity's nodes are nearly full; reads, deletions and erasures still work";
             return refuse(reply, Code::Overloaded, detail);
         }
         let (request, other_scope) = match write {

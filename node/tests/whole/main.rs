@@ -10,6 +10,7 @@ mod derived;
 mod durability;
 mod elasticity;
 mod footprint;
+mod full_disks;
 mod growth;
 mod histories;
 mod membership;

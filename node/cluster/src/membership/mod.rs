@@ -72,6 +72,8 @@ pub struct GossipState {
     pub load: Load,
     /// True if the node's disk is nearly full.
     pub disk_is_low: bool,
+    /// True if that disk still has room for deletions and erasures. Releases before 0.2.0 neither say nor read it.
+    pub disk_takes_removals: bool,
     /// True if its shards hold more messages than `shard.agenda_max`.
     pub agenda_is_full: bool,
     /// True if the process is about to end. Unless its state is `Leaving`, the node keeps its place in the plan.

@@ -119,6 +119,7 @@ mod tests {
             load: Load::default(),
             archive: crate::membership::ArchiveGossip::default(),
             disk_is_low: false,
+            disk_takes_removals: false,
             agenda_is_full: false,
             is_stopping: false,
             is_building: false,

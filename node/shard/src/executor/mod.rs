@@ -214,6 +214,7 @@ impl Executor {
                     && self.waiting.len() < WAITING_MAX
                     && self.speculation.in_flight_len() < self.config.batches_in_flight_max);
             let decides_again = may_decide && !self.again.is_empty();
+            let idle_interval = self.idle_interval();
             // Biased, so that commands to be decided again never delay the news on which their decision must rest.
             tokio::select! {
                 biased;
@@ -237,7 +238,7 @@ impl Executor {
                     self.take_internal();
                 }
                 () = spawner.sleep(SWEEP_INTERVAL), if !may_decide => self.sweep_queue(),
-                () = spawner.sleep(IDLE_INTERVAL), if may_decide => self.let_time_pass().await,
+                () = spawner.sleep(idle_interval), if may_decide => self.let_time_pass().await,
             }
         }
     }

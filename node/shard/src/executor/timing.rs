@@ -1,10 +1,12 @@
 //! The executor's use of clocks: the times of records, and records that only let the shard's time pass.
 
+use std::time::Duration;
+
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Term;
 use berth_shared::message::ATTEMPT_OF_RETURNED_KEY;
 
-use super::{BATCH_RECORDS_MAX, Draft, Executor};
+use super::{BATCH_RECORDS_MAX, Draft, Executor, IDLE_INTERVAL};
 use crate::SYSTEM_SHARD;
 use crate::executor::command::Command;
 use crate::executor::queued::Queued;
@@ -12,6 +14,8 @@ use crate::executor::speculation::BatchNumber;
 use crate::state::time::{JUMP_MICROS_MIN, Trust, followed, is_ahead};
 use berth_node_storage::record::{Fingerprint, KeyOrigin, Record, RequestKey, Scope, SystemRecord};
 
+/// While commands are refused for lack of room, only the expiry of keys may end that.
+const IDLE_INTERVAL_WITHOUT_ROOM: Duration = Duration::from_secs(5);
 /// Fewer expired keys than this are not worth a record.
 const EXPIRED_KEYS_MIN: usize = 1000;
 /// A shard with keys writes a record at least this often. The next owner cannot know how much time has really passed since the
@@ -69,6 +73,11 @@ impl Executor {
         !machine.window.is_empty() && idle_micros >= RECORD_INTERVAL_MICROS && self.speculation.in_flight_len() == 0
     }
 
+    /// The time without work after which [`Self::let_time_pass`] is due.
+    pub(super) fn idle_interval(&self) -> Duration {
+        if self.shard.lacks_room() { IDLE_INTERVAL_WITHOUT_ROOM } else { IDLE_INTERVAL }
+    }
+
     /// Lets the time of an idle shard pass, so that its replicas forget keys that have expired. Without it, their space would be
     /// taken until the next command.
     pub(super) async fn let_time_pass(&mut self) {
@@ -82,7 +91,7 @@ impl Executor {
             window.len() - window.len_at(time_micros)
         };
         // While commands are refused for it, each key counts.
-        let least = if self.shard.is_full_of_keys() { 1 } else { EXPIRED_KEYS_MIN };
+        let least = if self.shard.is_full_of_keys() || self.shard.lacks_room() { 1 } else { EXPIRED_KEYS_MIN };
         if expired < least && !self.is_record_overdue() {
             return;
         }

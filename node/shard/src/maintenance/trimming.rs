@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Retention;
-use berth_node_storage::store::{self, Span, StoredEvent};
+use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -36,7 +36,9 @@ impl Shard {
         }
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let listed = self.blocking(move || store.list_all(&span, &[(id, after)], AT_ONCE)).await?;
+        let list =
+            move || store.check_room(Purpose::Removal).and_then(|()| store.list_all(&span, &[(id, after)], AT_ONCE));
+        let listed = self.blocking(list).await?;
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
         for (entity, version) in page.entities {
             let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };

@@ -18,7 +18,8 @@ pub async fn receive(hosted: &Replica, delivery: Delivery) -> Option<Receipt> {
         return Some(Receipt::OtherPart(part));
     }
     let mut under_way = Vec::with_capacity(messages.len());
-    for (number, row) in messages {
+    // The sender keeps the messages that full disks cannot take.
+    for (number, row) in messages.into_iter().take_while(|_| !hosted.shard.is_full()) {
         let received = Received { from, previous: after, number };
         let Some(done) = hosted.internal.message(received, &row) else { break };
         under_way.push(done);

@@ -107,6 +107,7 @@ impl Shard {
         let Self { definitions, store, residency, seams, .. } = self;
         let half = Self::of_machine(machine, definitions.clone(), store.clone(), residency.clone(), seams.clone());
         half.set_lacks_room(self.lacks_room());
+        half.set_full(self.is_full());
         *half.outdated_kinds.lock() = self.outdated_kinds();
         half
     }

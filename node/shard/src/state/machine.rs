@@ -109,6 +109,7 @@ impl Machine {
         agenda: Agenda,
     ) -> Self {
         window.extensions.clone_from(&agenda.extensions);
+        window.segments.hold(head.part);
         let (recent, entities, expected) = (VecDeque::new(), Entities::default(), VecDeque::new());
         // The system shard is no part of the cluster's keys, and holds all of its own.
         let first_part = Part::first_of(founded, shard).unwrap_or(Part::of_hash(1, 1, 0));
@@ -147,6 +148,7 @@ impl Machine {
     pub fn reset(&mut self, head: ShardHead, window: Window, agenda: Agenda) {
         self.head = head;
         self.window = window;
+        self.window.segments.hold(self.head.part);
         self.window.extensions.clone_from(&agenda.extensions);
         self.agenda = agenda;
         self.entities.clear();
@@ -227,7 +229,7 @@ impl Machine {
                 self.evolve(record, known, tick, &mut entities);
             }
             if record.erases() {
-                key_rows.extend(self.window.segments.erase_replies(&record.key));
+                key_rows.extend(self.window.segments.erase_replies(&record.key, record.version()));
             }
             match batch.keys() {
                 _ if !record.has_key() => {}

@@ -82,7 +82,11 @@ impl Shard {
     pub async fn renew_states(&self, kind: &str, after: String) -> Result<Option<String>, store::Error> {
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let listed = self.blocking(move || store.list(&span, &[(id, after)], RENEWED_AT_ONCE)).await?;
+        let list = move || {
+            store.check_room(store::Purpose::Growth)?;
+            store.list(&span, &[(id, after)], RENEWED_AT_ONCE)
+        };
+        let listed = self.blocking(list).await?;
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
         let keys = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok());
         self.load(keys.collect()).await?;

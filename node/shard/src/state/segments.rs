@@ -5,6 +5,7 @@
 //! segment is removed only after its last key has expired. So all replicas reach the same verdict, whatever memory they have.
 
 mod closed;
+mod inherited;
 
 use bytes::Bytes;
 use hashbrown::HashSet;
@@ -12,10 +13,12 @@ use hashbrown::HashSet;
 use berth_node_storage::record::Scope;
 use berth_node_storage::store::keys::{self, BLOCK_BYTES, BLOCKS_LOG_MAX, Gaps, KeyRow, Segment, SegmentId};
 use berth_node_storage::store::{self, Lane, RowChange, RowError, Rows, Scan, Table};
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
 use crate::state::filter::{Filter, KEYS_PER_BLOCK, Probe};
 use closed::Closed;
+pub(crate) use inherited::Recount;
 
 /// The smallest segment is planned for 6,400 keys.
 const BLOCKS_LOG_MIN: u8 = 8;
@@ -45,12 +48,16 @@ pub struct Segments {
     /// Some entities whose stored replies are all blank. In a redacted archive every record of an erased entity is an erasure, and
     /// a restore would otherwise visit all its keys for each one.
     blank: HashSet<EntityKey>,
+    /// The count of the shard's part, if a split has made it; see [`inherited`].
+    split_count: Option<u16>,
 }
 
 #[derive(Clone, Debug)]
 struct Open {
     header: Segment,
     filter: Filter,
+    /// False if the header and the filter may include keys that a split has given to another shard.
+    is_own: bool,
 }
 
 /// The rows that may hold some keys, with the time by which their expiry is judged.
@@ -77,7 +84,7 @@ impl Segments {
         let mut segments = Self { gaps: gaps(&read)?, ..Self::default() };
         let mut headers = Vec::new();
         visit(&read, Table::Segment, &Segment::PREFIX, |key, row| Segment::decode(key, row).map(|h| headers.push(h)))?;
-        for header in headers {
+        for mut header in headers {
             let mut stored = None;
             visit(&read, Table::Segment, &header.id.filter_key(), |_, row| {
                 stored = Some(Filter::decode(row).ok_or(RowError::Field("a filter"))?);
@@ -87,13 +94,18 @@ impl Segments {
                 Some(filter) => filter,
                 None => {
                     let mut filter = Filter::new(header.blocks_log);
-                    let insert = |key: &[u8], _: &[u8]| keys::scope_of(key).map(|s| filter.insert(&Probe::new(&s)));
-                    visit(&read, Table::Key, &header.id.prefix(), insert)?;
+                    // The stored number may be from before a split.
+                    header.keys = 0;
+                    visit(&read, Table::Key, &header.id.prefix(), |key, _| {
+                        header.keys += 1;
+                        keys::scope_of(key).map(|scope| filter.insert(&Probe::new(&scope)))
+                    })?;
                     filter
                 }
             };
             segments.keys[header.id.lane as usize] += header.keys as usize;
-            if let Some(before) = segments.open[header.id.lane as usize].replace(Open { header, filter }) {
+            if let Some(before) = segments.open[header.id.lane as usize].replace(Open { header, filter, is_own: true })
+            {
                 segments.closed[header.id.lane as usize].push(before.header, &before.filter);
             }
             while segments.bytes().closed > bytes_max && segments.halve_sparsest() > 0 {}
@@ -149,7 +161,7 @@ impl Segments {
             last => {
                 let number = last.as_ref().map_or(0, |last| last.header.id.number + 1).max(time_micros);
                 if let Some(last) = last {
-                    last.close(&mut self.closed[lane as usize], changes);
+                    last.close(self.split_count, &mut self.closed[lane as usize], changes);
                 }
                 let span_micros = row.expires_micros.saturating_sub(now) / SEGMENTS_PER_LIFETIME;
                 self.open(SegmentId { lane, number }, now + span_micros.max(1))
@@ -190,12 +202,13 @@ impl Segments {
         }
     }
 
-    /// Returns the change that blanks an entity's stored replies, unless it is known to have none.
-    pub fn erase_replies(&mut self, entity: &EntityKey) -> Option<RowChange> {
+    /// Returns the change that blanks an entity's stored replies at its erasure with this version, unless it is known to have none.
+    pub fn erase_replies(&mut self, entity: &EntityKey, version: Version) -> Option<RowChange> {
         if self.blank.len() == BLANK_MAX {
             self.blank.clear();
         }
-        (self.blank.insert(entity.clone()) && !self.is_empty()).then(|| RowChange::EraseReplies(entity.clone()))
+        (self.blank.insert(entity.clone()) && !self.is_empty())
+            .then(|| RowChange::EraseReplies(entity.clone(), version))
     }
 
     /// Keeps all present keys longer by `micros`. Returns the change that stores this, unless there are no keys.
@@ -206,9 +219,11 @@ impl Segments {
         })
     }
 
-    /// The segments of an upper half. They go on counting the other half's keys until those expire.
+    /// The segments of an upper half. They include the other half's keys until they are [recounted](inherited).
     pub(crate) fn of_half(&self) -> Self {
-        Self { has_grown: true, ..self.clone() }
+        let mut half = Self { has_grown: true, ..self.clone() };
+        half.disown();
+        half
     }
 
     /// Returns whether filters may have grown since the last call.
@@ -242,7 +257,7 @@ impl Segments {
         let blocks_log = (blocks.max(1).ilog2() as u8).clamp(BLOCKS_LOG_MIN, BLOCKS_LOG_MAX);
         self.has_grown = true;
         let header = Segment { id, keys: 0, blocks_log, closes_micros, expires_micros: 0 };
-        Open { header, filter: Filter::new(blocks_log) }
+        Open { header, filter: Filter::new(blocks_log), is_own: true }
     }
 }
 
@@ -254,7 +269,10 @@ impl Open {
 
     /// Fits the filter to the keys that came, adds the segment to `closed`, and appends the changes that store the filter and the
     /// final header.
-    fn close(mut self, closed: &mut Closed, changes: &mut Vec<RowChange>) {
+    fn close(mut self, split_count: Option<u16>, closed: &mut Closed, changes: &mut Vec<RowChange>) {
+        if let Some(count) = split_count.filter(|_| self.is_own) {
+            self.header.closes_micros = count.into();
+        }
         while self.filter.blocks() > blocks_needed(&self.header) {
             self.filter.halve();
         }
@@ -269,8 +287,9 @@ fn has_expired(header: &Segment, key_time_micros: u64) -> bool {
     header.expires_micros <= key_time_micros
 }
 
+/// A filter may be an eighth fuller than planned. Otherwise one of the two halves of a full segment would keep its whole size.
 fn blocks_needed(header: &Segment) -> usize {
-    (header.keys as usize).div_ceil(KEYS_PER_BLOCK).next_power_of_two()
+    (header.keys as usize).div_ceil(KEYS_PER_BLOCK + KEYS_PER_BLOCK / 8).next_power_of_two()
 }
 
 /// Reads the sum of a shard's gaps through `read`.

@@ -235,7 +235,7 @@ fn repeated_erasures_visit_the_keys_only_after_a_new_reply() {
         let row =
             KeyRow { fingerprint: request.fingerprint, expires_micros: LIFETIME, version: 0, outcome: outcome.clone() };
         segments.insert(store::Lane::Client, (&key, &request.scope), row, SECOND, &mut Vec::new());
-        assert_eq!(segments.erase_replies(&key).is_some(), is_visited);
+        assert_eq!(segments.erase_replies(&key, 1).is_some(), is_visited);
     }
 }
 

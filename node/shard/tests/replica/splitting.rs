@@ -335,3 +335,38 @@ async fn preparing_is_refused_with_a_reason() {
     run(&shard, [record(&key, 99, LIFETIME + 1)]).await;
     shard.prepare_split(part(0, 1), false).await.unwrap();
 }
+
+/// Three full segments and an open one. A busy entity gives the lower half three quarters of each.
+#[tokio::test(start_paused = true)]
+async fn halves_count_only_their_own_keys() {
+    const KEYS: u64 = 20_000;
+    let (node, low, high) = (Node::new().await, key_in(part(0, 2)), key_in(part(1, 2)));
+    let is_high = |number: &u64| number.is_multiple_of(4);
+    let keyed = |number: u64| record(if is_high(&number) { &high } else { &low }, number, SECOND + number);
+    let lower = node.open(0);
+    for first in (0..KEYS).step_by(1000) {
+        run(&lower, (first..first + 1000).map(keyed)).await;
+    }
+    assert!(!lower.recount_keys().await.unwrap(), "a founding shard has inherited nothing");
+    let whole = lower.machine().window.segments.bytes().closed;
+    let upper = double(&lower).await;
+    for half in [&lower, &upper] {
+        while half.recount_keys().await.unwrap() {}
+    }
+    node.store.checkpoint().await.unwrap();
+    let (restarted, other) = (node.killed().await, Node::new().await);
+    let installed = other.open(1);
+    install(&upper, &installed).await;
+
+    assert_eq!((lower.machine().window.len(), node.residency.key_figures().keys), (15_000, 20_000));
+    for upper in [upper, restarted.open(1), installed] {
+        assert!(!upper.recount_keys().await.unwrap(), "nothing is read again");
+        let filters = upper.machine().window.segments.bytes();
+        assert_eq!((upper.machine().window.len(), filters.closed, filters.lacking), (5000, whole / 4, 0));
+        let retries = run(&upper, (0..KEYS).filter(is_high).step_by(3).map(keyed)).await;
+        assert!(retries.iter().all(|verdict| *verdict == Verdict::KnownKey));
+        run(&upper, [record(&high, KEYS, 2 * SECOND)]).await;
+        run(&upper, [record(&high, KEYS + 1, 20 * SECOND)]).await;
+        assert_eq!((upper.machine().window.len(), upper.recount_keys().await.unwrap()), (5002, false));
+    }
+}

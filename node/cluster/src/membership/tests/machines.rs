@@ -42,6 +42,7 @@ pub(super) fn facts(number: u64, state: NodeState) -> GossipState {
         load: Load { cpu_percent: 5, resident_bytes: 1000, requests_per_second: number },
         archive: crate::membership::ArchiveGossip::default(),
         disk_is_low: false,
+        disk_takes_removals: false,
         agenda_is_full: false,
         is_stopping: false,
         is_building: false,

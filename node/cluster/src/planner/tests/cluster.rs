@@ -71,6 +71,7 @@ impl Cluster {
             load: Load::default(),
             archive: ArchiveGossip::default(),
             disk_is_low: false,
+            disk_takes_removals: false,
             agenda_is_full: false,
             is_stopping: false,
             is_building: false,

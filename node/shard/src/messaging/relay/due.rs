@@ -9,6 +9,8 @@ use crate::messaging::agenda::{Rows, read_due};
 
 /// Longest time without a look at the clock while a timer is set: the wall clock may be set.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval between looks at whether the disks have room again.
+const ROOM_INTERVAL: Duration = Duration::from_millis(250);
 /// Rows that are counted under one lock of the machine.
 const COUNTED_ROWS_MAX: usize = 256;
 
@@ -16,6 +18,10 @@ impl OutboxRelay {
     /// Runs what is due.
     pub(super) async fn call_all(&self) {
         loop {
+            // Recurring timers would fill the disks like commands.
+            while self.shard.lacks_room() {
+                self.seams().spawner.sleep(ROOM_INTERVAL).await;
+            }
             self.shard.machine().agenda.new_due_micros = None;
             let rows = self.rows(Rows::due(), CALLS_MAX).await;
             let now = self.seams().clock.wall_micros();

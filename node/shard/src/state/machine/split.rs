@@ -36,6 +36,8 @@ impl Machine {
     }
 
     pub(crate) fn become_lower_half(&mut self, head: ShardHead) {
+        self.window.segments.disown();
+        self.window.segments.hold(head.part);
         self.head = head;
         self.agenda = self.agenda.of_half(self.part());
         self.expected.clear();

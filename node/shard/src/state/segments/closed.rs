@@ -52,6 +52,26 @@ impl Closed {
         Some(header)
     }
 
+    /// Replaces the header and the filter of a segment, and returns the former header; `None` if there is no such segment.
+    pub(super) fn replace(&mut self, header: Segment, filter: &Filter) -> Option<Segment> {
+        let place = self.headers.iter().position(|known| known.id == header.id)?;
+        let mut index = loop {
+            let index = self.placed().take_while(|(first, _)| *first <= place).count() - 1;
+            let Some([older, newer]) = self.banks[index].split() else { break index };
+            self.banks[index] = newer;
+            self.banks.insert(index, older);
+        };
+        self.banks[index] = Bank::new(filter);
+        // Joins it with its neighbours for as long as one has its shape.
+        let join = |banks: &VecDeque<Bank>, older: usize| Some((older, banks[older].join(banks.get(older + 1)?)?));
+        while let Some((older, joined)) = join(&self.banks, index).or_else(|| join(&self.banks, index.checked_sub(1)?))
+        {
+            self.banks.remove(older + 1);
+            (self.banks[older], index) = (joined, older);
+        }
+        Some(std::mem::replace(&mut self.headers[place], header))
+    }
+
     /// The keys per block of the bank with the most memory per key, and its index. `None` if no bank can shrink.
     pub(super) fn sparsest(&self) -> Option<(usize, usize)> {
         let halvable = self.placed().enumerate().filter(|(_, (_, bank))| bank.blocks() > 1);
@@ -95,6 +115,22 @@ mod tests {
         let mut closed = Closed::default();
         (0..141).for_each(|number| push(&mut closed, number, 1));
         assert_eq!(closed.banks.iter().map(Bank::filters).collect::<Vec<_>>(), [64, 64, 8, 4, 1]);
+    }
+
+    #[test]
+    fn replaced_filters_join_banks_again() {
+        let mut closed = Closed::default();
+        (0..70).for_each(|number| push(&mut closed, number, 2));
+        for replaced in (0..70).rev() {
+            let mut filter = Filter::new(1);
+            filter.insert(&probe(replaced));
+            assert!(closed.replace(closed.headers[replaced], &filter).is_some());
+            for number in 0..70 {
+                let found: Vec<_> = closed.candidates(&probe(number)).map(|header| header.id.number).collect();
+                assert_eq!(found, [number as u64]);
+            }
+        }
+        assert_eq!(closed.banks.iter().map(Bank::filters).collect::<Vec<_>>(), [2, 4, 64]);
     }
 
     #[test]

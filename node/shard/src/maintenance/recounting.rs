@@ -1,0 +1,62 @@
+//! Rebuilds the counts and filters of the idempotency keys that a shard has inherited in a split, one segment at a time. Until then
+//! they include the keys of the other half, in limits, metrics and memory.
+
+use bytes::Bytes;
+
+use berth_node_storage::store::{self, Changes, Purpose, RowBounds, Scan, Store, Table, keys};
+use berth_shared::ids::ShardId;
+
+use crate::Shard;
+use crate::state::segments::Recount;
+
+/// Limit on the keys of one read, and on their bytes.
+const PAGE_KEYS_MAX: usize = 4096;
+const PAGE_BYTES_MAX: usize = 512 * 1024;
+
+impl Shard {
+    /// Recounts one inherited segment. Returns false if none is left.
+    pub async fn recount_keys(&self) -> Result<bool, store::Error> {
+        let (recount, generation) = {
+            let mut machine = self.machine();
+            (machine.window.segments.begin_recount(), machine.head().generation)
+        };
+        let Some(recount) = recount else { return Ok(false) };
+        let (store, id) = (self.store.clone(), self.id);
+        let recount = self.blocking(move || read(&store, id, recount)).await?;
+        self.store.room().await?;
+        {
+            let mut machine = self.machine();
+            if machine.derived.is_closed {
+                return Ok(false);
+            }
+            // A split or a snapshot may have hidden keys from the read.
+            if machine.head().generation != generation {
+                return Ok(true);
+            }
+            let (head, rows) = (machine.head().clone(), machine.window.segments.changes_of(&recount));
+            let (entities, outcomes, expired, agenda) = (Vec::new(), Vec::new(), RowBounds::default(), Vec::new());
+            self.store.write_now(Changes { shard: id, head, entities, outcomes, expired, agenda, rows })?;
+            machine.window.segments.replace(recount);
+        }
+        self.residency.fit_filters();
+        Ok(true)
+    }
+}
+
+/// Adds the segment's keys that the shard holds. Blocks.
+fn read(store: &Store, shard: ShardId, mut recount: Recount) -> Result<Recount, store::Error> {
+    store.check_room(Purpose::Removal)?;
+    let (prefix, mut after) = (recount.header.id.prefix(), Bytes::new());
+    loop {
+        let scan =
+            Scan { table: Table::Key, prefix: &prefix, after: &after, limit: PAGE_KEYS_MAX, bytes_max: PAGE_BYTES_MAX };
+        let page = store.rows(shard, scan)?;
+        let Some((last, _)) = page.last() else { break };
+        after = last.clone();
+        for (key, _) in page {
+            recount.add(&keys::scope_of(&key).map_err(|error| store::Error::damaged(Table::Key.name(), &key, error))?);
+        }
+    }
+    recount.finish();
+    Ok(recount)
+}
