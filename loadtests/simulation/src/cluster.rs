@@ -12,6 +12,7 @@ use berth_shared::config::{ByteSize, HumanDuration};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 
+use crate::echo::Echo;
 use crate::network::{ADMIN_PORT, HTTP_PORT};
 use crate::plan::Configure;
 use crate::plan::stretch::Site;
@@ -128,7 +129,7 @@ pub async fn start_node(
     gossip: Simulated,
     seams: Seams,
 ) -> Result<app::Handle, app::Error> {
-    let (config, mut kinds) = (node_config(number, settings), Registry::all_examples().add(Relay)?);
+    let (config, mut kinds) = (node_config(number, settings), Registry::all_examples().add(Relay)?.add(Echo)?);
     if settings.pace.is_some() {
         kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;
     }

@@ -15,7 +15,7 @@
 //!   recovery, up to three times in a row.
 //! - Wall clocks step by hours or days, on one node or all, also at a start and while another node is away.
 //! - All shards are recovered on one node, and the former members return while messages flow.
-//! - Small disks fill up.
+//! - Small disks fill up, while a busy entity is erased, keys expire and nodes return.
 //!
 //! A run loses at most one disk. If the membership changes, it does so only while two other nodes have everything on it.
 //!
@@ -54,6 +54,7 @@ pub mod audit;
 pub mod check;
 pub mod client;
 pub mod cluster;
+pub mod echo;
 pub mod frames;
 pub mod history;
 pub mod logging;

@@ -2,6 +2,7 @@
 //! what breaks when, and who comes and goes. Pure.
 
 mod action;
+pub mod busy_entity;
 mod clocks;
 pub mod derived;
 pub mod directed;
@@ -183,6 +184,8 @@ impl Plan {
             3 | 7 => strikes::draw(&mut draw, &mut plan),
             4 => clocks::draw(&mut draw, &mut plan),
             8 => recovery::draw(&mut draw, &mut plan),
+            // It keeps no feed, whose users would need their keys for longer.
+            9 if seed % 20 == 9 => return busy_entity::draw(&mut draw, plan),
             9 => small_disks::draw(&mut draw, &mut plan),
             _ => {}
         }

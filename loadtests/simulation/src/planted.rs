@@ -118,6 +118,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
+        Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),
         Bug::ReadAfterProposingSplit => splits::machine::read_after_proposing_split(),
         Bug::HalfForgetsKeys => splits::machine::half_forgets_keys(),
         Bug::HalfTimeBelowParent => splits::machine::half_time_below_parent(),

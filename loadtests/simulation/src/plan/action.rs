@@ -97,6 +97,10 @@ pub enum Action {
         host: String,
         room_bytes: u64,
     },
+    /// All disks get one size, which leaves this much room on the fullest, until everything is mended.
+    LimitDisks {
+        room_bytes: u64,
+    },
     /// Switches the feed and the indexes of a node on or off, with a restart if it runs. The healing switches them on everywhere.
     Declare {
         host: String,
@@ -242,6 +246,7 @@ impl Action {
             Self::Withhold(Filter { to, from, .. }) => std::iter::once(to).chain(from).collect(),
             Self::Cut(Cut { from, to, .. }) | Self::Mend(Cut { from, to, .. }) => vec![from, to],
             Self::Split { .. }
+            | Self::LimitDisks { .. }
             | Self::Script(_)
             | Self::AssignRolesOf(_)
             | Self::Lose { .. }
@@ -274,6 +279,7 @@ impl Action {
             Self::Return { .. } => "returns",
             Self::Leave { .. } => "leaves",
             Self::LimitDisk { .. } => "small disks",
+            Self::LimitDisks { .. } => "small disks with a busy entity",
             Self::Split { .. } => "requests to split",
             Self::SetRoundTrip { .. } => "changes of round_trip",
             Self::RestoreDisk { .. } => "disks replaced by an older copy",

@@ -19,6 +19,14 @@ pub(super) fn power_cut(seed: u64) -> Plan {
     plan
 }
 
+/// An entity is erased whose keys take more than the disks have left.
+pub(super) fn erasure_on_small_disks(seed: u64) -> Plan {
+    let mut plan = Plan::calm(seed, 6500);
+    plan.clients = 1;
+    crate::plan::busy_entity::add(&mut plan, 0);
+    plan
+}
+
 /// Many clients write, delete, list and read in sessions, while the followers lag behind on slow disks.
 pub(super) fn contention(seed: u64) -> Plan {
     let mut plan = Plan::calm(seed, 1500);

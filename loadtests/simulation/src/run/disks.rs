@@ -16,6 +16,7 @@ impl Run<'_> {
             self.splitting.disks.retain(|_, disk| *disk != number);
         }
         disk.set_faults(Faults { sync_lies: self.plan.flaw == Some(Flaw::DisksForget), ..Faults::default() });
+        disk.make_sparse();
         disk.set_capacity(self.capacities.get(&number).copied());
         self.watches[number].attach(&disk, how);
         self.disks.borrow_mut()[number] = disk;
@@ -42,6 +43,15 @@ impl Run<'_> {
         let capacity = disk.used_bytes() + room_bytes;
         disk.set_capacity(Some(capacity));
         self.capacities.insert(number, capacity);
+    }
+
+    pub(super) fn limit_disks(&mut self, room_bytes: u64) {
+        let disks = self.disks.borrow();
+        let capacity = disks.iter().map(SimulatedDisk::used_bytes).max().unwrap_or(0) + room_bytes;
+        for (number, disk) in disks.iter().enumerate() {
+            disk.set_capacity(Some(capacity));
+            self.capacities.insert(number, capacity);
+        }
     }
 
     /// True if the node's disk has run full, and it has no reserve that should have prevented that.

@@ -53,6 +53,7 @@ impl Run<'_> {
                 }
             }
             Action::LimitDisk { host, room_bytes } => self.limit_disk(host, *room_bytes),
+            Action::LimitDisks { room_bytes } => self.limit_disks(*room_bytes),
             Action::Declare { host, is_on } => self.declare(host, *is_on)?,
             Action::SetRoundTrip { host, round_trip } => self.set_round_trip(host, *round_trip),
             Action::AssignRoles => self.assign_roles(ShardId(0)),
