@@ -410,6 +410,11 @@ impl Shard {
         self.residency.read(self.seams.spawner, read).await
     }
 
+    /// Like [`Self::blocking`], for the feed, listings, queries and earlier states, which must not crowd out commands.
+    async fn scan<T: Send + 'static>(&self, scan: impl FnOnce() -> T + Send + 'static) -> T {
+        self.residency.scan(self.seams.spawner, scan).await
+    }
+
     /// Divides `items` among concurrent reads of the store, and returns their results in order. A node has few shards, so one
     /// read at a time for each would leave a slow disk mostly idle.
     async fn read_all<I: Clone + Send + Sync + 'static, T: Send + 'static>(

@@ -51,7 +51,7 @@ impl Service {
         // Half of the time, so that whatever was found by then still reaches the gateway.
         let until = now + deadline.since(now) / 2;
         let owners = self.owners.clone();
-        let read = async move {
+        let read = move |reply: Reply| async move {
             let listed = match content {
                 Content::States => {
                     listing::list_with_states(readers, wanted, until).await.map(|(part, states)| (part, Some(states)))
@@ -67,7 +67,7 @@ impl Service {
                 }
             }
         };
-        self.seams.spawner.spawn(read.in_current_span());
+        self.spawn_for(reply, |reply| read(reply).in_current_span());
     }
 }
 

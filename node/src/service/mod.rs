@@ -313,6 +313,12 @@ impl Service {
         spawner.spawn(async move { spawner.timeout(left, read).await }.in_current_span());
     }
 
+    /// Runs a read that watches its own deadline in a task of its own, until its caller gives up.
+    fn spawn_for<F: Future<Output = ()> + Send + 'static>(&self, reply: Reply, read: impl FnOnce(Reply) -> F) {
+        let given_up = reply.given_up();
+        self.seams.spawner.spawn(given_up.run_until_cancelled_owned(read(reply)));
+    }
+
     /// Returns the entity's key and shard, if the request is valid, this node hosts the shard, and the key is in it. Readers and
     /// the executor check that again, because the shard may split meanwhile.
     fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Replica>)> {

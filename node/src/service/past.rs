@@ -55,7 +55,7 @@ impl Service {
             _ => None,
         };
         let answering = Answering::new(&hosted, &key, &self.owners);
-        let read = async move {
+        let read = move |reply: Reply| async move {
             if let Some(passed) = passed {
                 match passed.await {
                     Ok(Ok(())) => {}
@@ -67,7 +67,7 @@ impl Service {
             let answer = answering.reader.past(&key, wanted.moment, wanted.consistency, wanted.deadline).await;
             answering.current(reply, answer);
         };
-        self.seams.spawner.spawn(read.in_current_span());
+        self.spawn_for(reply, |reply| read(reply).in_current_span());
     }
 
     /// Asks the executor, by a command of this node's own, to advance the shard's time past `time_micros`.

@@ -37,7 +37,7 @@ impl Service {
                     Ok(Answer::Page(page))
                 };
                 let span = self.span("query", &selection.traceparent);
-                self.seams.spawner.spawn(async move { answer(reply, read.await) }.instrument(span));
+                self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
             }
             Request::Totals { selection, aggregates } => {
                 // Partial totals are of no use, so the scan gets most of the time.
@@ -51,7 +51,7 @@ impl Service {
                     Ok(Answer::Totals(totals))
                 };
                 let span = self.span("totals", &selection.traceparent);
-                self.seams.spawner.spawn(async move { answer(reply, read.await) }.instrument(span));
+                self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
             }
         }
     }

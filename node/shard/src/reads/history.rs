@@ -83,7 +83,7 @@ impl Shard {
         let turn = self.seams.spawner.timeout(deadline.since(clock.now()), self.residency.folds.acquire());
         let Some(_turn) = turn.await else { return Ok(Past::Late) };
         let history = self.history(key);
-        let found = self.blocking(move || history.find(moment)).await?;
+        let found = self.scan(move || history.find(moment)).await?;
         let mut folding = match found {
             Found::NotYet => return Ok(Past::NotYet),
             Found::Removed(first) => {
@@ -92,13 +92,12 @@ impl Shard {
             Found::Deleted => return Ok(Past::Deleted),
             Found::At(folding) => folding,
         };
-        while let Some(Folding { folded, until, .. }) = folding
-            && folded < until
-        {
+        while let Some(unfinished) = folding.take_if(|folding| folding.folded < folding.until) {
             if clock.now() >= deadline {
                 return Ok(Past::Late);
             }
-            folding = self.fold_on(key, folding).await?;
+            let history = self.history(key);
+            folding = self.scan(move || history.fold_some(unfinished)).await?;
         }
         let Some(Folding { state, until: version, .. }) = folding else { return Ok(Past::Unreadable) };
         Ok(match json_for_reader(&*kind, &state) {
@@ -160,19 +159,25 @@ pub(super) fn json_for_reader(kind: &dyn Kind, state: &State) -> Option<Bytes> {
     kind.state_json(state).inspect_err(|error| tracing::error!(kind = kind.name(), %error, "cannot show a state")).ok()
 }
 
-/// Returns the state at `version` in `view` as JSON; `None` if it cannot be read. Blocks.
+/// Returns the state at `version` in `view`, which is `Unreadable` for any failure of the kind. If the snapshot does not help, the
+/// history is folded in slices, and the result is `Late` once `gives_up` says so between two. Blocks.
 pub(crate) fn state_in(
     view: &ShardView,
     registry: &Arc<Registry>,
     key: &EntityKey,
     version: Version,
-) -> Result<Option<Bytes>, store::Error> {
+    gives_up: impl Fn() -> bool,
+) -> Result<Past, store::Error> {
     let history = History { source: view, registry: registry.clone(), key: key.clone() };
     let mut folding = history.begin(history.stored()?, version);
     while let Some(unfinished) = folding.take_if(|folding| folding.folded < folding.until) {
+        if gives_up() {
+            return Ok(Past::Late);
+        }
         folding = history.fold_some(unfinished)?;
     }
-    Ok(folding.and_then(|folding| registry.get(key.kind())?.state_json(&folding.state).ok()))
+    let json = folding.and_then(|folding| registry.get(key.kind())?.state_json(&folding.state).ok());
+    Ok(json.map_or(Past::Unreadable, |json| Past::State { version, json }))
 }
 
 /// Blocking reads of one entity's history.

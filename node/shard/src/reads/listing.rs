@@ -79,7 +79,7 @@ pub async fn list_with_states(
     let wanted = part.entries.iter().map(|entry| {
         let damaged = |_| store::Error::damaged("entities", entry.id.as_bytes(), store::RowError::Field("an id"));
         let (key, (reader, _, term)) = (EntityKey::new(&kind, &entry.id).map_err(damaged)?, &owned[entry.source]);
-        Ok(states::Wanted { reader, warrant: Warrant::Lease(*term), key, version: entry.version })
+        Ok(states::Wanted { reader, warrant: Warrant::Lease(*term), key, version: entry.version, view: None })
     });
     let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
     let id_bytes: usize = part.entries.iter().map(|entry| entry.id.len()).sum();
@@ -88,7 +88,15 @@ pub async fn list_with_states(
         part.entries.truncate(states.len());
         part.more_after = Some(part.entries.last().map_or(after, |last| last.id.clone()));
     }
-    Ok((part, states))
+    for (entry, (version, _)) in part.entries.iter_mut().zip(&states) {
+        if entry.version != *version {
+            // The session token must include the newer state.
+            let shard = &owned[entry.source].0.shard;
+            part.seen.iter_mut().filter(|(id, _)| *id == shard.id).for_each(|(_, seen)| *seen = shard.seen());
+            entry.version = *version;
+        }
+    }
+    Ok((part, states.into_iter().map(|(_, state)| state).collect()))
 }
 
 /// Returns the page, and the shards to which the sources of its entries refer.
@@ -113,7 +121,7 @@ async fn list_owned(
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.listings.acquire()).await;
     while turn.is_some() && !state.is_done() && clock.now() < until {
         let store = shard.store.clone();
-        state = shard.blocking(move || state.slice(&store, with_deleted)).await?;
+        state = shard.scan(move || state.slice(&store, with_deleted)).await?;
     }
     let (mut entries, more_after) = state.merge.finish();
     // Taken after the reads, because they may include what was applied meanwhile.

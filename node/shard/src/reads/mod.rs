@@ -6,6 +6,7 @@ pub mod history;
 pub mod listing;
 pub mod origin;
 pub mod polling;
+mod presence;
 pub mod query;
 pub mod reader;
 mod replicas;

@@ -1,19 +1,29 @@
-//! Reads the states for a page of a listing or query, each at the version that the page names. Entities that are not in memory are
-//! not loaded into it, so paging through a kind does not displace those that get commands.
+//! Reads the states for a page of a listing or query. Entities that are not in memory are not loaded into it, so paging through a
+//! kind does not displace those that get commands.
+//!
+//! The store has only an entity's newest snapshot, so an earlier version may cost a replay of its whole history. Every state is
+//! therefore the newest one of some view: a query keeps the view in which it has found the row, and a listing takes a new one.
+
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 
 use berth_node_storage::store;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
-use berth_shared::message::Moment;
 use berth_shared::seam::BootInstant;
 
-use crate::reads::history::Past;
+use crate::derived::View;
+use crate::reads::history::{Past, state_in};
+use crate::reads::presence::Presence;
 use crate::reads::reader::{Reader, Warrant};
 
 /// States that are read at the same time.
 const STATES_AT_ONCE: usize = 8;
+
+/// A view that the reads of one page share. It is locked only on threads that may block.
+pub(crate) type SharedView = Arc<Mutex<View>>;
 
 /// An entity of a page.
 pub(crate) struct Wanted<'a> {
@@ -21,29 +31,32 @@ pub(crate) struct Wanted<'a> {
     pub(crate) warrant: Warrant,
     pub(crate) key: EntityKey,
     pub(crate) version: Version,
+    /// The view in which the entity has `version`. Without one, the state may be of a later version.
+    pub(crate) view: Option<SharedView>,
 }
 
-/// Returns the first states as JSON, and `None` for one that cannot be read. The page must end where they do: at `bytes_max`, which
-/// only the first may exceed, at `until`, or before a version that was trimmed or erased meanwhile. The next page then finds that
-/// entity as it is now.
+/// Returns the first states as JSON with their versions, and `None` for one that cannot be read. The page must end where they do:
+/// at `bytes_max`, which only the first may exceed, at `until`, or before an entity that was deleted meanwhile. The next page then
+/// finds that entity as it is now.
 pub(crate) async fn read(
     wanted: &[Wanted<'_>],
     bytes_max: usize,
     until: BootInstant,
-) -> Result<Vec<Option<String>>, store::Error> {
+) -> Result<Vec<(Version, Option<String>)>, store::Error> {
     let (mut states, mut bytes) = (Vec::with_capacity(wanted.len()), 0);
     for wanted in wanted.chunks(STATES_AT_ONCE) {
-        for past in try_join_all(wanted.iter().map(|wanted| wanted.read(until))).await? {
-            let state = match past {
-                Past::State { json, .. } => String::from_utf8(json.into()).ok(),
-                Past::Unreadable | Past::NoView => None,
+        let read = try_join_all(wanted.iter().map(|wanted| wanted.read(until))).await?;
+        for (wanted, past) in wanted.iter().zip(read) {
+            let (version, state) = match past {
+                Past::State { version, json } => (version, String::from_utf8(json.into()).ok()),
+                Past::Unreadable | Past::NoView => (wanted.version, None),
                 Past::Deleted | Past::NotYet | Past::Removed(..) | Past::Late => return Ok(states),
             };
             bytes += state.as_ref().map_or(0, String::len);
             if bytes > bytes_max && !states.is_empty() {
                 return Ok(states);
             }
-            states.push(state);
+            states.push((version, state));
         }
         if wanted[0].reader.shard.seams.clock.now() >= until {
             break;
@@ -54,7 +67,7 @@ pub(crate) async fn read(
 
 impl Wanted<'_> {
     async fn read(&self, until: BootInstant) -> Result<Past, store::Error> {
-        let Self { reader, warrant, key, version } = self;
+        let Self { reader, warrant, key, version, .. } = self;
         let resident =
             reader.shard.machine().entities.peek(key).filter(|resident| resident.version == *version).cloned();
         let past = match resident {
@@ -62,9 +75,29 @@ impl Wanted<'_> {
                 let json = resident.json.or_else(|| reader.registry.get(key.kind())?.state_json(&resident.state?).ok());
                 json.map_or(Past::Unreadable, |json| Past::State { version: *version, json })
             }
-            None => reader.shard.past(key, Moment::Version(*version), until).await?,
+            None => self.read_stored(until).await?,
         };
         // A replica that was replaced meanwhile may have another history under the same versions.
         Ok(if reader.confirm_key(*warrant, key).await.is_ok() { past } else { Past::Late })
+    }
+
+    async fn read_stored(&self, until: BootInstant) -> Result<Past, store::Error> {
+        let shard = &self.reader.shard;
+        let (clock, presence) = (shard.seams.clock.clone(), Presence::default());
+        let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.folds.acquire());
+        let Some(_turn) = turn.await else { return Ok(Past::Late) };
+        let (registry, key, caller) = (self.reader.registry.clone(), self.key.clone(), presence.caller());
+        let newest = move |view: &View| match view.store().version(&key)? {
+            Some((version, false)) => {
+                state_in(view.store(), &registry, &key, version, || caller.has_left() || clock.now() >= until)
+            }
+            _ => Ok(Past::Deleted),
+        };
+        let (kept, viewer) = (self.view.clone(), shard.viewer());
+        let read = move || match kept {
+            Some(view) => newest(&view.lock()),
+            None => newest(&viewer.view()?),
+        };
+        shard.scan(read).await
     }
 }

@@ -24,6 +24,10 @@ pub struct Residency {
     shards: RwLock<Vec<Weak<Shard>>>,
     /// Permits for concurrent reads of the store.
     reads: Arc<Semaphore>,
+    /// Permits for those of the reads that serve the feed, listings, queries, totals and earlier states.
+    scans: Arc<Semaphore>,
+    /// Permits for concurrent reads of the feed.
+    pub(crate) feeds: Semaphore,
     /// Permits for concurrent folds of earlier states.
     pub(crate) folds: Semaphore,
     /// Permits for concurrent listings.
@@ -52,6 +56,10 @@ pub struct KeyFigures {
 const KEY_BYTES: usize = 100;
 /// Limit on concurrent reads of the store, over all shards of the node; more wait.
 pub(crate) const READS_MAX: usize = 16;
+/// Limit on the scans among them; more wait. The other reads are left to commands and to reads of single entities.
+const SCANS_MAX: usize = READS_MAX / 2;
+/// Limit on concurrent reads of the feed, which leaves scans to queries; more wait.
+const FEEDS_MAX: usize = SCANS_MAX / 2;
 /// Limit on concurrent folds of earlier states, over all shards of the node; more wait. Each makes one read of the store at a
 /// time, which leaves most reads to others.
 const FOLDS_MAX: usize = 4;
@@ -79,6 +87,8 @@ impl Residency {
             passivated: AtomicU64::new(0),
             shards: RwLock::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            feeds: Semaphore::new(FEEDS_MAX),
             folds: Semaphore::new(FOLDS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
             totals: Semaphore::new(TOTALS_MAX),
@@ -108,6 +118,20 @@ impl Residency {
             read()
         };
         spawner.blocking(read).await
+    }
+
+    /// Like [`Self::read`], for work that clients can ask for in any amount. It never takes the reads that commands need.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        spawner: Spawner,
+        scan: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let place = self.scans.clone().acquire_owned().await.ok();
+        let scan = move || {
+            let _place = place;
+            scan()
+        };
+        self.read(spawner, scan).await
     }
 
     /// The node's logical clock, which orders the uses of residents across shards.
@@ -257,5 +281,18 @@ mod tests {
         assert_eq!(residency.reads.available_permits(), 0);
         drop(ends);
         next.await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn abandoned_scans_leave_reads_to_commands() {
+        let (residency, mut ends) = (Residency::new(0), Vec::new());
+        for _ in 0..2 * READS_MAX {
+            let (end, ended) = mpsc::channel::<()>();
+            ends.push(end);
+            let mut scan = Box::pin(residency.scan(Spawner::Threads, move || ended.recv().is_ok()));
+            assert!(poll!(&mut scan).is_pending());
+        }
+        assert_eq!(residency.reads.available_permits(), READS_MAX / 2);
+        residency.read(Spawner::Threads, || ()).await;
     }
 }

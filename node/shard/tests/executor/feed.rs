@@ -1,12 +1,16 @@
 //! The feed at the owner: its position covers only what is applied, under a lease that is checked before and after.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use berth_node_shard::derived::Settings;
 use berth_node_shard::reads::feed::{Part, Request, Status, Wanted};
 use berth_shared::feed::{Hashes, Horizons, Position, Selection, View};
 use berth_shared::ids::ClusterId;
+use berth_shared::seam::{BootInstant, Clock, Seams};
 
-use crate::scripted::{Ask, Stage, TERM};
+use crate::scripted::{Ask, Options, Stage, TERM};
 
 fn request(stage: &Stage, parts: Vec<Part>) -> Request {
     let selection = Selection::default();
@@ -58,4 +62,69 @@ async fn a_position_beyond_the_history_is_refused() {
     }
     // A reader that has read nothing yet may begin there.
     assert_eq!(read(&stage, Some(Position::default().at(later_micros))).await.position, Some(present));
+}
+
+/// A shard with the feed, and one document that has been written `versions` times.
+async fn rewritten(versions: usize, bytes: usize) -> Stage {
+    let settings = Settings { feed_kinds: vec!["document".to_owned()], ..Settings::default() };
+    let stage = Stage::leading_with(Options { settings, ..Options::default() }).await;
+    for version in 0..versions {
+        let body = format!(r#"{{"value":"{version}{}"}}"#, "x".repeat(bytes));
+        stage.run(Ask::new("document", "a", "put", &body)).await;
+    }
+    while stage.shard.backfill(64).await.unwrap() {}
+    stage
+}
+
+/// Reads all documents, with summaries up to `horizon_micros`. Returns the versions that each request has got.
+async fn requests(stage: &Stage, seams: &Seams, view: View, horizon_micros: u64) -> Vec<Vec<u64>> {
+    let selection = Selection { kinds: [("document".to_owned(), vec![String::new()])].into(), other_kinds: None };
+    let wanted = Wanted { cluster: ClusterId(1), selection, view, limit: 100, bytes_max: 1 << 20 };
+    let (mut position, mut requests) = (Some(Position::default()), Vec::new());
+    loop {
+        let parts = vec![Part::new(Some(stage.reader.clone()), Hashes::ALL, position)];
+        let horizons = Horizons::from([("document".to_owned(), horizon_micros)]);
+        let mut request = Request::new(wanted.clone(), parts, horizons, seams.clone());
+        request.read(Duration::ZERO).await.unwrap();
+        let part = request.parts.remove(0);
+        requests.push(part.entries.iter().map(|entry| entry.events[0].version).collect());
+        if part.status == Status::CaughtUp {
+            return requests;
+        }
+        assert_ne!(part.position, position, "{:?}", part.status);
+        position = part.position;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn skipped_events_are_unread_or_count_as_work() {
+    let stage = rewritten(50, 200_000).await;
+    for view in [View::States, View::Keys] {
+        assert_eq!(requests(&stage, &stage.seams, view, 0).await, [[50]]);
+    }
+    // Only the events themselves tell which is the last one up to this horizon.
+    let before_last = stage.shard.time_micros() - 1;
+    let requests = requests(&stage, &stage.seams, View::Events, before_last).await;
+    assert!(requests[0].is_empty() && requests.concat() == [49, 50], "{requests:?}");
+}
+
+/// A clock on which a second passes between two looks.
+#[derive(Debug, Default)]
+struct Racing(AtomicU64);
+
+impl Clock for Racing {
+    fn now(&self) -> BootInstant {
+        BootInstant(self.0.fetch_add(1_000_000_000, Ordering::Relaxed))
+    }
+
+    fn wall_micros(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_scan_stops_early_and_advances() {
+    let stage = rewritten(3, 1).await;
+    let seams = Seams { clock: Arc::new(Racing::default()), ..stage.seams.clone() };
+    assert_eq!(requests(&stage, &seams, View::Events, 0).await, [[1], [2], [3]]);
 }

@@ -2,6 +2,7 @@
 //! they are applied, refused, lost, or applied later, and leadership and lease come and go.
 
 mod asking;
+mod busy_states;
 mod mailing;
 #[expect(dead_code, reason = "the tests of replication use the rest")]
 mod scripted;

@@ -30,7 +30,7 @@ use berth_node_storage::store::{self, Store};
 use berth_shared::idempotency_key;
 use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
 use berth_shared::key::EntityKey;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{Seams, Spawner};
 use berth_shared::sequence::Number;
 use berth_shared::telemetry::Metrics;
 use futures_util::future::BoxFuture;
@@ -243,6 +243,9 @@ pub(crate) struct Options {
     pub(crate) founded: u16,
     /// The store of an earlier stage, for a restart.
     pub(crate) store: Option<Store>,
+    pub(crate) settings: Settings,
+    /// Runs the blocking reads of the shard.
+    pub(crate) spawner: Spawner,
 }
 
 impl Default for Options {
@@ -257,6 +260,8 @@ impl Default for Options {
             shard,
             founded: 1,
             store: None,
+            settings: Settings::default(),
+            spawner: Spawner::Inline,
         }
     }
 }
@@ -284,7 +289,7 @@ impl Stage {
         };
         let residency = Residency::with_keys(options.resident_bytes_max, options.keys_bytes_max);
         let registry = Arc::new(options.registry);
-        let definitions = Definitions::new(&registry, &Settings::default()).unwrap();
+        let definitions = Definitions::new(&registry, &options.settings).unwrap();
         let shard = Shard::open_with(
             options.shard,
             options.founded,
@@ -292,7 +297,7 @@ impl Stage {
             definitions,
             store.clone(),
             residency.clone(),
-            seams.clone(),
+            Seams { spawner: options.spawner, ..seams.clone() },
         );
         Self::around(shard.unwrap(), options.executor, store, residency, seams)
     }

@@ -106,6 +106,17 @@ impl ShardView {
         Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| (head.version, head.deleted)))
     }
 
+    /// Reads the time of an entity's last event, without the event; `None` if it never had one.
+    pub fn last_event_micros(&self, key: &EntityKey) -> Result<Option<u64>, Error> {
+        if !self.place.holds(key) {
+            return Ok(None);
+        }
+        if let Some(event) = self.layers().rev().find_map(|layer| layer.entities.get(key)?.events.last()) {
+            return Ok(Some(event.time_micros));
+        }
+        Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| head.last_event_time_micros))
+    }
+
     /// Reads events like [`Store::events`].
     pub fn events(
         &self,

@@ -14,12 +14,15 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::{BootInstant, Seams};
 use tokio::sync::Notify;
 
+use crate::reads::presence::Presence;
 use crate::reads::reader::Reader;
 use crate::reads::waiting::Watcher;
-use scan::{Budget, Scan};
+use scan::{Budget, Scan, Timer};
 
 /// Time after which a request begins no further read of the store. Gateways stop waiting for a slow node when others have events.
 const READ_TIME: Duration = Duration::from_millis(100);
+/// Time after which a read of the store begins no further row.
+const SLICE_TIME: Duration = Duration::from_millis(50);
 /// Limits on the work of a request and of each of its reads, in rows; see [`Budget::rows`].
 const REQUEST_ROWS_MAX: usize = 64 * 1024;
 const READ_ROWS_MAX: usize = 8 * 1024;
@@ -180,14 +183,18 @@ impl Request {
         open.sort_by_key(|part| part.position.map(|position| position.time_micros));
         let mut open = VecDeque::from(open);
         let mut left = Budget { events: self.wanted.limit, bytes: self.wanted.bytes_max, rows: REQUEST_ROWS_MAX };
+        let presence = Presence::default();
         while let Some(part) = open.pop_front() {
             let (Some(reader), Some(position)) = (&part.reader, part.position) else { continue };
             let events = left.events.div_ceil(open.len() + 1).max(READ_EVENTS_MIN).min(left.events);
             let budget = Budget { events, bytes: left.bytes, rows: left.rows.min(READ_ROWS_MAX) };
             let horizons = std::mem::take(&mut self.horizons);
             let scan = Scan::new(reader.shard.clone(), self.wanted.clone(), part.hashes, position, horizons, budget);
-            let viewer = reader.shard.viewer();
-            let mut scanned = reader.shard.blocking(move || scan.run(&viewer.view()?)).await?;
+            let turn = reader.shard.residency.feeds.acquire().await;
+            let (viewer, clock, caller) = (reader.shard.viewer(), self.seams.clock.clone(), presence.caller());
+            let read = move || scan.run(&viewer.view()?, &Timer { until: clock.now() + SLICE_TIME, clock, caller });
+            let mut scanned = reader.shard.scan(read).await?;
+            drop(turn);
             self.horizons = scanned.horizons;
             left.spend(scanned.spent);
             if let Status::Building { kind, .. } = &scanned.status {

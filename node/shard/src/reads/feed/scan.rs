@@ -12,19 +12,23 @@ use berth_shared::feed::{self, Hashes, Horizons, Origin, Position};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::{BootInstant, Clock};
 use bytes::Bytes;
 
 use super::{Entry, Status, Wanted};
 use crate::Shard;
 use crate::derived::{Progress, View};
 use crate::reads::breaks::{self, Continuity};
-use crate::reads::history::state_in;
+use crate::reads::history::{Past, state_in};
+use crate::reads::presence::Caller;
 
 /// Rows of one kind that are collected at once, at least. Most may yield nothing.
 const BATCH_ROWS_MIN: usize = 32;
 /// The work of reading an entity's events and of computing its state, in rows.
 const EVENTS_COST: usize = 4;
 const STATE_COST: usize = 16;
+/// Reading this many bytes of events counts as one more row.
+const BYTES_PER_ROW: usize = 256;
 /// The data of a summary without a state.
 const NO_STATE: Bytes = Bytes::from_static(b"null");
 
@@ -33,8 +37,16 @@ const NO_STATE: Bytes = Bytes::from_static(b"null");
 pub(super) struct Budget {
     pub(super) events: usize,
     pub(super) bytes: usize,
-    /// Work, in feed rows. Rows that are not selected count too, as do those of the other half after a split.
+    /// Work, in feed rows. Rows that are not selected count too, as do those of the other half after a split, and the
+    /// bytes of all events that are read.
     pub(super) rows: usize,
+}
+
+/// Ends a read when its time is over, or its request is.
+pub(super) struct Timer {
+    pub(super) until: BootInstant,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) caller: Caller,
 }
 
 /// A read, and afterwards its result.
@@ -64,7 +76,7 @@ struct Row {
 /// What a row yields.
 enum Yield {
     Events(Vec<StoredEvent>),
-    /// Nothing, because the entity has another event up to the horizon, at this time.
+    /// Nothing, because the entity has a later event up to the horizon, at this time.
     Superseded(u64),
     Unreadable,
 }
@@ -81,6 +93,12 @@ impl Budget {
     }
 }
 
+impl Timer {
+    fn is_over(&self) -> bool {
+        self.caller.has_left() || self.clock.now() >= self.until
+    }
+}
+
 impl Scan {
     pub(super) fn new(
         shard: Arc<Shard>,
@@ -94,7 +112,7 @@ impl Scan {
         Self { shard, wanted, hashes, budget, spent, position, horizons, entries, status }
     }
 
-    pub(super) fn run(mut self, view: &View) -> Result<Self, store::Error> {
+    pub(super) fn run(mut self, view: &View, timer: &Timer) -> Result<Self, store::Error> {
         let mut kinds = Vec::from_iter(view.feed_kinds(self.shard.definitions())?);
         kinds.retain(|kind| !self.wanted.selection.prefixes(kind).is_empty());
         // After a split, the view also has the kinds that only the other half uses.
@@ -104,7 +122,7 @@ impl Scan {
             Some(obstacle) => obstacle,
             None => match self.apply_horizons(view, &kinds)? {
                 Some(obstacle) => obstacle,
-                None => self.read(view, &kinds)?,
+                None => self.read(view, &kinds, timer)?,
             },
         };
         Ok(self)
@@ -156,12 +174,13 @@ impl Scan {
         Ok(None)
     }
 
-    /// Advances until the view's time or the end of the budget. It stops only between rows of different times.
-    fn read(&mut self, view: &View, kinds: &[String]) -> Result<Status, store::Error> {
+    /// Advances until the view's time or the end of the budget or the time. It stops only between rows of different times.
+    fn read(&mut self, view: &View, kinds: &[String], timer: &Timer) -> Result<Status, store::Error> {
         let (began_micros, present_micros) = (self.position.time_micros, view.head().shard_time_micros);
         while self.position.time_micros < present_micros {
             // Every read advances, however small its budget is.
-            let is_over = |scan: &Self| scan.position.time_micros > began_micros && scan.left().is_spent();
+            let is_over =
+                |scan: &Self| scan.position.time_micros > began_micros && (scan.left().is_spent() || timer.is_over());
             if is_over(self) {
                 return Ok(Status::Behind);
             }
@@ -170,7 +189,7 @@ impl Scan {
                 if is_over(self) {
                     return Ok(Status::Behind);
                 }
-                if let Some(key) = self.take(view, rows)? {
+                if let Some(key) = self.take(view, rows, &timer.caller)? {
                     let has_advanced = self.position.time_micros > began_micros;
                     return Ok(if has_advanced { Status::Behind } else { Status::Unreadable(key) });
                 }
@@ -221,10 +240,10 @@ impl Scan {
     }
 
     /// Adds what rows of one time yield. If an entity is unreadable, adds nothing and returns its key.
-    fn take(&mut self, view: &View, rows: &[Row]) -> Result<Option<EntityKey>, store::Error> {
+    fn take(&mut self, view: &View, rows: &[Row], caller: &Caller) -> Result<Option<EntityKey>, store::Error> {
         let before = self.entries.len();
         for row in rows {
-            match self.yield_of(view, row)? {
+            match self.yield_of(view, row, caller)? {
                 Yield::Events(events) if events.is_empty() => {}
                 Yield::Events(events) => {
                     let entry = Entry { key: row.key.clone(), events };
@@ -244,7 +263,7 @@ impl Scan {
         Ok(None)
     }
 
-    fn yield_of(&mut self, view: &View, row: &Row) -> Result<Yield, store::Error> {
+    fn yield_of(&mut self, view: &View, row: &Row, caller: &Caller) -> Result<Yield, store::Error> {
         self.spent.rows += EVENTS_COST;
         let horizon_micros = match self.wanted.view {
             feed::View::Events => self.horizons.get(row.key.kind()).copied().unwrap_or(0),
@@ -254,35 +273,62 @@ impl Scan {
             return erasure(view, row).map(|tombstone| Yield::Events(vec![tombstone]));
         }
         if row.time_micros > horizon_micros {
-            return events(view, &row.key, row.first, row.last).map(Yield::Events);
+            return self.events(view, &row.key, row.first, row.last).map(Yield::Events);
         }
-        let mut found = events(view, &row.key, row.last, row.last + 1)?.into_iter().peekable();
+        let Some((version, is_deleted)) = view.store().version(&row.key)? else { return Ok(Yield::Events(Vec::new())) };
+        if version == row.last && !is_deleted {
+            return self.summary(view, row, caller);
+        }
+        // Events may be large, so they are read only if the entity's head does not settle the row.
+        if version > row.last
+            && let Some(time_micros) = view.store().last_event_micros(&row.key)?.filter(|time| *time <= horizon_micros)
+        {
+            return Ok(Yield::Superseded(time_micros));
+        }
+        let mut found = self.events(view, &row.key, row.last, row.last + 1)?.into_iter().peekable();
         let last = found.next_if(|event| event.version == row.last);
         if let Some(next) = found.next().filter(|next| next.time_micros <= horizon_micros) {
             return Ok(Yield::Superseded(next.time_micros));
         }
         let Some(last) = last else { return Ok(Yield::Events(Vec::new())) };
-        if is_tombstone(&last.event_type) {
-            // Readers of events are told that versions may be missing.
-            let is_as_stored = self.wanted.view != feed::View::Events || last.is_beginning();
-            let data = if is_as_stored { last.data.clone() } else { EventBody::trimmed_tombstone().data };
-            return Ok(Yield::Events(vec![StoredEvent { data, ..last }]));
+        if !is_tombstone(&last.event_type) {
+            return self.summary(view, row, caller);
         }
-        let state = if self.wanted.view == feed::View::Keys {
-            Some(NO_STATE)
+        // Readers of events are told that versions may be missing.
+        let is_as_stored = self.wanted.view != feed::View::Events || last.is_beginning();
+        let data = if is_as_stored { last.data.clone() } else { EventBody::trimmed_tombstone().data };
+        Ok(Yield::Events(vec![StoredEvent { data, ..last }]))
+    }
+
+    /// The summary at the row's last event. A state cannot be divided among reads, so only the end of the request interrupts it.
+    fn summary(&mut self, view: &View, row: &Row, caller: &Caller) -> Result<Yield, store::Error> {
+        let data = if self.wanted.view == feed::View::Keys {
+            NO_STATE
         } else {
             self.spent.rows += STATE_COST;
             // A merge is never refused because the kind's view fails on the result, so that must not stop the feed.
             let is_replicated = || self.shard.registry().get(row.key.kind()).is_some_and(|kind| kind.is_replicated());
-            let state = state_in(view.store(), self.shard.registry(), &row.key, row.last)?;
-            state.or_else(|| is_replicated().then_some(NO_STATE))
-        };
-        Ok(match state {
-            Some(data) => {
-                Yield::Events(vec![StoredEvent { event_type: SUMMARY.into(), data, metadata: Bytes::new(), ..last }])
+            match state_in(view.store(), self.shard.registry(), &row.key, row.last, || caller.has_left())? {
+                Past::State { json, .. } => json,
+                Past::Unreadable if is_replicated() => NO_STATE,
+                _ => return Ok(Yield::Unreadable),
             }
-            None => Yield::Unreadable,
-        })
+        };
+        let (version, time_micros, event_type) = (row.last, row.time_micros, SUMMARY.into());
+        Ok(Yield::Events(vec![StoredEvent { version, time_micros, event_type, data, metadata: Bytes::new() }]))
+    }
+
+    /// Like [`events`], and counts their bytes as work.
+    fn events(
+        &mut self,
+        view: &View,
+        key: &EntityKey,
+        first: Version,
+        last: Version,
+    ) -> Result<Vec<StoredEvent>, store::Error> {
+        let found = events(view, key, first, last)?;
+        self.spent.rows += found.iter().map(|event| event.data.len()).sum::<usize>() / BYTES_PER_ROW;
+        Ok(found)
     }
 
     fn left(&self) -> Budget {

@@ -21,7 +21,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::query::{Aggregates, CatalogIndex, Coverage, GROUPS_MAX, Page, Paging, Totals};
 use berth_shared::seam::{BootInstant, Clock};
 
-use crate::derived::{Progress, View, Viewer};
+use crate::derived::{Progress, View};
 use crate::reads::reader::{Reader, Warrant};
 use scan::Scan;
 
@@ -179,12 +179,12 @@ impl Covered {
         &mut self,
         plan: &'p Plan,
         source: &Source,
-        viewer: Viewer,
+        view: &View,
         read: impl FnOnce(&View, &'p Scan) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        let (shard, view) = (source.reader.shard.id, viewer.view()?);
-        let found = complete_scan(plan, &view, shard.0)
-            .and_then(|scan| Ok((read(&view, scan)?, plan.count_unreadable(&view, scan)?)));
+        let shard = source.reader.shard.id;
+        let found = complete_scan(plan, view, shard.0)
+            .and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
         // A replica that is still building leaves the shard to its owner.
         let is_left_to_owner = matches!((&found, source.warrant), (Err(Error::Building { .. }), Warrant::Replica))
             && source.reader.owned_in().is_none();

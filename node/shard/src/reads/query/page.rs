@@ -3,6 +3,7 @@
 //! A merge would come back to each shard, and need all their views at once. Instead each shard is read once, and only as far as
 //! the end of the page found so far. With evenly spread entities, the n-th shard then adds about `limit` / n rows.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use berth_shared::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Paging};
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
-use crate::reads::states::{self, Wanted};
+use crate::reads::states::{self, SharedView, Wanted};
 
 /// Limit on the rows read for one page. Rows that do not match count too.
 const ROWS_MAX: usize = 64 * 1024;
@@ -39,10 +40,10 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
         }
         let viewers = sources[first..].iter().take(SHARDS_AT_ONCE).map(|source| source.reader.shard.viewer()).collect();
         let (plan, sources) = (plan.clone(), sources.clone());
-        search = shard.blocking(move || search.read_shards(&plan, &sources, first, viewers)).await?;
+        search = shard.scan(move || search.read_shards(&plan, &sources, first, viewers)).await?;
     }
     drop(turn);
-    let Search { mut found, end, limit, covered, .. } = search;
+    let Search { mut found, end, limit, covered, views, .. } = search;
     let count = found.len();
     found.truncate(limit);
     let (mut entities, origins, bytes) = decode(&plan, found)?;
@@ -50,12 +51,12 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
         let wanted = entities.iter().zip(origins).map(|(entity, origin)| {
             let key = EntityKey::new(&plan.kind, &entity.id).map_err(|_| scan::damaged(&entity.key))?;
             let Source { reader, warrant, .. } = &sources[origin];
-            Ok(Wanted { reader, warrant: *warrant, key, version: entity.version })
+            Ok(Wanted { reader, warrant: *warrant, key, version: entity.version, view: views.get(&origin).cloned() })
         });
         let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
         let states = states::read(&wanted, PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
         entities.truncate(states.len());
-        entities.iter_mut().zip(states).for_each(|(entity, state)| entity.state = state);
+        entities.iter_mut().zip(states).for_each(|(entity, (_, state))| entity.state = state);
     }
     let is_cut = entities.len() < count;
     let more_after = if is_cut { Some(entities.last().map_or(paging.after, |last| last.key.clone())) } else { end };
@@ -91,6 +92,9 @@ struct Search {
     end: Option<Vec<u8>>,
     rows_left: usize,
     shards_left: usize,
+    wants_state: bool,
+    /// If states are wanted, the views of the sources that have rows in `found`.
+    views: BTreeMap<usize, SharedView>,
     covered: Covered,
 }
 
@@ -115,6 +119,8 @@ impl Search {
             end: None,
             rows_left: ROWS_MAX,
             shards_left: shards,
+            wants_state: paging.wants_state,
+            views: BTreeMap::new(),
             covered,
         }
     }
@@ -130,8 +136,13 @@ impl Search {
         let mut covered = std::mem::take(&mut self.covered);
         for (source, viewer) in (first..).zip(viewers) {
             let read = |view: &View, scan: &Scan| Ok(self.read_shard(view, scan, source)?);
-            if let Some(part) = covered.read(plan, &sources[source], viewer, read)? {
+            let view = viewer.view()?;
+            if let Some(part) = covered.read(plan, &sources[source], &view, read)? {
                 self.add(part);
+                if self.wants_state {
+                    self.views.insert(source, SharedView::new(view.into()));
+                    self.views.retain(|source, _| self.found.iter().any(|found| found.source == *source));
+                }
             }
             self.shards_left -= 1;
         }

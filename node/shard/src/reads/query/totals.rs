@@ -15,6 +15,7 @@ use berth_shared::seam::{BootInstant, Clock};
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
+use crate::reads::presence::{Caller, Presence};
 
 /// Limit on the size of a node's groups, which must fit into one response.
 const BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -34,12 +35,13 @@ pub(super) async fn read(query: Query, aggregates: Aggregates, rows_max: u64) ->
     let clock = shard.seams.clock.clone();
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.totals.acquire()).await;
     let _turn = turn.ok_or(Error::Late)?;
-    let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until };
+    let presence = Presence::default();
+    let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until, caller: presence.caller() };
     let mut tally = Tally { aggregates, groups: BTreeMap::new(), bytes: 0, budget, covered };
     for sources in sources.chunks(SHARDS_AT_ONCE) {
         let sources = sources.iter().map(|source| (source.clone(), source.reader.shard.viewer())).collect();
         let plan = plan.clone();
-        tally = shard.blocking(move || tally.read_shards(&plan, sources)).await?;
+        tally = shard.scan(move || tally.read_shards(&plan, sources)).await?;
     }
     Ok(Totals { groups: tally.groups.into_values().collect(), coverage: tally.covered.finish(&*shard.seams.clock) })
 }
@@ -74,6 +76,7 @@ struct Budget {
     rows_max: u64,
     clock: Arc<dyn Clock>,
     until: BootInstant,
+    caller: Caller,
 }
 
 impl Tally {
@@ -87,7 +90,7 @@ impl Tally {
                 shard.read(view, scan, &mut self.budget)?;
                 Ok(shard)
             };
-            if let Some(shard) = self.covered.read(plan, &source, viewer, read)? {
+            if let Some(shard) = self.covered.read(plan, &source, &viewer.view()?, read)? {
                 self.add(shard)?;
             }
         }
@@ -136,7 +139,7 @@ impl Budget {
     }
 
     fn check_time(&self) -> Result<(), Error> {
-        match self.clock.now() < self.until {
+        match self.clock.now() < self.until && !self.caller.has_left() {
             true => Ok(()),
             false if self.rows >= BROAD_ROWS_MIN => Err(Error::TooSlow(self.rows)),
             false => Err(Error::Late),
@@ -265,5 +268,22 @@ impl Running {
         }
         let group = Group { key, count: self.count, sum: self.sum, min: all(&self.min)?, max: all(&self.max)? };
         Ok((self.key, group))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shared::seam::Seams;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scan_ends_with_its_request() {
+        let (presence, clock, until) = (Presence::default(), Seams::simulated(1).clock, BootInstant(u64::MAX));
+        let mut budget =
+            Budget { rows: 0, foreign_rows: 0, rows_max: u64::MAX, clock, until, caller: presence.caller() };
+        assert!((0..CLOCK_ROWS).all(|_| budget.count_row().is_ok()));
+        drop(presence);
+        assert!((0..CLOCK_ROWS).any(|_| budget.count_row().is_err()));
     }
 }
