@@ -1,8 +1,10 @@
 """Flows and their own cluster: a restore that loses events, and credentials and TLS."""
 
 import hashlib
+import re
 import shutil
 import unittest
+from datetime import datetime
 
 from chaos.servers import Certificates
 
@@ -51,6 +53,43 @@ class OwnCluster(unittest.TestCase):
             with connector:
                 flow.expect([[1, 1], [2, 41], [2, 81]])
                 self.assertEqual(connector.metric(STOPPED), 0)
+
+    def test_resume_repeats_all_partitions_after_one_time(self):
+        place = folder("archive")
+        archive, earlier = place / "now", place / "earlier"
+        archive.mkdir()
+        settings = {"BERTH_ARCHIVE__URL": str(archive), "BERTH_ARCHIVE__RESTORE": "latest", "BERTH_ARCHIVE__INTERVAL": "1s"}
+        with Berth(shards=2, node_settings=settings) as berth:
+            flow, [node] = test_flows.Flow(berth), berth.nodes
+            connector = flow.connector("{time, by: .data.by}")
+            amounts = list(range(1, 25))
+            flow.add(*amounts)
+            self.assertEqual(node.stop(), 0)
+            shutil.copytree(archive, earlier)
+            node.start()
+            flow.add(*range(41, 65))
+            with connector:
+                until("the table has all events", lambda: len(flow.results()) == 48)
+                self.assertEqual(connector.stop(), 0)
+
+            for program in (node, berth.gateway):
+                program.kill()
+            shutil.rmtree(berth.folder / "node-0")
+            shutil.rmtree(archive)
+            earlier.rename(archive)
+            for program in (node, berth.gateway):
+                program.start()
+            until("the cluster is restored", berth.is_settled)
+            until("the feed is built", lambda: berth.call("GET", "/v1/feed")[0] == 200)
+
+            resumed = connector.run("resume", flow.name)
+            self.assertEqual(resumed.returncode, 0, resumed.stderr)
+            [time] = re.findall(r"repeats all that has survived after (\S+);", resumed.stdout + resumed.stderr)
+            kept = [row for row in flow.results() if datetime.fromisoformat(row["time"]) <= datetime.fromisoformat(time)]
+            self.assertLess(len(kept), len(amounts), "one shard has events after the other's last")
+            flow.query("delete from results")
+            with connector:
+                until("the rest comes again", lambda: sorted(row["by"] for row in kept + flow.results()) == amounts)
 
     def test_a_token_with_the_least_roles_works_over_tls_and_can_be_replaced(self):
         flow, place, port, admin_port = test_flows.Flow(), folder("access"), free_port(), free_port()

@@ -72,6 +72,8 @@ pub enum Bug {
     CursorForgetsHorizon,
     /// A feed cursor continues although it is beyond the events that survived a recovery.
     CursorBeyondBreakAccepted,
+    /// `resume` takes each shard back only to its own break, and not to the time that the reader is told.
+    ResumeSkipsOtherShards,
     /// A backfill writes the index row of an entity that has changed since it was read.
     BackfillOverwritesNewerRow,
     /// A deletion leaves the entity's index rows.
@@ -145,7 +147,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 66] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -176,6 +178,7 @@ impl Bug {
         Self::CursorPassesCutEvents,
         Self::CursorForgetsHorizon,
         Self::CursorBeyondBreakAccepted,
+        Self::ResumeSkipsOtherShards,
         Self::BackfillOverwritesNewerRow,
         Self::DeletedEntityKeepsIndexRow,
         Self::IncompleteIndexAnswers,
@@ -246,6 +249,7 @@ impl Bug {
             Self::CursorPassesCutEvents => "cursor-passes-cut-events",
             Self::CursorForgetsHorizon => "cursor-forgets-horizon",
             Self::CursorBeyondBreakAccepted => "cursor-beyond-break-accepted",
+            Self::ResumeSkipsOtherShards => "resume-skips-other-shards",
             Self::BackfillOverwritesNewerRow => "backfill-overwrites-newer-row",
             Self::DeletedEntityKeepsIndexRow => "deleted-entity-keeps-index-row",
             Self::IncompleteIndexAnswers => "incomplete-index-answers",

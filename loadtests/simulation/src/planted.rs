@@ -112,6 +112,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::CursorPassesCutEvents => (plan!(small_pages), feed::IN_ORDER),
         Bug::CursorForgetsHorizon => (plan!(failover_after_trimming), feed::IN_ORDER),
         Bug::CursorBeyondBreakAccepted => (plan!(lost_events), feed::LOSS_IS_TOLD),
+        Bug::ResumeSkipsOtherShards => (plan!(replicated::restore_behind_a_reader), feed::RESUMED),
         Bug::BackfillOverwritesNewerRow => (plan!(writes_during_backfills), queried::REPLICAS),
         Bug::DeletedEntityKeepsIndexRow => (plan!(small_pages), queried::CURRENT),
         Bug::IncompleteIndexAnswers => (plan!(queries_during_backfills), queried::CURRENT),

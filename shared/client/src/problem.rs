@@ -41,7 +41,7 @@ pub struct Problem {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryChanged {
-    /// Events up to this time (RFC 3339) have survived. Check what you have derived from later ones.
+    /// Events up to this time (RFC 3339) have survived. Later ones of this cursor come again if they have survived too.
     pub time: Option<String>,
     /// The cursor to continue with.
     pub resume: Option<String>,

@@ -1,5 +1,8 @@
 //! Feed cursors of a lost cluster, used on clusters that were restored from its archive.
 
+use std::collections::BTreeMap;
+
+use berth_client::{FeedEvent, Group, HistoryChanged};
 use berth_node::entity::Timestamp;
 use serde_json::Value;
 
@@ -32,11 +35,11 @@ async fn read(gateway: &mut Connection, mut cursor: String) -> Result<(Vec<u64>,
     }
 }
 
-/// Follows `resume` until it can read. Returns the versions, and whether it was refused.
+/// Follows `resume` until it can read. Returns the versions after the first, some of which come again, and whether it was refused.
 async fn read_resuming(gateway: &mut Connection, mut cursor: String) -> (Vec<u64>, bool) {
     for refusals in 0..5 {
         match read(gateway, cursor.clone()).await {
-            Ok((versions, _)) => return (versions, refusals > 0),
+            Ok((versions, _)) => return (versions.into_iter().filter(|version| *version > 1).collect(), refusals > 0),
             Err(problem) => {
                 assert_eq!(problem["code"], "history-changed", "{problem}");
                 problem["resume"].as_str().unwrap().clone_into(&mut cursor);
@@ -119,7 +122,7 @@ async fn a_reader_learns_of_an_erasure_that_came_after_the_restored_time() {
     let problem = read(&mut gateway, cursor).await.unwrap_err();
     let page = gateway.get(&format!("/v1/feed?cursor={}", problem["resume"].as_str().unwrap())).await.json();
     let events = page["events"].as_array().unwrap();
-    assert!(events.len() == 1 && events[0]["data"]["erased"] == true, "{page}");
+    assert!(events.last().is_some_and(|event| event["data"]["erased"] == true), "{page}");
     restored.kill();
 }
 
@@ -142,5 +145,81 @@ async fn cursors_from_before_and_after_a_split_are_judged_after_a_restore() {
     count(&mut gateway).await;
     assert_eq!(read(&mut gateway, early).await.unwrap().0, [2; COUNTERS]);
     assert_eq!(read_resuming(&mut gateway, late).await, (vec![2; COUNTERS], true));
+    restored.kill();
+}
+
+/// The time of each event, by id and version.
+type Rows = BTreeMap<(String, u64), Timestamp>;
+
+fn row(event: &FeedEvent) -> ((String, u64), Timestamp) {
+    ((event.id.clone(), event.version), event.time.parse().unwrap())
+}
+
+fn drop_later(rows: &mut Rows, changed: &HistoryChanged) {
+    let survived: Timestamp = changed.time.as_ref().unwrap().parse().unwrap();
+    rows.retain(|_, time| *time <= survived);
+}
+
+/// Reads each partition of the group to its end, and stores the cursors.
+async fn consume(local: &Local, group: &Group, rows: &mut Rows) -> Result<(), berth_client::Error> {
+    let (mut member, mut reports) = (group.manual_member("m"), Vec::new());
+    let held = member.sync(Vec::new()).await.unwrap().held;
+    let reading = async {
+        for held in held {
+            let feed = local.client().feed().partition(held.partition, 16);
+            let mut feed = feed.cursor(held.cursor.unwrap_or_default());
+            loop {
+                let page = feed.next().await?;
+                page.events.iter().map(row).for_each(|(key, time)| assert_eq!(rows.insert(key, time), None));
+                if page.caught_up {
+                    let (partition, epoch, cursor) = (held.partition, held.epoch, Some(page.cursor));
+                    reports.push(berth_client::Report { partition, epoch, cursor, ..Default::default() });
+                    break;
+                }
+            }
+        }
+        Ok(())
+    };
+    let result = reading.await;
+    member.leave(reports).await.unwrap();
+    result
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rewound_group_ends_equal_to_the_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let [archive, data] = ["archive", "data"].map(|name| folder.path().join(name).display().to_string());
+    let (lost, mut gateway) = start_archived(&archive).await;
+    count(&mut gateway).await;
+    let between = now(&lost);
+    count(&mut gateway).await;
+    let (group, mut rows) = (lost.client().feed().group("g"), Rows::new());
+    consume(&lost, &group, &mut rows).await.unwrap();
+    let stored = gateway.get("/v1/entities/berth-consumer/g").await.json();
+    lost.stop("TERM").await;
+
+    printed(&["restore", "--nodes", "1", "--from", &archive, "--at", &between, "--data", &data]).await;
+    let (restored, _) = start(&["--data", &data]).await;
+    // The group gets its cursors back, as if only other shards than its own had lost events.
+    let group = restored.client().feed().group("g");
+    let mut member = group.manual_member("m");
+    let reports = member.sync(Vec::new()).await.unwrap().held.into_iter().map(|held| {
+        let cursor = stored["state"]["partitions"][usize::from(held.partition)]["cursor"].as_str().map(str::to_owned);
+        berth_client::Report { partition: held.partition, epoch: held.epoch, cursor, ..Default::default() }
+    });
+    member.leave(reports.collect()).await.unwrap();
+
+    let mut result = consume(&restored, &group, &mut rows).await;
+    assert!(result.is_err());
+    while let Err(error) = result {
+        let changed = error.history_changed().unwrap();
+        drop_later(&mut rows, changed);
+        result = group.rewind(changed).await;
+    }
+    assert!(rows.len() < COUNTERS, "one shard has events after the other's last");
+    consume(&restored, &group, &mut rows).await.unwrap();
+    let mut all = Rows::new();
+    consume(&restored, &restored.client().feed().group("new"), &mut all).await.unwrap();
+    assert_eq!((rows.len(), rows), (COUNTERS, all));
     restored.kill();
 }

@@ -11,6 +11,7 @@ mod guard;
 mod leases;
 mod operator;
 mod position;
+mod rewind;
 mod runtime;
 mod status;
 mod supervisor;

@@ -66,7 +66,10 @@ pub(crate) async fn repair(
                 return Err(still_running());
             }
             match repair {
-                Repair::Resume => resume(runtime, source, &assignment, &mut reports, say).await,
+                Repair::Resume => {
+                    let assignment = super::rewind::partitions(runtime, source, &assignment, &mut reports, say).await?;
+                    resume(runtime, source, &assignment, &mut reports, say).await
+                }
                 Repair::Reset => reset(runtime, source, &assignment, say).await,
             }
         };

@@ -91,6 +91,14 @@ impl Cursor {
         Ok(self)
     }
 
+    /// Goes back to `time_micros` in every range that is later, so that all later events come again.
+    pub(crate) fn rewound(mut self, time_micros: u64, view: View) -> Self {
+        for (_, position) in &mut self.ranges {
+            *position = rewound(*position, time_micros, &self.horizons, view);
+        }
+        self
+    }
+
     pub(crate) fn encode(&self, filter: Filter) -> String {
         let mut out = Vec::with_capacity(64 + 16 * self.ranges.len());
         out.extend([LAYOUT_VERSION, 0, 0, 0, 0]);
@@ -138,6 +146,20 @@ impl Cursor {
         let cursor = input.cursor().ok_or(Error::Damaged)?;
         if Filter(given) == filter { Ok(cursor) } else { Err(Error::Filter) }
     }
+}
+
+/// The position of a reader that forgets what it has from after `time_micros`.
+///
+/// It may forget summaries, for which it has skipped earlier events. So the position rests on those summaries again, and is refused
+/// if they turn out to be lost. The origin stays for the same reason.
+pub(super) fn rewound(position: Position, time_micros: u64, horizons: &Horizons, view: View) -> Position {
+    let summarized_micros = match (position.origin, view) {
+        (None, _) => 0,
+        (Some(_), View::Events) => horizons.values().copied().max().unwrap_or(0),
+        (Some(_), View::States | View::Keys) => u64::MAX,
+    };
+    let promised_micros = position.promised_micros.max(position.time_micros.min(summarized_micros));
+    Position { promised_micros, ..position }.at(position.time_micros.min(time_micros))
 }
 
 /// Fills in the checksum, and encodes the bytes as text.

@@ -2,6 +2,8 @@
 //!
 //! The rule that makes the feed complete is here: a range advances only past events that are on the page.
 
+use std::collections::BTreeMap;
+
 use berth_shared::feed::{self, Hashes, Horizons, Position, Range, View};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -10,12 +12,14 @@ use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
 
-use super::cursor::Cursor;
+use super::cursor::{self, Cursor};
 
 /// Where a reader begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     At(Cursor),
+    /// Likewise, but the first page is empty, so that the reader gets this cursor itself.
+    Rewound(Cursor),
     /// At the present position of each shard, which only its owner knows.
     Now(Hashes),
 }
@@ -100,7 +104,7 @@ pub(super) struct Draft {
 /// A recovery or restore has lost events that the reader has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
-    /// Events up to this time have survived in all ranges.
+    /// Events up to this time have survived in the ranges that have answered. `resume` repeats all later ones, in all ranges.
     After {
         time_micros: u64,
         resume: Option<Cursor>,
@@ -115,7 +119,7 @@ impl Progress {
             |hashes, after| Track { range: Range { shard: ShardId(0), hashes, after }, status: Status::Unknown };
         let (tracks, horizons) = match start {
             Start::Now(hashes) => (vec![track(hashes, None)], Horizons::new()),
-            Start::At(Cursor { ranges, horizons }) => {
+            Start::At(Cursor { ranges, horizons }) | Start::Rewound(Cursor { ranges, horizons }) => {
                 (ranges.into_iter().map(|(hashes, position)| track(hashes, Some(position))).collect(), horizons)
             }
         };
@@ -221,27 +225,27 @@ impl Progress {
     }
 
     fn find_break(&self, outcomes: &[(usize, Outcome)], view: View) -> Option<Break> {
-        let mut changed = Vec::new();
+        let mut changed = BTreeMap::new();
         for (track, outcome) in outcomes {
             match outcome {
                 Outcome::UnknownOrigin => return Some(Break::UnknownOrigin),
-                Outcome::ChangedAfter(time_micros) => changed.push((*track, *time_micros)),
+                Outcome::ChangedAfter(time_micros) => _ = changed.insert(*track, *time_micros),
                 _ => {}
             }
         }
-        let time_micros = changed.iter().map(|(_, time_micros)| *time_micros).min()?;
+        let time_micros = *changed.values().min()?;
         let mut resumed = self.clone();
-        for (track, survived_micros) in changed {
-            let after = &mut resumed.tracks[track].range.after;
-            *after = after.map(|position| match view {
-                // The old origin stays, so that the position is checked against later breaks too.
-                View::Events if position.promised_micros <= survived_micros => {
-                    position.at(position.time_micros.min(survived_micros))
-                }
-                // An entity that has lost its last events has an older state again, and its summary lies at a time that the
-                // reader has passed.
-                View::Events | View::States | View::Keys => Position::default(),
-            });
+        // The reader cannot tell which range an event came from, so it forgets what is later in all of them.
+        for (number, Track { range, .. }) in resumed.tracks.iter_mut().enumerate() {
+            let Some(position) = &mut range.after else { continue };
+            let survived_micros = changed.get(&number).copied().unwrap_or(u64::MAX);
+            let back_to = if planted::is(Bug::ResumeSkipsOtherShards) { survived_micros } else { time_micros };
+            *position = cursor::rewound(*position, back_to, &self.horizons, view);
+            // An entity whose summary is lost has an older state again, at a time that the reader has passed. What the reader
+            // keeps must still be checked against later breaks.
+            if position.promised_micros > survived_micros {
+                *position = Position { time_micros: 0, promised_micros: time_micros, ..*position };
+            }
         }
         Some(Break::After { time_micros, resume: resumed.cursor() })
     }
@@ -322,7 +326,7 @@ impl Draft {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
+    use std::collections::BTreeSet;
 
     use berth_shared::feed::Origin;
     use berth_shared::ids::ClusterId;
@@ -419,17 +423,34 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_reader_resumes_from_the_start_only_if_it_waits_for_lost_summaries() {
-        let resumed = |view, time_micros, promised_micros| {
-            let ranges = vec![(Hashes::ALL, Position { origin: None, time_micros, promised_micros })];
-            let progress = Progress::new(Start::At(Cursor { ranges, horizons: Horizons::new() }));
-            match progress.find_break(&[(0, Outcome::ChangedAfter(5))], view) {
-                Some(Break::After { time_micros: 5, resume: Some(cursor) }) => cursor.ranges[0].1.time_micros,
-                other => panic!("{other:?}"),
+    /// The times and promises of `resume` for two ranges at one position, of which the first has lost its events after 5.
+    fn resumed(view: View, time_micros: u64, promised_micros: u64, horizon_micros: u64) -> [(u64, u64); 2] {
+        let origin = Some(Origin { cluster: ClusterId(1), incarnation: 0 });
+        let ranges = [0, 1].map(|half| (Hashes::part(half, 2), Position { origin, time_micros, promised_micros }));
+        let horizons = Horizons::from([("cart".to_owned(), horizon_micros)]);
+        let progress = Progress::new(Start::At(Cursor { ranges: ranges.into(), horizons }));
+        match progress.find_break(&[(0, Outcome::ChangedAfter(5))], view) {
+            Some(Break::After { time_micros: 5, resume: Some(Cursor { ranges, .. }) }) => {
+                [ranges[0].1, ranges[ranges.len() - 1].1].map(|position| {
+                    assert_eq!(position.origin, origin);
+                    (position.time_micros, position.promised_micros)
+                })
             }
-        };
-        assert_eq!([resumed(View::Events, 7, 0), resumed(View::Events, 3, 7), resumed(View::States, 7, 0)], [5, 0, 0]);
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn resume_takes_all_ranges_back() {
+        assert_eq!(resumed(View::Events, 7, 0, 0), [(5, 0), (5, 0)]);
+        assert_eq!(resumed(View::Events, 7, 0, 5), [(5, 0), (5, 0)]);
+    }
+
+    #[test]
+    fn lost_summaries_are_read_from_the_start() {
+        assert_eq!(resumed(View::Events, 3, 7, 7), [(0, 5), (3, 7)]);
+        assert_eq!(resumed(View::Events, 9, 0, 7), [(0, 5), (5, 7)]);
+        assert_eq!(resumed(View::States, 7, 0, 0), [(0, 5), (5, 7)]);
     }
 
     #[test]

@@ -75,8 +75,7 @@ impl Parameters {
         // A cursor takes precedence, because a stream reconnects with its first URL.
         let mut start = beginning(&from, hashes, now_micros)?;
         if !cursor.is_empty() {
-            let cursor = Cursor::decode(&cursor, filter).and_then(|cursor| cursor.narrowed(hashes));
-            start = Start::At(cursor.map_err(|error| Problem::invalid(error.to_string()))?);
+            start = continuation(&cursor, filter, hashes, view)?;
         }
         Ok(Checked { kinds, prefix, view, limit: limit as usize, filter, start })
     }
@@ -84,6 +83,18 @@ impl Parameters {
 
 pub(crate) fn invalid_partition() -> Problem {
     Problem::invalid("partition must be like 3/16: a number from 0, and a greater number of partitions, at most 1024")
+}
+
+/// Parses `cursor`, which may be followed by `@` and a time to go back to.
+fn continuation(text: &str, filter: Filter, hashes: Hashes, view: View) -> Result<Start, Problem> {
+    let (cursor, time) = text.split_once('@').map_or((text, None), |(cursor, time)| (cursor, Some(time)));
+    let cursor = Cursor::decode(cursor, filter).and_then(|cursor| cursor.narrowed(hashes));
+    let cursor = cursor.map_err(|error| Problem::invalid(error.to_string()))?;
+    let Some(time) = time else { return Ok(Start::At(cursor)) };
+    let time = parse_timestamp(time).ok_or_else(|| {
+        Problem::invalid("after @, the cursor needs a time as in RFC 3339, such as 2026-01-31T12:00:00Z")
+    })?;
+    Ok(Start::Rewound(cursor.rewound(u64::try_from(time.as_microsecond()).unwrap_or(0), view)))
 }
 
 /// Parses `from`.

@@ -1,8 +1,9 @@
 //! A reader of the feed gets each entity's events once and in order, and ends with all of them. Only retention, erasure and
 //! `view=states` may skip versions, and they say so. `caughtUp` covers all that was acknowledged before the request. A reader that
-//! holds events which a recovery has lost is told so, and no other reader is.
+//! holds events which a recovery has lost is told so, and no other reader is. It then drops what it has from after
+//! the time that it was told, and must get all of that again if it has survived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use crate::history::derived::{Change, Item, Page, Reading};
@@ -11,6 +12,7 @@ use crate::model;
 use crate::plan::derived::Reader;
 use crate::ticket::{GAUGE, LOST_NUMBERS, TICKET};
 
+pub(crate) const RESUMED: &str = "a reader that resumes ends equal to the cluster";
 pub(crate) const IN_ORDER: &str = "a feed has each event once";
 const CAUGHT_UP: &str = "a caught-up reader has everything";
 pub(crate) const LOSS_IS_TOLD: &str = "a reader learns of lost events";
@@ -78,10 +80,10 @@ struct Follower<'a> {
     changes: &'a Changes,
     /// The partition in which each entity first appears.
     partitions: BTreeMap<&'a str, usize>,
-    /// The last version of each entity that the reader has received.
-    versions: BTreeMap<&'a str, u64>,
-    /// Entities of which the reader holds lost events, and has not been told so.
-    misled: BTreeSet<&'a str>,
+    /// The events that the reader holds of each entity, without lost ones.
+    held: BTreeMap<&'a str, Vec<&'a Item>>,
+    /// Entities of which the reader holds lost events, with the time of the first.
+    misled: BTreeMap<&'a str, u64>,
 }
 
 impl<'a> Follower<'a> {
@@ -90,7 +92,7 @@ impl<'a> Follower<'a> {
         for page in reading.pages.iter().rev() {
             partitions.extend(page.items.iter().map(|item| (item.key.as_str(), page.partition)));
         }
-        Self { reading, changes, partitions, versions: BTreeMap::new(), misled: BTreeSet::new() }
+        Self { reading, changes, partitions, held: BTreeMap::new(), misled: BTreeMap::new() }
     }
 
     fn follow(mut self) -> Result<(), Violation> {
@@ -110,26 +112,30 @@ impl<'a> Follower<'a> {
     }
 
     fn take(&mut self, page: &'a Page) -> Result<(), Violation> {
-        if page.is_break {
+        if let Some(survived) = page.changed_after {
             // A cursor can have passed lost time without a lost event, but only one that was read during that time.
             if !self.reading.pages.iter().any(|page| page.precedes_loss) {
                 return Err(Violation::new(LOSS_IS_TOLD, "history-changed, although the cursor has passed no loss"));
             }
-            self.misled.clear();
+            let is_elsewhere = |key: &str| self.partitions[key] != page.partition;
+            self.misled.retain(|key, time| is_elsewhere(key) || *time <= survived);
+            for (key, items) in &mut self.held {
+                items.retain(|item| is_elsewhere(key) || item.time <= survived);
+            }
         }
         for item in &page.items {
             if self.partitions[item.key.as_str()] != page.partition || !selects(self.reading.reader, &item.key) {
                 return Err(Violation::new(IN_ORDER, format!("{} does not belong here", item.key)));
             }
             if page.precedes_loss && item.data["number"].as_u64() >= Some(LOST_NUMBERS) {
-                self.misled.insert(&item.key);
+                self.misled.entry(&item.key).or_insert(item.time);
                 continue;
             }
-            if self.misled.contains(item.key.as_str()) {
+            if self.misled.contains_key(item.key.as_str()) {
                 return Err(Violation::new(LOSS_IS_TOLD, format!("{} follows lost events", describe(item))));
             }
             self.check_item(item, page)?;
-            self.versions.insert(&item.key, item.version);
+            self.held.entry(&item.key).or_default().push(item);
         }
         if page.is_caught_up && !page.precedes_loss {
             self.check_coverage(page)?;
@@ -140,8 +146,9 @@ impl<'a> Follower<'a> {
     /// The versions after which the reader may stand. There are several if it began with `from=now` and has had nothing since.
     fn position(&self, key: &str, partition: usize) -> RangeInclusive<u64> {
         let first = self.reading.pages.iter().find(|page| page.partition == partition);
-        match (self.versions.get(key), first.filter(|_| self.reading.reader.skips_past), self.changes.get(key)) {
-            (Some(version), ..) => *version..=*version,
+        let last = self.held.get(key).and_then(|items| items.last());
+        match (last, first.filter(|_| self.reading.reader.skips_past), self.changes.get(key)) {
+            (Some(last), ..) => last.version..=last.version,
             (None, None, _) => 0..=0,
             (None, Some(_), None) => 0..=u64::MAX,
             (None, Some(first), Some(changes)) => {
@@ -190,7 +197,7 @@ impl<'a> Follower<'a> {
 
     fn check_coverage(&self, page: &Page) -> Result<(), Violation> {
         let is_here = |key: &str| self.partitions.get(key).is_none_or(|partition| *partition == page.partition);
-        if let Some(key) = self.misled.iter().find(|key| is_here(key)) {
+        if let Some(key) = self.misled.keys().find(|key| is_here(key)) {
             return Err(Violation::new(LOSS_IS_TOLD, format!("the reader is caught up with lost events of {key}")));
         }
         for (key, changes) in self.changes.iter().filter(|(key, _)| selects(self.reading.reader, key) && is_here(key)) {
@@ -248,7 +255,7 @@ mod tests {
 
     fn event(version: u64) -> Item {
         let Change { name, data, .. } = change(version);
-        Item { key: String::new(), version, name, data }
+        Item { key: String::new(), version, time: version, name, data }
     }
 
     fn summary(version: u64) -> Item {
@@ -312,9 +319,12 @@ mod tests {
     fn only_readers_of_lost_history_hear_of_a_break() {
         let lost = Item { data: json!({ "number": LOST_NUMBERS }), ..event(2) };
         let before = || Page { precedes_loss: true, ..page(16, [event(1), lost.clone()]) };
-        let (told, after) = (|| Page { is_break: true, ..page(30, []) }, || page(36, [2, 3].map(event)));
+        let (told, after) = (|| Page { changed_after: Some(1), ..page(30, []) }, || page(36, [2, 3].map(event)));
         assert_eq!(broken(TICKET, Reader::TICKETS, [before(), told(), after()], 38), None);
         assert_eq!(broken(TICKET, Reader::TICKETS, [before(), after()], 38), Some(LOSS_IS_TOLD));
         assert_eq!(broken(TICKET, Reader::TICKETS, [page(16, [event(1)]), told(), after()], 38), Some(LOSS_IS_TOLD));
+        let earlier = || Page { changed_after: Some(0), ..told() };
+        assert_eq!(broken(TICKET, Reader::TICKETS, [before(), earlier(), page(36, [1, 2, 3].map(event))], 38), None);
+        assert_eq!(broken(TICKET, Reader::TICKETS, [before(), earlier(), after()], 38), Some(IN_ORDER));
     }
 }

@@ -63,8 +63,9 @@ pub struct Page {
     pub completed: u64,
     pub items: Vec<Item>,
     pub is_caught_up: bool,
-    /// The answer was `history-changed`, and the reader has continued with `resume`.
-    pub is_break: bool,
+    /// The `time` of `history-changed`, in microseconds since 1970. The reader has dropped what it had from after that time, and
+    /// continued with `resume`.
+    pub changed_after: Option<u64>,
     /// Read before a recovery that loses the newest events.
     pub precedes_loss: bool,
 }
@@ -74,6 +75,8 @@ pub struct Page {
 pub struct Item {
     pub key: String,
     pub version: u64,
+    /// In microseconds since 1970.
+    pub time: u64,
     pub name: String,
     pub data: Value,
 }

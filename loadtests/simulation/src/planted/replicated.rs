@@ -67,6 +67,18 @@ pub(super) fn restore_before_erasure(seed: u64) -> Plan {
     of(seed, plan)
 }
 
+/// A region is restored to a time that a reader of its feed has passed. The last events of its two shards have different times.
+pub(super) fn restore_behind_a_reader(seed: u64) -> Plan {
+    let mut plan = Replication::calm(&[1, 1]);
+    plan.regions[EAST].shards = 2;
+    plan.steps.extend([link(NORTH, EAST, Condition::Cut), pause("base", 1500)]);
+    plan.steps.extend(to_all_ledgers(EAST));
+    plan.steps.extend([pause("mark", 20), Step::Mark { region: EAST }, pause("mark", 20)]);
+    plan.steps.extend(to_all_ledgers(EAST));
+    plan.steps.extend([Step::AwaitArchive { region: EAST }, Step::Refound { region: EAST, with: Beginning::Marked }]);
+    of(seed, plan)
+}
+
 /// Each node of the source in turn misses the entries of a few writes.
 pub(super) fn source_replicas_lag(seed: u64) -> Plan {
     let mut plan = Replication::calm(&[3, 1]);

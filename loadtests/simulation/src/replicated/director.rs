@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 
 use super::connector::Connector;
 use super::history::{Ending, Loss};
+use super::mirror::Mirror;
 use super::stage::{Order, Stage, archive_url, gateway_name, node_name, sleep};
 use super::user::User;
 use crate::check::replicated::{EQUAL, IDLE};
@@ -37,6 +38,8 @@ struct Director {
 /// What the director knows of a region.
 struct Region {
     user: User,
+    /// Readers of its events and of its states. They read before each loss of data, and at the end.
+    mirrors: [Mirror; 2],
     /// Cleared when its own user is to stop.
     is_used: Arc<AtomicBool>,
     is_lost: bool,
@@ -80,6 +83,7 @@ impl Director {
     async fn begin(stage: &Arc<Stage>) -> Result<Self, Violation> {
         let region = |number| Region {
             user: User::new(stage, number),
+            mirrors: [false, true].map(Mirror::new),
             is_used: Arc::new(true.into()),
             is_lost: false,
             abandoned: 0,
@@ -166,6 +170,7 @@ impl Director {
 
     async fn recover(&mut self, region: usize) -> Result<(), Violation> {
         let survivor = node_name(region, 0);
+        self.read_feed(region).await?;
         self.destroy(region, Stop::Kill, None).await;
         self.reset(region, None).await;
         self.start(survivor.clone()).await;
@@ -184,11 +189,20 @@ impl Director {
             Beginning::Latest => Some(Restore::Latest),
             Beginning::Marked => Some(Restore::Time(self.regions[region].mark)),
         };
+        self.read_feed(region).await?;
         self.regions[region].abandoned += usize::from(restore.is_none());
         self.destroy(region, Stop::Wipe, restore.and(self.regions[region].archived)).await;
         self.reset(region, restore).await;
         self.start(gateway_name(region)).await;
         self.await_rest(region).await.map(drop)
+    }
+
+    async fn read_feed(&mut self, region: usize) -> Result<(), Violation> {
+        let Region { user, mirrors, .. } = &mut self.regions[region];
+        for mirror in mirrors {
+            mirror.catch_up(user).await?;
+        }
+        Ok(())
     }
 
     /// Ends all processes of a region, and records the loss. Only the first node may keep its disk.
@@ -256,6 +270,12 @@ impl Director {
         // The last merge from a lost region may arrive after the others were equal.
         if self.regions.iter().any(|region| region.is_lost) && silent.as_ref().is_err_and(|it| it.promise == IDLE) {
             silent = self.fall_silent().await;
+        }
+        for Region { user, mirrors, .. } in self.regions.iter_mut().filter(|region| !region.is_lost && silent.is_ok()) {
+            for mirror in mirrors {
+                let compared = mirror.compare(user).await;
+                self.stage.violations.lock().extend(compared.err());
+            }
         }
         self.stage.violations.lock().extend(silent.err());
         let endings = self.read_all().await?;

@@ -9,6 +9,7 @@ mod director;
 pub mod history;
 mod hosts;
 mod kinds;
+mod mirror;
 mod stage;
 mod user;
 mod wan;

@@ -110,6 +110,13 @@ impl User {
         self.get(&format!("/v1/feed?kind={LEDGER}&kind={DRAFT}&kind=crdt-counter&limit=1&{from}")).await
     }
 
+    /// A page of the feed, or the problem `history-changed`.
+    pub(super) async fn page(&mut self, query: &str) -> Result<Value, Violation> {
+        let path = format!("/v1/feed?{query}");
+        let Some(answer) = self.ask("GET", &path, &[], "").await? else { return Ok(Value::Null) };
+        answer.json().filter(|_| matches!(answer.status, 200 | 410)).ok_or_else(|| unfit(&path, &answer))
+    }
+
     /// Reads all that the checks need of a region at rest.
     pub(super) async fn ending(&mut self) -> Result<Ending, Violation> {
         let (entities, mut ending) = (self.stage.history.lock().entities(), Ending::default());

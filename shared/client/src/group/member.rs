@@ -71,6 +71,8 @@ impl Member {
 
     /// Continues the partitions for which [`next`](Self::next) has returned [`Error::history_changed`], after the last event that
     /// survived. Those whose error had no `resume` stay stopped until the group is [reset](Group::reset).
+    ///
+    /// Other partitions repeat nothing. If you drop results by their time alone, use [`Group::rewind`] instead.
     pub fn resume(&mut self) {
         self.holdings.send_modify(Holdings::resume);
     }

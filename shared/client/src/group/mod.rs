@@ -7,6 +7,7 @@ mod holdings;
 mod manual;
 mod member;
 mod protocol;
+mod rewind;
 mod tasks;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use berth_node::entity::Timestamp;
 use serde_json::Value;
 
 use super::{Answer, Client, success};
@@ -95,15 +96,20 @@ fn path(reader: Reader, partition: usize, cursor: &str, limit: u64) -> String {
 fn parse(answer: &Answer) -> Option<(Page, String)> {
     if answer.status == 410 {
         let problem = answer.json().filter(|problem| problem["code"] == "history-changed")?;
-        return Some((Page { is_break: true, ..Page::default() }, problem["resume"].as_str()?.to_owned()));
+        let page = Page { changed_after: Some(micros(&problem["time"])?), ..Page::default() };
+        return Some((page, problem["resume"].as_str()?.to_owned()));
     }
     let body = success(answer)?;
     let item = |event: &Value| {
         let key = format!("{}/{}", event["kind"].as_str()?, event["id"].as_str()?);
         let (version, name) = (event["version"].as_u64()?, event["type"].as_str()?.to_owned());
-        Some(Item { key, version, name, data: event["data"].clone() })
+        Some(Item { key, version, time: micros(&event["time"])?, name, data: event["data"].clone() })
     };
     let items = body["events"].as_array()?.iter().map(item).collect::<Option<_>>()?;
     let page = Page { items, is_caught_up: body["caughtUp"].as_bool()?, ..Page::default() };
     Some((page, body["cursor"].as_str()?.to_owned()))
+}
+
+fn micros(time: &Value) -> Option<u64> {
+    time.as_str()?.parse().ok().map(Timestamp::as_micros)
 }
