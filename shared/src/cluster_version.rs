@@ -60,6 +60,10 @@ impl ClusterVersion {
     pub const KEYS_ON_DISK: Self = Self(9);
     /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
     pub const FEED_AND_QUERIES: Self = Self(10);
+    /// A consumer group may have the view `keys`.
+    pub const GROUPS_OF_KEYS: Self = Self(14);
+    /// The schemas of nodes tell a `Timestamp` from other times.
+    pub const TIME_PATTERNS: Self = Self(14);
     /// Shards may split.
     pub const SPLITS: Self = Self(11);
     /// Commands may have sequence numbers.

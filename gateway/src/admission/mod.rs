@@ -1,7 +1,7 @@
 //! Admission control: limits on the requests in flight in total, which bounds memory, per node, adapted to its latency, and per
 //! entity; and on the request rate per caller. Requests over a limit are refused at once instead of queued, so an overloaded
-//! gateway answers quickly and keeps serving what it has accepted. Only commands for a hot entity wait for their turn, in a
-//! bounded queue.
+//! gateway answers quickly and keeps serving what it has accepted. Only commands for a hot entity, and requests to all shards,
+//! wait for their turn, in bounded queues.
 //!
 //! Long polls, while they wait, and live histories are not counted here. They hold no permit, and their latency is no sign of
 //! congestion.
@@ -10,6 +10,7 @@ mod adaptive;
 mod fair_queue;
 mod nodes;
 pub(crate) mod rate;
+pub(crate) mod turnstile;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -282,9 +282,8 @@ impl<N: Nodes> Api<N> {
         let time = self.operations.body_timeout.min(preferences.deadline());
         let body = self.operations.seams.spawner.timeout(time, body::collect(body, BODY_BYTES_MAX)).await;
         let body = operations::arguments(action, body.ok_or_else(Problem::request_timeout)??)?;
-        operations::groups::authorize(key, action, &body, &principal.grants)?;
         let _entity_permit = self.operations.admit_entity(key, Access::Command)?;
-        let command = Command {
+        let mut command = Command {
             key,
             action,
             principal: &principal.name,
@@ -297,6 +296,7 @@ impl<N: Nodes> Api<N> {
             time: preferences.deadline().saturating_sub(self.operations.seams.clock.now().since(began)),
             traceparent,
         };
+        self.operations.check_group(&mut command, principal).await?;
         let executed = self.operations.execute(command, &session).await?;
         let response = match action {
             Action::Run(_) => {

@@ -153,7 +153,7 @@ pub(crate) struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     time: Option<String>,
-    /// With `history-changed`: a cursor that continues the feed after the events that survived, if there is one.
+    /// With `history-changed`: a cursor that repeats all surviving events after `time`, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     resume: Option<&'a str>,
 }

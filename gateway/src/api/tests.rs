@@ -80,6 +80,8 @@ struct Scripted {
     polled: AtomicUsize,
     /// Addresses of nodes whose release has neither the feed nor queries.
     older: Mutex<Vec<&'static str>>,
+    /// The version of the other nodes.
+    version: Mutex<ClusterVersion>,
 }
 
 impl Scripted {
@@ -110,6 +112,10 @@ impl Nodes for Scripted {
         Arc::make_mut(&mut self.table.lock()).learn_owner(owner);
     }
 
+    fn connected(&self) -> Vec<String> {
+        self.replicas.clone()
+    }
+
     fn anyone(&self, _turn: u32) -> Option<String> {
         Some("node-1:1".to_owned())
     }
@@ -128,7 +134,7 @@ impl Nodes for Scripted {
 
     fn version(&self, address: &str) -> Option<ClusterVersion> {
         let is_older = self.older.lock().contains(&address);
-        Some(if is_older { ClusterVersion::KEYS_ON_DISK } else { ClusterVersion::NEWEST })
+        Some(if is_older { ClusterVersion::KEYS_ON_DISK } else { *self.version.lock() })
     }
 
     async fn poll(
@@ -223,6 +229,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
         replicas,
         polled,
         older: Mutex::default(),
+        version: Mutex::new(ClusterVersion::NEWEST),
     };
     let admission = Admission::new(bounds);
     let streams = Streams::new(bounds.in_flight_max).with_watches_max(WATCHES_MAX);

@@ -26,6 +26,7 @@ pub(crate) use self::overview::Overview;
 
 use self::access::Right;
 use crate::api::{Api, Body, json_response, redirect};
+use crate::forward::catalog::Asked;
 use crate::nodes::Connections;
 use crate::operations::credential::Credential;
 use crate::operations::parse::check_kind;
@@ -156,7 +157,10 @@ impl Console {
         check_kind(kind)?;
         guard::authorize(&operations.guard, &client, Role::Read, Target::Kind(kind), &guard::about(parts))?;
         let _permit = operations.admit()?;
-        let catalog = operations.forward.fetch_catalog(kind, operations.seams.clock.now() + DEADLINE_DEFAULT).await?;
+        let catalog = operations
+            .forward
+            .fetch_catalog(kind, Asked::Owners, operations.seams.clock.now() + DEADLINE_DEFAULT)
+            .await?;
         let indexes = catalog.indexes.iter();
         let indexes =
             indexes.map(|(index, is_ready)| json!({ "fields": index.on, "include": index.with, "ready": is_ready }));

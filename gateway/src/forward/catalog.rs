@@ -34,6 +34,15 @@ pub(crate) struct Catalog {
     pub(crate) indexes: Vec<(Definition, bool)>,
 }
 
+/// The nodes that a catalog is fetched from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asked {
+    /// The owners that answer promptly.
+    Owners,
+    /// Every connected node, each with the time of a whole attempt.
+    All,
+}
+
 /// The latest catalogs by kind, with the times of their requests. It holds only kinds that a node has confirmed.
 #[derive(Debug, Default)]
 pub(super) struct Cache(Mutex<BTreeMap<String, (Arc<Catalog>, BootInstant)>>);
@@ -89,11 +98,16 @@ impl<N: Nodes> Forward<N> {
     }
 
     /// Asks the nodes for their catalogs of a kind, until at least one has answered.
-    pub(crate) async fn fetch_catalog(&self, kind: &str, deadline: BootInstant) -> Result<Arc<Catalog>, Failure> {
+    pub(crate) async fn fetch_catalog(
+        &self,
+        kind: &str,
+        asked: Asked,
+        deadline: BootInstant,
+    ) -> Result<Arc<Catalog>, Failure> {
         let mut pauses = 0;
         while deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
             let (mut catalogs, mut failure) = (Vec::new(), None);
-            for result in self.ask_for_catalogs(kind, pauses, deadline).await {
+            for result in self.ask_for_catalogs(kind, asked, pauses, deadline).await {
                 match result {
                     Ok(catalog) => catalogs.push(catalog),
                     Err(refused) => failure = Some(refused),
@@ -114,23 +128,25 @@ impl<N: Nodes> Forward<N> {
         Err(Failure::GivenUp(Code::Unavailable))
     }
 
-    /// Asks all owners once, and returns the results of those that answer. After the first `turn`, another node is asked too,
+    /// Asks the nodes once, and returns the results of those that answer. After the first `turn`, another node is asked too,
     /// because replicas can serve some queries while all owners are gone.
     async fn ask_for_catalogs(
         &self,
         kind: &str,
+        asked: Asked,
         turn: u32,
         deadline: BootInstant,
     ) -> Vec<Result<query::Catalog, Failure>> {
         let table = self.nodes.table();
-        let other = if turn > 0 { self.nodes.anyone(turn) } else { None };
-        let addresses: BTreeSet<&String> = table.owners().map(|owner| &owner.address).chain(&other).collect();
+        let mut others = if asked == Asked::All { self.nodes.connected() } else { Vec::new() };
+        others.extend(if turn > 0 { self.nodes.anyone(turn) } else { None });
+        let addresses: BTreeSet<&String> = table.owners().map(|owner| &owner.address).chain(&others).collect();
         let mut until = deadline.min(self.now() + self.attempt_time());
-        let mut asked: FuturesUnordered<_> =
+        let mut calls: FuturesUnordered<_> =
             addresses.into_iter().map(|address| self.ask_for_catalog(kind, address, until)).collect();
         let mut results = Vec::new();
-        while let Some(Some(result)) = self.seams.spawner.timeout(until.since(self.now()), asked.next()).await {
-            if matches!(result, Some(Ok(_))) {
+        while let Some(Some(result)) = self.seams.spawner.timeout(until.since(self.now()), calls.next()).await {
+            if asked == Asked::Owners && matches!(result, Some(Ok(_))) {
                 until = until.min(self.now() + self.seams.time(GRACE));
             }
             results.extend(result);
@@ -144,12 +160,16 @@ impl<N: Nodes> Forward<N> {
         address: &str,
         until: BootInstant,
     ) -> Option<Result<query::Catalog, Failure>> {
-        if self.nodes.version(address)? < ClusterVersion::FEED_AND_QUERIES {
+        let version = self.nodes.version(address)?;
+        if version < ClusterVersion::FEED_AND_QUERIES {
             return Some(Err(too_old()));
         }
         let payload = peer::encode(&Request::Query(query::Request::Catalog { kind: kind.to_owned() })).ok()?;
         let frame = self.nodes.call(address, payload, until, std::future::pending()).await.ok()?;
         match peer::decode(&frame).ok()? {
+            Response::Query(query::Answer::Catalog(catalog)) if version < ClusterVersion::TIME_PATTERNS => {
+                Some(Ok(query::Catalog { schema: with_time_patterns(&catalog.schema), ..catalog }))
+            }
             Response::Query(query::Answer::Catalog(catalog)) => Some(Ok(catalog)),
             Response::Refused(refusal) if refusal.code == Code::UnknownKind => {
                 Some(Err(Failure::Refused(refusal.code, refusal.detail.to_owned())))
@@ -157,4 +177,10 @@ impl<N: Nodes> Forward<N> {
             _ => None,
         }
     }
+}
+
+/// Release 0.1.1 writes a `Timestamp` in the same way, but its schemas have only the format, so that is taken for one.
+fn with_time_patterns(json: &str) -> String {
+    let format = r#""format":"date-time""#;
+    json.replace(format, &format!(r#"{format},"pattern":"{}""#, schema::TIME_PATTERN))
 }

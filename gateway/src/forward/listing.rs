@@ -69,7 +69,6 @@ impl<N: Nodes> Forward<N> {
     /// Lists entities within `time`. No entity that exists throughout is skipped.
     pub(crate) async fn list(&self, listing: Listing<'_>, time: Duration) -> Result<Page, Failure> {
         let deadline = self.seams.clock.now() + time;
-        let _turn = self.enter_listing()?;
         let (mut entities, mut seen) = (Vec::new(), Vec::new());
         let (mut after, mut room) = (listing.after.to_owned(), listing);
         let (mut idle, replacements) = (0, self.nodes.replacements());

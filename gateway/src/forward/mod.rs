@@ -29,6 +29,7 @@ use berth_shared::shard_map::ShardOwner;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
+use crate::admission::turnstile::Turnstile;
 use crate::admission::{Admission, NodePermit};
 use crate::metrics::{CallResult, Metrics};
 use crate::nodes::{CallError, Nodes};
@@ -54,11 +55,11 @@ pub(crate) struct Forward<N> {
     /// Time limit of one attempt, without its round trips.
     attempt_timeout: Duration,
     /// Limits concurrent listings, queries and totals.
-    listings: Semaphore,
+    pub(crate) listings: Turnstile,
     /// Limits concurrent repetitions of live queries.
     repetitions: Semaphore,
     /// Limits concurrent pages of the feed.
-    feed_pages: Semaphore,
+    pub(crate) feed_pages: Turnstile,
     /// Limits concurrent requests with replicas in their bodies.
     replications: Semaphore,
     catalogs: catalog::Cache,
@@ -121,8 +122,8 @@ impl<N: Nodes> Forward<N> {
         metrics: Arc<Metrics>,
         admission: Admission,
     ) -> Self {
-        let (listings, repetitions) = (Semaphore::new(scatter::LISTINGS_MAX), Semaphore::new(scatter::REPETITIONS_MAX));
-        let (feed_pages, catalogs) = (Semaphore::new(feed::PAGES_MAX), catalog::Cache::default());
+        let (listings, repetitions) = (Turnstile::new(scatter::LISTINGS_MAX), Semaphore::new(scatter::REPETITIONS_MAX));
+        let (feed_pages, catalogs) = (Turnstile::new(feed::PAGES_MAX), catalog::Cache::default());
         let replications = Semaphore::new(replicas::REQUESTS_MAX);
         Self {
             nodes,

@@ -24,8 +24,7 @@ use super::verdict::Attempt;
 use super::{ATTEMPT_TIME_MIN, Forward, call_result, pause};
 use crate::nodes::{CallError, Nodes};
 
-/// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. Excess ones are
-/// refused rather than queued: while queued they would hold permits for requests in flight, which they must not use up.
+/// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. More wait.
 pub(super) const LISTINGS_MAX: usize = 32;
 /// Maximum number of concurrent repetitions of live queries. They have a limit of their own, so that they cannot crowd out other
 /// requests. Excess ones queue, one per live query.
@@ -88,11 +87,6 @@ struct Round {
 }
 
 impl<N: Nodes> Forward<N> {
-    /// A permit for a listing, a query or totals.
-    pub(crate) fn enter_listing(&self) -> Result<SemaphorePermit<'_>, Failure> {
-        self.listings.try_acquire().map_err(|_| Failure::GivenUp(Code::Overloaded))
-    }
-
     /// Waits for a permit to repeat a live query.
     pub(crate) async fn enter_repetition(&self) -> Option<SemaphorePermit<'_>> {
         self.repetitions.acquire().await.ok()

@@ -113,8 +113,7 @@ impl<N: Nodes> Service<N> {
         let action = Action::Run(&asked.command);
         let _permit = self.operations.admit_entity(&key, Access::Command)?;
         let body = arguments(action, asked.arguments)?;
-        operations::groups::authorize(&key, action, &body, &call.principal.grants)?;
-        let command = Command {
+        let mut command = Command {
             key: &key,
             action,
             principal: &call.principal.name,
@@ -126,6 +125,7 @@ impl<N: Nodes> Service<N> {
             time: self.left(call),
             traceparent: &call.passed_on,
         };
+        self.operations.check_group(&mut command, &call.principal).await?;
         let executed = self.operations.execute(command, &session(&asked.session)?).await;
         let executed = executed.map_err(Refusal::of_command(action))?;
         Ok(ExecuteResponse {

@@ -64,7 +64,7 @@ impl Connections {
         join_all(asked).await;
     }
 
-    fn connected_clients(&self) -> Vec<Client> {
+    pub(super) fn connected_clients(&self) -> Vec<Client> {
         let snapshot = self.snapshot.load();
         snapshot.clients.values().filter(|client| client.peer().is_some()).cloned().collect()
     }

@@ -60,6 +60,9 @@ pub(crate) trait Nodes: Send + Sync + 'static {
     /// The address of some node. Every `turn` selects another one, if there are more.
     fn anyone(&self, turn: u32) -> Option<String>;
 
+    /// The addresses of all connected nodes.
+    fn connected(&self) -> Vec<String>;
+
     /// The address of a connected node with a readable replica of `shard`. Every attempt of a request, from 0, and every `start`
     /// select another one, if there are more.
     fn replica(&self, shard: ShardId, start: u64, attempt: u32) -> Option<String>;
@@ -368,6 +371,10 @@ impl Nodes for Connections {
 
     fn report_stale_map(&self) {
         self.inquire();
+    }
+
+    fn connected(&self) -> Vec<String> {
+        self.connected_clients().iter().map(|client| client.address().to_owned()).collect()
     }
 
     fn anyone(&self, turn: u32) -> Option<String> {

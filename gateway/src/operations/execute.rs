@@ -12,7 +12,7 @@ use http::HeaderValue;
 
 use super::problem::Problem;
 use super::session::Session;
-use super::{Operations, body};
+use super::{Operations, body, groups};
 use crate::admission::{LimitReached, Turn};
 use crate::forward::{Action, Command, idempotency_key};
 use crate::nodes::Nodes;
@@ -62,7 +62,7 @@ impl<N: Nodes> Operations<N> {
             None if is_keyless => HeaderValue::from_static(""),
             None => idempotency_key::make(self.seams.clock.wall_micros(), self.seams.random.next_u128()),
         };
-        let key = command.key;
+        let (key, has_sequence) = (command.key, command.sequence.is_some());
         let problem = match self.forward.execute(command, &idempotency_key).await {
             Ok(reply) => match reply.response() {
                 Response::Executed(executed) => {
@@ -82,6 +82,9 @@ impl<N: Nodes> Operations<N> {
                 }
                 response => self.refused(&reply, &response, session, Code::UnknownOutcome),
             },
+            Err(Code::NeedsUpdate) if key.kind() == groups::KIND && !has_sequence => {
+                Problem::new(Code::NeedsUpdate, groups::KEYS_NOT_YET)
+            }
             Err(Code::NeedsUpdate) if !self.forward.nodes().is_replicated(key.kind()) => {
                 Problem::new(Code::NeedsUpdate, sequence::NOT_YET)
             }

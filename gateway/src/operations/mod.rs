@@ -5,7 +5,7 @@ pub(crate) mod body;
 pub(crate) mod credential;
 mod execute;
 pub(crate) mod feed;
-pub(crate) mod groups;
+mod groups;
 pub(crate) mod guard;
 pub(crate) mod header;
 pub(crate) mod kinds;
@@ -32,11 +32,13 @@ use berth_shared::message::Response;
 use berth_shared::problem::Code;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::Tracing;
+use tokio::sync::SemaphorePermit;
 
 use self::problem::Problem;
 use self::session::Session;
 use self::streams::{StreamPermit, Streams};
 use crate::admission::rate::{Quota, Rates};
+use crate::admission::turnstile::Turnstile;
 use crate::admission::{Access, Admission, LimitReached, Permit};
 use crate::forward::{Forward, Reply};
 use crate::metrics::Metrics;
@@ -75,6 +77,20 @@ impl<N: Nodes> Operations<N> {
     /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
     pub(crate) fn admit(&self) -> Result<Permit, Problem> {
         self.admission.enter().map_err(|limit| self.refuse(limit))
+    }
+
+    /// Admits a request to all shards once it has its turn, so that waiting ones take no room from commands. The wait takes at most
+    /// half of `time`. Also returns the time that is left.
+    async fn admit_in_turn<'a>(
+        &self,
+        turnstile: &'a Turnstile,
+        time: Duration,
+    ) -> Result<(SemaphorePermit<'a>, Permit, Duration), Problem> {
+        let busy = "too many listings, queries or pages of the feed wait at this gateway; try again later";
+        let began = self.seams.clock.now();
+        let turn = turnstile.enter(self.seams.spawner, time / 2).await;
+        let turn = turn.ok_or_else(|| Problem::new(Code::Overloaded, busy))?;
+        Ok((turn, self.admit()?, time.saturating_sub(self.seams.clock.now().since(began))))
     }
 
     /// Admits a request to its entity, after [`Self::admit`]. Call it after the body is read, so that slow senders do not keep

@@ -86,7 +86,8 @@ impl<N: Nodes> Operations<N> {
         peer: Peer<'_>,
     ) -> FromCluster<(Vec<String>, Option<String>)> {
         let (after, limit) = (listing::begin(request)?, request.paging.checked_limit()?);
-        let (_permit, replacements) = (self.admit()?, self.forward.nodes().replacements());
+        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, self.time_left(peer)).await?;
+        let replacements = self.forward.nodes().replacements();
         let (kind, traceparent) = (&*request.kind, peer.traceparent);
         let listing = Listing {
             kind,
@@ -97,7 +98,7 @@ impl<N: Nodes> Operations<N> {
             is_of_replicas: true,
             traceparent,
         };
-        let page = self.forward.list(listing, self.time_left(peer)).await?;
+        let page = self.forward.list(listing, time).await?;
         let next = page.more_after.map(|after| cursor::encode(kind, "", &after));
         Ok((self.cluster_since(replacements)?, (page.entities.into_iter().map(|entry| entry.id).collect(), next)))
     }

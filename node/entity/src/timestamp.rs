@@ -6,6 +6,7 @@ use std::ops::Add;
 use std::str::FromStr;
 use std::time::Duration;
 
+use berth_types::index::schema::TIME_PATTERN;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -80,8 +81,11 @@ impl JsonSchema for Timestamp {
         "Timestamp".into()
     }
 
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "format": "date-time" })
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        match generator.contract().is_serialize() {
+            true => json_schema!({ "type": "string", "format": "date-time", "pattern": TIME_PATTERN }),
+            false => json_schema!({ "type": "string", "format": "date-time" }),
+        }
     }
 }
 

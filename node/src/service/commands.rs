@@ -16,7 +16,9 @@ use tracing::Span;
 
 use super::backlog::Room;
 use super::{Service, refusal, refuse, send};
+use crate::entity::Entity;
 use crate::entity::erased::{CommandError, Kind};
+use crate::entity::kinds::consumer::Consumer;
 use crate::entity::violations::Violation;
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::executor::command::{self, Action, Answer, Command};
@@ -54,6 +56,9 @@ impl Service {
         };
         if sequence.is_some() && !self.versions.committed.allows(ClusterVersion::SEQUENCES) {
             return refuse(reply, Code::NeedsUpdate, sequence::NOT_YET);
+        }
+        if !self.versions.committed.allows(ClusterVersion::GROUPS_OF_KEYS) && is_for_group_of_keys(execute) {
+            return refuse(reply, Code::NeedsUpdate, "the cluster's version has no consumer groups with the view keys");
         }
         let Some(kind) = self.registry.get(execute.kind) else {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
@@ -165,6 +170,12 @@ impl Service {
 fn without_key(execute: &Execute<'_>) -> RequestKey {
     let id = execute.request_id.0.to_le_bytes();
     RequestKey { scope: Scope(id), fingerprint: Fingerprint(id), origin: KeyOrigin::Internal }
+}
+
+/// Earlier releases cannot read the events of such a group.
+fn is_for_group_of_keys(execute: &Execute<'_>) -> bool {
+    execute.kind == Consumer::KIND
+        && serde_json::from_slice(execute.body).is_ok_and(|body: serde_json::Value| body["filter"]["view"] == "keys")
 }
 
 fn decode(write: Option<Write>, execute: &Execute<'_>, kind: &dyn Kind) -> Result<Action, CommandError> {

@@ -49,12 +49,20 @@ impl Description {
                 if let Some(described) = schema.pointer_mut(&format!("/properties/{member}")) {
                     *described = match known {
                         None => json!({ "type": "string", "const": self.kind }),
-                        Some(known) => json!({ "$ref": format!("#/components/schemas/{}", self.named(known)) }),
+                        Some("Reply") => json!({
+                            "description": "Null in the replay of a command with `Berth-Sequence`.",
+                            "anyOf": [self.reference("Reply"), { "type": "null" }],
+                        }),
+                        Some(known) => self.reference(known),
                     };
                 }
             }
             schemas.insert(self.named(name), schema);
         }
+    }
+
+    fn reference(&self, name: &str) -> Value {
+        json!({ "$ref": format!("#/components/schemas/{}", self.named(name)) })
     }
 
     fn named(&self, name: &str) -> String {

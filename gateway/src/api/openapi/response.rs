@@ -56,7 +56,7 @@ pub(super) const REFUSALS: [Refusal; 27] = [
     refusal(415, "unsupported-media-type", "the body is compressed, or is not `application/json`"),
     refusal(422, "rejected", "the kind rejected the command, and `reason` has its code; no event was written"),
     refusal(422, "key-reused", "the idempotency key belongs to another request"),
-    refusal(422, "too-broad", "the totals would have too many groups, or read too many rows"),
+    refusal(422, "too-broad", "totals would have too many groups, or they or a live query would read too many rows"),
     refusal(429, "overloaded", "a limit is reached; not applied, retry after `Retry-After`"),
     refusal(431, "too-large", "the request line and headers together exceed 8 KiB"),
     refusal(500, "internal", "the kind's code failed; nothing was written"),
@@ -86,6 +86,12 @@ pub(super) fn refused(operation: OperationBuilder, more: &[u16]) -> OperationBui
     })
 }
 
+/// Adds the results of `If-Match` and `If-None-Match` for a resource without an `ETag`.
+pub(super) fn untagged(operation: OperationBuilder) -> OperationBuilder {
+    let unchanged = ResponseBuilder::new().description("The request had `If-None-Match: *`.");
+    operation.response("304", unchanged).response("412", Ref::from_response_name(name(412)))
+}
+
 /// Every refusal by its name in `components/responses`.
 pub(super) fn all() -> Vec<(String, Response)> {
     let mut by_status: BTreeMap<u16, Vec<Refusal>> = BTreeMap::new();
@@ -113,7 +119,7 @@ fn response(status: u16, refusals: &[Refusal]) -> Response {
 fn headers_of(status: u16) -> Vec<(&'static str, Header)> {
     match status {
         405 => vec![("Allow", header("The supported methods."))],
-        409 | 412 | 413 | 422 => vec![idempotency_replayed(), idempotency_key(), berth_session()],
+        404 | 409 | 412 | 413 | 422 => vec![idempotency_replayed(), idempotency_key(), berth_session()],
         429 => [retry_after()].into_iter().chain(rate_limit()).collect(),
         503 => vec![retry_after()],
         504 => vec![idempotency_key()],

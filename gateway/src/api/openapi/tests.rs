@@ -65,7 +65,7 @@ fn a_kind_has_an_operation_for_each_command() {
     let schemas = &document["components"]["schemas"];
     assert_eq!(schemas["lamp.dim"]["required"], json!(["to"]));
     assert_eq!(schemas["lamp.Outcome"]["properties"]["kind"]["const"], "lamp");
-    assert_eq!(schemas["lamp.Outcome"]["properties"]["reply"]["$ref"], "#/components/schemas/lamp.Reply");
+    assert_eq!(schemas["lamp.Outcome"]["properties"]["reply"]["anyOf"][0]["$ref"], "#/components/schemas/lamp.Reply");
     assert_eq!(schemas["lamp.State"]["properties"]["next"]["$ref"], "#/components/schemas/lamp.State/$defs/Node");
     assert_eq!(schemas["lamp.State"]["$defs"]["Node"]["$ref"], "#/components/schemas/lamp.State");
     // The schemas for any kind stay unchanged.

@@ -348,22 +348,33 @@ async fn whoever_sends_no_body_keeps_nobody_from_the_entity() {
     assert!(others.iter().all(|answer| answer.status == 200));
 }
 
-/// Each listing in progress buffers pages of all nodes, and holds a permit for requests in flight.
-#[tokio::test(start_paused = true)]
-async fn one_listing_too_many_is_refused_at_once() {
-    let api = api_with(MANY, Box::new(content));
-    takes(&api, 1900);
-    let listings = join_all((0..MANY).map(|_| ask(&api, "GET", "/v1/entities/counter", &[("prefer", "wait=30")], "")));
+/// Sends `count` listings at once, which take `millis` each. Returns their statuses, after checking that a command gets through.
+async fn listings_at_once(count: usize, millis: u64, prefer: &str) -> Vec<u16> {
+    let (api, headers) = (api_with(MANY, Box::new(content)), [("prefer", prefer)]);
+    takes(&api, millis);
+    let listings = join_all((0..count).map(|_| ask(&api, "GET", "/v1/entities/counter", &headers, "")));
     let between = async {
         api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
-        assert_eq!(api.operations.admission.taken(), 32, "the others have left");
-        takes(&api, 5);
+        assert_eq!(api.operations.admission.taken(), 32, "the others wait without a permit");
         ask(&api, "POST", ADD, &[], "").await.status
     };
     let (listings, between) = tokio::join!(listings, between);
-    let statuses: Vec<_> = listings.iter().map(|answer| answer.status).collect();
-    assert_eq!((statuses.as_slice(), between), (&[[200; 32].as_slice(), &[429; 8]].concat()[..], 200));
-    assert_eq!((listings[32].code().as_str(), listings[32].header("retry-after")), ("overloaded", Some("1")));
+    assert_eq!(between, 200);
+    listings.iter().map(|answer| answer.status).collect()
+}
+
+/// Each listing in progress buffers pages of all nodes, and holds a permit for requests in flight.
+#[tokio::test(start_paused = true)]
+async fn listings_queue_within_their_deadline() {
+    assert_eq!(listings_at_once(50, 1900, "wait=30").await, [200; 50]);
+    assert_eq!(listings_at_once(50, 1900, "wait=3").await, [[200; 32].as_slice(), &[429; 18]].concat());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_of_listings_is_bounded() {
+    let room = 32 + crate::admission::turnstile::WAITING_MAX;
+    let statuses = listings_at_once(room + 5, 20, "wait=30").await;
+    assert_eq!(statuses.iter().filter(|status| **status == 200).count(), room);
 }
 
 #[tokio::test(start_paused = true)]

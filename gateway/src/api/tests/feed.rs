@@ -121,10 +121,29 @@ async fn a_break_is_reported_although_other_shards_have_events() {
     let answer = ask(&api, "GET", &format!("/v1/feed?cursor={cursor}"), &[], "").await;
     let problem = answer.json();
     assert_eq!((answer.status, &problem["time"]), (410, &json!("1970-01-01T00:00:00.000001Z")));
-    assert_eq!(page(&api, &format!("cursor={}", problem["resume"].as_str().unwrap())).await.0, "b2 a2");
+    assert_eq!(page(&api, &format!("cursor={}", problem["resume"].as_str().unwrap())).await.0, "a1 b2 a2");
 
     let problem = ask(&gateway(|_| Part::UnknownOrigin), "GET", "/v1/feed", &[], "").await.json();
     assert_eq!((&problem["code"], &problem["resume"]), (&json!("history-changed"), &Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cursor_with_a_time_only_goes_back() {
+    let api = gateway(|range| events(range, "b", &[1, 3]));
+    let (_, _, cursor) = page(&api, "limit=3").await;
+    for (time, expected) in [("00.000001Z", "a1 b2 a2"), ("00.000002Z", "b2 a2"), ("59Z", "a2")] {
+        let (events, is_caught_up, rewound) = page(&api, &format!("cursor={cursor}@1970-01-01T00:00:{time}")).await;
+        assert_eq!((&*events, is_caught_up), ("", false));
+        assert_eq!(page(&api, &format!("cursor={rewound}")).await.0, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_beyond_the_limit_wait_their_turn() {
+    let mut api = gateway(|range| events(range, "", &[]));
+    Arc::get_mut(&mut api.operations).unwrap().admission = Admission::new(bounds(64));
+    let pages = futures_util::future::join_all((0..100).map(|_| page(&api, ""))).await;
+    assert!(pages.iter().all(|(events, ..)| events == "a1 a2"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -169,6 +188,7 @@ async fn wrong_parameters_are_refused_by_name_without_asking_a_node() {
         ("prefix=%0A", "prefix must"),
         ("after=1", "after does not apply"),
         ("cursor=AQx", "damaged"),
+        (&format!("kind=counter&partition=1/4&cursor={cursor}@now"), "needs a time"),
         (&"kind=a&".repeat(65), "64 kinds"),
         (&format!("kind=cart&partition=1/4&cursor={cursor}"), "another kind"),
         (&format!("kind=counter&partition=0/4&cursor={cursor}"), "another partition"),

@@ -26,7 +26,6 @@ use berth_shared::seam::BootInstant;
 use berth_shared::shard_map::ShardMap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::SemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::progress::{Break, Delay, FeedEvent, Start};
@@ -44,7 +43,7 @@ const RETRY_WAIT: TimeLimit = TimeLimit::from_millis(100).plus_trips(2);
 const ROUNDS_MAX: u32 = 4;
 /// Time for which a request without a wait goes on while nodes find only events that are not selected.
 const SCAN_TIME: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent pages without a wait, each of which buffers up to a page of every node.
+/// Maximum number of concurrent pages without a wait, each of which buffers up to a page of every node. More wait.
 pub(super) const PAGES_MAX: usize = 64;
 /// Pause before a range is asked for again after a delay that is not brief.
 const LONG_PAUSE: Duration = Duration::from_millis(500);
@@ -99,6 +98,8 @@ pub(crate) struct Reading<N> {
     replacements: u64,
     /// The number of known shards at that time.
     shards: u16,
+    /// The cursor of the first page, if that is to be empty.
+    rewound: Option<Cursor>,
 }
 
 /// When a track is asked for next.
@@ -119,23 +120,20 @@ struct Call {
     answer: BoxFuture<'static, Called>,
 }
 
-impl<N: Nodes> Forward<N> {
-    /// A permit for a page that does not wait.
-    pub(crate) fn enter_feed_page(&self) -> Option<SemaphorePermit<'_>> {
-        self.feed_pages.try_acquire().ok()
-    }
-}
-
 impl<N: Nodes> Reading<N> {
     pub(crate) fn new(forward: Arc<Forward<N>>, wanted: Wanted, start: Start) -> Self {
+        let rewound = if let Start::Rewound(cursor) = &start { Some(cursor.clone()) } else { None };
         let (progress, replacements) = (Progress::new(start), forward.nodes.replacements());
         let turns = vec![Turn::default(); progress.tracks.len()];
-        Self { forward, wanted, progress, turns, calls: Vec::new(), replacements, shards: 0 }
+        Self { forward, wanted, progress, turns, calls: Vec::new(), replacements, shards: 0, rewound }
     }
 
     /// Reads the next page, and stops waiting early once `ending` is cancelled. If the future is dropped, the reading must be
     /// dropped too, because it may have passed events.
     pub(crate) async fn page(&mut self, patience: Patience, ending: &CancellationToken) -> Result<Page, Failure> {
+        if let Some(cursor) = self.rewound.take() {
+            return Ok(Page { events: Vec::new(), cursor, is_caught_up: false });
+        }
         let (began, mut draft, mut rounds) = (self.now(), Draft::new(self.wanted.limit), 0);
         loop {
             self.follow_cluster();

@@ -59,9 +59,8 @@ impl<N: Nodes> Operations<N> {
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
         let patience = Patience { wait, time, ends_caught_up: false };
         let page = if wait.is_zero() {
-            let busy = || Problem::new(Code::Overloaded, "too many pages of the feed are in flight; try again later");
-            let _permits = (self.admit()?, self.forward.enter_feed_page().ok_or_else(busy)?);
-            follower.page(patience, &CancellationToken::new()).await
+            let (_turn, _permit, time) = self.admit_in_turn(&self.forward.feed_pages, time).await?;
+            follower.page(Patience { time, ..patience }, &CancellationToken::new()).await
         } else {
             follower.page(patience, self.enter_watch()?.ending()).await
         };
@@ -87,7 +86,7 @@ impl<N: Nodes> Operations<N> {
 
     /// True if the caller gets all of a kind's feed because it replicates the kind. Fails while that cannot be told, because other
     /// roles might narrow the feed, and a connector would then pass changes for good.
-    fn may_replicate(&self, principal: &Principal, kind: &str) -> Result<bool, Problem> {
+    pub(super) fn may_replicate(&self, principal: &Principal, kind: &str) -> Result<bool, Problem> {
         let (nodes, grants) = (self.forward.nodes(), &principal.grants);
         if !grants.allow(Role::Replicate, Target::Kind(kind)) || grants.readable(kind, "") == [""] {
             return Ok(false);
@@ -168,8 +167,8 @@ impl<N: Nodes> Follower<N> {
             ),
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
-                    "a recovery or restore has lost events after {}, and the cursor has passed some of them; check what you \
-                     derived from later events, then continue with the cursor in resume",
+                    "a recovery or restore has lost events after {}, and the cursor has passed some of them; drop what this \
+                     cursor has given you from after that time, then continue with the cursor in resume",
                     format_time(time_micros)
                 );
                 let resume = resume.map(|cursor| cursor.encode(self.filter));

@@ -20,7 +20,7 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn list(&self, request: &ListRequest, caller: Caller<'_>) -> Result<Answer<Found>, Problem> {
         let ListRequest { kind, prefix, paging } = request;
         let (after, limit) = (begin(request)?, paging.checked_limit()?);
-        let _permit = self.admit()?;
+        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, caller.time).await?;
         let state_bytes_max = paging.includes_state.then_some(PAGE_BYTES_MAX);
         let listing = Listing {
             kind,
@@ -32,7 +32,7 @@ impl<N: Nodes> Operations<N> {
             traceparent: caller.traceparent,
         };
         let readable = caller.principal.grants.readable(kind, prefix);
-        let page = self.list_all(listing, &readable, caller.time).await?;
+        let page = self.list_all(listing, &readable, time).await?;
         let entity = |Entry { id, version, state }| Entity { id, version, fields: None, state };
         let content = Found {
             entities: page.entities.into_iter().map(entity).collect(),

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use berth_shared::query::{Condition, Operator, Scalar, TENANT};
 use serde_json::Value;
 
+use super::subschemas;
 use crate::operations::problem::Problem;
 
-/// Limit on the subschemas visited for one field. References may form cycles.
-const VISITS_MAX: usize = 256;
 /// Limit on the texts that a refusal lists.
 const SHOWN_MAX: usize = 32;
 
@@ -32,46 +31,13 @@ pub(super) fn check(schemas: &[Value], condition: &Condition) -> Result<(), Prob
 
 /// The texts that `field` may hold in any of the schemas. `None` if it may hold others, or if that is unclear.
 fn of<'a>(schemas: &'a [Value], field: &str) -> Option<BTreeSet<&'a str>> {
-    let path: Vec<&str> = field.split('.').collect();
-    let mut open: Vec<_> = schemas.iter().map(|root| (root, root, &path[..])).collect();
-    let mut texts = BTreeSet::new();
-    for _ in 0..VISITS_MAX {
-        let Some((root, schema, path)) = open.pop() else { return Some(texts).filter(|texts| !texts.is_empty()) };
-        let wanted = if path.is_empty() { "string" } else { "object" };
-        let is_excluded = match &schema["type"] {
-            Value::String(name) => name != wanted,
-            Value::Array(names) => !names.iter().any(|name| name == wanted),
-            _ => *schema == Value::Bool(false),
-        };
-        if is_excluded {
-            continue;
-        }
-        let before = open.len();
-        let mut is_described = false;
-        if let Some((name, rest)) = path.split_first() {
-            if let Some(property) = schema["properties"].get(name) {
-                open.push((root, property, rest));
-                continue;
-            }
-            let patterns = schema["patternProperties"].as_object().into_iter().flat_map(|patterns| patterns.values());
-            let others =
-                ["additionalProperties", "unevaluatedProperties"].into_iter().filter_map(|key| schema.get(key));
-            open.extend(patterns.chain(others).map(|entry| (root, entry, rest)));
-            is_described = schema.get("properties").is_some();
-        } else if let Some(listed) =
-            schema.get("const").map(std::slice::from_ref).or(schema["enum"].as_array().map(Vec::as_slice))
-        {
-            texts.extend(listed.iter().filter_map(Value::as_str));
-            continue;
-        }
-        let referred = schema["$ref"].as_str().and_then(|target| root.pointer(target.strip_prefix('#')?));
-        let alternatives = ["anyOf", "oneOf", "allOf"].into_iter().filter_map(|key| schema[key].as_array()).flatten();
-        open.extend(referred.into_iter().chain(alternatives).map(|alternative| (root, alternative, path)));
-        if !is_described && open.len() == before {
-            return None;
-        }
-    }
-    None
+    let lists = subschemas::of_texts(schemas, field, |schema| listed(schema).is_some())?;
+    let texts: BTreeSet<_> = lists.into_iter().filter_map(listed).flatten().filter_map(Value::as_str).collect();
+    Some(texts).filter(|texts| !texts.is_empty())
+}
+
+fn listed(schema: &Value) -> Option<&[Value]> {
+    schema.get("const").map(std::slice::from_ref).or(schema["enum"].as_array().map(Vec::as_slice))
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use super::{Paging, QueryRequest, Request, TotalsRequest};
 use crate::forward::catalog::Catalog;
 
 const SCHEMA: &str = r#"{"type":"object","required":["status","total"],
-    "properties":{"status":{"type":"string"},"total":{"type":"integer"},"paid":{"type":"boolean"},"any":true}}"#;
+    "properties":{"status":{"type":"string"},"total":{"type":"integer"},"paid":{"type":"boolean"},
+    "due":{"pattern":"TIME"},"any":true}}"#;
 
 /// Plans a query.
 pub(crate) fn query(request: &QueryRequest) {
@@ -45,11 +46,11 @@ pub(crate) fn cursor(data: &[u8]) {
 fn plan(question: &Question<'_>) {
     let indexes = [
         Definition::new(&["status", "@updated"], &["total", "paid"]),
-        Definition::new(&["any.a"], &["any.b"]),
+        Definition::new(&["any.a"], &["any.b", "due"]),
         Definition::new(&[TENANT, "total"], &["status", "@updated"]),
     ];
     let indexes = indexes.map(|definition| CatalogIndex { definition, is_complete: true }).into();
-    let catalog = Catalog::of(&[wire::Catalog { schema: SCHEMA.to_owned(), indexes }]);
+    let catalog = Catalog::of(&[wire::Catalog { schema: SCHEMA.replace("TIME", wire::schema::TIME_PATTERN), indexes }]);
     for scope in [Scope::All, Scope::Prefixes(vec!["acme/".to_owned()])] {
         let Ok(plan) = question.plan(&catalog, &scope) else { continue };
         assert!(!plan.indexes.is_empty(), "{question:?}");

@@ -9,7 +9,9 @@ pub(crate) mod fuzz;
 mod live;
 mod plan;
 mod request;
+mod subschemas;
 mod tenant;
+mod time;
 mod value;
 
 use berth_shared::message::Consistency;
@@ -27,9 +29,10 @@ pub(crate) use self::request::{
 use self::cursor::Cursor;
 use self::plan::{Plan, Question};
 use super::Operations;
-use super::problem::Problem;
+use super::problem::{Problem, ProblemCode};
 use super::replica::Lag;
 use crate::forward::Forward;
+use crate::forward::catalog::Asked;
 use crate::forward::query::{Rows, Sources};
 use crate::forward::scatter::Failure;
 use crate::nodes::Nodes;
@@ -133,11 +136,12 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let _permits = (self.admit()?, self.forward.enter_listing()?);
-        self.run(request, question, caller).await
+        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, caller.time).await?;
+        self.run(request, question, Caller { time, ..caller }).await
     }
 
     /// Plans with the cached catalog first. A failure may only mean that it is out of date, so only a fresh one can refuse.
+    /// A node that owns nothing, as after its restart, may be the only one with a new index or field, so a 400 needs the word of all.
     async fn run<R: Request>(
         &self,
         request: &R,
@@ -146,14 +150,18 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Answer<R::Content>, Problem> {
         let deadline = self.seams.clock.now() + caller.time;
         let scope = tenant::Scope::of(&caller.principal.grants, question.kind);
-        let mut cached = self.forward.cached_catalog(question.kind);
+        let (mut cached, mut asked) = (self.forward.cached_catalog(question.kind), Asked::Owners);
         loop {
             let is_fresh = cached.is_none();
             let catalog = match cached.take() {
                 Some(catalog) => catalog,
-                None => self.forward.fetch_catalog(question.kind, deadline).await?,
+                None => self.forward.fetch_catalog(question.kind, asked, deadline).await?,
             };
             let problem = match question.plan(&catalog, &scope) {
+                Err(problem) if asked == Asked::Owners && may_fit_other_nodes(&problem) => {
+                    asked = Asked::All;
+                    continue;
+                }
                 Err(problem) => problem,
                 Ok(plan) => match self.try_indexes(request, question, &plan, caller, deadline).await {
                     // The progress counts the entities of all tenants.
@@ -200,6 +208,10 @@ impl<N: Nodes> Operations<N> {
         }
         Err(Failure::Refused(Code::Building, reason.unwrap_or_default()))
     }
+}
+
+fn may_fit_other_nodes(problem: &Problem) -> bool {
+    matches!(problem.code(), ProblemCode::Shared(Code::NoIndex | Code::InvalidRequest))
 }
 
 fn not_everywhere(index: &Definition) -> String {

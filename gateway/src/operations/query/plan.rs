@@ -9,7 +9,7 @@ use berth_shared::query::{self as wire, Definition, FIELDS_MAX, Operator, TENANT
 use super::cursor::Cursor;
 use super::request::{CONDITIONS_MAX, Condition};
 use super::tenant::Scope;
-use super::{choices, value};
+use super::{choices, time, value};
 use crate::forward::catalog::Catalog;
 use crate::operations::parse::check_kind;
 use crate::operations::problem::Problem;
@@ -80,7 +80,9 @@ impl<'a> Question<'a> {
 
     pub(super) fn plan<'b>(&self, catalog: &'b Catalog, scope: &Scope) -> Result<Plan<'b>, Problem> {
         let types = |field: &str| catalog.types(field).map_err(|error| Problem::invalid(error.to_string()));
-        let typed = self.conditions.iter().map(|condition| value::read(condition, types(&condition.field)?));
+        let typed = self.conditions.iter().map(|condition| {
+            value::read(condition, types(&condition.field)?, time::is_timestamp(&catalog.schemas, &condition.field))
+        });
         let mut conditions = typed.collect::<Result<Vec<_>, _>>()?;
         conditions.iter().try_for_each(|condition| choices::check(&catalog.schemas, condition))?;
         for field in self.fields().skip(self.conditions.len()) {
@@ -89,6 +91,7 @@ impl<'a> Question<'a> {
             }
         }
         let is_for_tenant = scope.narrow(self.kind, &mut conditions)?;
+        check_equalities(&conditions)?;
         let fields = distinct(is_for_tenant.then_some(TENANT).into_iter().chain(self.fields()));
         check_count(fields.len())?;
         let mut needs = Needs { conditions: &conditions, order: None, fields, is_for_tenant };
@@ -179,6 +182,18 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
         }
     }
     distinct
+}
+
+/// Refuses two `eq` that no entity can meet. Their author means either value.
+fn check_equalities(conditions: &[wire::Condition]) -> Result<(), Problem> {
+    let equalities = || conditions.iter().filter(|condition| condition.operator == Operator::Eq);
+    match equalities().find(|one| equalities().any(|other| one.field == other.field && one.value != other.value)) {
+        Some(wire::Condition { field, .. }) => Err(Problem::invalid(format!(
+            "the field {field:?} has two eq conditions with different values, which nothing can match, because all conditions \
+            must hold; send one request for each value"
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_count(fields: usize) -> Result<(), Problem> {

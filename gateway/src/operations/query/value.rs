@@ -5,11 +5,13 @@ use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::request::Condition;
-use crate::operations::parse::{format_time, parse_timestamp};
+use super::time::Time;
+use crate::operations::parse::format_time;
 use crate::operations::problem::Problem;
 
 /// Reads the value of a condition on a field of these types: as JSON if the field may have that type, and otherwise as text.
-pub(super) fn read(condition: &Condition, types: Types) -> Result<wire::Condition, Problem> {
+/// If the field `is_timestamp`, that text must be a time, except for a prefix.
+pub(super) fn read(condition: &Condition, types: Types, is_timestamp: bool) -> Result<wire::Condition, Problem> {
     let Condition { field, operator, value: text } = condition;
     let types = match operator {
         Operator::Prefix if types.text => Types { text: true, ..Types::default() },
@@ -19,11 +21,12 @@ pub(super) fn read(condition: &Condition, types: Types) -> Result<wire::Conditio
                 name(types)
             )));
         }
+        _ if is_timestamp => Types { text: false, time: true, ..types },
         _ => types,
     };
     let value = match serde_json::from_str::<Json>(text) {
-        _ if types.time => time(text),
         Ok(json) if is_allowed(&json, types) => Some(Value::from_json(&json)),
+        _ if types.time => Time::parse(text).map(if is_timestamp { Time::as_text } else { Time::as_number }),
         _ => types.text.then(|| Value::text(text)),
     };
     let value = value.ok_or_else(|| {
@@ -62,15 +65,6 @@ fn is_allowed(json: &Json, types: Types) -> bool {
     }
 }
 
-/// Reads a time as microseconds since 1970.
-fn time(text: &str) -> Option<Value> {
-    // A time has no blanks, so a blank is the `+` of an offset that was not percent-encoded.
-    let nanos = parse_timestamp(&text.trim_matches('"').replace(' ', "+"))?.as_nanosecond();
-    let micros = nanos.div_euclid(1000);
-    // A finer time lies between two microseconds, and equals neither.
-    Some(if nanos % 1000 == 0 { Value::integer(micros) } else { Value::float(micros as f64 + 0.5) })
-}
-
 /// Names the types for a message.
 fn name(types: Types) -> String {
     let names = [
@@ -95,7 +89,7 @@ mod tests {
 
     fn value(operator: Operator, text: &str, types: Types) -> Option<Value> {
         let condition = Condition { field: "a".to_owned(), operator, value: text.to_owned() };
-        read(&condition, types).ok().map(|condition| condition.value)
+        read(&condition, types, false).ok().map(|condition| condition.value)
     }
 
     #[test]

@@ -6,6 +6,9 @@ use serde_json::Value;
 
 use super::{TENANT, UPDATED, check_field};
 
+/// The `pattern` of a `Timestamp` as kinds write it. Such texts sort like their times, so gateways can compare them as times.
+pub const TIME_PATTERN: &str = "^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}[.][0-9]{6}Z$";
+
 /// Limit on the subschemas visited for one field. References may form cycles.
 const VISITS_MAX: usize = 4096;
 /// Limit on references and alternatives inside each other.

@@ -1,5 +1,6 @@
 //! The contract of the public port as tables: a request per line, with the expected response. All lines run in order against
-//! one cluster, and a failure lists every line that does not hold. Add a line to the table where it belongs. A case that needs
+//! one cluster, and a failure lists every line that does not hold. Every response must also fit `/openapi.json`.
+//! Add a line to the table where it belongs. A case that needs
 //! another configuration gets a test of its own, which passes its tables to [`hold`].
 //!
 //! Not covered, because a request alone cannot provoke them: 408, `in-progress`, 429, 500, 503, 504 and the events of streams. The
@@ -8,6 +9,7 @@
 mod calls;
 mod conditions;
 mod deletions;
+mod description;
 mod feed;
 mod past;
 mod queries;
@@ -22,6 +24,7 @@ use std::time::Duration;
 use berth_shared::seam::BootInstant;
 use serde_json::Value;
 
+use self::description::Description;
 use crate::client::{Answer, Connection};
 use crate::program::Local;
 
@@ -93,16 +96,17 @@ async fn every_line_of_the_contract_holds() {
 /// Sends every line, and panics with a list of those that do not hold.
 async fn hold(local: &Local, tables: &[Vec<Line>]) {
     let (mut wrong, mut kept) = (Vec::new(), Kept::new());
+    let description = Description(local.gateway().await.get("/openapi.json").await.json());
     for line in tables.iter().flatten() {
         // A connection for each line, because some refusals close it.
-        let mut held = check(&mut local.gateway().await, local, line, &mut kept).await;
+        let mut held = check(&mut local.gateway().await, local, &description, line, &mut kept).await;
         // A replica may lack the newest writes for a moment.
         for _ in 0..600 {
             if held.is_ok() || !line.path.contains("consistency=stale") {
                 break;
             }
             local.process.seams.spawner.sleep(Duration::from_millis(100)).await;
-            held = check(&mut local.gateway().await, local, line, &mut kept).await;
+            held = check(&mut local.gateway().await, local, &description, line, &mut kept).await;
         }
         if let Err(why) = held {
             let (path, body) = (shown(&line.path), shown(&line.body));
@@ -112,7 +116,13 @@ async fn hold(local: &Local, tables: &[Vec<Line>]) {
     assert!(wrong.is_empty(), "{} lines do not hold:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-async fn check(gateway: &mut Connection, local: &Local, line: &Line, kept: &mut Kept) -> Result<(), String> {
+async fn check(
+    gateway: &mut Connection,
+    local: &Local,
+    description: &Description,
+    line: &Line,
+    kept: &mut Kept,
+) -> Result<(), String> {
     let seams = &local.process.seams;
     if line.path.contains("{time}")
         && let Some((_, since)) = kept.get(TIME)
@@ -148,7 +158,7 @@ async fn check(gateway: &mut Connection, local: &Local, line: &Line, kept: &mut 
             return Err(format!("{place} is {found:?} instead of {content}"));
         }
     }
-    Ok(())
+    description.check(&line.method, &path, &answer)
 }
 
 /// Checks the members that every problem document has.

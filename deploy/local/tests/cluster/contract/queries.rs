@@ -26,6 +26,7 @@ pub(crate) fn queries() -> Vec<Line> {
         ("GET", format!("{totals}&consistency=strict&max=@updated"), [], "" => 200 "", [("/groups/0/key", "{}"), ("/groups/0/count", "3"), ("/groups/0/max/@updated", "*")]),
         ("GET", format!("{totals}&consistency=session&where=status:prefix:check"), [("berth-session", "{checked}")], "" => 200 "", [("/groups/0/count", "1")]),
         ("GET", format!("{totals}&consistency=stale"), [], "" => 200 "", [("/groups/0/count", "3"), ("berth-lag", "*")]),
+        ("GET", format!("{open}&where=status:eq:checkedOut"), [], "" => 400 "invalid-request", []),
         ("DELETE", "/v1/entities/cart/query-a", [], "" => 204 "", []),
         ("GET", totals, [], "" => 200 "", [("/groups/0/count", "2")]),
         ("HEAD", totals, [STREAM], "" => 200 "", [("content-type", "text/event-stream")]),

@@ -24,5 +24,9 @@ pub(super) fn numbers() -> Vec<Line> {
         ("POST", at("/open"), [with("s;n=x")], "" => 400 "invalid-request", []),
         ("POST", at("/open?sequenced=true"), [], "" => 400 "invalid-request", []),
         ("GET", ACCOUNT, [], "" => 410 "deleted", []),
+        ("POST", "/v1/entities/counter/numbered/add", [with("s;n=1")], "" => 200 "", [("/reply", "1")]),
+        ("POST", "/v1/entities/counter/numbered/add", [with("s;n=1")], "" => 200 "", [("/reply", "null"), REPLAYED]),
+        ("DELETE", "/v1/entities/counter/unnumbered", [with("s;n=1")], "" => 404 "not-found", []),
+        ("DELETE", "/v1/entities/counter/unnumbered", [with("s;n=1")], "" => 404 "not-found", [REPLAYED]),
     ]
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
-use berth_node::config::Config;
+use berth_node::config::{Config, IndexConfig};
 use berth_node::disk::SimulatedDisk;
-use berth_node::entity::{Context, Decision, Entity, Registry, Retention};
+use berth_node::entity::{Context, Decision, Entity, Registry, Retention, Timestamp};
 use berth_shared::config::HumanDuration;
+use berth_shared::peer::Versions;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
 use schemars::JsonSchema;
@@ -74,6 +75,8 @@ pub(super) struct Cluster {
     _gateway: berth_gateway::Handle,
     /// The value of `feed.kinds` for the nodes that start from now on.
     pub(super) feed_kinds: Vec<String>,
+    /// Likewise, the cluster versions that they support.
+    pub(super) versions: Versions,
 }
 
 /// Reads the feed, and keeps a copy of each entity. Panics at a gap, a repetition or a wrong summary.
@@ -89,6 +92,10 @@ pub(super) struct Reader {
 
 impl Cluster {
     pub(super) async fn start(seed: u64, feed_kinds: &[&str]) -> Self {
+        Self::start_with(seed, feed_kinds, Versions::default()).await
+    }
+
+    pub(super) async fn start_with(seed: u64, feed_kinds: &[&str], versions: Versions) -> Self {
         let seams = Seams::simulated(seed);
         let key = |(name, roles): (&str, &[&str])| json!({ "name": name, "hash": format!("blake3:{}", blake3::hash(secret(name).as_bytes())), "roles": roles });
         let config = json!({
@@ -101,7 +108,7 @@ impl Cluster {
         let gateway = berth_gateway::start(config, seams.clone(), Tracing::OFF, metrics).await.unwrap();
         let (disks, feed_kinds) =
             (HOSTS.map(|_| SimulatedDisk::new()), feed_kinds.iter().map(ToString::to_string).collect());
-        let mut cluster = Self { seams, disks, nodes: [None, None, None], _gateway: gateway, feed_kinds };
+        let mut cluster = Self { seams, disks, nodes: [None, None, None], _gateway: gateway, feed_kinds, versions };
         cluster.run(&[0, 1, 2]).await;
         cluster
     }
@@ -128,6 +135,9 @@ impl Cluster {
         config.cluster.seeds = HOSTS.map(|host| format!("{host}:7400")).into();
         (config.cluster.shards, config.cluster.expect) = (Some(SHARDS), Some(3));
         config.feed.kinds.clone_from(&self.feed_kinds);
+        config.peer.versions = self.versions;
+        let index = |field: &str| IndexConfig { kind: "reminder".into(), on: vec![field.into()], with: Vec::new() };
+        config.indexes = ["dueAt", "@updated"].map(index).into();
         config.feed.keep = HumanDuration::from_secs(0);
         config.store.forced_trim_interval = (place == 0).then_some(Duration::from_secs(1));
         let (disk, kinds) = (Arc::new(self.disks[place].clone()), Registry::built_in().add(Meter).unwrap());
@@ -231,6 +241,15 @@ impl Reader {
         }
         page["cursor"].as_str().unwrap().clone_into(&mut self.cursor);
         page["caughtUp"] == true
+    }
+
+    /// Drops what it has from after the time of `history-changed`, and continues with `resume`.
+    pub(super) fn resume(&mut self, problem: &Value) {
+        let time = |object: &Value| object["time"].as_str().unwrap().parse::<Timestamp>().unwrap();
+        let mut kept = std::mem::take(&mut self.events);
+        kept.retain(|event| time(event) <= time(problem));
+        self.entities.clear();
+        self.take(&json!({ "events": kept, "cursor": problem["resume"] }));
     }
 
     /// Checks that it has `count` entities, all with this version and the same value.

@@ -1,6 +1,8 @@
 //! The change feed of whole clusters, with time paused: paging, failovers, retention, erasure, tenants, waiting and recovery.
 
 mod cluster;
+mod groups;
+mod times;
 
 use std::time::Duration;
 
@@ -259,22 +261,20 @@ async fn a_recovery_refuses_only_the_cursors_that_rest_on_lost_events() {
     cluster.add("counter", "1", 1).await;
 
     assert_eq!(early.catch_up(&cluster).await, 1);
-    late.entities.values_mut().for_each(|entity| *entity = (1, Some(1)));
     for reader in [&mut late, &mut states] {
         let mut refusals = 0;
         loop {
-            let answer = reader.ask(&cluster).await.json();
+            let mut answer = reader.ask(&cluster).await.json();
             if answer["code"] == "history-changed" {
                 refusals += 1;
-                assert!(refusals <= 3 && answer["time"].is_string(), "{answer}");
-                answer["resume"].as_str().unwrap().clone_into(&mut reader.cursor);
-            } else {
-                // The state of this counter comes again if its shard is read from the start.
-                let mut page = answer;
-                page["events"].as_array_mut().unwrap().retain(|event| event["id"] != "0");
-                if reader.take(&page) {
-                    break;
-                }
+                assert!(refusals <= 3, "{answer}");
+                reader.resume(&answer);
+                continue;
+            }
+            // A state comes again if its shard is read from the start.
+            answer["events"].as_array_mut().unwrap().retain(|event| !reader.events.contains(event));
+            if reader.take(&answer) {
+                break;
             }
         }
         assert_eq!((refusals > 0, &reader.entities), (true, &early.entities));

@@ -15,7 +15,9 @@ pub(super) fn add(paths: Paths) -> Paths {
     let openapi = operation("getOpenApi", "This document", "application/json", document.into())
         .parameter_ref(parameter::prefer_wait());
     let docs = operation("getDocs", "An interactive page for this document", "text/html", text().build().into());
-    paths.path("/openapi.json", get(response::refused(openapi, &[]))).path("/docs", get(response::refused(docs, &[])))
+    paths
+        .path("/openapi.json", get(response::refused(response::untagged(openapi), &[])))
+        .path("/docs", get(response::refused(docs, &[])))
 }
 
 fn operation(id: &str, summary: &str, media_type: &str, schema: Schema) -> OperationBuilder {

@@ -76,7 +76,7 @@ fn operation() -> OperationBuilder {
     let stream = ContentBuilder::new().schema(Some(stream.build())).build();
     let page = response::json("A page of the feed.", "FeedPage").content("text/event-stream", stream);
     let last_event_id = "Replaces `cursor`. Clients of an event stream send it when they reconnect.";
-    let operation = OperationBuilder::new()
+    let operation = response::untagged(OperationBuilder::new())
         .tag(ENTITIES)
         .parameter(in_header("Last-Event-ID", last_event_id, formatted("berth-feed-cursor"), None))
         .parameter_ref(parameter::prefer_wait())
@@ -104,7 +104,8 @@ fn with_query(operation: OperationBuilder) -> OperationBuilder {
         ))
         .parameter(in_query(
             "cursor",
-            "The value of `cursor` from an earlier page. Keep the same kinds, prefix and view.",
+            "The value of `cursor` from an earlier page. Keep the same kinds, prefix and view. If `@` and a time follow, the page is \
+             empty, and its cursor repeats all events after that time.",
             formatted("berth-feed-cursor"),
         ))
         .parameter_ref(parameter::limit())

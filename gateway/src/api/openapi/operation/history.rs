@@ -25,5 +25,5 @@ pub(super) fn add(paths: Paths) -> Paths {
     let operation = live::add(wait::add(operation), page);
     let operation = parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref);
     let path = "/v1/entities/{kind}/{id}/events";
-    paths.path(path, get(response::refused(operation, &response::READ))).path(path, live::token())
+    paths.path(path, get(response::refused(response::untagged(operation), &response::READ))).path(path, live::token())
 }

@@ -15,7 +15,7 @@ pub(super) fn add(paths: Paths) -> Paths {
 }
 
 fn described(schema: &str, id: &str, summary: &str) -> OperationBuilder {
-    let operation = OperationBuilder::new()
+    let operation = response::untagged(OperationBuilder::new())
         .tag(DESCRIPTIONS)
         .operation_id(Some(id))
         .summary(Some(summary))

@@ -43,7 +43,7 @@ pub(super) fn add(paths: Paths) -> Paths {
         .parameter_ref(parameter::prefer_wait())
         .response("200", live(page));
     let operation = parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref);
-    paths.path("/v1/entities/{kind}", get(response::refused(operation, &response::READ)))
+    paths.path("/v1/entities/{kind}", get(response::refused(response::untagged(operation), &[404, 422])))
 }
 
 /// Adds the headers and the event stream that queries and totals share.

@@ -38,5 +38,5 @@ pub(super) fn add(paths: Paths) -> Paths {
         .parameter_ref(parameter::prefer_wait())
         .response("200", totals);
     let operation = parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref);
-    paths.path("/v1/totals/{kind}", get(response::refused(operation, &[404, 422])))
+    paths.path("/v1/totals/{kind}", get(response::refused(response::untagged(operation), &[404, 422])))
 }

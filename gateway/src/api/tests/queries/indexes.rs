@@ -106,3 +106,39 @@ async fn a_query_asks_each_owner_once() {
     }
     assert_eq!(api.operations.forward.nodes().asked(), 3 + 5 * 3, "the first query also fetches the catalogs");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_index_on_one_idle_node_means_building() {
+    let world = World::new(&[]);
+    world.lock().owners.fill((1, 1));
+    let (api, path) = (World::gateway(&world), format!("{CARTS}?order=total"));
+    assert_eq!(get(&api, &path).await.code(), "no-index");
+    world.lock().indexes[2] = vec![by_total()];
+    assert_refused(&get(&api, &path).await, 503, "building", "only some nodes");
+    *api.operations.forward.nodes().takes_at.lock() = Some(("node-3:1", Duration::from_secs(1)));
+    assert_refused(&get(&api, &path).await, 503, "building", "only some nodes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_different_equalities_are_refused() {
+    let api = World::gateway(&World::new(&[by_total()]));
+    for path in [CARTS, TOTALS] {
+        let answer = get(&api, &format!("{path}?where=status:eq:open&where=total:gt:1&where=status:eq:closed")).await;
+        assert_refused(&answer, 400, "invalid-request", "\"status\" has two eq conditions");
+    }
+    assert_eq!(ids(&get(&api, &format!("{CARTS}?where=total:eq:10&where=total:eq:10.0")).await), ["c01"]);
+}
+
+/// A newer node would have added the pattern of a `Timestamp`, so there the field has another type, whose spelling is unknown.
+#[tokio::test(start_paused = true)]
+async fn older_nodes_have_timestamps_without_a_pattern() {
+    for (version, stored) in
+        [(ClusterVersion(13), "2091-01-31T12:00:00.000000Z"), (ClusterVersion::NEWEST, "2091-01-31T12:00:00Z")]
+    {
+        let world = World::new(&[index(&["due"], &[])]);
+        world.lock().carts.insert("due".to_owned(), json!({ "due": stored }));
+        let api = World::gateway(&world);
+        *api.operations.forward.nodes().version.lock() = version;
+        assert_eq!(ids(&get(&api, &format!("{CARTS}?where=due:eq:2091-01-31T12:00:00Z")).await), ["due"]);
+    }
+}

@@ -9,7 +9,8 @@ use berth_shared::query::{
 use super::super::*;
 
 const SCHEMA: &str = r#"{"type":"object","required":["status","total"],
-    "properties":{"status":{"type":"string","enum":["open","closed"]},"total":{"type":"integer"},"note":{"type":["string","null"]}}}"#;
+    "properties":{"status":{"type":"string","enum":["open","closed"]},"total":{"type":"integer"},"note":{"type":["string","null"]},
+    "due":{"type":["string","null"],"format":"date-time"}}}"#;
 
 /// Three nodes that own 64 shards. Nodes 2 and 3 also have replicas of all shards.
 pub(super) struct World {

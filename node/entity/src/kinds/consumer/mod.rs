@@ -1,5 +1,5 @@
 //! `berth-consumer`: a consumer group of the feed. It stores a cursor for each partition, and shares the partitions among its
-//! members under leases. Cursors are opaque here, and the kind knows nothing of shards. `gateway/GROUPS.md` describes the
+//! members under leases. Cursors are opaque here, and the kind knows nothing of shards. `gateway/FEED.md` describes the
 //! protocol.
 //!
 //! Permissions are not checked here. The gateway lets a command pass only if its caller may read everything that the command's
@@ -29,6 +29,8 @@ pub const PARTITIONS_FIRST: usize = 16;
 pub const PARTITIONS_MAX: usize = 64;
 /// Members beyond the number of partitions stand by.
 pub const MEMBERS_MAX: usize = 256;
+/// As in the feed, `from` may be this far ahead, because clocks differ.
+const AHEAD_MAX: Duration = Duration::from_secs(1);
 
 /// The kind. Nodes add it by themselves if they keep a feed.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +94,8 @@ pub enum View {
     #[default]
     Events,
     States,
+    // Since cluster version 14, which the node checks before it passes a command on.
+    Keys,
 }
 
 /// `start`, `now`, or a past time in RFC 3339.
@@ -110,9 +114,9 @@ pub enum Start {
 pub struct Report {
     pub partition: u16,
     pub epoch: u64,
-    /// The cursor of the last page that was processed.
+    /// The cursor of the last page that was processed. An empty one counts as none.
     #[serde(default)]
-    #[schemars(length(min = 1, max = 8000), regex(pattern = r"^[A-Za-z0-9_-]+$"))]
+    #[schemars(length(max = 8000), regex(pattern = r"^[A-Za-z0-9_-]*$"))]
     pub cursor: Option<String>,
     /// The time of the newest event that was processed.
     #[serde(default)]
@@ -275,7 +279,7 @@ impl Start {
         match self {
             Self::Beginning => Ok(None),
             Self::Now => Ok(Some(now)),
-            Self::At(time) if time <= now => Ok(Some(time)),
+            Self::At(time) if time <= now + AHEAD_MAX => Ok(Some(time)),
             Self::At(_) => Err(Refusal::FutureStart),
         }
     }
@@ -286,8 +290,11 @@ impl TryFrom<String> for Start {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         match text.as_str() {
-            "start" => Ok(Self::Beginning),
+            "" | "start" => Ok(Self::Beginning),
             "now" => Ok(Self::Now),
+            time if time.parse().is_ok_and(|time: jiff::Timestamp| time < jiff::Timestamp::UNIX_EPOCH) => {
+                Ok(Self::Beginning)
+            }
             time => time.parse().map(Self::At).map_err(|_| "use start, now, or a time such as 2026-01-31T12:00:00Z"),
         }
     }

@@ -64,7 +64,8 @@ fn add_reports(
         if !is_current && !accepts_stale_reports {
             continue;
         }
-        let cursor = report.cursor.clone().filter(|cursor| stored.cursor.as_ref() != Some(cursor));
+        let cursor =
+            report.cursor.clone().filter(|cursor| !cursor.is_empty() && stored.cursor.as_ref() != Some(cursor));
         // Another shard's clock may be ahead, and a time in the future would hide later lag.
         let up_to = report.up_to.map(|time| time.min(synced.at));
         let up_to = up_to.filter(|time| *time > stored.up_to && !report.caught_up);
