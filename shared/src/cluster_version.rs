@@ -70,6 +70,12 @@ impl ClusterVersion {
     pub const REPLICATED_KINDS: Self = Self(13);
     /// Nodes and gateways tell each other about regions and round trips.
     pub const REGIONS: Self = Self(13);
+    /// The halves of a split may keep their index rows in ranges of their own.
+    pub const INDEX_RANGES: Self = Self(14);
+    /// Nodes say whether their replicas have the newest events of another one.
+    pub const EVENT_CHECKS: Self = Self(14);
+    /// Nodes are asked for room before a snapshot is read for them.
+    pub const SNAPSHOT_OFFERS: Self = Self(14);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(14);
 

@@ -80,6 +80,8 @@ pub struct Shard {
     /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
     /// that were read for the batch thus stay current. Not used without definitions.
     deriving: tokio::sync::Mutex<()>,
+    /// The generation in which all index rows are in the shard's own ranges; `u64::MAX` if there is none.
+    separated_in: AtomicU64,
     /// Notified when something is sent, or due.
     agenda_changed: Notify,
     /// The last term in which gateways have asked this node for the shard's [origin](reads::origin), and that origin.
@@ -130,6 +132,8 @@ impl Shard {
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
         let mut machine = Machine::new(id, founded, registry, head, window, agenda);
         machine.derived = Maintained::load(definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
+        let part = machine.head().part;
+        machine.derived.follow(part);
         let shard = Self::of_machine(machine, definitions, store, residency.clone(), seams);
         residency.fit_filters();
         drop(loading);
@@ -161,6 +165,7 @@ impl Shard {
             outdated_kinds: Mutex::default(),
             refolding: tokio::sync::Mutex::default(),
             deriving: tokio::sync::Mutex::default(),
+            separated_in: AtomicU64::new(u64::MAX),
             agenda_changed: Notify::new(),
             owned_origin: Mutex::default(),
         });

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
 
 use super::Error;
@@ -46,6 +47,15 @@ impl Node {
         if !self.config.feed.kinds.is_empty() {
             let (registry, page) = (self.registry.clone(), self.metrics.page.clone());
             self.while_running(consumers::run(registry, context.shard_table.clone(), page, self.seams.clone()));
+        }
+        let (definitions, committed) = (self.definitions.clone(), context.versions.committed.clone());
+        if committed.allows(ClusterVersion::INDEX_RANGES) {
+            definitions.separate_halves();
+        } else {
+            self.while_running(async move {
+                committed.exceeds(ClusterVersion(ClusterVersion::INDEX_RANGES.0 - 1)).await;
+                definitions.separate_halves();
+            });
         }
         let announced = context.clone();
         let backfill = Backfill {

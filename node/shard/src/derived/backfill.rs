@@ -17,6 +17,7 @@ use berth_shared::query::row::UNREADABLE;
 use super::history::{self, Commands};
 use super::layout::{self, IndexKeys, Status};
 use super::maintained::{Maintained, Since};
+use super::separation;
 use crate::Shard;
 use crate::state::entities::Entities;
 use crate::state::machine::rehydrate;
@@ -36,6 +37,12 @@ enum Step {
         kind: String,
         declared: Arc<Indexes>,
         after: String,
+    },
+    /// Moves index rows from the ranges of the shard's ancestors to its own.
+    Move {
+        kind: String,
+        declared: Arc<Indexes>,
+        from: Bytes,
     },
     /// Tries entities again that the index `hash` has as unreadable.
     Retry {
@@ -78,7 +85,7 @@ impl Shard {
 
     /// True if the next step of [`Self::backfill`] makes the store larger.
     pub fn is_adding_rows(&self) -> bool {
-        matches!(self.machine().derived.next_step(), Some(Step::Feed { .. } | Step::Indexes { .. }))
+        matches!(self.machine().derived.next_step(), Some(Step::Feed { .. } | Step::Indexes { .. } | Step::Move { .. }))
     }
 
     /// Takes one step that visits at most `entities_max` entities, or removes some rows. Returns false if there was nothing to
@@ -97,6 +104,9 @@ impl Shard {
                 let page = self.list(&kind, after.clone(), entities_max).await?;
                 let advance = |derived: &mut Maintained| derived.advance_indexes(&kind, &after, &page);
                 self.backfill_indexes(generation, declared, &page.keys, advance).await?;
+            }
+            Some(Step::Move { kind, declared, from }) => {
+                self.move_rows(generation, &kind, declared, from, entities_max).await?;
             }
             Some(Step::Retry { kind, declared, hash, after }) => {
                 let (store, id, of) = (self.store.clone(), self.id, kind.clone());
@@ -183,6 +193,31 @@ impl Shard {
         .await
     }
 
+    /// All index rows of an entity are written together, so one index finds the entities for all of them.
+    async fn move_rows(
+        &self,
+        generation: u32,
+        kind: &str,
+        declared: Arc<Indexes>,
+        from: Bytes,
+        entities_max: usize,
+    ) -> Result<(), store::Error> {
+        let (store, id, of, indexes) = (self.store.clone(), self.id, kind.to_owned(), declared.clone());
+        let find = move || match indexes.iter().next() {
+            Some(index) => separation::movable(&store.shard_view(id)?, (&of, index), &from, entities_max),
+            None => Ok(separation::Movable::default()),
+        };
+        let separation::Movable { keys, next } = self.blocking(find).await?;
+        let advance = |derived: &mut Maintained| {
+            if let Some(indexes) = derived.kinds.get_mut(kind).and_then(|status| status.indexes.as_mut()) {
+                indexes.move_from = next;
+            }
+        };
+        self.backfill_indexes(generation, declared, &keys, advance).await?;
+        self.note_separation();
+        Ok(())
+    }
+
     /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
     async fn backfill_indexes(
         &self,
@@ -196,13 +231,15 @@ impl Shard {
         self.write_derived(generation, |derived, entities| {
             let watched = std::mem::take(&mut derived.watched);
             derived.count_backfilled(computed.len());
+            let range = derived.range_number();
             for Computed { key, old, rows } in computed {
                 // An entity that has changed got newer rows when it was applied.
                 let is_current =
                     watched.get(&key) == Some(&Since::Unchanged) || planted::is(Bug::BackfillOverwritesNewerRow);
                 let indexes = derived.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref());
                 if let Some(indexes) = indexes.filter(|_| is_current) {
-                    entities.set_index_keys(&key, indexes.replace(&key, old.as_ref(), rows, &mut derived.unwritten));
+                    let keys = indexes.replace(&key, old.as_ref(), rows, range, &mut derived.unwritten);
+                    entities.set_index_keys(&key, keys);
                 }
             }
             advance(derived);
@@ -251,7 +288,7 @@ impl Maintained {
         if let Some(from) = self.sweep_from.clone() {
             return Some(Step::Sweep { from, kept: self.prefixes() });
         }
-        let mut retry = None;
+        let (mut moving, mut retry, range) = (None, None, self.range_number());
         for (kind, status) in &self.kinds {
             if let Some(status) = status.feed.as_ref().filter(|feed| !feed.is_complete) {
                 return Some(Step::Feed { kind: kind.clone(), status: status.clone() });
@@ -263,11 +300,13 @@ impl Maintained {
             if let Some(after) = statuses.filter(|status| !status.is_complete).map(|status| &status.after).min() {
                 return Some(Step::Indexes { kind, declared, after: after.clone() });
             }
-            if let (Some(after), Some((hash, _))) = (indexes.retry_after.clone(), indexes.each.first()) {
-                retry = Some(Step::Retry { kind, declared, hash: *hash, after });
+            if let Some(from) = indexes.move_from.clone().filter(|_| range != 0) {
+                moving = Some(Step::Move { kind, declared, from });
+            } else if let (Some(after), Some((hash, _))) = (indexes.retry_after.clone(), indexes.each.first()) {
+                retry = Some(Step::Retry { kind, declared, hash: hash ^ range, after });
             }
         }
-        (self.purges_due > 0).then_some(Step::Purge { due: self.purges_due }).or(retry)
+        (self.purges_due > 0).then_some(Step::Purge { due: self.purges_due }).or(retry).or(moving)
     }
 
     /// Records that the entities of `page`, which follow the id `after`, have their rows in all indexes of `kind`.

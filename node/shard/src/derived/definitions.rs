@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -53,6 +53,7 @@ pub struct Definitions {
     replicated_kinds: BTreeSet<String>,
     /// Only kinds with at least one index.
     indexes: BTreeMap<String, Arc<Indexes>>,
+    separates_halves: AtomicBool,
     pub activity: Activity,
 }
 
@@ -99,6 +100,7 @@ impl Definitions {
                 .map(|kind| kind.name().to_owned())
                 .collect(),
             indexes: indexes.collect(),
+            separates_halves: AtomicBool::new(false),
             activity: Activity::default(),
         }))
     }
@@ -151,6 +153,17 @@ impl Definitions {
 
     pub fn query_rows_max(&self) -> u64 {
         self.settings.query_rows_max
+    }
+
+    /// Lets the halves of splits move their index rows apart from now on. Earlier releases would not find those rows, so the cluster
+    /// version must allow it.
+    pub fn separate_halves(&self) {
+        self.separates_halves.store(true, Ordering::Release);
+        self.activity.work.notify_one();
+    }
+
+    pub(super) fn separates_halves(&self) -> bool {
+        self.separates_halves.load(Ordering::Acquire)
     }
 
     pub(crate) fn has_indexes(&self, kind: &str) -> bool {

@@ -6,7 +6,7 @@
 //! | lane | key after the lane's byte | row |
 //! | --- | --- | --- |
 //! | 1, feed | kind, 0, time (8), id | first version (8), number of events (4), 1 for an erasure and else 0 (1) |
-//! | 2, index | hash of the index (8), the index's own key | the index's own row; see [`berth_shared::query::row`] |
+//! | 2, index | hash of the index, or of [a part's range](super::separation) in it (8), the index's own key | the index's own row; see [`berth_shared::query::row`] |
 //! | 3, keys | kind, 0, id | the keys of the entity's index rows, each as 2 + n |
 //! | 4, purge | kind, 0, time of an erasure (8), id | the time from which the entity may still have earlier feed rows (8) |
 //! | 5, status | the prefix of a definition's rows | 1 if complete (1), horizon (8), entities done (8), the last id done |
@@ -95,6 +95,11 @@ pub(super) fn index_prefix(hash: u64) -> [u8; INDEX_PREFIX_BYTES] {
     let mut prefix = [INDEX; INDEX_PREFIX_BYTES];
     prefix[1..].copy_from_slice(&hash.to_be_bytes());
     prefix
+}
+
+/// The start of the keys of an index, in the ranges of all parts.
+pub(super) fn all_ranges_prefix(hash: u64) -> Bytes {
+    Bytes::copy_from_slice(&index_prefix(hash)[..INDEX_PREFIX_BYTES - size_of::<u16>()])
 }
 
 /// The start of the keys under which the entities of a kind have their index keys.

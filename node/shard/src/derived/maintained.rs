@@ -12,6 +12,7 @@ use berth_node_entity::indexes::{Indexes, Row};
 use berth_node_storage::store::{self, EntityChange, RowChange, Rows, Scan, StoredEvent, Table};
 use berth_shared::ids::LogId;
 use berth_shared::key::EntityKey;
+use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
 use super::definitions::Definitions;
@@ -24,6 +25,8 @@ use crate::state::entities::Entities;
 #[derive(Debug, Default)]
 pub(crate) struct Maintained {
     pub(super) definitions: Arc<Definitions>,
+    /// The part in the shard's head.
+    pub(super) part: Option<Part>,
     /// Invariant: equals the status rows in the store, once `unwritten` is written.
     pub(super) kinds: BTreeMap<String, KindStatus>,
     /// Rows for the next `Changes`.
@@ -59,6 +62,8 @@ pub(super) struct IndexStatus {
     pub(super) each: Vec<(u64, Option<Status>)>,
     /// Entities that were unreadable before this start are tried again after this id, because the program may have been fixed.
     pub(super) retry_after: Option<String>,
+    /// The key from which rows in the ranges of ancestors are still to be moved.
+    pub(super) move_from: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -188,6 +193,7 @@ impl Maintained {
         if self.definitions.is_empty() {
             return;
         }
+        let range = self.range_number();
         for (position, change) in changes.iter().enumerate() {
             let (key, Some(first)) = (&change.key, change.events.first()) else { continue };
             let erasure = change.beginning.as_ref().filter(|beginning| beginning.is_erasure());
@@ -204,7 +210,7 @@ impl Maintained {
                 let state = resident.state.as_ref();
                 let rows = (!resident.deleted)
                     .then(|| indexes.declared.rows(key.id(), change.version, first.time_micros, state));
-                let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, &mut self.unwritten);
+                let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, range, &mut self.unwritten);
                 entities.set_index_keys(key, keys);
             }
             match (status.is_some_and(|status| status.feed.is_some()), erasure) {
@@ -301,6 +307,7 @@ impl KindStatus {
             declared: declared.clone(),
             each: declared.iter().map(|index| (index.hash, None)).collect(),
             retry_after: None,
+            move_from: Some(Bytes::new()),
         })
     }
 }
@@ -311,17 +318,18 @@ impl IndexStatus {
     }
 
     /// Replaces the index rows under the `old` keys by `rows`, which has one for each declared index, or is `None` for a deleted
-    /// entity. Returns the new keys.
+    /// entity. They go to the range with the number `range`. Returns the new keys.
     pub(super) fn replace(
         &self,
         entity: &EntityKey,
         old: Option<&IndexKeys>,
         rows: Option<Vec<Row>>,
+        range: u64,
         changes: &mut Vec<RowChange>,
     ) -> Option<IndexKeys> {
         let new = rows.as_ref().map(|rows| {
             let maintained = self.each.iter().zip(rows).filter(|((_, status), _)| status.is_some());
-            IndexKeys::new(maintained.map(|((hash, _), row)| (*hash, row.key.as_slice())))
+            IndexKeys::new(maintained.map(|((hash, _), row)| (hash ^ range, row.key.as_slice())))
         });
         let new_keys = || new.iter().flat_map(IndexKeys::iter);
         let is_same = old == new.as_ref();

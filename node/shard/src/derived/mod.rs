@@ -15,7 +15,8 @@
 //!    without a lock, and skips what has changed since. Only a complete definition may answer.
 //! 5. A deleted entity has no index row. After an erasure, readers see none of the entity's earlier feed rows.
 //! 6. After a split, the halves share all rows but the statuses and the mark. Each writes and removes only those of its own
-//!    entities. A step that began before the split writes nothing, because the shard has a new generation.
+//!    entities. A step that began before the split writes nothing, because the shard has a new generation. Index rows then move
+//!    to a range of their own for each half; see [`separation`].
 //!
 //! Without definitions, no row is written and no task runs.
 
@@ -27,9 +28,11 @@ pub(crate) mod history;
 mod layout;
 mod maintained;
 mod removal;
+mod separation;
 mod view;
 
 pub use definitions::{Activity, Definitions, Error, Settings};
 pub use layout::{FeedRow, IndexKeys};
 pub(crate) use maintained::Maintained;
+pub use separation::IndexRange;
 pub use view::{Progress, View, Viewer};

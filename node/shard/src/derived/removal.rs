@@ -63,7 +63,7 @@ impl Maintained {
             }
             if let Some(indexes) = &status.indexes {
                 let maintained = indexes.each.iter().filter(|(_, status)| status.is_some());
-                prefixes.extend(maintained.map(|(hash, _)| Bytes::copy_from_slice(&layout::index_prefix(*hash))));
+                prefixes.extend(maintained.map(|(hash, _)| layout::all_ranges_prefix(*hash)));
                 prefixes.push(layout::keys_prefix(kind));
             }
         }

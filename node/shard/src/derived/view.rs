@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 
 use berth_node_storage::store::{self, Direction, ShardHead, ShardView, Store, Table, Visit};
 use berth_shared::ids::ShardId;
@@ -11,6 +12,7 @@ use berth_shared::planted::{self, Bug};
 
 use super::definitions::Definitions;
 use super::layout::{self, FeedRow, INDEX_PREFIX_BYTES, Purge, Status};
+use super::separation::{self, IndexRange};
 use crate::Shard;
 
 /// Takes a [`View`] of a shard on a thread that may block.
@@ -18,6 +20,8 @@ use crate::Shard;
 pub struct Viewer {
     store: Store,
     shard: ShardId,
+    /// The generation in which the shard was known to have its index rows in its own ranges, before the view was taken.
+    separated_in: u64,
     /// Only set by a planted bug.
     earlier: Option<ShardView>,
 }
@@ -26,6 +30,7 @@ pub struct Viewer {
 #[derive(Debug)]
 pub struct View {
     shard: ShardView,
+    is_separated: bool,
 }
 
 /// Says whether a replica has all rows of a definition that its node declares.
@@ -44,7 +49,8 @@ impl Shard {
     pub fn viewer(&self) -> Viewer {
         let is_early = planted::is(Bug::QueryCombinesLayersWithNewerFile);
         let earlier = is_early.then(|| self.store.shard_view(self.id).ok()).flatten();
-        Viewer { store: self.store.clone(), shard: self.id, earlier }
+        let separated_in = self.separated_in.load(Ordering::Acquire);
+        Viewer { store: self.store.clone(), shard: self.id, separated_in, earlier }
     }
 }
 
@@ -53,6 +59,7 @@ impl Viewer {
     pub fn view(self) -> Result<View, store::Error> {
         let shard = self.store.shard_view(self.shard)?;
         Ok(View {
+            is_separated: self.separated_in == u64::from(shard.head().generation),
             shard: match self.earlier {
                 Some(earlier) => shard.with_layers_of(earlier),
                 None => shard,
@@ -113,17 +120,22 @@ impl View {
         })
     }
 
-    /// Visits the rows of an index from its own key `from` up to, but not including, `to`, until `visit` breaks. Without `to`,
-    /// the range ends with the index. `visit` gets the index's own keys and rows, and may read from this view.
+    /// The ranges of an index that may have rows of this shard. No entity is in more than one.
+    pub fn index_ranges(&self, hash: u64) -> impl Iterator<Item = IndexRange> {
+        separation::ranges(hash, self.head().part).take(if self.is_separated { 1 } else { usize::MAX })
+    }
+
+    /// Visits the rows in one range of an index from its own key `from` up to, but not including, `to`, until `visit` breaks. Without `to`,
+    /// the scan ends with the range. `visit` gets the index's own keys and rows, and may read from this view.
     pub fn scan_index(
         &self,
-        hash: u64,
+        range: IndexRange,
         from: &[u8],
         to: Option<&[u8]>,
         direction: Direction,
         visit: Visit<'_>,
     ) -> Result<(), store::Error> {
-        let prefix = layout::index_prefix(hash);
+        let prefix = layout::index_prefix(range.hash);
         let to = to.map_or_else(|| layout::end_of(&prefix), |to| [&prefix, to].concat());
         let from = [&prefix, from].concat();
         self.shard.scan_derived(&from, &to, direction, &mut |key, row| visit(&key[INDEX_PREFIX_BYTES..], row))

@@ -134,3 +134,34 @@ async fn a_split_ends_the_wait_of_a_feed_and_both_halves_accept_its_position() {
         assert_eq!(read.status, feed::Status::CaughtUp);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn queries_are_whole_while_index_rows_move() {
+    let lower = parent().await;
+    let _upper = upper_half(&lower).await;
+    lower.shard.definitions().separate_halves();
+    let (part, mut steps) = (lower.shard.part(), 0);
+    // The rows of these move out of turn, and to the end of the index.
+    let (changed, unchanged): (Vec<_>, Vec<_>) = ids_in(part).into_iter().partition(|id| id.ends_with(['2', '7']));
+    lower.send_all(changed.iter().map(|id| Ask::increment(id))).await;
+    lower.apply_all().await;
+    while lower.shard.backfill(3).await.unwrap() {
+        steps += 1;
+        for descending in [false, true] {
+            let (mut found, mut after) = (Vec::new(), Some(Vec::new()));
+            while let Some(from) = after {
+                let paging = Paging { limit: 2, after: from, descending, ..Paging::default() };
+                let page = query(&lower, part, Consistency::Linearizable).page(paging).await.unwrap();
+                found.extend(page.entities.into_iter().map(|entity| entity.id));
+                after = page.more_after;
+            }
+            if descending {
+                found.reverse();
+            }
+            assert_eq!(found, [&unchanged[..], &changed].concat(), "after {steps} steps");
+        }
+        let totals = query(&lower, part, Consistency::Linearizable).totals(Aggregates::default(), 99).await.unwrap();
+        assert_eq!(totals.groups[0].count, ids_in(part).len() as u64);
+    }
+    assert!(steps > 3 && !changed.is_empty());
+}

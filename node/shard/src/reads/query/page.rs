@@ -139,34 +139,39 @@ impl Search {
     }
 
     fn read_shard(&mut self, view: &View, scan: &Scan, source: usize) -> Result<Part, store::Error> {
-        let (from, to) = self.range(scan);
         let rows_max = (self.rows_left / self.shards_left).max(SHARD_ROWS_MIN);
-        let (mut found, mut own, mut foreign, mut end) = (Vec::new(), 0, 0, None);
-        scan.visit(view, (&from, &to), self.direction, |key, value, visited| {
-            match visited {
-                Visited::Foreign => foreign += 1,
-                Visited::Match(_) | Visited::Mismatch => own += 1,
-            }
-            if matches!(visited, Visited::Match(_)) {
-                found.push(Found { row: Row { key: key.to_vec(), value: value.to_vec() }, source, hash: scan.hash });
-            }
-            if own + foreign / FOREIGN_ROWS_PER_ROW < rows_max && found.len() <= self.limit {
-                return ControlFlow::Continue(());
-            }
-            end = Some(key.to_vec());
-            ControlFlow::Break(())
-        })?;
-        self.rows_left = self.rows_left.saturating_sub(own + foreign / FOREIGN_ROWS_PER_ROW);
+        let (mut found, mut end) = (Vec::new(), None);
+        // Each range is read only as far as those before it, so the last end is the earliest.
+        for range in view.index_ranges(scan.hash) {
+            let (from, to) = self.range(scan, end.as_deref().or(self.end.as_deref()));
+            let (before, mut own, mut foreign) = (found.len(), 0, 0);
+            scan.visit(view, range, (&from, &to), self.direction, |key, value, visited| {
+                match visited {
+                    Visited::Foreign => foreign += 1,
+                    Visited::Match(_) | Visited::Mismatch => own += 1,
+                }
+                if matches!(visited, Visited::Match(_)) {
+                    let row = Row { key: key.to_vec(), value: value.to_vec() };
+                    found.push(Found { row, source, hash: scan.hash });
+                }
+                if own + foreign / FOREIGN_ROWS_PER_ROW < rows_max && found.len() - before <= self.limit {
+                    return ControlFlow::Continue(());
+                }
+                end = Some(key.to_vec());
+                ControlFlow::Break(())
+            })?;
+            self.rows_left = self.rows_left.saturating_sub(own + foreign / FOREIGN_ROWS_PER_ROW);
+        }
         Ok((found, end))
     }
 
     /// The keys that can still enter the page. A cursor can only narrow the range of the conditions, so a forged one reveals nothing.
-    fn range(&self, scan: &Scan) -> (Vec<u8>, Vec<u8>) {
+    fn range(&self, scan: &Scan, end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
         let next = |key: &[u8]| [key, &[0]].concat();
         let after = Some(self.after.as_slice()).filter(|after| !after.is_empty());
         let (from, to) = match self.direction {
-            Direction::Ascending => (after.map(next), self.end.as_deref().map(next)),
-            Direction::Descending => (self.end.clone(), after.map(<[u8]>::to_vec)),
+            Direction::Ascending => (after.map(next), end.map(next)),
+            Direction::Descending => (end.map(<[u8]>::to_vec), after.map(<[u8]>::to_vec)),
         };
         let from = from.filter(|from| *from > scan.filter.from).unwrap_or_else(|| scan.filter.from.clone());
         (from, to.filter(|to| *to < scan.filter.to).unwrap_or_else(|| scan.filter.to.clone()))

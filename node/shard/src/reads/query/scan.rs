@@ -1,5 +1,5 @@
-//! Prepares a selection for this node's indexes, and visits the rows that it selects in a view. After a split, the
-//! view may also have the rows of the other half.
+//! Prepares a selection for this node's indexes, and visits the rows that it selects in a view. For a while after a split,
+//! some rows are among those of the other half.
 
 use std::ops::ControlFlow;
 
@@ -10,7 +10,7 @@ use berth_shared::query::row::{ABOVE, Parts, Row, UNREADABLE};
 use berth_shared::query::{self, Condition, Definition, Filter, Operator, Scalar, Selection, TENANT, Value};
 
 use super::Error;
-use crate::derived::View;
+use crate::derived::{IndexRange, View};
 
 /// Limit on the unreadable entities that are counted in one shard.
 const UNREADABLE_MAX: usize = 1000;
@@ -75,12 +75,9 @@ impl Plan {
         };
         let from = [&[UNREADABLE], start.as_bytes()].concat();
         let (mut visited, mut count) = (0, 0);
-        view.scan_index(
-            scan.hash,
-            &from,
-            Some(&[&from[..], &[ABOVE]].concat()),
-            Direction::Ascending,
-            &mut |key, _| {
+        let to = [&from[..], &[ABOVE]].concat();
+        for range in view.index_ranges(scan.hash) {
+            view.scan_index(range, &from, Some(&to), Direction::Ascending, &mut |key, _| {
                 let id = String::from_utf8_lossy(&key[1..]);
                 let tenant = query::tenant(&id).map_or_else(Value::null, Value::text);
                 let is_selected =
@@ -88,8 +85,8 @@ impl Plan {
                 count += u64::from(is_selected && view.store().holds(self.kind.as_bytes(), &key[1..]));
                 visited += 1;
                 if visited < UNREADABLE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            },
-        )?;
+            })?;
+        }
         Ok(count)
     }
 }
@@ -108,10 +105,11 @@ impl Scan {
         })
     }
 
-    /// Visits all rows with keys in `from..to`, until `visit` breaks. It gets each row's key and value. Blocks.
+    /// Visits the rows of one range with keys in `from..to`, until `visit` breaks. It gets each row's key and value. Blocks.
     pub(super) fn visit(
         &self,
         view: &View,
+        range: IndexRange,
         (from, to): (&[u8], &[u8]),
         direction: Direction,
         mut visit: impl FnMut(&[u8], &[u8], Visited<'_>) -> ControlFlow<()>,
@@ -120,12 +118,12 @@ impl Scan {
             return Ok(());
         }
         let mut damage = None;
-        view.scan_index(self.hash, from, Some(to), direction, &mut |key, value| {
+        view.scan_index(range, from, Some(to), direction, &mut |key, value| {
             let Some(parts) = Parts::of(key, value, self.on, self.with) else {
                 damage = Some(damaged(key));
                 return ControlFlow::Break(());
             };
-            if !view.store().holds(self.kind.as_bytes(), parts.id) {
+            if range.is_shared && !view.store().holds(self.kind.as_bytes(), parts.id) {
                 return visit(key, value, Visited::Foreign);
             }
             let matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);

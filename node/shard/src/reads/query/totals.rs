@@ -14,7 +14,7 @@ use berth_shared::seam::{BootInstant, Clock};
 
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::derived::{View, Viewer};
+use crate::derived::{IndexRange, View, Viewer};
 
 /// Limit on the size of a node's groups, which must fit into one response.
 const BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -84,7 +84,9 @@ impl Tally {
             // A shard's totals are kept apart at first, because they are dropped if its lease ends during the scan.
             let read = |view: &View, scan: &Scan| {
                 let mut shard = ShardTally::new(plan, scan, &self.aggregates);
-                shard.read(view, scan, &mut self.budget)?;
+                for range in view.index_ranges(scan.hash) {
+                    shard.read(view, scan, range, &mut self.budget)?;
+                }
                 Ok(shard)
             };
             if let Some(shard) = self.covered.read(plan, &source, viewer, read)? {
@@ -185,9 +187,9 @@ impl ShardTally {
         }
     }
 
-    fn read(&mut self, view: &View, scan: &Scan, budget: &mut Budget) -> Result<(), Error> {
+    fn read(&mut self, view: &View, scan: &Scan, range: IndexRange, budget: &mut Budget) -> Result<(), Error> {
         let (null, mut failure) = (Value::null(), None);
-        scan.visit(view, (&scan.filter.from, &scan.filter.to), Direction::Ascending, |_, _, visited| {
+        scan.visit(view, range, (&scan.filter.from, &scan.filter.to), Direction::Ascending, |_, _, visited| {
             let counted = match visited {
                 Visited::Match(row) => budget.count_row().and_then(|()| self.add(row, null.as_bytes())),
                 Visited::Mismatch => budget.count_row(),

@@ -31,6 +31,7 @@ impl Machine {
         let agenda = self.agenda.of_half(part);
         let mut half = Self::new(part.shard(), part.founded(), self.registry.clone(), head, window, agenda);
         half.derived = self.derived.of_half();
+        half.derived.follow(half.head.part);
         half.note_hash();
         half
     }
@@ -38,6 +39,7 @@ impl Machine {
     pub(crate) fn become_lower_half(&mut self, head: ShardHead) {
         self.head = head;
         self.agenda = self.agenda.of_half(self.part());
+        self.derived.follow(self.head.part);
         self.expected.clear();
         self.note_hash();
     }

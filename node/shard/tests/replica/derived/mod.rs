@@ -263,7 +263,11 @@ impl Replica {
             rows.push((values[0].to_json(), id.to_owned(), row::Parts::of(key, value, 1, 0).unwrap().version));
             ControlFlow::Continue(())
         };
-        self.view().scan_index(hash, &[], None, Direction::Ascending, &mut visit).unwrap();
+        let view = self.view();
+        for range in view.index_ranges(hash) {
+            view.scan_index(range, &[], None, Direction::Ascending, &mut visit).unwrap();
+        }
+        rows.sort_by_key(|(value, id, _)| (value.as_u64(), id.clone()));
         rows.retain(|(_, id, _)| !self.shard.has_lost(&key(id)));
         rows
     }

@@ -172,3 +172,59 @@ async fn a_purge_is_finished_by_the_half_of_its_entity() {
     assert!(upper.check());
     assert_eq!(upper.rows().len(), 3, "the erasure, the status and the mark");
 }
+
+/// The rows that a query of the first index reads, whichever shard they belong to.
+fn rows_read(replica: &Replica) -> usize {
+    let (view, mut rows) = (replica.view(), 0);
+    for range in view.index_ranges(replica.hashes()[0]) {
+        let mut count = |_: &[u8], _: &[u8]| {
+            rows += 1;
+            ControlFlow::Continue(())
+        };
+        view.scan_index(range, &[], None, Direction::Ascending, &mut count).unwrap();
+    }
+    rows
+}
+
+#[tokio::test(start_paused = true)]
+async fn halves_end_up_reading_only_their_rows() {
+    for steps in 0..4 {
+        let mut lower = Replica::of_both_halves(ALL).await;
+        let mut upper = lower.split().await;
+        lower.finish_backfill().await;
+        assert!(check_both(&lower, &upper).await);
+        assert_eq!(rows_read(&lower), 6, "an earlier release may still read these rows");
+
+        lower.shard.definitions().separate_halves();
+        for _ in 0..steps {
+            assert!(lower.shard.backfill(1).await.unwrap() || steps == 3);
+            assert!(check_both(&lower, &upper).await);
+        }
+        lower.run(&[(&ids(0, 2)[1], Add(1))]).await;
+        upper.run(&[(&ids(1, 1)[0], Erase)]).await;
+        let quarter = lower.split().await;
+        assert!(check_both(&lower, &quarter).await && upper.check());
+        for part in [&lower, &quarter] {
+            part.finish_backfill().await;
+            assert!(check_both(part, &upper).await);
+            assert_eq!(rows_read(part), part.log.counters.len(), "after {steps} steps");
+        }
+
+        // A start sweeps neither its own rows nor those of the others, and a snapshot carries them.
+        upper.reopen(ALL);
+        upper.shard.definitions().separate_halves();
+        upper.finish_backfill().await;
+        assert!(check_both(&upper, &lower).await && quarter.check());
+        assert_eq!(rows_read(&upper), 2);
+        let mut moved = Replica::new(ALL).await;
+        moved.shard = open_shard(upper.shard.id(), &moved.store, &moved.seams, Registry::built_in(), ALL, 1 << 20);
+        moved.install(&upper, true).await;
+        assert!(moved.check());
+
+        upper.reopen(NOTHING);
+        upper.finish_backfill().await;
+        assert!(check_both(&lower, &quarter).await);
+        let index_rows = lower.rows().into_iter().filter(|(key, _)| key[0] == 2).count();
+        assert_eq!(index_rows, 2 * 3, "only the rows of the upper half are gone");
+    }
+}
