@@ -28,6 +28,7 @@ use berth_node_shard::group::{
 use berth_node_storage::journal::Journal;
 use berth_node_storage::record::Batch;
 use berth_node_transport::peers::Peers;
+use berth_node_transport::wire::EventCheck;
 use berth_shared::ids::{LogId, LogIndex, NodeId, ReplicaId, ShardId, Term};
 use berth_shared::planted::{self, Bug};
 use berth_shared::round_trip::TimeLimit;
@@ -37,6 +38,8 @@ use berth_shared::seam::{BootInstant, Seams};
 use super::campaign::{Campaigner, View, rank};
 use super::candidacy::Candidacy;
 use super::inbox::{Arrived, Heard};
+use super::intake::Intake;
+use super::last_copy::{self, LastCopy};
 use super::leadership::Leadership;
 use super::membership::meet;
 use super::message::Vote;
@@ -66,6 +69,7 @@ pub(super) struct Start<'a> {
     pub(super) peers: Peers,
     pub(super) seams: Seams,
     pub(super) snapshot_turns: Arc<Semaphore>,
+    pub(super) intake: Arc<Intake>,
     pub(super) candidacy: Arc<Candidacy>,
     /// Voters of a new group. An existing one has its members in its log.
     pub(super) voters: &'a [(NodeId, String)],
@@ -88,6 +92,7 @@ pub(super) struct RaftGroup<R: Runtime> {
     /// Log entries that members still need.
     needed: Needed,
     heard: Arc<Heard>,
+    last_copy: Arc<LastCopy>,
     /// True if this replica is a voter in the applied membership.
     voter: Arc<AtomicBool>,
     /// Vote floor: last log id of a replica deleted here that had the same id.
@@ -103,13 +108,16 @@ pub(super) struct RaftGroup<R: Runtime> {
     ended: CancellationToken,
 }
 
-/// Periodic work of a node's task for each of its groups, whatever their runtime.
+/// What a node does with each of its groups, whatever their runtime.
 pub(super) trait Paced: Send + Sync {
     /// Stands for election if it is time to, and sends heartbeats if this replica leads and `heartbeat` is set.
     fn tick(&self, now: BootInstant, heartbeat: bool, connected: &[NodeId]);
 
     /// Ends the back-off for the member on `node`, because the connection to it is back.
     fn returned(&self, node: NodeId);
+
+    /// Says whether this replica lacks any of another one's events; `None` if it cannot tell.
+    fn lacks_events(&self, check: EventCheck) -> BoxFuture<'_, Option<bool>>;
 }
 
 /// A started group, and the inbox for its messages.
@@ -303,6 +311,10 @@ impl<R: Runtime> Paced for RaftGroup<R> {
             self.trigger("trying a member again", self.raft.trigger().reset_backoff([member.0]));
         }
     }
+
+    fn lacks_events(&self, check: EventCheck) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(last_copy::lacks_events(&self.machine, self, check))
+    }
 }
 
 impl<R: Runtime> Group for RaftGroup<R> {
@@ -374,7 +386,7 @@ impl<R: Runtime> Group for RaftGroup<R> {
             sees_quorum: self.sees_quorum() && self.has_reached_floor(),
             outlived_by: self.heard.outlived_by(),
             superseded_by: self.heard.superseded_by(),
-            is_contradicted: self.heard.is_contradicted.load(std::sync::atomic::Ordering::Relaxed),
+            is_contradicted: self.heard.is_contradicted.load(Ordering::Relaxed) || self.last_copy.is_found(),
             is_below_floor: !self.has_reached_floor(),
         }
     }
@@ -450,6 +462,10 @@ impl<R: Runtime> Group for RaftGroup<R> {
             self.founder.halves.note_in_the_way(half);
         }
         is_free
+    }
+
+    fn is_covered_by(&self, leader: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(self.last_copy.is_covered_by(leader))
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

@@ -15,8 +15,9 @@ use berth_node_shard::Shard;
 use berth_node_shard::group::Group;
 use berth_node_storage::journal::Journal;
 use berth_node_transport::peers::Peers;
+use berth_node_transport::wire::EventCheck;
 use berth_shared::ids::{NodeId, ReplicaId, ShardId};
-use berth_shared::peer::Reply;
+use berth_shared::peer::{self, Reply};
 use berth_shared::planted::{self, Bug};
 use berth_shared::regions::Regions;
 use berth_shared::seam::simulation::{self, SplitStep};
@@ -25,6 +26,7 @@ use berth_shared::seam::{BootInstant, Seams, Spawner};
 use super::candidacy::Candidacy;
 use super::group::{Paced, RaftGroup, Start, Started};
 use super::inbox::{self, Arrived};
+use super::intake::Intake;
 use super::message::Answer;
 use super::{Error, Founder, HEARTBEAT, Halves, NewHalf, Runtime, SystemRuntime, snapshot};
 
@@ -42,6 +44,7 @@ struct Shared {
     peers: Peers,
     seams: Seams,
     snapshot_turns: Arc<Semaphore>,
+    intake: Arc<Intake>,
     /// Bounded by the shards of the cluster.
     hosted: RwLock<BTreeMap<ShardId, RunningGroup>>,
     /// Shards whose members have written to a replica that is not here.
@@ -65,6 +68,7 @@ impl Groups {
             peers,
             seams: seams.clone(),
             snapshot_turns,
+            intake: Arc::default(),
             hosted: RwLock::default(),
             missed: Mutex::default(),
             halves: Arc::default(),
@@ -136,6 +140,7 @@ impl Groups {
             peers,
             seams,
             snapshot_turns,
+            intake: self.shared.intake.clone(),
             candidacy,
             voters: &[],
             first_owner: false,
@@ -206,6 +211,27 @@ impl Groups {
         if let Some(reply) = refused {
             inbox::answer(reply, &Answer::NotHosted);
         }
+    }
+
+    /// Tells another node whether the replica here lacks any of its events. Returns at once.
+    pub fn check_events(&self, check: EventCheck, reply: Reply) {
+        let group = self.shared.hosted.read().get(&check.shard).map(|hosted| hosted.group.clone());
+        self.shared.seams.spawner.spawn(async move {
+            let is_lacking = match group {
+                Some(group) => group.lacks_events(check).await,
+                None => None,
+            };
+            match peer::encode(&is_lacking) {
+                Ok(payload) => reply.send(payload),
+                Err(error) => tracing::error!(%error, "cannot encode an answer"),
+            }
+        });
+    }
+
+    /// Returns the source of the notice about snapshots that do not fit on the disk.
+    pub fn snapshot_notice(&self) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+        let (intake, clock) = (self.shared.intake.clone(), self.shared.seams.clock.clone());
+        move || intake.notice(clock.now())
     }
 
     /// True if a group has counted on a replica that is not here, and `is_still_missed`. Other such shards are forgotten.

@@ -24,6 +24,7 @@ use berth_shared::round_trip::ELECTION_TIMEOUT;
 use berth_shared::seam::{BootInstant, Seams};
 
 use super::check::{self, Ours};
+use super::last_copy::LastCopy;
 use super::message::{Answer, Append, Appended, Request, Transferred, Vote};
 use super::staleness::StalenessBounds;
 use super::{PROMISE_MIN, RaftOf, Runtime, Types, from_raft, snapshot};
@@ -60,6 +61,7 @@ pub(super) struct Inbox<R: Runtime> {
     /// True if this replica was started with data, and no leader has written to it since.
     pub(super) is_as_started: bool,
     pub(super) heard: Arc<Heard>,
+    pub(super) last_copy: Arc<LastCopy>,
     pub(super) snapshots: snapshot::Receiver<R>,
     pub(super) peers: Peers,
     pub(super) seams: Seams,
@@ -184,6 +186,7 @@ impl<R: Runtime> Inbox<R> {
             return None;
         }
         let checked = match &request {
+            _ if self.last_copy.is_found() => Err(check::CONTRADICTS_COMMITTED),
             Request::Append(append) => check::append(&ours, append),
             Request::Vote(campaign) | Request::PreVote(campaign) => check::campaign(&ours, campaign),
             Request::Transfer(transfer) => check::transfer(&ours, transfer),
@@ -228,7 +231,7 @@ impl<R: Runtime> Inbox<R> {
                 answer(reply, &transferred.unwrap_or_else(failed));
             }),
             Request::Snapshot(part) => {
-                self.snapshots.take(&part, &message, reply);
+                self.snapshots.take(from, &part, &message, reply);
                 return None;
             }
         };

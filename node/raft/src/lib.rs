@@ -21,6 +21,8 @@ mod halves;
 #[cfg(test)]
 mod hostile_test;
 mod inbox;
+mod intake;
+mod last_copy;
 mod leadership;
 mod log;
 mod losses;

@@ -163,7 +163,8 @@ pub(super) enum Transferred {
 pub(super) struct SnapshotPart<'a> {
     pub(super) stream: u64,
     pub(super) vote: Vote,
-    /// In the store's encoding, which numbers the chunks and marks the last one.
+    /// In the store's encoding, which numbers the chunks and marks the last one. Since version 14, a stream begins with an
+    /// empty one, which asks whether the member has room.
     #[serde(serialize_with = "serde_bytes::serialize")]
     pub(super) chunk: &'a [u8],
 }

@@ -1,34 +1,31 @@
 //! Transfers snapshots: a leader streams a shard to a member that its log no longer reaches. Chunks are acknowledged one by
 //! one, and only between regions are several in flight. The receiver stages them and replaces the shard in one step after the last.
 
+mod receiver;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::{OptionalSend, StoredMembership};
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
 
 use berth_node_shard::Shard;
 use berth_node_storage::store::{ShardHead, Staging};
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::peer::{Class, Reply};
+use berth_shared::peer::Class;
 use berth_shared::planted::{self, Bug};
-use berth_shared::seam::simulation::{self, Phase};
-use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::seam::BootInstant;
 
-use super::check;
-use super::inbox::{answer, ours};
 use super::message::{Answer, Request, SnapshotPart, Vote};
 use super::network::Route;
-use super::{RaftOf, Runtime, Types, decode_membership, from_raft, to_raft};
+use super::{Runtime, Types, decode_membership, to_raft};
+
+pub(super) use receiver::Receiver;
 
 /// Snapshots that a node sends concurrently. Each retains the pages of its moment in the store's file.
 pub(super) const SENDS_MAX: usize = 2;
@@ -38,12 +35,8 @@ const CHUNK_MAX: Duration = Duration::from_secs(10);
 /// and takes one of [`SENDS_MAX`] turns, so a slower one is abandoned in favour of another.
 const STREAM_GRACE: Duration = Duration::from_secs(30);
 const STREAM_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// Silence after which the receiver takes a stream for abandoned.
-const STALL_MAX: Duration = Duration::from_secs(15);
 /// Chunks in flight between regions. With one, a stream would move only 1 MiB per round trip.
 const DISTANT_WINDOW: usize = 8;
-/// Chunks that wait to be written: those in flight, and one from a call that the sender gave up.
-const WAITING_MAX: usize = DISTANT_WINDOW + 1;
 
 /// A snapshot as the consensus library passes it around.
 pub(super) enum SnapshotHandle {
@@ -82,13 +75,21 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
     }
     check_hold::<R>(shard)?;
     let _turn = route.network.snapshot_turns.acquire().await.map_err(failed)?;
+    let (clock, stream) = (&route.network.seams.clock, route.network.seams.random.next_u64());
+    if peers.version(route.to).is_some_and(|version| version >= ClusterVersion::SNAPSHOT_OFFERS) {
+        // A member may lack room for days, and nothing is read for it meanwhile.
+        match route.ask(Class::Bulk, &Request::Snapshot(SnapshotPart { stream, vote, chunk: &[] }), CHUNK_MAX).await? {
+            Answer::SnapshotPart => {}
+            Answer::Installed(higher) => return Ok(SnapshotResponse::new(higher.to_raft::<R>())),
+            other => return Err(Unreachable::from_string(format!("the snapshot is not taken: {other:?}")).into()),
+        }
+    }
     // An earlier release would refuse the unknown table. A later one rebuilds whatever it does not get.
     let knows_derived = peers.version(route.to).is_some_and(|version| version >= ClusterVersion::FEED_AND_QUERIES);
     let reader = if knows_derived { shard.snapshot_with_derived().await } else { shard.snapshot().await };
     let mut reader = reader.map_err(failed)?;
     // The shard may have split in the meantime.
     check_hold::<R>(shard)?;
-    let (clock, stream) = (&route.network.seams.clock, route.network.seams.random.next_u64());
     let mut pace = Pace::new(clock.now());
     let applied = reader.head().applied;
     let _kept = route.network.needed.begin(route.replica, applied.map_or(0, |applied| applied.index));
@@ -160,99 +161,6 @@ impl Pace {
 
 fn failed<R: Runtime>(why: impl ToString) -> StreamingError<Types<R>> {
     NetworkError::from_string(why).into()
-}
-
-/// Receives the snapshots of one shard, one at a time.
-pub(super) struct Receiver<R: Runtime> {
-    shard: Arc<Shard>,
-    raft: RaftOf<R>,
-    seams: Seams,
-    current: Mutex<Option<Current>>,
-}
-
-/// The stream being received.
-struct Current {
-    stream: u64,
-    parts: mpsc::Sender<Part>,
-}
-
-struct Part {
-    vote: Vote,
-    chunk: Bytes,
-    reply: Reply,
-}
-
-impl<R: Runtime> Receiver<R> {
-    pub(super) fn new(shard: Arc<Shard>, raft: RaftOf<R>, seams: Seams) -> Self {
-        Self { shard, raft, seams, current: Mutex::new(None) }
-    }
-
-    /// Queues a part, which is answered when it is written. The first part of another stream ends the current one, because a
-    /// leader starts a new stream only after it has given up the one before.
-    pub(super) fn take(&self, part: &SnapshotPart<'_>, message: &Bytes, reply: Reply) {
-        let SnapshotPart { stream, vote, chunk } = part;
-        let ours = Vote::from_raft::<R>(&self.raft.server_metrics().borrow_watched().vote);
-        if ours.term > vote.term {
-            // From a deposed leader. It must not replace what the present one sends.
-            return answer(reply, &Answer::Installed(ours));
-        }
-        let part = Part { vote: *vote, chunk: message.slice_ref(chunk), reply };
-        let mut current = self.current.lock();
-        let parts = match &*current {
-            Some(current) if current.stream == *stream => current.parts.clone(),
-            _ => {
-                let (parts, inbox) = mpsc::channel(WAITING_MAX);
-                *current = Some(Current { stream: *stream, parts: parts.clone() });
-                let receiving = receive(self.shard.clone(), self.raft.clone(), inbox, self.seams.clone());
-                self.seams.spawner.spawn(receiving);
-                parts
-            }
-        };
-        // A part that finds no room is not answered, and its sender starts over.
-        drop(parts.try_send(part));
-    }
-}
-
-/// Receives one stream to its end. The rows written so far are deleted if this ends early.
-async fn receive<R: Runtime>(shard: Arc<Shard>, raft: RaftOf<R>, mut parts: mpsc::Receiver<Part>, seams: Seams) {
-    let _phase = simulation::during(Phase::Installation);
-    let id = shard.id();
-    let mut staging = match shard.stage().await {
-        Ok(staging) => staging,
-        Err(error) => return tracing::warn!(shard = %id, %error, "cannot receive a snapshot"),
-    };
-    loop {
-        let Part { vote, chunk, reply } = match seams.spawner.timeout(STALL_MAX, parts.recv()).await {
-            Some(Some(part)) => part,
-            Some(None) => return tracing::info!(shard = %id, "snapshot abandoned for a newer one"),
-            None => return tracing::info!(shard = %id, "snapshot abandoned: the sender went silent"),
-        };
-        if let Err(error) = staging.add(chunk).await {
-            tracing::warn!(shard = %id, %error, "part of a snapshot refused");
-            return answer(reply, &Answer::Failed(error.to_string()));
-        }
-        if !staging.is_whole() {
-            answer(reply, &Answer::SnapshotPart);
-            continue;
-        }
-        let meta = match staging.head().map(meta::<R>) {
-            Some(Ok(meta)) => meta,
-            Some(Err(error)) => return answer(reply, &Answer::Failed(error.to_string())),
-            None => return answer(reply, &Answer::Failed("the snapshot has no head".to_owned())),
-        };
-        let (last, members) = (meta.last_log_id.as_ref(), meta.last_membership.log_id().as_ref());
-        let ours = ours::<R>(&raft.metrics().borrow_watched());
-        if let Err(why) = check::snapshot(&ours, vote, last.map(from_raft), members.map(from_raft)) {
-            tracing::error!(shard = %id, why, "refusing an invalid snapshot");
-            return answer(reply, &Answer::Failed(why.to_owned()));
-        }
-        tracing::info!(shard = %id, last = ?meta.last_log_id, "snapshot received");
-        let snapshot = Snapshot::<R> { meta, snapshot: SnapshotHandle::Received(Box::new(staging)) };
-        return match raft.install_full_snapshot(vote.to_raft::<R>(), snapshot).await {
-            Ok(response) => answer(reply, &Answer::Installed(Vote::from_raft::<R>(&response.vote))),
-            Err(error) => answer(reply, &Answer::Failed(error.to_string())),
-        };
-    }
 }
 
 /// Snapshot metadata of a head.

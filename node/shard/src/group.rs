@@ -209,6 +209,12 @@ pub trait Group: Send + Sync + fmt::Debug {
         true
     }
 
+    /// True if the replica on `leader` has all events of this one, which may thus be deleted or replaced. False also if that is not
+    /// known yet. If events are missing there, this replica becomes [contradicted](Status::is_contradicted).
+    fn is_covered_by(&self, _leader: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+
     /// Ends this replica's part in the group.
     fn stop(&self) -> BoxFuture<'_, ()>;
 }

@@ -173,6 +173,7 @@ impl Node {
         notices.of_keys(&self.guard);
         observe::files(&self.metrics, &journal, &store);
         let groups = Groups::new(identity.node, peers.clone(), &seams.for_consensus());
+        notices.of_snapshots(&groups);
         let owners = Owners::new(
             identity.node,
             config.address().to_owned(),

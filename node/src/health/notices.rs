@@ -22,6 +22,7 @@ use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::OlderCopies;
 use crate::config::ShardConfig;
 use crate::disk::Disk;
+use crate::raft::Groups;
 use crate::recovery::survey::{ADMIN_PORT_IS, Named};
 use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
@@ -201,6 +202,10 @@ impl Notices {
 
     pub(crate) fn of_drain(&self, obstacle: impl Fn() -> Option<String> + Send + Sync + 'static) {
         self.0.lock().push(Box::new(obstacle));
+    }
+
+    pub(crate) fn of_snapshots(&self, groups: &Groups) {
+        self.0.lock().push(Box::new(groups.snapshot_notice()));
     }
 
     pub(crate) fn of_archive(&self, lag: &Arc<Lag>) {

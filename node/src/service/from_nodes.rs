@@ -5,13 +5,13 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ShardId, Term};
+use berth_shared::ids::{NodeId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::peer::{self, Incoming, Reply};
 
 use super::{Service, deliveries};
-use crate::cluster::reconcile::prepare_split;
+use crate::cluster::reconcile::{Admission, prepare_split};
 use crate::record::Delivery;
 use crate::recovery::survey::Holding;
 use crate::shard::messaging::relay::Receipt;
@@ -35,7 +35,8 @@ impl Service {
                 reply.send(Bytes::new());
             }
             Ok(NodeRequest::Plan) => send(reply, &self.plans.newest().as_deref()),
-            Ok(NodeRequest::Host { shard, epoch, term }) => self.host(shard, epoch, term, reply),
+            Ok(NodeRequest::Host { shard, epoch, term }) => self.host(peer.node, shard, epoch, term, reply),
+            Ok(NodeRequest::LacksEvents(check)) => self.groups.check_events(check, reply),
             Ok(NodeRequest::Warm { shard, keys }) => self.warm(shard, &keys, reply),
             Ok(NodeRequest::Members { shard }) => self.confirm_members(shard, reply),
             Ok(NodeRequest::Holdings { shards }) => {
@@ -94,14 +95,22 @@ impl Service {
         });
     }
 
-    fn host(&self, shard: ShardId, epoch: u64, term: Term, reply: Reply) {
+    fn host(&self, owner: Option<NodeId>, shard: ShardId, epoch: u64, term: Term, reply: Reply) {
         let plan = self.plans.newest();
         let known = plan.as_ref().map_or(0, |plan| plan.epoch);
         if known < epoch {
             tracing::debug!(%shard, epoch, known, "an owner has a newer plan than this node");
         }
+        let group = self.shard_table.get(shard).map(|hosted| hosted.group.clone());
         let admitted = (self.admit)(shard, term, plan);
-        self.seams.spawner.spawn(async move { send(reply, &admitted.await) });
+        self.seams.spawner.spawn(async move {
+            // A replica that is still here from an earlier membership must not follow an owner that lacks its events.
+            let is_covered = match group.zip(owner) {
+                Some((group, owner)) => group.is_covered_by(owner).await,
+                None => true,
+            };
+            send(reply, &if is_covered { admitted.await } else { Admission::Busy });
+        });
     }
 
     fn prepare_split(&self, part: Part, reply: Reply) {

@@ -83,6 +83,7 @@ impl Handler for Service {
             NodeRequest::Raft { to, shard, message } => {
                 self.0.handle(peer.node, to, shard, payload.slice_ref(message), reply);
             }
+            NodeRequest::LacksEvents(check) => self.0.check_events(check, reply),
             other => panic!("{other:?} is not asked here"),
         }
     }

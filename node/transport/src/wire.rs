@@ -3,7 +3,7 @@
 //!
 //! A change to these types changes the wire format: it needs a new [`berth_shared::cluster_version::ClusterVersion`].
 
-use berth_shared::ids::{ClusterId, NodeId, ReplicaId, ShardId, Term};
+use berth_shared::ids::{ClusterId, LogId, NodeId, ReplicaId, ShardId, Term, Version};
 use berth_shared::report::Member;
 use bytes::Bytes;
 use schemars::JsonSchema;
@@ -72,6 +72,19 @@ pub enum NodeRequest<'a> {
     MembersAndPart { shard: ShardId },
     /// Answered with [`berth_shared::region_view::RegionReport`]. Since version 13.
     Regions,
+    /// Answered with an `Option<bool>`: true if the node's replica lacks any of the events, and `None` if it cannot tell. Since
+    /// version 14.
+    LacksEvents(EventCheck),
+}
+
+/// The newest events of a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventCheck {
+    pub shard: ShardId,
+    /// The last entry that the replica has applied.
+    pub applied: LogId,
+    /// Each as kind, id, version and time.
+    pub events: Vec<(String, String, Version, u64)>,
 }
 
 /// How far a node's journal has come, counted in batches.

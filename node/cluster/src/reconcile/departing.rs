@@ -1,6 +1,7 @@
 //! Deletes replicas that the plan no longer places here and that were removed from their group. Removed members are not
 //! notified, because the leader stops writing to them, so a replica without a known owner asks. It is deleted only after a
-//! quorum of its group has confirmed the removal: nobody relies on its data or its vote any more.
+//! quorum of its group has confirmed the removal: nobody relies on its data or its vote any more. It stays if it has events
+//! that the group lacks.
 //!
 //! Also deletes replicas of an earlier incarnation, if their shard was recovered without them (see [`crate::recovery`]),
 //! whatever the plan says. Otherwise returning members would elect one of themselves and continue beside the recovered shard.
@@ -145,7 +146,9 @@ impl Departing {
             self.hosted().filter_map(|hosted| Some((hosted.shard.id(), hosted.group.status().superseded_by?)));
         let deleting = superseded.map(|(shard, by)| async move {
             let Some(confirmed) = self.ask(by, shard).await else { return };
-            if self.shard_table.any(shard).is_some_and(|hosted| hosted.group.status().superseded_by == Some(by)) {
+            if self.shard_table.any(shard).is_some_and(|hosted| hosted.group.status().superseded_by == Some(by))
+                && self.is_covered(shard, by).await
+            {
                 tracing::warn!(%shard, %by, "this replica comes from an older copy of the data directory, and is rebuilt");
                 (self.let_go)(shard, confirmed.last).await;
             }
@@ -174,11 +177,19 @@ impl Departing {
             }
             asked.push(node);
             let Some(confirmed) = self.ask(node, shard).await else { continue };
-            if !confirmed.voters.contains(&self.node) && !confirmed.learners.contains(&self.node) {
+            if !confirmed.voters.contains(&self.node)
+                && !confirmed.learners.contains(&self.node)
+                && self.is_covered(shard, node).await
+            {
                 (self.let_go)(shard, confirmed.last).await;
             }
             return;
         }
+    }
+
+    async fn is_covered(&self, shard: ShardId, leader: NodeId) -> bool {
+        let Some(group) = self.shard_table.any(shard).map(|hosted| hosted.group.clone()) else { return false };
+        group.is_covered_by(leader).await
     }
 
     async fn ask(&self, node: NodeId, shard: ShardId) -> Option<ConfirmedMembership> {

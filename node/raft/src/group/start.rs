@@ -21,6 +21,7 @@ use crate::campaign::{Campaigner, FirstCandidate};
 use crate::founding::{check, prepare_replica};
 use crate::group::{RaftGroup, Start, Started};
 use crate::inbox::{Heard, Inbox};
+use crate::last_copy::LastCopy;
 use crate::leadership::Leadership;
 use crate::needed::Needed;
 use crate::network::Network;
@@ -46,7 +47,8 @@ const GROUP_QUEUE_MAX: u64 = 4096;
 
 impl<R: Runtime> RaftGroup<R> {
     pub(crate) async fn start(start: Start<'_>) -> Result<Started<R>, Error> {
-        let Start { shard, founder, peers, seams, snapshot_turns, candidacy, voters, first_owner, is_new_half } = start;
+        let Start { voters, first_owner, is_new_half, .. } = start;
+        let Start { shard, founder, peers, seams, snapshot_turns, intake, candidacy, .. } = start;
         let (id, node, journal) = (shard.id(), founder.node, founder.journal.clone());
         let failed = |reason: String| Error::Start { shard: id, reason };
         check(&shard, &journal).map_err(failed)?;
@@ -96,7 +98,8 @@ impl<R: Runtime> RaftGroup<R> {
         leadership.clone().watch(id, &raft, blank, stopping.clone(), &seams);
         let heard = Arc::new(Heard::default());
         let (of, heard_by) = (raft.clone(), heard.clone());
-        let snapshots = snapshot::Receiver::new(shard.clone(), raft.clone(), seams.clone());
+        let last_copy = Arc::new(LastCopy::new(shard.clone(), journal.clone(), peers.clone(), seams.clone()));
+        let snapshots = snapshot::Receiver::new(shard.clone(), raft.clone(), intake, last_copy.clone(), seams.clone());
         let (vote_floor, seams_of) = (journal.vote_floor(id), seams.clone());
         let arrivals = Inbox {
             shard: id,
@@ -108,6 +111,7 @@ impl<R: Runtime> RaftGroup<R> {
             is_blank,
             is_as_started: !is_blank,
             heard: heard_by,
+            last_copy: last_copy.clone(),
             snapshots,
             peers: peers.clone(),
             seams: seams_of,
@@ -128,6 +132,7 @@ impl<R: Runtime> RaftGroup<R> {
             leadership,
             needed,
             heard,
+            last_copy,
             voter,
             vote_floor,
             campaigner,

@@ -20,6 +20,10 @@ impl Shard {
         self.store.snapshot_with_derived(self.id).await
     }
 
+    pub async fn room_for_snapshots(&self) -> Result<store::SnapshotRoom, store::Error> {
+        self.store.room_for_snapshots().await
+    }
+
     /// Starts receiving a snapshot from another replica; see [`Self::install`].
     pub async fn stage(&self) -> Result<Staging, store::Error> {
         let staging = self.store.stage(self.id).await?;
@@ -53,6 +57,7 @@ impl Shard {
             self.holding.set_part(part.unwrap_or(machine.part()));
             machine.reset(installed.publish(), window, agenda);
             machine.derived.replace_by(derived);
+            machine.derived.follow(part);
             self.agenda_changed.notify_waiters();
             self.report(&machine);
         }

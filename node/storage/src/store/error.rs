@@ -29,6 +29,9 @@ pub enum Error {
     /// A snapshot, or its last chunk, is not valid. Nothing of the chunk was taken.
     #[error("a snapshot is not sound: {0}")]
     Snapshot(#[from] SnapshotError),
+    /// A chunk of a snapshot was not taken.
+    #[error("the data does not fit on the disk above store.reserve; enlarge the disk")]
+    NoRoom,
     #[error("nothing of shard {0} was ever written")]
     Absent(ShardId),
     /// Without the journal there is no checkpoint. The store stops in the state of the last one.

@@ -216,7 +216,7 @@ pub use plain::{Rows, Scan};
 pub use redaction::{Redaction, without_reply};
 pub use snapshot::SnapshotReader;
 pub use split::Divided;
-pub use staging::{Installed, Staging};
+pub use staging::{Installed, SnapshotRoom, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
 pub use tables::Table;

@@ -18,6 +18,9 @@ use super::vacuum::Change;
 use super::{Error, Shared, Store, generation};
 use crate::record::{AgendaChange, MEMORY_LANE_MAX};
 
+/// Bytes on the disk per byte of a chunk, at most: its keys get prefixes, and pages may be half empty.
+const DISK_BYTES_PER_BYTE: u64 = 3;
+
 /// A snapshot being received. Dropping it abandons it, and its rows are deleted.
 pub struct Staging {
     store: Store,
@@ -40,6 +43,15 @@ pub struct Installed {
     agenda: Vec<AgendaChange>,
 }
 
+/// The room for snapshots on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotRoom {
+    /// Bytes that they may take without reaching the disk's reserve.
+    pub spare_bytes: u64,
+    /// Size of the store's file.
+    pub file_bytes: u64,
+}
+
 /// Protects a generation from being cleared or reused.
 pub(super) struct Reservation {
     shared: Arc<Shared>,
@@ -48,6 +60,12 @@ pub(super) struct Reservation {
 }
 
 impl Store {
+    pub async fn room_for_snapshots(&self) -> Result<SnapshotRoom, Error> {
+        let shared = self.shared.clone();
+        let spare_bytes = self.shared.seams.spawner.blocking(move || shared.spare_bytes()).await?;
+        Ok(SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() })
+    }
+
     /// Begins to receive a snapshot of `shard`. Waits until the rows of abandoned ones are deleted, so that the file holds no
     /// more than one per concurrent receiver.
     pub async fn stage(&self, shard: ShardId) -> Result<Staging, Error> {
@@ -101,7 +119,7 @@ impl Staging {
         &self.states
     }
 
-    /// Verifies and writes the next chunk, without an fsync. A refused chunk has no effect, and a cancelled call can be
+    /// Verifies and writes the next chunk, without an fsync, if the disk has room. A refused chunk has no effect, and a cancelled call can be
     /// repeated.
     pub async fn add(&mut self, chunk: Bytes) -> Result<(), Error> {
         let (received, reservation) = (self.received.clone(), self.reservation.clone());
@@ -109,6 +127,9 @@ impl Staging {
         // The closure holds the reservation: if this future is dropped, no rows may be written after they were cleared.
         let work = move || {
             let (mut taken, shared) = (received.take(&chunk)?, &reservation.shared);
+            if shared.spare_bytes()? < DISK_BYTES_PER_BYTE * chunk.len() as u64 {
+                return Err(Error::NoRoom);
+            }
             taken.rows.retain(|row| keeps_derived || row.kind != Table::Derived);
             shared.stage_rows(reservation.shard, std::mem::take(&mut taken.rows))?;
             Ok(taken)

@@ -208,7 +208,7 @@ impl Shared {
 
     /// Free bytes that a copy may take. It leaves half as much again as the reserve, so that it never makes the node refuse
     /// commands, and room for the changes that are on their way into the file.
-    fn spare_bytes(&self) -> Result<u64, Error> {
+    pub(super) fn spare_bytes(&self) -> Result<u64, Error> {
         let space = self.disk()?.space().map_err(|error| Error::Disk(Arc::new(error)))?;
         let (reserve, pending) =
             (space.reserve(self.config.reserve_bytes), self.queue.lock().pending_bytes(&self.config));

@@ -172,6 +172,18 @@ impl Cluster {
         self.execute(&Call::new("counter", id, "add", "{}", key)).await
     }
 
+    /// Writes a document of about `bytes` for each number.
+    pub(crate) async fn put_documents(&self, numbers: std::ops::Range<usize>, bytes: usize) {
+        let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(bytes));
+        for id in numbers.map(|number| number.to_string()) {
+            self.until("a document is written", async || {
+                self.execute(&Call::new("document", &id, "put", &body, &id)).await.is_ok()
+            })
+            .await;
+            self.seams.spawner.sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Runs a command under a key that the gateway has just made.
     pub(crate) async fn execute_unkeyed(&self, kind: &str, id: &str, command: &str, body: &str) -> Result<u64, Code> {
         let (key, created_micros) = (self.seams.random.next_u128().to_string(), self.gateway_clock.wall_micros());

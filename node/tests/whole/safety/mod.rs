@@ -7,5 +7,6 @@ mod delayed;
 mod distance;
 mod fence;
 mod older_copies;
+mod snapshots;
 mod stops;
 mod versions;

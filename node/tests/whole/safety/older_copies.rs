@@ -1,5 +1,9 @@
 //! A node starts from an older copy of its disk while the whole cluster restarts.
 
+use std::time::Duration;
+
+use berth_shared::config::ByteSize;
+
 use super::cluster::{Cluster, IDS};
 
 async fn write_all(cluster: &Cluster, key: &str) {
@@ -56,4 +60,47 @@ async fn a_node_that_the_copy_outvotes_says_that_it_has_the_writes() {
     cluster
         .until("it says so", async || notices(&cluster).await.contains("has acknowledged writes that the owner lacks"))
         .await;
+}
+
+/// The other two go on without the writes, for so long that the node is replaced or the log is purged.
+#[tokio::test(start_paused = true)]
+async fn the_last_copy_outlasts_replacement_and_snapshots() {
+    for (replace_after, documents) in [(5, 0), (5, 60), (3600, 60)] {
+        let mut cluster = Cluster::start(3, |config| {
+            config.cluster.replace_after.0 = Duration::from_secs(replace_after);
+            config.journal.live_size = ByteSize(1 << 20);
+        })
+        .await;
+        let copy = cluster.machines[2].disk.process_killed();
+        cluster.stop(1).await;
+        for id in IDS {
+            cluster.add(id, "lost").await.unwrap();
+        }
+        cluster.pass(1).await;
+        cluster.stop(0).await;
+        cluster.stop(2).await;
+        cluster.machines[2].disk = copy;
+        cluster.run(1).await.unwrap();
+        cluster.run(2).await.unwrap();
+        // The same versions as the lost events, in later terms.
+        for _ in 0..4 {
+            for id in IDS {
+                assert_eq!(cluster.add(id, "other").await, Ok(1));
+            }
+            cluster.stop(1).await;
+            cluster.run(1).await.unwrap();
+        }
+        cluster.put_documents(0..documents, 50_000).await;
+        cluster.pass(30).await;
+        for _ in 0..2 {
+            cluster.run(0).await.unwrap();
+            cluster.pass(30).await;
+            let notices = notices(&cluster).await;
+            assert!(
+                notices.contains("(like 2 more) has acknowledged writes"),
+                "{replace_after} {documents}: {notices}"
+            );
+            cluster.stop(0).await;
+        }
+    }
 }

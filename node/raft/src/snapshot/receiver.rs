@@ -1,0 +1,151 @@
+//! Receives a shard's snapshots: admits one, stages its chunks, and hands it to the consensus library.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use berth_node_shard::Shard;
+use berth_node_storage::store::{self, Staging};
+use berth_shared::ids::NodeId;
+use berth_shared::peer::Reply;
+use berth_shared::seam::Seams;
+use berth_shared::seam::simulation::{self, Phase};
+
+use super::{DISTANT_WINDOW, Snapshot, SnapshotHandle, meta};
+use crate::inbox::{answer, ours};
+use crate::intake::{Intake, Turn};
+use crate::last_copy::LastCopy;
+use crate::message::{Answer, SnapshotPart, Vote};
+use crate::{RaftOf, Runtime, check, from_raft};
+
+/// Silence after which the receiver takes a stream for abandoned.
+const STALL_MAX: Duration = Duration::from_secs(15);
+/// Chunks that wait to be written: those in flight, and one from a call that the sender gave up.
+const WAITING_MAX: usize = DISTANT_WINDOW + 1;
+
+/// Receives the snapshots of one shard, one at a time.
+pub(crate) struct Receiver<R: Runtime> {
+    target: Arc<Target<R>>,
+    current: Mutex<Option<Current>>,
+}
+
+/// The replica that snapshots replace.
+struct Target<R: Runtime> {
+    shard: Arc<Shard>,
+    raft: RaftOf<R>,
+    intake: Arc<Intake>,
+    last_copy: Arc<LastCopy>,
+    seams: Seams,
+}
+
+/// The stream being received.
+struct Current {
+    stream: u64,
+    parts: mpsc::Sender<Part>,
+}
+
+struct Part {
+    vote: Vote,
+    chunk: Bytes,
+    reply: Reply,
+}
+
+impl<R: Runtime> Receiver<R> {
+    pub(crate) fn new(
+        shard: Arc<Shard>,
+        raft: RaftOf<R>,
+        intake: Arc<Intake>,
+        last_copy: Arc<LastCopy>,
+        seams: Seams,
+    ) -> Self {
+        Self { target: Arc::new(Target { shard, raft, intake, last_copy, seams }), current: Mutex::new(None) }
+    }
+
+    /// Queues a part, which is answered when it is written. The first part of another stream ends the current one, because a
+    /// leader starts a new stream only after it has given up the one before.
+    pub(crate) fn take(&self, from: Option<NodeId>, part: &SnapshotPart<'_>, message: &Bytes, reply: Reply) {
+        let SnapshotPart { stream, vote, chunk } = part;
+        let ours = Vote::from_raft::<R>(&self.target.raft.server_metrics().borrow_watched().vote);
+        if ours.term > vote.term {
+            // From a deposed leader. It must not replace what the present one sends.
+            return answer(reply, &Answer::Installed(ours));
+        }
+        let part = Part { vote: *vote, chunk: message.slice_ref(chunk), reply };
+        let mut current = self.current.lock();
+        let parts = match &*current {
+            Some(current) if current.stream == *stream => current.parts.clone(),
+            _ => {
+                let (parts, inbox) = mpsc::channel(WAITING_MAX);
+                *current = Some(Current { stream: *stream, parts: parts.clone() });
+                self.target.seams.spawner.spawn(self.target.clone().receive(from, inbox));
+                parts
+            }
+        };
+        // A part that finds no room is not answered, and its sender starts over.
+        drop(parts.try_send(part));
+    }
+}
+
+impl<R: Runtime> Target<R> {
+    /// Receives one stream to its end. The rows written so far are deleted if this ends early.
+    async fn receive(self: Arc<Self>, from: Option<NodeId>, mut parts: mpsc::Receiver<Part>) {
+        let id = self.shard.id();
+        let Some(first) = parts.recv().await else { return };
+        let (mut staging, turn) = match self.admit(from).await {
+            Ok(admitted) => admitted,
+            Err(why) => return answer(first.reply, &Answer::Failed(why)),
+        };
+        let _phase = simulation::during(Phase::Installation);
+        let mut next = Some(Some(first));
+        loop {
+            let Part { vote, chunk, reply } = match next {
+                Some(Some(part)) => part,
+                Some(None) => return tracing::info!(shard = %id, "snapshot abandoned for a newer one"),
+                None => return tracing::info!(shard = %id, "snapshot abandoned: the sender went silent"),
+            };
+            if !chunk.is_empty()
+                && let Err(error) = staging.add(chunk).await
+            {
+                tracing::warn!(shard = %id, %error, "part of a snapshot refused");
+                if matches!(error, store::Error::NoRoom) {
+                    turn.ran_out(self.seams.clock.now());
+                }
+                return answer(reply, &Answer::Failed(error.to_string()));
+            }
+            if staging.is_whole() {
+                turn.has_fit();
+                return answer(reply, &self.install(vote, staging).await.unwrap_or_else(Answer::Failed));
+            }
+            answer(reply, &Answer::SnapshotPart);
+            next = self.seams.spawner.timeout(STALL_MAX, parts.recv()).await;
+        }
+    }
+
+    async fn admit(&self, from: Option<NodeId>) -> Result<(Staging, Turn), String> {
+        let room = self.shard.room_for_snapshots().await.map_err(|error| error.to_string())?;
+        let turn = self.intake.admit(self.shard.id(), room.spare_bytes, room.file_bytes, self.seams.clock.now())?;
+        if let Some(leader) = from
+            && !self.last_copy.is_covered_by(leader).await
+        {
+            return Err("the member may have events that the snapshot lacks".to_owned());
+        }
+        Ok((self.shard.stage().await.map_err(|error| error.to_string())?, turn))
+    }
+
+    async fn install(&self, vote: Vote, staging: Staging) -> Result<Answer, String> {
+        let (id, head) = (self.shard.id(), staging.head().ok_or("the snapshot has no head")?);
+        let meta = meta::<R>(head).map_err(|error| error.to_string())?;
+        let (last, members) = (meta.last_log_id.as_ref(), meta.last_membership.log_id().as_ref());
+        let ours = ours::<R>(&self.raft.metrics().borrow_watched());
+        check::snapshot(&ours, vote, last.map(from_raft), members.map(from_raft))
+            .inspect_err(|why| tracing::error!(shard = %id, why, "refusing an invalid snapshot"))?;
+        tracing::info!(shard = %id, last = ?meta.last_log_id, "snapshot received");
+        let snapshot = Snapshot::<R> { meta, snapshot: SnapshotHandle::Received(Box::new(staging)) };
+        let installed = self.raft.install_full_snapshot(vote.to_raft::<R>(), snapshot).await;
+        Ok(Answer::Installed(Vote::from_raft::<R>(&installed.map_err(|error| error.to_string())?.vote)))
+    }
+}

@@ -1,0 +1,56 @@
+//! Compares a replica's newest events with the history of another replica.
+//!
+//! Log ids cannot do that: the log may be purged, and a node that starts from an older copy of its disk may elect a second leader
+//! in a term. An event's time is unique in its shard, so it tells two histories apart.
+
+use berth_node_storage::record::SUMMARY;
+use berth_node_storage::store::{self, ShardView, StoredEvent};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+
+use crate::Shard;
+
+/// Identifies an event by kind, id, version and time.
+pub type EventStamp = (String, String, Version, u64);
+
+impl Shard {
+    /// The last event of each of these entities.
+    pub async fn last_events(&self, keys: Vec<EntityKey>) -> Result<Vec<EventStamp>, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let read = move || {
+            let (view, mut stamps) = (store.shard_view(id)?, Vec::new());
+            for key in keys {
+                let Some((version, _)) = view.version(&key)? else { continue };
+                let stamp = |event: StoredEvent| (key.kind().into(), key.id().into(), version, event.time_micros);
+                stamps.extend(event(&view, &key, version)?.map(stamp));
+            }
+            Ok(stamps)
+        };
+        self.blocking(read).await
+    }
+
+    /// True if this replica has never had one of the events. Those that were trimmed, erased or split off count as present.
+    pub async fn lacks_any(&self, stamps: Vec<EventStamp>) -> Result<bool, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let read = move || {
+            let view = store.shard_view(id)?;
+            for (kind, id, version, time_micros) in stamps {
+                let is_held = |key: &EntityKey| view.head().part.is_none_or(|part| part.holds(key));
+                let Some(key) = EntityKey::new(&kind, &id).ok().filter(is_held) else { continue };
+                if view.version(&key)?.is_none_or(|(ours, _)| ours < version)
+                    || event(&view, &key, version)?.is_some_and(|event| event.time_micros != time_micros)
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        self.blocking(read).await
+    }
+}
+
+/// The event with this version, if the history still has it.
+fn event(view: &ShardView, key: &EntityKey, version: Version) -> Result<Option<StoredEvent>, store::Error> {
+    let first = view.events(key, version.saturating_sub(1), 1, 1)?.and_then(|page| page.events.into_iter().next());
+    Ok(first.filter(|event| event.version == version && event.event_type != SUMMARY))
+}

@@ -1,0 +1,45 @@
+//! A node returns to a cluster that has purged its logs, and has little room for the snapshots.
+
+use std::time::Duration;
+
+use berth_shared::config::ByteSize;
+
+use super::cluster::Cluster;
+
+const RESERVE: u64 = 2 << 20;
+
+/// Stops a node, lets the others purge their logs, and starts it with `room` bytes above its reserve.
+async fn return_with(room: impl FnOnce(u64) -> u64) -> Cluster {
+    let mut cluster = Cluster::start(3, |config| {
+        config.cluster.replace_after.0 = Duration::from_hours(1);
+        config.journal.live_size = ByteSize(1 << 20);
+        config.store.reserve = ByteSize(RESERVE);
+        config.store.cache_size = ByteSize(1 << 20);
+    })
+    .await;
+    cluster.put_documents(0..400, 50_000).await;
+    cluster.stop(2).await;
+    cluster.put_documents(400..460, 50_000).await;
+    let disk = &cluster.machines[2].disk;
+    disk.set_capacity(Some(disk.used_bytes() + RESERVE + room(disk.used_bytes())));
+    cluster.run(2).await.unwrap();
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_come_as_they_fit() {
+    let cluster = return_with(|used| used * 3 / 4).await;
+    cluster.until("it has caught up", async || cluster.node(2).is_ready()).await;
+    assert!(!cluster.machines[2].disk.has_run_full());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_waits_for_room_and_says_so() {
+    let cluster = return_with(|used| used / 8).await;
+    let waits = async || cluster.view(2).await["notices"].to_string().contains("a snapshot does not fit on its disk");
+    cluster.until("it says so", waits).await;
+    cluster.pass(20).await;
+    assert!(waits().await && !cluster.node(2).is_ready() && !cluster.machines[2].disk.has_run_full());
+    cluster.machines[2].disk.set_capacity(None);
+    cluster.until("it has caught up", async || cluster.node(2).is_ready() && !waits().await).await;
+}
