@@ -223,7 +223,7 @@ pub use redaction::{Redaction, without_reply};
 pub use room::Purpose;
 pub use snapshot::SnapshotReader;
 pub use split::Divided;
-pub use staging::{Installed, Staging};
+pub use staging::{Installed, SnapshotRoom, Staging};
 pub use statistics::Statistics;
 pub use sums::name_of as name_of_sums;
 pub use tables::Table;
