@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use berth_node::config::ShardConfig;
 use berth_node::entity::Registry;
-use berth_shared::config::{ByteSize, Validate};
+use berth_shared::config::{self, ByteSize, Validate};
 use berth_shared::telemetry;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::cluster::Options;
 use crate::settings::Settings;
@@ -83,13 +84,24 @@ impl Arguments {
     /// Parses the command line. The help shows `--page-port` only if the program has a page.
     pub(crate) fn of_process(has_page: bool) -> Result<Self, clap::Error> {
         let hide = |option: clap::Arg| if option.get_id() == "page_port" { option.hide(!has_page) } else { option };
-        Self::from_arg_matches(&Self::command().mut_args(hide).try_get_matches()?)
+        let matches = Self::command().mut_args(hide).try_get_matches()?;
+        check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
+        Self::from_arg_matches(&matches)
     }
 
     pub(crate) fn options(&self, kinds: Registry, settings: Settings) -> Options {
         let Self { nodes, gateway_port, admin_port, node_port, .. } = *self;
         Options { nodes, gateway_port, admin_port, node_port, kinds, settings }
     }
+}
+
+/// Checks every option that is a path, also in subcommands.
+fn check_paths(matches: &ArgMatches) -> Result<(), config::Error> {
+    for id in matches.ids() {
+        let mut paths = matches.try_get_many::<PathBuf>(id.as_str()).ok().flatten().into_iter().flatten();
+        paths.try_for_each(|path| config::path(&id.as_str().replace('_', "-"), path))?;
+    }
+    matches.subcommand().map_or(Ok(()), |(_, matches)| check_paths(matches))
 }
 
 fn resident_cap(text: &str) -> Result<ByteSize, String> {

@@ -8,7 +8,7 @@ use berth_shared::cause::in_one_line;
 use berth_shared::config::{self, Validate};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Tracing};
-use clap::{Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +86,17 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Checks every option that is a path, also in subcommands.
+fn check_paths(matches: &ArgMatches) -> Result<(), config::Error> {
+    for id in matches.ids() {
+        let mut paths = matches.try_get_many::<PathBuf>(id.as_str()).ok().flatten().into_iter().flatten();
+        paths.try_for_each(|path| config::path(&id.as_str().replace('_', "-"), path))?;
+    }
+    matches.subcommand().map_or(Ok(()), |(_, matches)| check_paths(matches))
+}
+
 fn start(arguments: Arguments) -> anyhow::Result<()> {
+    check_paths(&Arguments::command().get_matches())?;
     let names_a_cluster = !arguments.url.is_empty() || arguments.token_file.is_some() || arguments.ca_file.is_some();
     if names_a_cluster && matches!(arguments.command, Command::Replicate(_)) {
         bail!(
@@ -98,6 +108,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     if !arguments.url.is_empty() {
         config.url = arguments.url;
     }
+    arguments.token_file.iter().try_for_each(|file| config::path("token-file", file.as_ref()))?;
     config.token = arguments.token_file.map(|file| serde_json::json!({ "file": file })).or(config.token);
     config.ca_file = arguments.ca_file.or(config.ca_file);
     config.validate()?;

@@ -127,6 +127,18 @@ mod tests {
     }
 
     #[test]
+    fn paths_for_a_shell_are_refused() {
+        for text in [
+            "flows.a.to = { files = '~/out' }",
+            "flows.a.from = [{ sqlite = '$HOME/shop.db' }]",
+            "flows.a.dead_letters = { folder = '~/letters' }",
+            "token = { file = '~/token' }",
+        ] {
+            assert!(load(text, &[]).unwrap_err().to_string().contains("not expanded"), "{text}");
+        }
+    }
+
+    #[test]
     fn misplaced_secrets_are_not_repeated() {
         for text in ["token = 'hunter2'", "url = 'http://me:hunter2@a'", "token = hunter2"] {
             let error = load(text, &[]).unwrap_err().to_string();

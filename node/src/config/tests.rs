@@ -221,12 +221,25 @@ fn settings_that_are_rarely_meant_get_a_warning() {
     for (file, count) in [
         ("", 0),
         ("advertise = \"10.0.0.2:7400\"\ncluster.seeds = [\"10.0.0.1:7400\"]", 0),
-        ("data_dir = \"~/berth\"", 1),
         ("advertise = \"0.0.0.0:7400\"", 1),
         ("cluster.seeds = [\"10.0.0.1:7400\"]", 1),
     ] {
         assert_eq!(load(file, &[]).unwrap().warnings().len(), count, "{file}");
     }
+}
+
+#[test]
+fn paths_for_a_shell_are_refused() {
+    for (file, variables, key) in [
+        ("data_dir = '~/berth'", &[][..], "data_dir: ~/berth"),
+        ("", &[("BERTH_DATA_DIR", "$HOME/berth")], "data_dir: $HOME/berth"),
+        ("archive.old_key_files = ['a', '~me/b']", &[], "archive.old_key_files: ~me/b"),
+        ("peer.secret_file = '${HOME}/s'", &[], "peer.secret_file: ${HOME}/s"),
+    ] {
+        let error = load(file, variables).unwrap_err();
+        assert!(error.starts_with(key) && error.contains("not expanded") && error.contains("set in"), "{error}");
+    }
+    assert!(load("data_dir = './~/berth'", &[]).is_ok());
 }
 
 #[test]

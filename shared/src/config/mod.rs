@@ -6,6 +6,7 @@ mod environment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod names;
+mod paths;
 mod process;
 mod units;
 
@@ -25,6 +26,7 @@ use environment::{Target, Variable};
 pub use names::{
     address, addresses, check_dns_servers, dead_addresses, dns_servers, installation, is_loopback, region, zone,
 };
+pub use paths::path;
 pub use process::Environment;
 pub use units::{ByteSize, Error as UnitError, HumanDuration};
 
@@ -75,6 +77,7 @@ where
 {
     let text = match file {
         Some(path) => {
+            paths::path("the configuration file", path)?;
             let text = read(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
             Some((path.display().to_string(), text))
         }
@@ -122,7 +125,8 @@ where
             }
         }
     };
-    config.validate().map_err(|error| with_origin(error, &figment))?;
+    let settings = figment.extract::<Dict>().map_err(explain)?;
+    paths::check_table("", &settings).and_then(|()| config.validate()).map_err(|error| with_origin(error, &figment))?;
     Ok(config)
 }
 

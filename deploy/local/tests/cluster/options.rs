@@ -70,3 +70,27 @@ async fn an_unknown_kind_lists_only_the_kinds_that_the_caller_may_read() {
     assert_eq!(answer.json()["detail"], "there is no such kind; the kinds are: cart, topic");
     local.stop("INT").await;
 }
+
+#[test]
+fn paths_for_a_shell_create_no_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |arguments: &[&str]| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_berth"));
+        let ended = command.current_dir(folder.path()).args(arguments).output().unwrap();
+        (ended.status.success(), String::from_utf8(ended.stderr).unwrap())
+    };
+    let secure = |path| vec!["secure", path, "--nodes", "127.0.0.1:7400", "--gateways", "127.0.0.1:8080"];
+    for arguments in [
+        secure("~/berth"),
+        vec!["restore", "--from", "archive", "--data", "$HOME/berth"],
+        vec!["verify", "--from", "archive", "--key-file", "~/key"],
+        vec!["--data", "~/berth", "--gateway-port", "0", "--admin-port", "0"],
+        vec!["--ephemeral", "--archive", "~/berth", "--gateway-port", "0", "--admin-port", "0"],
+    ] {
+        let (succeeds, errors) = run(&arguments);
+        assert!(!succeeds && errors.contains("not expanded"), "{arguments:?}: {errors}");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "{arguments:?}");
+    }
+    fs::create_dir_all(folder.path().join("~/berth")).unwrap();
+    assert!(run(&secure("~/berth")).0, "a folder of an earlier release is used");
+}
