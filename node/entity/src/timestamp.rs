@@ -9,16 +9,18 @@ use std::time::Duration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Microseconds since 1970-01-01 UTC, up to the year 9999. Displayed and serialized as RFC 3339.
+/// Microseconds since 1970-01-01 UTC, up to 9999-12-30T21:59:59.999999Z. Displayed and serialized as RFC 3339.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Timestamp(u64);
 
 /// 9999-12-30T21:59:59.999999Z. Later times would leave the year 9999 at some UTC offset, which `jiff` does not allow.
 const MICROS_MAX: u64 = 253_402_207_199_999_999;
 
-/// The text is not an RFC 3339 time between 1970 and 9999.
+/// The text is not an RFC 3339 time that a [`Timestamp`] can hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a time is written as in RFC 3339, such as 2026-01-31T12:00:00Z, and lies between 1970 and 9999")]
+#[error(
+    "a time is written as in RFC 3339, such as 2026-01-31T12:00:00Z, and lies between 1970-01-01T00:00:00Z and 9999-12-30T21:59:59Z"
+)]
 pub struct Error;
 
 impl Timestamp {
@@ -107,6 +109,13 @@ mod tests {
     fn a_time_past_the_end_is_the_last_one() {
         assert_eq!(Timestamp::from_micros(u64::MAX).to_string(), Timestamp::from_micros(MICROS_MAX).to_string());
         assert_eq!(Timestamp::from_micros(1) + Duration::MAX, Timestamp::from_micros(MICROS_MAX));
+    }
+
+    #[test]
+    fn the_refusal_names_the_real_limits() {
+        let refusal = "9999-12-31T00:00:00Z".parse::<Timestamp>().unwrap_err().to_string();
+        let (first, last) = refusal.split_once("between ").unwrap().1.split_once(" and ").unwrap();
+        assert_eq!((first.parse(), last.parse()), (Ok(Timestamp(0)), Ok(Timestamp(MICROS_MAX - 999_999))));
     }
 
     #[test]
