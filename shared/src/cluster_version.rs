@@ -70,6 +70,10 @@ impl ClusterVersion {
     pub const REPLICATED_KINDS: Self = Self(13);
     /// Nodes and gateways tell each other about regions and round trips.
     pub const REGIONS: Self = Self(13);
+    /// Nodes answer requests for events in their upcast form.
+    pub const UPCAST_READS: Self = Self(14);
+    /// Shards may store for which state version of a kind their timers are set.
+    pub const TIMER_MARKS: Self = Self(14);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(14);
 

@@ -39,6 +39,10 @@ pub enum Error {
     CommandBody(String),
     #[error("the schema of its command '{name}' cannot be used: {message}")]
     CommandSchema { name: String, message: String },
+    #[error("its INTERNAL names '{name}', which is no command; write one of these: {known}")]
+    Internal { name: &'static str, known: String },
+    #[error("it has a reaction, but is not added to the registry as {0} kind; add it, or remove the reaction")]
+    Reaction(&'static str),
     #[error("its event '{name}' is not allowed: {source}")]
     Event { name: String, source: event::Error },
     /// It is here because this enum cannot be named outside the crate, so a new variant breaks no `match`.
@@ -104,6 +108,11 @@ where
         let body = BodySchema::new(schema, &stops_at);
         let body = body.map_err(|message| Error::CommandSchema { name: name.clone(), message })?;
         bodies.push((name.clone(), body));
+    }
+    // A misspelt name would leave the command open to clients.
+    if let Some(&name) = rules.internal.iter().find(|name| !commands.contains_key(**name)) {
+        let known: Vec<&str> = commands.keys().map(String::as_str).collect();
+        return Err(Error::Internal { name, known: known.join(", ") });
     }
     commands.retain(|name, _| !rules.internal.contains(&name.as_str()));
     Ok((commands, Commands::new(rules, bodies)))

@@ -110,6 +110,21 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// Converts a state that was written with another state version.
     fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error>;
+
+    /// One of the kind's own stored events, as the kind would write it today.
+    fn upcast_event(&self, event: &EventBody) -> Result<EventBody, Error> {
+        Ok(event.clone())
+    }
+
+    /// Checks that the output of [`Self::stored_json`] reads back as the same state.
+    fn check_stored(&self, stored: &[u8]) -> Result<(), Error> {
+        let again = self.stored_json(&self.state_from_json(stored)?)?;
+        let value = |json: &[u8]| serde_json::from_slice(json).unwrap_or(serde_json::Value::Null);
+        if again == stored || json::has_same_content(&value(stored), &value(&again)) {
+            return Ok(());
+        }
+        Err(Error::StateUnreadable { kind: self.name(), message: "it changes in a round trip through JSON".into() })
+    }
 }
 
 /// The state of one entity at one version. Immutable while it is shared; cheap to clone.
@@ -290,6 +305,12 @@ impl<E: Entity> Kind for Erased<E> {
             kind: E::KIND,
             message: format!("it has STATE_VERSION {version} and its events are removed; convert it in upcast_state"),
         })
+    }
+
+    fn upcast_event(&self, event: &EventBody) -> Result<EventBody, Error> {
+        contain(E::KIND, "upcast", || {
+            event::encode(&read_event::<E>(event)?).map_err(|source| Error::EventUnwritable { kind: E::KIND, source })
+        })?
     }
 }
 

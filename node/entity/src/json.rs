@@ -1,4 +1,9 @@
-//! Works on JSON text outside of the parser: checks its depth and the form of command bodies, and normalizes integers.
+//! Works on JSON text outside of the parser: checks its depth and the form of command bodies, normalizes integers, and compares
+//! states.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
 
 use super::{DEPTH_MAX, numbers};
 
@@ -109,6 +114,25 @@ fn whole_number(number: &str) -> Option<String> {
 pub(super) fn push_segment(pointer: &mut String, name: &str) {
     pointer.push('/');
     pointer.push_str(&name.replace('~', "~0").replace('/', "~1"));
+}
+
+/// True if the values differ at most in the order of array items, because a `HashSet` writes its items in any order.
+pub(super) fn has_same_content(left: &Value, right: &Value) -> bool {
+    fn sorted(value: &Value) -> Value {
+        match value {
+            Value::Array(items) => {
+                let mut items: Vec<Value> = items.iter().map(sorted).collect();
+                items.sort_by_cached_key(Value::to_string);
+                items.into()
+            }
+            Value::Object(fields) => {
+                let fields: BTreeMap<_, _> = fields.iter().map(|(name, field)| (name.clone(), sorted(field))).collect();
+                Value::Object(fields.into_iter().collect())
+            }
+            other => other.clone(),
+        }
+    }
+    left == right || sorted(left) == sorted(right)
 }
 
 /// Cuts a text for people after `bytes_max` bytes, because it may repeat client input.

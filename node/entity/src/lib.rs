@@ -119,7 +119,8 @@ pub trait Entity: Send + Sync + 'static {
     const REFUSES_ALTERED_NUMBERS: bool = false;
 
     /// Version of [`State`](Self::State) and [`evolve`](Self::evolve). Raise it when a release changes what a past event means for
-    /// the state. States that are stored with another version are ignored, and their entities are folded anew from all events.
+    /// the state, or changes [`due`](Self::due). States that are stored with another version are ignored, their entities are folded
+    /// anew from all events, and their timers are set anew.
     const STATE_VERSION: u32 = 0;
 
     /// How long events are kept. What is removed can neither be read nor folded anew, so another
@@ -127,7 +128,7 @@ pub trait Entity: Send + Sync + 'static {
     const RETENTION: Retention = Retention::Forever;
 
     /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients get
-    /// 404 (`unknown-command`).
+    /// 404 (`unknown-command`). The names are those of URLs, and a node refuses to start if one is no command.
     const INTERNAL: &'static [&'static str] = &[];
 
     /// Indexes for queries and totals, at most 8 together with those of the node's configuration. Each costs a row per entity, which
@@ -268,7 +269,8 @@ pub struct Context<'a> {
     pub key: &'a EntityKey,
     /// Number of events before this command.
     pub version: Version,
-    /// The authenticated caller; empty if the cluster runs without authentication.
+    /// The caller: `key:NAME` for an API key, `jwt:SUBJECT` for a token, and `entity:KIND/ID` for the sender of a message or an
+    /// answer. It is empty for a timer, for an anonymous client, and for every client if authentication is off.
     pub principal: &'a str,
 }
 

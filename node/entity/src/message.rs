@@ -33,13 +33,14 @@ pub struct Message {
     pub at: Option<Timestamp>,
     #[doc(hidden)]
     pub if_exists: bool,
+    pub(crate) is_checked: bool,
 }
 
 impl Message {
     /// A command for the entity `id` of a kind, with the body that a client would send.
     pub fn new(kind: impl Into<String>, id: impl Into<String>, command: impl Into<String>, body: Value) -> Self {
         let (kind, id, command) = (kind.into(), id.into(), command.into());
-        Self { kind, id, command, body, answer: None, at: None, if_exists: false }
+        Self { kind, id, command, body, answer: None, at: None, if_exists: false, is_checked: true }
     }
 
     /// Has this command of the sender called with the outcome. The command has one field, `outcome`, an [`Outcome`].
@@ -59,6 +60,13 @@ impl Message {
     pub fn if_exists(self) -> Self {
         Self { if_exists: true, ..self }
     }
+
+    /// Sends the message even if the receiver's kind refuses its body, in which case it is parked. Without this, the sender's command
+    /// is rejected with `invalid-message`. For a sender that serves many receivers, none of which may hold up the others.
+    #[must_use]
+    pub fn unchecked(self) -> Self {
+        Self { is_checked: false, ..self }
+    }
 }
 
 /// Result of a [`Message`], for the entity that asked for an [answer](Message::answer).
@@ -67,8 +75,8 @@ impl Message {
 pub enum Outcome {
     /// The command was executed. This is its reply.
     Accepted(Value),
-    /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, or `failed` for a command
-    /// that an operator has dropped.
+    /// It was refused, with this code: one of the receiver's own rejections, `not-found`, `too-large`, `invalid-message` if
+    /// the receiver would have sent one, or `failed` for a command that an operator has dropped.
     Rejected(String),
 }
 

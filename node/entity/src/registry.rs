@@ -1,6 +1,6 @@
 //! The kinds of a node, by name. Kinds that break the rules of the programming model are refused at startup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,8 +8,9 @@ use bytes::Bytes;
 use berth_types::event::{EventBody, is_tombstone};
 use berth_types::key;
 
-use super::erased::{self, Erased, Kind, contain, read_event};
+use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Erased, Kind, Rejected, contain, read_event};
 use super::indexes::{self, Definition, Indexes};
+use super::json::shorten;
 use super::kinds::{Account, Cart, Counter, CrdtCounter, CrdtMap, CrdtSet, Document, Reminder, Topic, Transfer};
 use super::{Changed, Entity, EntityKey, Index, Message, Replicated, describe, replicated};
 
@@ -35,6 +36,8 @@ pub enum Error {
 pub struct Registry {
     kinds: BTreeMap<&'static str, Arc<dyn Kind>>,
     reactions: BTreeMap<&'static str, Vec<Reaction>>,
+    /// The kinds that have reactions, and whether those expect a replicated kind.
+    reacted_to: BTreeSet<(&'static str, bool)>,
     /// Only kinds that have an index.
     indexes: BTreeMap<&'static str, Arc<Indexes>>,
 }
@@ -46,7 +49,7 @@ type Reaction = Arc<dyn Fn(&EventBody, &EntityKey) -> Result<Vec<Message>, erase
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Happened<'a, E> {
     Event(&'a E),
-    /// The entity was deleted.
+    /// The entity was deleted or erased. Erasing a deleted entity does not repeat this.
     Deleted,
 }
 
@@ -105,6 +108,7 @@ impl Registry {
             let event = read_event::<E>(event)?;
             contain(E::KIND, "reacting", || react(Happened::Event(&event), key))
         };
+        self.reacted_to.insert((E::KIND, false));
         self.reactions.entry(E::KIND).or_default().push(Arc::new(reaction));
         self
     }
@@ -123,6 +127,7 @@ impl Registry {
             let changed = Changed::of(R::KIND, event)?;
             contain(R::KIND, "reacting", || react(Happened::Event(&changed), key))
         };
+        self.reacted_to.insert((R::KIND, true));
         self.reactions.entry(R::KIND).or_default().push(Arc::new(reaction));
         self
     }
@@ -139,6 +144,30 @@ impl Registry {
         messages.iter().try_for_each(|message| erased::check_receiver(key.kind(), message))?;
         check_reactions(key.kind(), &messages)?;
         Ok(messages)
+    }
+
+    /// The rejection for a command that sends these messages, if a receiver's kind refuses a body. Unknown kinds and commands
+    /// pass, because the receiver may run a later release.
+    #[doc(hidden)]
+    pub fn refuse_invalid<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Option<Rejected> {
+        messages.into_iter().filter(|message| message.is_checked).find_map(|Message { kind, command, body, .. }| {
+            let decoded = self.get(kind)?.decode(command, body.to_string().as_bytes());
+            let Err(CommandError::Invalid { detail, .. }) = decoded else { return None };
+            let detail = format!("the command would send the message {command} to the kind {kind}, but {detail}");
+            Some(Rejected { reason: "invalid-message", detail: shorten(detail, DETAIL_BYTES_MAX) })
+        })
+    }
+
+    /// Checks what is known only once all kinds are added: that each reaction has its kind.
+    #[doc(hidden)]
+    pub fn check_complete(&self) -> Result<(), Error> {
+        for &(kind, is_replicated) in &self.reacted_to {
+            if self.get(kind).is_none_or(|added| added.is_replicated() != is_replicated) {
+                let sort = if is_replicated { "a replicated" } else { "an ordinary" };
+                return Err(Error::Types { kind, source: describe::Error::Reaction(sort) });
+            }
+        }
+        Ok(())
     }
 
     #[expect(clippy::should_implement_trait, reason = "the operator `+` would say less")]

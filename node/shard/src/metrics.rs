@@ -1,19 +1,26 @@
 //! Metrics of a shard's executor. Entity ids are never labels.
 
-use berth_shared::telemetry::{self, Histogram, LATENCY_SECONDS, SIZE_COUNTS};
+use berth_shared::telemetry::{self, Counter, Histogram, LATENCY_SECONDS, SIZE_COUNTS};
 
-/// Metrics of the batches that executors propose.
+/// Metrics of the batches that executors decide and propose.
 #[derive(Clone, Debug)]
 pub struct Batches {
     pub records: Histogram,
     /// Time from the proposal of a batch until it is committed and applied.
     pub commit_seconds: Histogram,
+    pub stopped_timers: Counter,
+    pub stopped_messages: Counter,
 }
 
 impl Batches {
     pub fn new(page: &telemetry::Metrics) -> Self {
         let help = "Time from the proposal of a batch until it is committed and applied.";
+        let timers =
+            "Calls of timers that a limit has refused, or that failed and were put off. The log has the cause.";
+        let messages = "Messages between entities that a limit has refused or parked. The log has the cause.";
         Self {
+            stopped_timers: page.counter("berth_node_stopped_timers_total", timers, &[]),
+            stopped_messages: page.counter("berth_node_stopped_messages_total", messages, &[]),
             records: page.histogram("berth_node_batch_records", "Records per proposed batch.", &SIZE_COUNTS, &[]),
             commit_seconds: page.histogram("berth_node_commit_seconds", help, &LATENCY_SECONDS, &[]),
         }

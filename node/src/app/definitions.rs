@@ -16,7 +16,7 @@ use crate::maintenance::backfill::Backfill;
 use crate::maintenance::consumers;
 use crate::shard::derived::{Definitions, Settings};
 
-/// Fails if the settings name a kind or a field that the program does not have.
+/// Fails if the settings or a reaction name a kind or a field that the program does not have.
 pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Registry, Arc<Definitions>), Error> {
     // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
@@ -28,6 +28,7 @@ pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Regist
     if registry.iter().any(|kind| kind.is_replicated()) && registry.get(Replication::KIND).is_none() {
         registry = registry.add(Replication)?;
     }
+    registry.check_complete()?;
     for IndexConfig { kind, on, with } in &config.indexes {
         registry = registry.add_index(kind, on.clone(), with.clone())?;
     }

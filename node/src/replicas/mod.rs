@@ -164,6 +164,7 @@ impl Replicas {
             sender: internal,
             seams: seams.clone(),
             runs_kinds: self.parts.runs_agenda,
+            version: executor.version.clone(),
         };
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry };
         if id != SYSTEM_SHARD {

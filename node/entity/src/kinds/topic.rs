@@ -133,7 +133,8 @@ fn send_page(
     let body = json!({ "topic": topic, "data": data });
     let sent = following().take(PAGE).fold(decision, |decision, (subscriber, command)| {
         let (kind, id) = subscriber.split_once('/').unwrap_or_default();
-        decision.send(Message::new(kind, id, command, body.clone()).if_exists())
+        // Unchecked, or one subscriber that refuses the data would keep it from all.
+        decision.send(Message::new(kind, id, command, body.clone()).if_exists().unchecked())
     });
     match following().nth(PAGE - 1) {
         Some((last, _)) if following().nth(PAGE).is_some() => {

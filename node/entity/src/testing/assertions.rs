@@ -147,11 +147,12 @@ fn show_event(event: &EventBody) -> String {
 }
 
 fn show_message(message: &Message) -> String {
-    let Message { kind, id, command, body, answer, at, if_exists } = message;
+    let Message { kind, id, command, body, answer, at, if_exists, is_checked } = message;
     let mut parts = vec![format!("{command} {} to {kind}/{id}", normalized(body.to_string().as_bytes()))];
     parts.extend(answer.as_ref().map(|answer| format!("with answer {answer}")));
     parts.extend(at.map(|time| format!("at {time}")));
     parts.extend(if_exists.then(|| "if it exists".to_owned()));
+    parts.extend((!is_checked).then(|| "unchecked".to_owned()));
     parts.join(" ")
 }
 

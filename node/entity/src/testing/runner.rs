@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::erased::{self, Command, CommandError, Kind, STATE_BYTES_MAX, State, TIMER_INTERVAL_MIN, Verdict};
+use crate::json::has_same_content;
 use crate::violations::Violation;
 use crate::{Context, EntityKey, Message, Outcome, Registry, Timestamp};
 
@@ -117,7 +118,7 @@ impl Runner {
             _ if self.kind.is_internal(name) => {
                 Refusal::Unknown("it is internal, so only messages and timers may run it".to_owned())
             }
-            Ok(command) => return self.execute(&command, principal, effects).map(drop),
+            Ok(command) => return self.execute(&command, principal, true, effects).map(drop),
             Err(CommandError::Unknown(detail)) => Refusal::Unknown(detail),
             Err(CommandError::Invalid { detail, violations }) => Refusal::Invalid { detail, violations },
             Err(CommandError::Failed(error)) => return Err(error.into()),
@@ -137,7 +138,7 @@ impl Runner {
         if message.if_exists && !self.exists {
             return Ok(effects.reject("not-found", "the entity does not exist".to_owned()));
         }
-        self.execute(&command, &format!("entity:{}", from.as_str()), effects)
+        self.execute(&command, &format!("entity:{}", from.as_str()), message.answer.is_some(), effects)
     }
 
     pub(super) fn answer(&mut self, command: &str, outcome: &Outcome, effects: &mut Effects) -> Result<(), Error> {
@@ -170,7 +171,12 @@ impl Runner {
         } else if self.exists && !self.kind.deletable(&self.state)? {
             effects.reject("not-deletable", "`deletable` returned false".to_owned());
         } else if self.exists {
-            self.send(self.registry.react(&self.key, &[EventBody::tombstone()])?, effects)?;
+            let messages = self.registry.react(&self.key, &[EventBody::tombstone()])?;
+            if let Some(rejected) = self.refuse_invalid(&messages) {
+                effects.reject(rejected.reason, rejected.detail);
+                return Ok(());
+            }
+            self.send(messages, effects)?;
             (self.state, self.exists, self.timer) = (self.kind.initial(), false, None);
             self.version += 1;
         }
@@ -195,13 +201,20 @@ impl Runner {
     fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
         self.timer = None;
         if let Some((_, command)) = self.kind.due(&self.state)? {
-            self.execute(&command, "", effects)?;
+            self.execute(&command, "", false, effects)?;
         }
         self.timer = self.timer.map(|at| at.max(self.now + TIMER_INTERVAL_MIN));
         Ok(())
     }
 
-    fn execute(&mut self, command: &Command, principal: &str, effects: &mut Effects) -> Result<Outcome, Error> {
+    /// `is_answered` is true if the caller learns the outcome.
+    fn execute(
+        &mut self,
+        command: &Command,
+        principal: &str,
+        is_answered: bool,
+        effects: &mut Effects,
+    ) -> Result<Outcome, Error> {
         let context = Context { now: self.now, key: &self.key, version: self.version, principal };
         let accepted = match self.kind.decide(&self.state, command, &context) {
             Ok(Verdict::Accepted(accepted)) => accepted,
@@ -213,9 +226,12 @@ impl Runner {
         if json.len() > STATE_BYTES_MAX {
             return Ok(effects.reject("too-large", "the state would be larger than 1 MiB".to_owned()));
         }
+        let messages = [accepted.messages, self.registry.react(&self.key, &accepted.events)?].concat();
+        if let Some(rejected) = self.refuse_invalid(&messages).filter(|_| is_answered) {
+            return Ok(effects.reject(rejected.reason, rejected.detail));
+        }
         self.commit(&json, &accepted.events)?;
-        self.send(accepted.messages, effects)?;
-        self.send(self.registry.react(&self.key, &accepted.events)?, effects)?;
+        self.send(messages, effects)?;
         effects.events.extend(accepted.events);
         let outcome = Outcome::Accepted(parsed(&accepted.reply));
         effects.reply = Some(accepted.reply);
@@ -250,6 +266,11 @@ impl Runner {
             effects.messages.push(message);
         }
         Ok(())
+    }
+
+    fn refuse_invalid(&self, messages: &[Message]) -> Option<erased::Rejected> {
+        let (own, others): (Vec<_>, Vec<_>) = messages.iter().partition(|message| message.kind == self.key.kind());
+        self.registry.refuse_invalid(own).or_else(|| self.receivers.as_ref()?.refuse_invalid(others))
     }
 
     /// Fails if the message or its answer could not be read, as far as the kinds are known.
@@ -304,23 +325,4 @@ fn decode(kind: &dyn Kind, command: &str, body: &Value) -> Result<Command, Error
 
 fn parsed(json: &[u8]) -> Value {
     serde_json::from_slice(json).unwrap_or_default()
-}
-
-/// True if the values differ at most in the order of array items, because a `HashSet` writes its items in any order.
-fn has_same_content(left: &Value, right: &Value) -> bool {
-    fn sorted(value: &Value) -> Value {
-        match value {
-            Value::Array(items) => {
-                let mut items: Vec<Value> = items.iter().map(sorted).collect();
-                items.sort_by_cached_key(Value::to_string);
-                items.into()
-            }
-            Value::Object(fields) => {
-                let fields: BTreeMap<_, _> = fields.iter().map(|(name, field)| (name.clone(), sorted(field))).collect();
-                Value::Object(fields.into_iter().collect())
-            }
-            other => other.clone(),
-        }
-    }
-    left == right || sorted(left) == sorted(right)
 }

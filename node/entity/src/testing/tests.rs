@@ -273,6 +273,16 @@ fn faults_of_the_kind_fail_the_test() {
 }
 
 #[test]
+fn an_invalid_message_rejects_its_command() {
+    Scenario::new(Counter)
+        .on(|_, _| vec![Message::new("account", "a", "deposit", json!({ "amountCents": 0 }))])
+        .receivers(Registry::built_in())
+        .when("add", json!({}))
+        .then_rejected("invalid-message")
+        .then_version(0);
+}
+
+#[test]
 fn a_loop_fails_instead_of_hanging() {
     let looping = Scenario::new(Counter).on(|_, key| vec![Message::new("counter", key.id(), "add", json!({}))]);
     assert_fails(|| looping.when("add", json!({})).when_time_passes(Duration::ZERO), &["end the loop"]);

@@ -20,7 +20,6 @@ use super::maintained::{Maintained, Since};
 use crate::Shard;
 use crate::state::entities::Entities;
 use crate::state::machine::rehydrate;
-use crate::state::refold;
 
 enum Step {
     Sweep {
@@ -221,9 +220,8 @@ impl Shard {
                 let (version, updated_micros) = (stored.version, stored.last_event_time_micros);
                 let rows = if stored.deleted {
                     None
-                } else if stored.snapshot.as_ref().is_none_or(|state| refold::is_current(&registry, key, state)) {
-                    let state = rehydrate(&registry, key, Some(stored)).state;
-                    Some(of.rows(key.id(), version, updated_micros, state.as_ref()))
+                } else if let Some(resident) = rehydrate(&registry, key, Some(&stored)) {
+                    Some(of.rows(key.id(), version, updated_micros, resident.state.as_ref()))
                 } else {
                     outdated.push((key.clone(), old, version, updated_micros));
                     continue;

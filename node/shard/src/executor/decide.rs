@@ -23,6 +23,8 @@ pub struct View {
     pub deleted: bool,
     pub state: State,
     pub json: Option<Bytes>,
+    /// False if the history cannot be folded. `state` is then the initial one, and only an erasure may be decided.
+    pub is_readable: bool,
 }
 
 /// A decision that is not durable yet.
@@ -46,7 +48,7 @@ impl Verdict {
     }
 
     /// Refusals do not return the state, so its JSON is not built.
-    fn refused(view: &View, status: Status, detail: impl Into<Bytes>, reason: &'static str) -> Self {
+    pub(super) fn refused(view: &View, status: Status, detail: impl Into<Bytes>, reason: &'static str) -> Self {
         Self::without_events(view, Outcome { status, reply: detail.into(), reason: reason.into() })
     }
 }
@@ -67,7 +69,7 @@ pub fn decide(
     if let Some(detail) = unmet(&command.precondition, view) {
         return Ok(Verdict::refused(view, Status::VersionMismatch, detail, ""));
     }
-    if deletes && !view.deleted && !command.kind.deletable(&view.state)? {
+    if deletes && !view.deleted && view.is_readable && !command.kind.deletable(&view.state)? {
         let detail = "the entity waits for the answer of another one, and can be deleted afterwards";
         return Ok(Verdict::refused(view, Status::Rejected, detail, "not-deletable"));
     }

@@ -66,7 +66,7 @@ impl Executor {
             self.check_order(internal)?;
         }
         let origin = self.origin_for(command)?;
-        let view = self.view(&command.key, loaded).ok_or(Undecided::Passivated)?;
+        let view = self.view(command, loaded).ok_or(Undecided::Passivated)?;
         let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
         let time_micros = self.next_time();
         command.check_time(time_micros)?;
@@ -81,8 +81,13 @@ impl Executor {
             ));
         }
         let decided = decide(&view, command, time_micros, origin).and_then(|mut verdict| {
-            // The region that decided a command has reacted to it already.
-            if !matches!(command.action, Action::Merge(_)) || planted::is(Bug::MergeRunsReactions) {
+            let has_reacted = match command.action {
+                // In the region that decided the command.
+                Action::Merge(_) => !planted::is(Bug::MergeRunsReactions),
+                Action::Erase => view.deleted,
+                _ => false,
+            };
+            if !has_reacted {
                 verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
             }
             Ok(verdict)
@@ -91,6 +96,7 @@ impl Executor {
             tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
             Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
         })?;
+        let verdict = self.check_messages(&view, command, verdict)?;
         let version = view.version + verdict.events.len() as Version;
         let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
         let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
@@ -101,6 +107,7 @@ impl Executor {
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;
         }
+        self.report_limit(command, &verdict.outcome);
         Ok(Decision { verdict, base_version: view.version, time_micros, agenda })
     }
 
@@ -116,7 +123,7 @@ impl Executor {
         if !stored {
             return self.answer_without_record(term, Decided { command, outcome, version, json });
         }
-        let next = View { version, deleted, state: state.clone(), json: json.clone() };
+        let next = View { version, deleted, state: state.clone(), json: json.clone(), is_readable: true };
         self.speculation.record(batch, &command, changed.then_some(next));
         if let Some(sequence) = &command.sequence {
             self.senders.record(batch, sequence.key.clone());

@@ -3,6 +3,7 @@
 
 use berth_node_entity::{self as entity, erased};
 use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Status};
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
@@ -13,7 +14,7 @@ use super::Executor;
 use super::deciding::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::messaging::agenda::{self, Sending};
+use crate::messaging::agenda::{self, Sending, TimerMark};
 use crate::messaging::internal::InternalCommand;
 
 /// Least time between two calls of one entity's timer.
@@ -34,6 +35,50 @@ impl Executor {
         let detail = "the command sends messages, and too many are pending, parked or postponed; try again later, or ask an \
                       operator to check /v1/agenda and shard.agenda_max";
         Err(Undecided::Refused(Code::Overloaded, detail))
+    }
+
+    /// Refuses a decision that sends a message whose body its receiver would refuse. A caller that learns the outcome gets a
+    /// rejection. For any other it would go unnoticed, so a message is parked and a timer is put off.
+    pub(super) fn check_messages(
+        &self,
+        view: &View,
+        command: &Command,
+        verdict: Verdict,
+    ) -> Result<Verdict, Undecided> {
+        let Some(rejected) = self.shard.registry().refuse_invalid(&verdict.messages) else { return Ok(verdict) };
+        if command.internal.is_none() || command.envelope().is_some_and(|envelope| envelope.answer.is_some()) {
+            return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
+        }
+        tracing::error!(kind = command.key.kind(), error = rejected.detail, "a kind failed to handle a command");
+        Err(Undecided::Failed(Code::Internal, "it sends an invalid message"))
+    }
+
+    /// Reports a timer or message that a limit has refused, because no client sees that.
+    pub(super) fn report_limit(&self, command: &Command, outcome: &Outcome) {
+        if command.internal.is_none() || outcome.status != Status::TooLarge {
+            return;
+        }
+        let (entity, cause) = (command.key.as_str(), &*String::from_utf8_lossy(&outcome.reply));
+        match command.envelope() {
+            Some(envelope) => {
+                self.batches.stopped_messages.increment();
+                tracing::warn!(id = envelope.id(), to = entity, cause, "a message has no effect, because of a limit");
+            }
+            None => {
+                self.batches.stopped_timers.increment();
+                tracing::warn!(entity, cause, "a timer stops until its entity's next event, because of a limit");
+            }
+        }
+    }
+
+    /// Lets the timers of a kind be set anew, if that was last done for another release than the one that decides now. The relay
+    /// does the same, but this owner may be gone before its relay has written anything.
+    fn timer_mark(&self, kind: &dyn erased::Kind) -> Option<AgendaChange> {
+        let (name, state_version) = (kind.name(), kind.state_version());
+        let is_due = !kind.is_replicated()
+            && self.shard.machine().agenda.timer_mark(name).state_version != state_version
+            && self.config.version.allows(ClusterVersion::TIMER_MARKS);
+        is_due.then(|| TimerMark::first(state_version).row(name))
     }
 
     /// Gives a timer the command for which its entity is due now, or corrects its row.
@@ -73,6 +118,8 @@ impl Executor {
                 cause,
                 "a message stays parked: its chain has reached a limit, as in a loop"
             );
+        } else {
+            self.batches.stopped_messages.increment();
         }
         Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
     }
@@ -107,6 +154,7 @@ impl Executor {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
                 "it cannot say when it is due"
             })?;
+            rows.extend(self.timer_mark(&*command.kind));
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));
         let received = command.received();
@@ -122,7 +170,8 @@ fn timers(
     rows: &mut Vec<AgendaChange>,
 ) -> Result<(), erased::Error> {
     let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
-    let before = due(view.deleted, &view.state)?.map(|(at, _)| at.as_micros());
+    // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
+    let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at.as_micros());
     let after = due(verdict.deleted, &verdict.state)?.map(|(at, _)| at.as_micros());
     // A loop through timers is slow.
     let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });

@@ -118,6 +118,7 @@ impl Executor {
     /// The rows that park a message or put off a timer; `None` if the message is parked already.
     fn set_aside(&self, internal: &InternalCommand) -> Option<Vec<AgendaChange>> {
         if let InternalCommand::Timer { entity, .. } = internal {
+            self.batches.stopped_timers.increment();
             let later = agenda::put_off(self.seams.clock.wall_micros(), FAILED_TIMER_MICROS, entity);
             return Some(internal.settled_with(Some(later)));
         }

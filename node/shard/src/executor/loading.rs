@@ -9,7 +9,7 @@ use futures_util::future::try_join4;
 use hashbrown::HashMap;
 
 use super::Executor;
-use crate::executor::command::Command;
+use crate::executor::command::{Action, Command};
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
 use crate::messaging::agenda::Rows;
@@ -19,17 +19,23 @@ use berth_node_storage::record::{KeyOrigin, Scope};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{self, OutcomeRow, StoredEvent};
 
+const UNREADABLE: &str = "the owner cannot read the entity's history, and nothing was written; its log has the \
+                          cause. Repair the kind, or erase the entity";
+
 impl Executor {
     /// Returns the entity on which the next decision must be based; `None` if it is not in memory.
-    pub(super) fn view(&self, key: &EntityKey, loaded: &Loaded) -> Option<Result<View, &'static str>> {
+    pub(super) fn view(&self, command: &Command, loaded: &Loaded) -> Option<Result<View, &'static str>> {
+        let key = &command.key;
         if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::DropBaseVersionCheck)) {
             return Some(Ok(view.clone()));
         }
         let resident = self.shard.resident(key).or_else(|| loaded.entities.get(key).cloned())?;
-        let Some(state) = resident.state else {
-            return Some(Err("this node cannot read the entity's history"));
-        };
-        Some(Ok(View { version: resident.version, deleted: resident.deleted, state, json: resident.json }))
+        let Resident { version, deleted, state, json, .. } = resident;
+        let is_readable = state.is_some();
+        // An erasure needs no state, except for the generation of a replicated one.
+        let needs_none = matches!(command.action, Action::Erase) && !command.kind.is_replicated();
+        let state = state.or_else(|| needs_none.then(|| command.kind.initial()));
+        Some(state.map(|state| View { version, deleted, state, json, is_readable }).ok_or(UNREADABLE))
     }
 
     /// Reads from the store what the next `count` commands need and memory does not have.

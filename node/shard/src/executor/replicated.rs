@@ -47,7 +47,7 @@ impl Executor {
     /// the feed and the archive all expect an erasure to be the last event of its record.
     pub(super) fn erasure_before(&self, command: &Command, loaded: &Loaded) -> Option<Command> {
         let Action::Merge(theirs) = &command.action else { return None };
-        let ours = self.view(&command.key, loaded)?.ok()?.state.replicated()?.generation();
+        let ours = self.view(command, loaded)?.ok()?.state.replicated()?.generation();
         if theirs.is_empty() || theirs.generation().erasures <= ours.erasures {
             return None;
         }

@@ -90,6 +90,11 @@ impl Shard {
         };
         // After an erasure, the history begins later.
         let Some(kind) = self.registry.get(key.kind()).filter(|_| event.version == last) else { return Ok(None) };
+        // A summary takes the place of its events for good.
+        if let Err(error) = kind.check_stored(&state) {
+            tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");
+            return Ok(None);
+        }
         let Some(first) = self.event(key, 1).await? else { return Ok(None) };
         let beginning = summary::of(&first, &event, state, kind.state_version());
         self.load(vec![key.clone()]).await?;

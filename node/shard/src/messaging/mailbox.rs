@@ -5,6 +5,7 @@ use std::sync::Arc;
 use berth_node_entity::Registry;
 use berth_node_entity::erased::Kind;
 use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
+use berth_shared::cluster_version::Committed;
 use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
 use berth_shared::message::{Precondition, Response};
@@ -32,6 +33,8 @@ pub struct InternalMailbox {
     /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
     /// drop a message and know that it had no effect.
     pub runs_kinds: bool,
+    /// Decides which rows may be written.
+    pub version: Committed,
 }
 
 /// Resolves to whether the command was decided and applied.

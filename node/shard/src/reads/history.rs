@@ -292,20 +292,17 @@ impl<S: Source> History<S> {
         self.source.stored(&self.key)
     }
 
-    /// Starts at the stored snapshot and the events read with it if that is early enough, otherwise before the first event.
+    /// Starts at the stored snapshot and the events read with it if that is early enough and usable, otherwise before the first event.
     fn begin(&self, stored: Option<StoredEntity>, until: Version) -> Option<Folding> {
         let kind = self.registry.get(self.key.kind())?;
         let start = Folding { state: kind.initial(), folded: 0, until };
         let Some(StoredEntity { snapshot, events, .. }) = stored else { return Some(start) };
         match snapshot {
             None => self.fold_events(start, events),
-            Some(snapshot) if snapshot.version <= until && refold::is_current(&self.registry, &self.key, &snapshot) => {
-                let read = kind.state_from_json(&snapshot.state);
-                let unreadable =
-                    |error: &_| tracing::error!(kind = self.key.kind(), %error, "cannot read an entity snapshot");
-                let state = read.inspect_err(unreadable).ok()?;
-                self.fold_events(Folding { state, folded: snapshot.version, until }, events)
-            }
+            Some(snapshot) if snapshot.version <= until => match refold::usable_state(&**kind, &snapshot) {
+                Some(state) => self.fold_events(Folding { state, folded: snapshot.version, until }, events),
+                None => Some(start),
+            },
             Some(_) => Some(start),
         }
     }

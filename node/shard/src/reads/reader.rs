@@ -58,7 +58,7 @@ pub enum Error {
     Deleted,
     #[error("earlier events were removed: the entity's history begins with version {version}, of {time}")]
     Removed { version: Version, time: Timestamp },
-    #[error("this node cannot read the entity's history")]
+    #[error("this node cannot read the entity's history; its log has the cause. Repair the kind, or erase the entity")]
     Unreadable,
     #[error(
         "the kind's view fails on this entity's fields, or is larger than 1 MiB; the node's log has the cause. Repair the fields \

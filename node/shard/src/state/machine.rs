@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use berth_node_entity::Registry;
 use berth_node_entity::erased::State;
-use berth_node_storage::record::{AgendaChange, Batch, EventBody, Keys, Record, Scope, is_tombstone, received_row};
+use berth_node_storage::record::{AgendaChange, Batch, EventBody, Keys, Record, Scope, received_row};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
     Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity,
@@ -28,8 +28,9 @@ use berth_shared::planted::{self, Bug};
 use crate::derived::Maintained;
 use crate::messaging::agenda::{Agenda, is_foreign};
 use crate::state::entities::{Entities, Resident, Unsnapshotted};
+use crate::state::refold;
 use crate::state::segments::Lookup;
-use crate::state::summary::fold_stored;
+use crate::state::summary::{fold_event, fold_stored};
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
 use hash::mix;
 
@@ -341,7 +342,11 @@ impl Machine {
             }
             None => {
                 let events = record.events.iter().cloned();
-                next.state = resident.state.take().and_then(|state| fold(&self.registry, &record.key, state, events));
+                // Nothing before an erasure counts, so it makes an unreadable entity readable.
+                let anew =
+                    || self.registry.get(record.key.kind()).filter(|_| record.erases()).map(|kind| kind.initial());
+                let start = resident.state.take().or_else(anew);
+                next.state = start.and_then(|state| fold(&self.registry, &record.key, state, events));
             }
         }
         next.unsnapshotted.events += record.events.len() as u32;
@@ -465,27 +470,27 @@ fn advance_head(head: &mut ShardHead, log_id: LogId) {
     }
 }
 
-/// Rehydrates a stored entity: folds its events onto its snapshot.
-pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<StoredEntity>) -> Resident {
-    let initial = registry.get(key.kind()).map(|kind| kind.initial());
+/// Rehydrates a stored entity: folds its events onto its snapshot. `None` if the snapshot is of no use, so that all events must be
+/// folded.
+pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEntity>) -> Option<Resident> {
+    let kind = registry.get(key.kind());
+    let initial = kind.map(|kind| kind.initial());
     let Some(stored) = stored else {
-        return Resident::absent(initial);
+        return Some(Resident::absent(initial));
     };
-    let start = match &stored.snapshot {
+    let start = match kind.zip(stored.snapshot.as_ref()) {
         None => initial,
-        Some(snapshot) => registry.get(key.kind()).and_then(|kind| {
-            let read = kind.state_from_json(&snapshot.state);
-            read.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an entity snapshot")).ok()
-        }),
+        Some((kind, snapshot)) => Some(refold::usable_state(&**kind, snapshot)?),
     };
     let unsnapshotted = Unsnapshotted {
         events: stored.events.len() as u32,
         bytes: stored.events.iter().map(|e| e.data.len() as u64).sum(),
     };
     let state = start.and_then(|start| fold_stored(registry, key, start, &stored.events));
-    let folded_bytes = stored.snapshot.map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
+    let folded_bytes =
+        stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
     let (version, deleted) = (stored.version, stored.deleted);
-    Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted, index_keys: None }
+    Some(Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted, index_keys: None })
 }
 
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
@@ -496,13 +501,8 @@ pub fn fold(
     events: impl IntoIterator<Item = EventBody>,
 ) -> Option<State> {
     let kind = registry.get(key.kind())?;
-    let mut state = start;
-    for event in events {
-        let evolved =
-            if is_tombstone(&event.event_type) { kind.after_tombstone(&event) } else { kind.evolve(state, &event) };
-        state = evolved.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()?;
-    }
-    Some(state)
+    let folded = events.into_iter().try_fold(start, |state, event| fold_event(&**kind, state, &event));
+    folded.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }
 
 /// Returns a snapshot if one is due. Snapshots bound how many events a rehydration folds, and never change what is read.

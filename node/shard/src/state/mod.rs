@@ -9,7 +9,7 @@ pub mod machine;
 pub(crate) mod refold;
 pub mod residency;
 pub mod segments;
-pub(crate) mod summary;
+pub mod summary;
 pub mod time;
 mod transfer;
 pub mod window;

@@ -1,10 +1,13 @@
 //! States of another version than their kind: after a release has changed `State` or `evolve`, stored states are ignored, and
 //! their entities are folded anew from all events. That happens when an entity is next needed, and to all others in the
 //! background ([`Shard::renew_states`]). The new state is stored at once, so that it happens once.
+//!
+//! A stored state that the kind cannot read is ignored likewise, and replaced when its entity is next needed.
 
 use std::collections::BTreeSet;
 
 use berth_node_entity::Registry;
+use berth_node_entity::erased::{Kind, State};
 use berth_node_storage::store::{self, Snapshot, Span, Store};
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
@@ -21,7 +24,7 @@ const RENEWED_AT_ONCE: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) enum Read {
     Current(Resident),
-    /// Its state is of another version than its kind.
+    /// Its state is of another version than its kind, or cannot be read.
     Outdated {
         version: Version,
         deleted: bool,
@@ -29,9 +32,20 @@ pub(crate) enum Read {
     },
 }
 
-/// True if the program's kind can go on from `snapshot`.
-pub(crate) fn is_current(registry: &Registry, key: &EntityKey, snapshot: &Snapshot) -> bool {
-    registry.get(key.kind()).is_none_or(|kind| kind.state_version() == snapshot.state_version)
+/// The state in `snapshot`, if the kind can go on from it.
+pub(crate) fn usable_state(kind: &dyn Kind, snapshot: &Snapshot) -> Option<State> {
+    if kind.state_version() != snapshot.state_version {
+        return None;
+    }
+    let warn = |error: &_| {
+        tracing::warn!(
+            kind = kind.name(),
+            %error,
+            "cannot read a snapshot, so all events of its entity are replayed; either the state's type has changed, or the state \
+             does not survive JSON, as with NaN"
+        );
+    };
+    kind.state_from_json(&snapshot.state).inspect_err(warn).ok()
 }
 
 /// Reads entities from the store, and rehydrates those whose state is current. Blocks.
@@ -49,11 +63,10 @@ pub(crate) fn read(
     let mut index_keys = IndexKeys::read(store, shard, &indexed)?.into_iter();
     let read = keys.iter().zip(stored).map(|(key, stored)| {
         let index_keys = if has_rows(key, &stored) { index_keys.next().flatten() } else { None };
-        match stored {
-            Some(stored) if stored.snapshot.as_ref().is_some_and(|snapshot| !is_current(registry, key, snapshot)) => {
-                Read::Outdated { version: stored.version, deleted: stored.deleted, index_keys }
-            }
-            stored => Read::Current(Resident { index_keys, ..rehydrate(registry, key, stored) }),
+        let (version, deleted) = stored.as_ref().map_or((0, false), |stored| (stored.version, stored.deleted));
+        match rehydrate(registry, key, stored.as_ref()) {
+            Some(resident) => Read::Current(Resident { index_keys, ..resident }),
+            None => Read::Outdated { version, deleted, index_keys },
         }
     });
     Ok(read.collect())
@@ -80,13 +93,23 @@ impl Shard {
     /// Renews the stored states of some entities of `kind`, those after the id `after`, if they are of another version than the
     /// kind. Returns the id after which to continue; `None` at the end.
     pub async fn renew_states(&self, kind: &str, after: String) -> Result<Option<String>, store::Error> {
+        Ok(self.load_after(kind, after).await?.1)
+    }
+
+    /// Loads some existing entities of `kind`, ascending from the id `after`. Also returns the id after which to continue; `None` at
+    /// the end.
+    pub(crate) async fn load_after(
+        &self,
+        kind: &str,
+        after: String,
+    ) -> Result<(Vec<(EntityKey, Resident)>, Option<String>), store::Error> {
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
         let listed = self.blocking(move || store.list(&span, &[(id, after)], RENEWED_AT_ONCE)).await?;
-        let Some(page) = listed.into_iter().next() else { return Ok(None) };
-        let keys = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok());
-        self.load(keys.collect()).await?;
-        Ok(page.more_after)
+        let Some(page) = listed.into_iter().next() else { return Ok((Vec::new(), None)) };
+        let keys: Vec<_> = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok()).collect();
+        let mut loaded = self.load(keys.clone()).await?;
+        Ok((keys.iter().filter_map(|key| loaded.remove_entry(key)).collect(), page.more_after))
     }
 
     /// Kinds of which the shard may have states of other versions.

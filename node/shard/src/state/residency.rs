@@ -26,6 +26,8 @@ pub struct Residency {
     reads: Arc<Semaphore>,
     /// Permits for concurrent folds of earlier states.
     pub(crate) folds: Semaphore,
+    /// One permit, for which shards take turns while they set timers anew.
+    pub(crate) timer_renewals: Semaphore,
     /// Permits for concurrent listings.
     pub(crate) listings: Semaphore,
     /// Permits for concurrent totals, each of which may scan for seconds.
@@ -80,6 +82,7 @@ impl Residency {
             shards: RwLock::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             folds: Semaphore::new(FOLDS_MAX),
+            timer_renewals: Semaphore::new(1),
             listings: Semaphore::new(LISTINGS_MAX),
             totals: Semaphore::new(TOTALS_MAX),
             making_room: Mutex::default(),

@@ -11,15 +11,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use berth_node_entity::Registry;
-use berth_node_entity::erased::State;
+use berth_node_entity::erased::{self, Kind, State};
 use berth_node_storage::record::{EventBody, SUMMARY, is_tombstone};
 use berth_node_storage::store::StoredEvent;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::replicated::Generation;
-
-use crate::state::machine::fold;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -64,25 +62,51 @@ pub(crate) fn removed_erasure(beginning: &StoredEvent) -> Option<Erasure> {
     serde_json::from_slice::<Metadata>(&beginning.metadata).ok()?.erasure
 }
 
-/// Folds stored events, of which the first may be a summary. `None` if this program cannot read one.
+/// Like [`replay`], but logs the error. `None` if this program does not know the kind or cannot read an event.
 pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, events: &[StoredEvent]) -> Option<State> {
-    let (start, events) = match events.split_first() {
-        Some((first, rest)) if first.event_type == SUMMARY => (state_of(registry, key, first)?, rest),
-        _ => (start, events),
-    };
-    let body = |event: &StoredEvent| EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
-    fold(registry, key, start, events.iter().map(body))
+    let replayed = replay(&**registry.get(key.kind())?, start, events);
+    replayed.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
 }
 
-fn state_of(registry: &Registry, key: &EntityKey, summary: &StoredEvent) -> Option<State> {
-    let kind = registry.get(key.kind())?;
-    let read = match serde_json::from_slice(&summary.metadata) {
+/// Folds stored events, of which the first may be a summary.
+pub fn replay(kind: &dyn Kind, start: State, events: &[StoredEvent]) -> Result<State, erased::Error> {
+    let (start, events) = match events.split_first() {
+        Some((first, rest)) if first.event_type == SUMMARY => (state_of(kind, first)?, rest),
+        _ => (start, events),
+    };
+    events.iter().try_fold(start, |state, event| fold_event(kind, state, &body_of(event)))
+}
+
+/// Folds one of the kind's own events, or a tombstone.
+pub(crate) fn fold_event(kind: &dyn Kind, state: State, event: &EventBody) -> Result<State, erased::Error> {
+    if is_tombstone(&event.event_type) { kind.after_tombstone(event) } else { kind.evolve(state, event) }
+}
+
+/// Converts an event, or the state in a summary, to the form that the kind writes today.
+pub fn upcast(kind: &dyn Kind, event: &mut StoredEvent) -> Result<(), erased::Error> {
+    if event.event_type == SUMMARY {
+        // One without metadata is current, such as one that the feed has just made.
+        if !event.metadata.is_empty() {
+            event.data = kind.stored_json(&state_of(kind, event)?)?;
+        }
+    } else if !is_tombstone(&event.event_type) {
+        let EventBody { event_type, data } = kind.upcast_event(&body_of(event))?;
+        (event.event_type, event.data) = (event_type, data);
+    }
+    Ok(())
+}
+
+fn body_of(event: &StoredEvent) -> EventBody {
+    EventBody { event_type: event.event_type.clone(), data: event.data.clone() }
+}
+
+fn state_of(kind: &dyn Kind, summary: &StoredEvent) -> Result<State, erased::Error> {
+    match serde_json::from_slice(&summary.metadata) {
         Ok(Metadata { state_version: Some(state_version), .. }) if state_version != kind.state_version() => {
             kind.upcast_state(state_version, &summary.data)
         }
         _ => kind.state_from_json(&summary.data),
-    };
-    read.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read a summary")).ok()
+    }
 }
 
 #[cfg(test)]

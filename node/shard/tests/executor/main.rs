@@ -20,6 +20,7 @@ mod proposing;
 mod queries;
 mod reads;
 mod refusals;
+mod releases;
 mod replicated;
 mod retries;
 mod sequences;

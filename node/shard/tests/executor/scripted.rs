@@ -27,6 +27,7 @@ use berth_node_shard::table::Replica;
 use berth_node_storage::disk::SimulatedDisk;
 use berth_node_storage::record::{Batch, Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow, Split};
 use berth_node_storage::store::{self, Store};
+use berth_shared::cluster_version::Committed;
 use berth_shared::idempotency_key;
 use berth_shared::ids::{LogId, NodeId, RequestId, ShardId, Term};
 use berth_shared::key::EntityKey;
@@ -226,6 +227,8 @@ pub(crate) struct Stage {
     mailbox: Mailbox,
     internal: mpsc::Sender<Queued>,
     pub(crate) chains: Arc<Chains>,
+    pub(crate) batches: Batches,
+    version: Committed,
     pub(crate) pause: Pause,
     registry: Arc<Registry>,
     last_index: AtomicU64,
@@ -307,9 +310,9 @@ impl Stage {
         let registry = shard.registry().clone();
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
-        let batch_records = Batches::new(&metrics);
-        let chains = config.chains.clone();
-        let executor = Executor::start(config, shard.clone(), group.clone(), batch_records, seams.clone());
+        let batches = Batches::new(&metrics);
+        let (chains, version) = (config.chains.clone(), config.version.clone());
+        let executor = Executor::start(config, shard.clone(), group.clone(), batches.clone(), seams.clone());
         let executor::Handle { mailbox, internal, pause } = executor;
         let reader = Reader { shard: shard.clone(), group: group.clone(), registry: registry.clone() };
         let (last_index, last_request) = (AtomicU64::new(shard.seen().index), AtomicU64::new(0));
@@ -323,6 +326,8 @@ impl Stage {
             mailbox,
             internal,
             chains,
+            batches,
+            version,
             pause,
             registry,
             last_index,
@@ -427,7 +432,13 @@ impl Stage {
 
     pub(crate) fn internal(&self) -> InternalMailbox {
         let (registry, seams) = (self.registry.clone(), self.seams.clone());
-        InternalMailbox { registry, sender: self.internal.clone(), seams, runs_kinds: true }
+        InternalMailbox {
+            registry,
+            sender: self.internal.clone(),
+            seams,
+            runs_kinds: true,
+            version: self.version.clone(),
+        }
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

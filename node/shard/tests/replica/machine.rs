@@ -100,7 +100,7 @@ impl Replica {
             while self.machine.entities.passivate_oldest().is_some() {}
         }
         for key in self.machine.missing(batch) {
-            let resident = rehydrate(&self.registry, &key, self.stored(&key));
+            let resident = rehydrate(&self.registry, &key, self.stored(&key).as_ref()).unwrap();
             self.machine.entities.put(key, resident, log_id.index);
         }
         let (applied, changes) = self.machine.apply(log_id, batch, HashSet::new(), log_id.index);
@@ -132,7 +132,7 @@ impl Replica {
     fn value(&mut self, key: &EntityKey) -> (u64, Bytes) {
         let resident = match self.machine.entities.peek(key) {
             Some(resident) => resident.clone(),
-            None => rehydrate(&self.registry, key, self.stored(key)),
+            None => rehydrate(&self.registry, key, self.stored(key).as_ref()).unwrap(),
         };
         let kind = self.registry.get(key.kind()).unwrap();
         (resident.version, kind.state_json(&resident.state.unwrap()).unwrap())
@@ -173,7 +173,8 @@ fn computed(replica: &Replica, batch: &Batch) -> Vec<Option<After>> {
     let kind = replica.registry.get("counter").unwrap();
     let mut states = BTreeMap::new();
     let after = batch.records().iter().map(|record| {
-        let start = || rehydrate(&replica.registry, &record.key, replica.stored(&record.key)).state.unwrap();
+        let start =
+            || rehydrate(&replica.registry, &record.key, replica.stored(&record.key).as_ref()).unwrap().state.unwrap();
         let mut state = states.remove(&record.key).unwrap_or_else(start);
         for event in &record.events {
             state = kind.evolve(state, event).unwrap();

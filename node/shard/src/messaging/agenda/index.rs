@@ -12,6 +12,7 @@ use berth_shared::part::{Part, PartId};
 use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, read_due, read_sent};
 use super::received::ReceivedNumbers;
 use super::tally::Tally;
+use super::timer_mark::TimerMark;
 use crate::messaging::head_cache::HeadCache;
 use crate::messaging::pending::Pending;
 use crate::state::extensions::{self, Extensions};
@@ -27,6 +28,8 @@ pub struct Agenda {
     received: ReceivedNumbers,
     /// As stored. The window works with a copy.
     pub(crate) extensions: Extensions,
+    /// By kind.
+    timer_marks: BTreeMap<String, TimerMark>,
     parked_keys: BTreeSet<Bytes>,
     parked: Tally,
     /// Messages that wait for their time. `None` unless this node is the owner, because a new owner must read them all.
@@ -59,6 +62,7 @@ impl Agenda {
                 if let Some((from, number)) = read_received(key, row) {
                     self.received.insert(from, number);
                 }
+                self.timer_marks.extend(TimerMark::read(key, row));
             }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
@@ -93,6 +97,7 @@ impl Agenda {
         Self {
             received: self.received.clone(),
             extensions: self.extensions.clone(),
+            timer_marks: self.timer_marks.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,
@@ -108,6 +113,11 @@ impl Agenda {
 
     pub fn received(&self) -> &ReceivedNumbers {
         &self.received
+    }
+
+    pub fn timer_mark(&self, kind: &str) -> &TimerMark {
+        static ABSENT: TimerMark = TimerMark { state_version: 0, after: None };
+        self.timer_marks.get(kind).unwrap_or(&ABSENT)
     }
 
     /// Keys of parked messages that begin with `prefix`, in order.

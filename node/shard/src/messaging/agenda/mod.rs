@@ -6,6 +6,7 @@ mod keys;
 mod received;
 mod sending;
 mod tally;
+mod timer_mark;
 
 pub use envelope::Envelope;
 pub use index::Agenda;
@@ -17,3 +18,4 @@ pub use received::ReceivedNumbers;
 pub(crate) use received::overlapping;
 pub use sending::Sending;
 pub use tally::Tally;
+pub use timer_mark::TimerMark;

@@ -1,5 +1,5 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, and drops those to erased entities.
+//! parked messages, drops those to erased entities, and sets timers anew after a release.
 
 mod bugs;
 mod delivering;
@@ -7,6 +7,7 @@ mod due;
 mod erasing;
 mod outbox;
 mod receivers;
+mod renewing;
 mod retrying;
 
 use std::fmt;
@@ -89,7 +90,8 @@ impl OutboxRelay {
                     self.call_all(),
                     self.retry_all(),
                     self.erase_all(),
-                    self.count_postponed()
+                    self.count_postponed(),
+                    self.renew_timers()
                 )
             };
             tokio::select! {
