@@ -8,7 +8,10 @@ use anyhow::{Context, ensure};
 use berth_node::archive::{KeyFiles, Location, Request, Restored, Source, check_whole, restore_aside};
 use berth_node::config::{ArchiveConfig, Restore};
 use berth_node::disk::DirectoryDisk;
-use berth_node::entity::{EntityKey, Registry, Timestamp};
+use berth_node::entity::kinds::consumer::Consumer;
+use berth_node::entity::kinds::import::Import;
+use berth_node::entity::kinds::replication::Replication;
+use berth_node::entity::{Entity, EntityKey, Registry, Timestamp};
 use berth_node::store::{Store, StoredEvent};
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
@@ -21,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::NODES_MAX;
 use crate::cluster::{self, Cluster};
 use crate::output;
+use crate::replay::Replay;
 use crate::settings::Settings;
 use crate::staging::Staging;
 
@@ -64,8 +68,8 @@ pub(crate) struct RestoreArguments {
     accept_loss: bool,
 }
 
-/// Checks that an archive can be restored, and shows how recent each shard is. Needs disk space for a full restore to a
-/// temporary folder. Exits with 1 if data is missing.
+/// Checks that an archive can be restored and its events replayed, and shows how recent each shard is and what was not checked. Needs
+/// disk space for a full restore to a temporary folder. Exits with 1 if data is missing, or if a program's own kinds cannot read it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyArguments {
     #[command(flatten)]
@@ -120,7 +124,14 @@ pub(crate) async fn restore(
     Ok(())
 }
 
-pub(crate) async fn verify(arguments: &VerifyArguments, kinds: Registry, seams: &Seams) -> anyhow::Result<()> {
+/// Unreadable entities are a failure only with `has_own_kinds`. The cluster's kinds may merely have the names of the examples.
+pub(crate) async fn verify(
+    arguments: &VerifyArguments,
+    kinds: Registry,
+    has_own_kinds: bool,
+    seams: &Seams,
+    print: impl FnOnce(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let VerifyArguments { archive, entity } = arguments;
     let source = source(archive, false, seams).await?;
     let source = source.with_context(|| format!("there is no archive at {}", archive.from))?;
@@ -129,14 +140,38 @@ pub(crate) async fn verify(arguments: &VerifyArguments, kinds: Registry, seams: 
         None => (0..source.shards()).map(ShardId).collect(),
     };
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
-    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(kinds));
-    let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds, seams).await?;
-    match entity {
-        Some(key) => print_events(&store, shards[0], key)?,
-        None => _ = output::line(&format!("Cluster {}\n{}", source.cluster(), listed(&restored)))?,
-    }
+    let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(with_internal_kinds(kinds)?));
+    let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds.clone(), seams).await?;
+    let unreadable = match entity {
+        Some(key) => print_events(&store, shards[0], key).map(|()| 0)?,
+        None => {
+            let shards: Vec<ShardId> = restored.iter().map(|restored| restored.shard).collect();
+            let replay = Replay::run(&store, &shards, &kinds)?;
+            print(&format!("Cluster {}\n{}{}", source.cluster(), replay.lines(), listed(&restored)))?;
+            replay.unreadable()
+        }
+    };
     store.close().await?;
-    Ok(check_whole(&restored)?)
+    check_whole(&restored)?;
+    ensure!(
+        unreadable == 0 || !has_own_kinds,
+        "the archive is whole, but this program cannot replay {unreadable} of its entities; repair their kinds, for example with upcast"
+    );
+    Ok(())
+}
+
+/// Adds the kinds that nodes add to every program.
+fn with_internal_kinds(mut kinds: Registry) -> anyhow::Result<Registry> {
+    if kinds.get(Consumer::KIND).is_none() {
+        kinds = kinds.add(Consumer::new())?;
+    }
+    if kinds.get(Import::KIND).is_none() {
+        kinds = kinds.add(Import)?;
+    }
+    if kinds.get(Replication::KIND).is_none() {
+        kinds = kinds.add(Replication)?;
+    }
+    Ok(kinds)
 }
 
 async fn source(archive: &Archive, accept_loss: bool, seams: &Seams) -> anyhow::Result<Option<Source>> {
@@ -189,4 +224,64 @@ fn print_events(store: &Store, shard: ShardId, key: &EntityKey) -> anyhow::Resul
         after = page.next;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use berth_node::entity::kinds::reminder;
+    use berth_node::entity::{Context, Decision};
+
+    use super::*;
+
+    /// A `counter` that cannot read the events of the real one.
+    struct Stranger;
+
+    impl Entity for Stranger {
+        const KIND: &'static str = "counter";
+        type State = u8;
+        type Command = reminder::Command;
+        type Event = reminder::Event;
+        type Reply = ();
+        type Rejection = Infallible;
+
+        fn decide(&self, _: &u8, _: &Self::Command, _: &Context<'_>) -> Result<Decision<Self::Event>, Infallible> {
+            Ok(Decision::no_change())
+        }
+
+        fn evolve(_: &mut u8, _: &Self::Event) {}
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn verify_names_what_it_cannot_replay() {
+        let (folder, seams, mut settings) = (tempfile::tempdir().unwrap(), Seams::system(), Settings::default());
+        let (from, data) = (folder.path().join("archive").display().to_string(), folder.path().join("data"));
+        (settings.node.archive.url, settings.node.cluster.shards) = (Some(from.clone()), Some(1));
+        let kinds = Registry::built_in();
+        let options = cluster::Options { nodes: 1, gateway_port: 0, admin_port: 0, node_port: 0, kinds, settings };
+        let never = CancellationToken::new();
+        let cluster = Cluster::start(&options, &data, &seams, Tracing::OFF, &never).await.unwrap().unwrap();
+        let client = berth_client::Client::new(cluster.url(&options)).unwrap();
+        client.entity("counter", "a").execute("add", ()).await.unwrap();
+        drop(client);
+        cluster.shutdown().await.unwrap();
+
+        let archive = Archive { from, at: None, key_file: None, old_key_file: Vec::new(), read_unencrypted: false };
+        let arguments = VerifyArguments { archive, entity: None };
+        let stranger = Registry::new().add(Stranger).unwrap();
+        let unreadable = "1 cannot be replayed by this program, such as counter/a: an event 'added'";
+        for (kinds, has_own_kinds, succeeds, said) in [
+            (Registry::built_in(), true, true, "all replayed"),
+            (Registry::new(), true, true, "not checked, because this program does not have the kind"),
+            (stranger.clone(), true, false, unreadable),
+            (stranger, false, true, unreadable),
+        ] {
+            let mut printed = String::new();
+            let print = |text: &str| Ok(printed.write_str(text)?);
+            let verified = Box::pin(verify(&arguments, kinds, has_own_kinds, &seams, print)).await;
+            assert_eq!(verified.is_ok(), succeeds, "{verified:?}");
+            assert!(printed.lines().any(|line| line.starts_with("counter ") && line.contains(said)), "{printed}");
+        }
+    }
 }

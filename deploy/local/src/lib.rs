@@ -11,6 +11,7 @@ mod cluster;
 mod names;
 mod output;
 mod recover;
+mod replay;
 mod secure;
 mod settings;
 mod site;
@@ -102,7 +103,8 @@ fn run(
             Command::Types(arguments) => runtime.block_on(types::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Restore(_) | Command::Verify(_) => {
-                runtime.block_on(read_archive(command, kinds)).map(|()| ExitCode::SUCCESS)
+                // Only `berth` itself has indexes here.
+                runtime.block_on(read_archive(command, kinds, indexes.is_empty())).map(|()| ExitCode::SUCCESS)
             }
         };
     }
@@ -176,13 +178,15 @@ async fn serve(
     stopped
 }
 
-async fn read_archive(command: &Command, kinds: Registry) -> anyhow::Result<()> {
+async fn read_archive(command: &Command, kinds: Registry, has_own_kinds: bool) -> anyhow::Result<()> {
     let (seams, config) =
         (Seams::system(), telemetry::Config { filter: LOG_FILTER.to_owned(), ..telemetry::Config::default() });
     let telemetry = telemetry::init(&config, "berth", "archive", &seams).await?;
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
-        Command::Verify(arguments) => archive::verify(arguments, kinds, &seams).await,
+        Command::Verify(arguments) => {
+            archive::verify(arguments, kinds, has_own_kinds, &seams, |text| output::line(text).map(drop)).await
+        }
         Command::Status(_) | Command::Split(_) | Command::Recover(_) | Command::Secure(_) | Command::Types(_) => Ok(()),
     }
 }

@@ -1,0 +1,94 @@
+//! Replays every history of a restored archive with the program's kinds, for `verify`. It changes nothing.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use berth_node::entity::erased::Kind;
+use berth_node::entity::{EntityKey, Registry};
+use berth_node::shard::state::summary;
+use berth_node::store::{self, Span, Store};
+use berth_shared::ids::ShardId;
+
+/// Entities and events that are read at once.
+const PAGE_ROWS: usize = 1000;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The result of the replay, by kind.
+#[derive(Debug, Default)]
+pub(crate) struct Replay(BTreeMap<String, Tally>);
+
+#[derive(Debug, Default)]
+struct Tally {
+    is_known: bool,
+    entities: u64,
+    unreadable: u64,
+    /// The first unreadable entity, and the cause.
+    example: Option<String>,
+}
+
+impl Replay {
+    /// Blocks.
+    pub(crate) fn run(store: &Store, shards: &[ShardId], kinds: &Registry) -> Result<Self, store::Error> {
+        let mut replay = Self::default();
+        for shard in shards {
+            for name in store.shard_view(*shard)?.kinds()? {
+                let (span, kind) = (Span { kind: name.clone(), prefix: String::new() }, kinds.get(&name));
+                let tally = replay.0.entry(name).or_default();
+                tally.is_known = kind.is_some();
+                let mut next = Some(String::new());
+                while let Some(after) = next {
+                    let page = store.list_all(&span, &[(*shard, after)], PAGE_ROWS)?.pop().unwrap_or_default();
+                    for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(&span.kind, id).ok()) {
+                        tally.entities += 1;
+                        if let Some(kind) = kind
+                            && let Some(cause) = obstacle(store, *shard, &**kind, &key)?
+                        {
+                            tally.unreadable += 1;
+                            tally.example.get_or_insert_with(|| format!("{}: {cause}", key.as_str()));
+                        }
+                    }
+                    next = page.more_after;
+                }
+            }
+        }
+        Ok(replay)
+    }
+
+    /// The number of entities whose kind the program has, and cannot read them with.
+    pub(crate) fn unreadable(&self) -> u64 {
+        self.0.values().map(|tally| tally.unreadable).sum()
+    }
+
+    /// Lines that say what was replayed, and what was not checked.
+    pub(crate) fn lines(&self) -> String {
+        let width = self.0.keys().map(String::len).fold("KIND".len(), usize::max);
+        let mut out = format!("{:<width$}  ENTITIES  EVENTS\n", "KIND");
+        for (kind, Tally { is_known, entities, unreadable, example }) in &self.0 {
+            let result = match example {
+                _ if !is_known => "not checked, because this program does not have the kind".to_owned(),
+                Some(example) => format!("{unreadable} cannot be replayed by this program, such as {example}"),
+                None => "all replayed".to_owned(),
+            };
+            let _ = writeln!(out, "{kind:<width$}  {entities:<8}  {result}");
+        }
+        if self.0.values().any(|tally| !tally.is_known || tally.unreadable > 0) {
+            out.push_str("To check all events, run verify with a program that has the cluster's kinds.\n");
+        }
+        out + "Not checked: restores to other times, and whether the receivers accept the messages that are under way.\n"
+    }
+}
+
+/// The reason why the kind cannot replay the entity's history, if there is one.
+fn obstacle(store: &Store, shard: ShardId, kind: &dyn Kind, key: &EntityKey) -> Result<Option<String>, store::Error> {
+    let (mut state, mut next) = (kind.initial(), Some(0));
+    while let Some(after) = next
+        && let Some(page) = store.events(shard, key, after, PAGE_ROWS, PAGE_BYTES)?
+    {
+        state = match summary::replay(kind, state, &page.events) {
+            Ok(state) => state,
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+        next = page.next;
+    }
+    Ok(None)
+}
