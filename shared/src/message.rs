@@ -6,6 +6,7 @@
 //! A field `shards` is the number of shards with which the cluster was founded. Shards beyond it come from splits.
 #![allow(clippy::ref_option_ref, reason = "in the code that serde derives")]
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use berth_types::event::{ERASED, SUMMARY, TOMBSTONE, TRIMMED, is_beginning};
@@ -15,6 +16,7 @@ use crate::cluster_version::VersionReport;
 use crate::feed;
 use crate::ids::{LogIndex, RequestId, ShardId, Term, Version};
 use crate::part::{Part, PartId};
+use crate::peer;
 use crate::problem::Code;
 use crate::query;
 use crate::region_view::RegionReport;
@@ -25,6 +27,9 @@ use crate::sequence::Sequence;
 use crate::shard_map::ShardOwner;
 use crate::shard_set::ShardSet;
 use crate::split_view;
+
+/// Explains why a [`Request::Upcast`] is not sent to a node.
+pub const UPCAST_NOT_YET: &str = "a node runs a release without upcast=true; try again once all nodes are updated";
 
 /// A request of a gateway to a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -89,6 +94,20 @@ pub enum Request<'a> {
     Origins { parts: Vec<PartId> },
     /// Answered with [`Response::Regions`]. Since version 13.
     Regions,
+    /// An encoded [`Request::Events`] or [`Request::Feed`], whose answer is to have the events as their kinds write them today.
+    /// Since version 14.
+    Upcast {
+        #[serde(serialize_with = "serde_bytes::serialize")]
+        request: &'a [u8],
+    },
+}
+
+impl Request<'_> {
+    /// Encodes a request for events, inside a [`Request::Upcast`] if `upcasts`.
+    pub fn encode_for_events(&self, upcasts: bool) -> Option<Bytes> {
+        let request = peer::encode(self).ok()?;
+        if upcasts { peer::encode(&Request::Upcast { request: &request }).ok() } else { Some(request) }
+    }
 }
 
 /// The operation of a [`Request::Sequenced`].

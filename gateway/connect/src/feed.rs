@@ -24,6 +24,8 @@ pub(crate) struct Settings {
     #[serde(default)]
     view: View,
     from: Option<String>,
+    #[serde(default)]
+    upcast: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -52,7 +54,7 @@ struct Head<'a> {
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
-    let Settings { feed: kind, prefix, view, from } = settings;
+    let Settings { feed: kind, prefix, view, from, upcast } = settings;
     let mut feed = match kind.as_str() {
         "*" => context.client.feed(),
         kind if kind.is_empty() || kind.contains([',', ' ', '/']) => {
@@ -63,6 +65,9 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
     let mut name = format!("feed:{kind}");
     if view == View::States {
         (feed, name) = (feed.states(), format!("states:{kind}"));
+    }
+    if upcast {
+        feed = feed.upcast();
     }
     if !prefix.is_empty() {
         (name, feed) = (format!("{name}/{prefix}"), feed.prefix(prefix));

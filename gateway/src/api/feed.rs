@@ -20,6 +20,7 @@ use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::feed::parameters::invalid_partition;
 use crate::operations::feed::{FeedEvent, Page, Parameters};
 use crate::operations::guard::about;
+use crate::operations::parse::parse_upcast;
 use crate::operations::problem::Problem;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -47,6 +48,8 @@ pub(super) struct Request {
     wait: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     partition: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upcast: Option<bool>,
 }
 
 impl<N: Nodes> Api<N> {
@@ -110,12 +113,23 @@ impl<N: Nodes> Api<N> {
 
 impl Request {
     pub(super) fn of_query(query: Option<&str>) -> Result<Self, Problem> {
-        let names = ["prefix", "view", "from", "cursor", "limit", "wait", "partition"];
-        let ([prefix, view, from, cursor, limit, wait, partition], [kinds]) =
+        let names = ["prefix", "view", "from", "cursor", "limit", "wait", "partition", "upcast"];
+        let ([prefix, view, from, cursor, limit, wait, partition, upcast], [kinds]) =
             query::with_lists(query, names, ["kind"])?;
         // A text that is no number gets the message for a number that is too large.
         let number = |text: Option<String>| text.map(|text| query::number(&text).unwrap_or(u64::MAX));
-        Ok(Self { kind: Some(kinds), prefix, view, from, cursor, limit: number(limit), wait: number(wait), partition })
+        let upcast = Some(parse_upcast(upcast.as_deref())?);
+        Ok(Self {
+            kind: Some(kinds),
+            prefix,
+            view,
+            from,
+            cursor,
+            limit: number(limit),
+            wait: number(wait),
+            partition,
+            upcast,
+        })
     }
 
     pub(super) fn of_body(body: &[u8]) -> Result<Self, Problem> {
@@ -125,7 +139,8 @@ impl Request {
             Some(b'{') => serde_json::from_slice(body).map_err(|error| {
                 let cause: String = error.to_string().chars().take(200).collect();
                 Problem::invalid(format!(
-                    "the body is invalid: {cause}; kind is an array of texts, limit and wait are numbers, and the rest are texts"
+                    "the body is invalid: {cause}; kind is an array of texts, limit and wait are numbers, \
+                     upcast is true or false, and the rest are texts"
                 ))
             }),
             Some(_) => Err(Problem::invalid("the body must be a JSON object with the parameters of the feed")),
@@ -151,6 +166,7 @@ impl Request {
             cursor: self.cursor.unwrap_or_default(),
             limit: self.limit,
             partition: partition.transpose()?,
+            upcasts: self.upcast.unwrap_or(false),
         };
         Ok((parameters, Duration::from_secs(wait)))
     }

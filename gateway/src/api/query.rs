@@ -8,7 +8,7 @@ use berth_shared::message::Consistency;
 
 use super::{header, path};
 use crate::forward::Page;
-use crate::operations::parse::parse_consistency;
+use crate::operations::parse::{parse_consistency, parse_upcast};
 use crate::operations::problem::Problem;
 
 /// Default number of events on a history page.
@@ -27,8 +27,8 @@ const SEQUENCED: &str = "sequenced";
 
 /// Parses the parameters of a history: those of a page, and `lastEventId` for clients that cannot send `Last-Event-ID`.
 pub(crate) fn history(query: Option<&str>) -> Result<(Page, Option<Version>), Problem> {
-    let names = ["after", "limit", "wait", "consistency", "lastEventId", ACCESS_TOKEN];
-    let [after, limit, wait, consistency, last_event_id, _] = parameters(query, names)?;
+    let names = ["after", "limit", "wait", "consistency", "lastEventId", "upcast", ACCESS_TOKEN];
+    let [after, limit, wait, consistency, last_event_id, upcast, _] = parameters(query, names)?;
     let last_event_id = header::parse_last_event_id(last_event_id.as_deref().unwrap_or_default().trim())?;
     let consistency = parse_consistency(consistency.as_deref())?;
     let after = match after {
@@ -51,7 +51,8 @@ pub(crate) fn history(query: Option<&str>) -> Result<(Page, Option<Version>), Pr
             _ => return Err(Problem::invalid("wait must be 0 to 30 seconds")),
         },
     };
-    let page = Page { after, limit, bytes_max: PAGE_BYTES_MAX, consistency, wait, is_live: false };
+    let upcasts = parse_upcast(upcast.as_deref())?;
+    let page = Page { after, limit, bytes_max: PAGE_BYTES_MAX, consistency, wait, is_live: false, upcasts };
     Ok((page, last_event_id))
 }
 
@@ -142,7 +143,7 @@ fn unknown(name: &str) -> Problem {
     match name {
         "consistency" | "after" | "limit" | "wait" | "version" | "at" | "prefix" | "cursor" | "lastEventId"
         | "where" | "order" | "include" | "group" | "sum" | "min" | "max" | "kind" | "from" | "partition" | "view"
-        | ACCESS_TOKEN | SEQUENCED => Problem::invalid(format!("the parameter {name} does not apply here")),
+        | "upcast" | ACCESS_TOKEN | SEQUENCED => Problem::invalid(format!("the parameter {name} does not apply here")),
         _ => Problem::invalid("the query has an unknown parameter; /docs lists the supported ones"),
     }
 }

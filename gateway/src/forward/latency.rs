@@ -22,6 +22,7 @@ pub(super) fn classify(traits: AttemptTraits, attempt: Attempt) -> Option<bool> 
         | Operation::SequencedCommand
         | Operation::Read
         | Operation::ReplicaRead
+        | Operation::UpcastRead
         | Operation::Merge => {}
         Operation::LongRead => return None,
     }

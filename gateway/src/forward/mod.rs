@@ -87,6 +87,8 @@ pub(crate) struct Page {
     pub(crate) wait: Duration,
     /// Part of a live history.
     pub(crate) is_live: bool,
+    /// True for the events as their kind writes them today, false for their stored form.
+    pub(crate) upcasts: bool,
 }
 
 impl Reply {
@@ -191,7 +193,7 @@ impl<N: Nodes> Forward<N> {
         time: Duration,
     ) -> Result<Reply, Code> {
         let (kind, id) = (key.kind(), key.id());
-        let Page { after, limit, bytes_max, consistency, wait, is_live } = page;
+        let Page { after, limit, bytes_max, consistency, wait, is_live, upcasts } = page;
         let wait_until = self.now() + wait;
         let mut demand = Demand::new(consistency);
         let encode = |shard, attempt| {
@@ -200,7 +202,7 @@ impl<N: Nodes> Forward<N> {
             let wait_millis = wait_until.since(self.now()).as_millis() as u32;
             let request =
                 Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent };
-            peer::encode(&request).ok()
+            request.encode_for_events(upcasts)
         };
         let fits = |response: &Response<'_>| matches!(response, Response::Events { .. });
         let waits = !wait.is_zero();
@@ -209,7 +211,8 @@ impl<N: Nodes> Forward<N> {
             wait_until: waits.then_some(wait_until),
             takes_permit: !waits && !is_live,
         };
-        self.attempt(Operation::Read, self.target(key, consistency), time, encode, fits).await
+        let operation = if upcasts { Operation::UpcastRead } else { Operation::Read };
+        self.attempt(operation, self.target(key, consistency), time, encode, fits).await
     }
 
     /// Asks any node for the kinds. Returns [`Response::Kinds`] or [`Response::Refused`].
@@ -233,6 +236,8 @@ impl<N: Nodes> Forward<N> {
         let mut pauses = 0;
         let mut permit = None;
         let mut replacements = self.nodes.replacements();
+        // The owner's refusal of the last attempt of a command. It names the cause, such as an entity that cannot be read.
+        let mut unavailable = None;
         while time.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
             // Rule G2: another cluster cannot tell what became of an earlier attempt, and would run the command again.
             let before = std::mem::replace(&mut replacements, self.nodes.replacements());
@@ -261,6 +266,10 @@ impl<N: Nodes> Forward<N> {
             // A request that a node may still be working on keeps its permit, also during pauses. So a silent node cannot
             // accumulate more requests than its limit.
             permit = permit.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
+            let is_explained = matches!(attempt, Attempt::Refused { code: Code::Unavailable, .. })
+                && matches!(operation, Operation::Command | Operation::SequencedCommand);
+            unavailable =
+                result.as_ref().ok().filter(|_| is_explained).map(|frame| Reply { shard, frame: frame.clone() });
             match (verdict, result) {
                 (Verdict::Deliver, Ok(frame)) => return Ok(Reply { shard, frame }),
                 (Verdict::GiveUp(code), _) => return Err(code),
@@ -274,7 +283,7 @@ impl<N: Nodes> Forward<N> {
                 }
             }
         }
-        Err(history.expired())
+        unavailable.filter(|_| !history.is_unsettled()).ok_or(history.expired())
     }
 
     /// Reports the duration of an attempt to the node's adaptive limit, if it says something about load.
@@ -345,6 +354,7 @@ impl<N: Nodes> Forward<N> {
     /// with a sequence number is invalid, or that a replicated kind is unknown, and the client would give up.
     fn check_version(&self, operation: Operation, target: Target<'_>, address: &str) -> Option<Attempt> {
         let needed = match (operation, target) {
+            (Operation::UpcastRead, _) => ClusterVersion::UPCAST_READS,
             (Operation::ReplicaRead | Operation::Merge, _) => ClusterVersion::REPLICATED_KINDS,
             (_, Target::Owner(key) | Target::Replica { key, .. }) if self.nodes.is_replicated(key.kind()) => {
                 ClusterVersion::REPLICATED_KINDS

@@ -19,6 +19,8 @@ pub(crate) enum Operation {
     LongRead,
     /// A read of a replica, which older nodes cannot decode.
     ReplicaRead,
+    /// A read of upcast events, likewise.
+    UpcastRead,
     /// A merge of a replica, likewise.
     Merge,
 }

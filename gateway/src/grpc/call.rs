@@ -10,10 +10,12 @@ use berth_shared::telemetry::Traceparent;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
+use crate::operations::parse::parse_upcast;
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const UPCAST: HeaderName = HeaderName::from_static("berth-upcast");
 /// Maximum number of digits in a time-out.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -33,6 +35,8 @@ pub(super) struct Call {
     timeout: Option<Duration>,
     /// The metadata `berth-sequence`, unparsed.
     sequence: Option<HeaderValue>,
+    /// The metadata `berth-upcast`. It is no field of the requests, because Rust programs construct those.
+    pub(super) upcasts: bool,
 }
 
 impl Call {
@@ -51,7 +55,8 @@ impl Call {
         };
         let (path, from) = ("".into(), "".into());
         let sequence = sequence::header(headers)?.cloned();
-        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout, sequence })
+        let upcasts = parse_upcast(headers.get(UPCAST).map(|value| value.to_str().unwrap_or_default()))?;
+        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout, sequence, upcasts })
     }
 
     /// The sequence number of a command, if it has one.

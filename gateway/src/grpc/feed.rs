@@ -47,7 +47,7 @@ impl<N: Nodes> Service<N> {
     async fn begin_feed(&self, asked: FeedRequest, call: &Call) -> Result<Pages, Refusal> {
         let (parameters, extent) = parse(asked)?;
         let cursor = parameters.cursor.clone();
-        let pages = self.pages(parameters, extent, call).await;
+        let pages = self.pages(Parameters { upcasts: call.upcasts, ..parameters }, extent, call).await;
         pages.or_else(|problem| match last_page(problem, cursor) {
             (None, problem) => Err(problem.into()),
             (Some(page), problem) => {
@@ -137,6 +137,7 @@ pub(super) fn parse(asked: FeedRequest) -> Result<(Parameters, Extent), Refusal>
         cursor: asked.cursor,
         limit: (asked.limit != 0).then_some(asked.limit.into()),
         partition: asked.partition.map(|partition| (partition.index.into(), partition.count.into())),
+        upcasts: false,
     };
     Ok((parameters, extent))
 }

@@ -62,6 +62,7 @@ impl<N: Nodes> Service<N> {
             consistency,
             wait: Duration::ZERO,
             is_live: true,
+            upcasts: call.upcasts,
         };
         let (time, traceparent) = (self.left(call), &call.passed_on);
         let shows_principals = call.principal.grants.allow(Role::Audit, Target::Entity(&key));

@@ -148,6 +148,8 @@ impl<N: Nodes> Polls<N> {
             ProblemCode::Shared(Code::NotFound) => {
                 matches!(self.page.consistency, Consistency::Linearizable | Consistency::Strict)
             }
+            // An event cannot be upcast.
+            ProblemCode::Shared(Code::Internal) if self.page.upcasts => true,
             ProblemCode::Shared(Code::Overloaded | Code::Unavailable | Code::Internal | Code::UnknownOutcome) => false,
             _ => true,
         }

@@ -79,3 +79,8 @@ fn is_rfc_3339(text: &str) -> bool {
     }
     fits(time, FORM) && (rest.eq_ignore_ascii_case(b"Z") || fits(rest, OFFSET))
 }
+
+/// Parses whether a reader wants events as their kinds write them today.
+pub(crate) fn parse_upcast(text: Option<&str>) -> Result<bool, Problem> {
+    text.map_or(Ok(false), |text| text.parse().map_err(|_| Problem::invalid("upcast must be true or false")))
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
-use berth_shared::message::{Consistency, Event, Moment, Response};
+use berth_shared::message::{Consistency, Event, Moment, Response, UPCAST_NOT_YET};
 use berth_shared::problem::Code;
 use bytes::Bytes;
 use http::HeaderValue;
@@ -138,7 +138,10 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn history(&self, request: HistoryRequest<'_>) -> Result<History, Problem> {
         let HistoryRequest { key, page, shows_principals, session, time, traceparent } = request;
         let page = Page { consistency: self.consistency(key, page.consistency, session), ..page };
-        let reply = self.forward.events(key, page, traceparent, time).await.map_err(Problem::given_up)?;
+        let reply = self.forward.events(key, page, traceparent, time).await.map_err(|code| match code {
+            Code::NeedsUpdate if page.upcasts => Problem::new(code, UPCAST_NOT_YET),
+            code => Problem::given_up(code),
+        })?;
         let (response, lag) = replica::unwrapped(reply.response());
         match response {
             Response::Events { next, seen, .. } => {

@@ -427,7 +427,11 @@ fn answer(incoming: Incoming) {
         Request::Splits(_) | Request::Agenda(_) | Request::Regions => return,
         Request::Report | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
-        Request::Replica { .. } | Request::Merge(_) | Request::ListReplicas(_) | Request::Origins { .. } => {
+        Request::Replica { .. }
+        | Request::Merge(_)
+        | Request::ListReplicas(_)
+        | Request::Origins { .. }
+        | Request::Upcast { .. } => {
             panic!("these are tested with real nodes")
         }
     };

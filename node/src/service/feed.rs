@@ -16,7 +16,7 @@ use crate::shard::derived::Definitions;
 use crate::shard::reads::feed::{Entry, Part, Request, Status, Wanted};
 
 impl Service {
-    pub(super) fn feed(&self, read: Read<'_>, deadline: BootInstant, reply: Reply) {
+    pub(super) fn feed(&self, read: Read<'_>, upcasts: bool, deadline: BootInstant, reply: Reply) {
         let Read { cluster, selection, view, horizons, ranges, limit, bytes_max, wait_millis, .. } = read;
         if !ranges.iter().all(|range| latest_part(&self.owners, range).is_some()) {
             return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
@@ -41,10 +41,16 @@ impl Service {
         let wanted = Wanted { cluster, selection, view, limit, bytes_max };
         let mut request = Request::new(wanted, parts.collect(), horizons, self.seams.clone());
         let (owners, given_up) = (self.owners.clone(), reply.given_up());
+        let upcasting = upcasts.then(|| self.registry.clone());
         self.spawn_until(deadline, async move {
             let _place = place;
             match given_up.run_until_cancelled(Box::pin(request.read(wait))).await {
-                Some(Ok(())) => answer(&owners, &ranges, request, reply),
+                Some(Ok(())) => {
+                    if let Some(registry) = upcasting {
+                        super::upcast::feed(&registry, &mut request.parts);
+                    }
+                    answer(&owners, &ranges, request, reply);
+                }
                 Some(Err(error)) => {
                     tracing::error!(%error, "cannot read the store");
                     refuse(reply, Code::Unavailable, "the node cannot read its store");

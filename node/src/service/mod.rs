@@ -12,6 +12,7 @@ pub mod owners;
 mod past;
 mod query;
 mod replicas;
+mod upcast;
 
 use std::fmt;
 use std::sync::Arc;
@@ -135,7 +136,10 @@ impl Handler for Service {
             return self.handle_node(incoming);
         }
         let Incoming { payload, deadline, reply, peer: gateway, .. } = incoming;
-        let request = peer::decode::<Request<'_>>(&payload);
+        let (request, upcasts) = match peer::decode::<Request<'_>>(&payload) {
+            Ok(Request::Upcast { request }) => (peer::decode::<Request<'_>>(request), true),
+            request => (request, false),
+        };
         if let Ok(request) = &request
             && let Some(refusal) = self.check_replication(request, gateway.versions.supported())
         {
@@ -168,7 +172,7 @@ impl Handler for Service {
                     wait: Duration::from_millis(wait_millis.into()).min(WAIT_MAX),
                     patience: self.patience(deadline),
                 };
-                span.in_scope(|| self.events(shard, kind, id, poll, deadline, reply));
+                span.in_scope(|| self.events((shard, kind, id), poll, upcasts, deadline, reply));
             }
             Ok(Request::Past { shard, kind, id, moment, consistency, traceparent }) => {
                 let span = self.span("past", traceparent);
@@ -180,7 +184,7 @@ impl Handler for Service {
             Ok(Request::ListReplicas(list)) => self.list(&list, Content::Replicas, deadline, reply),
             Ok(Request::Query(request)) => self.query(request, deadline, reply),
             Ok(Request::Feed(read)) => {
-                self.span("feed", read.traceparent).in_scope(|| self.feed(read, deadline, reply));
+                self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, deadline, reply));
             }
             Ok(Request::Splits(ask)) => {
                 let answer = (self.splits)(ask);
@@ -199,6 +203,7 @@ impl Handler for Service {
                 let (shards, owners) = (self.owners.shards(), self.owners.known());
                 send(reply, &Response::Owners { shards, owners });
             }
+            Ok(Request::Upcast { .. }) => refuse(reply, Code::InvalidRequest, "the request does not decode"),
             Err(error) => {
                 tracing::warn!(%error, "cannot decode a gateway's request");
                 refuse(reply, Code::InvalidRequest, "the request does not decode");
@@ -271,7 +276,14 @@ impl Service {
         (deadline.since(self.seams.clock.now()) / 2).min(self.seams.time(TIMEOUT_MAX))
     }
 
-    fn events(&self, shard: ShardId, kind: &str, id: &str, poll: Poll, deadline: BootInstant, reply: Reply) {
+    fn events(
+        &self,
+        (shard, kind, id): (ShardId, &str, &str),
+        poll: Poll,
+        upcasts: bool,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
@@ -300,6 +312,10 @@ impl Service {
                 },
             };
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
+            let polled = match upcasts {
+                true => polled.and_then(|polled| upcast::page(&answering.reader.registry, &key, polled)),
+                false => polled,
+            };
             answering.with_lag(poll.consistency, fresh_at, &*clock).page(reply, polled);
         };
         self.spawn_until(deadline, read);

@@ -77,6 +77,8 @@ pub(crate) struct Parameters {
     pub(crate) partition: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    upcast: bool,
 }
 
 /// A page of the feed. It may be empty.
@@ -150,6 +152,12 @@ impl Feed {
     /// Reads each changed entity's current state or deletion, instead of its events.
     pub fn states(mut self) -> Self {
         self.parameters.view = Some("states");
+        self
+    }
+
+    /// Gives the events as their kind writes them today, instead of their stored form.
+    pub fn upcast(mut self) -> Self {
+        self.parameters.upcast = true;
         self
     }
 

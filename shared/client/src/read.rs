@@ -121,6 +121,12 @@ impl ReadHistory {
         self
     }
 
+    /// Gives the events as their kind writes them today, instead of their stored form.
+    pub fn upcast(mut self) -> Self {
+        self.call.replace_parameter("upcast", "true");
+        self
+    }
+
     /// Where there is no such event yet, wait for it: up to 30 whole seconds.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.call.wait = wait;

@@ -64,6 +64,12 @@ impl Watch {
         self
     }
 
+    /// Gives the events as their kind writes them today, instead of their stored form.
+    pub fn upcast(mut self) -> Self {
+        self.subscription.call.replace_parameter("upcast", "true");
+        self
+    }
+
     /// The next event, once there is one. A history has no end, so neither has this. It may be dropped while it waits, and
     /// called again, without losing an event.
     ///

@@ -34,8 +34,8 @@ export function entityOf(transport, watches, kind, id) {
       return read(transport, { method: "GET", path, query }, options, "version");
     },
     async history(options = {}) {
-      checkOptions(options, [...READ_OPTIONS, "after", "limit"]);
-      const query = Object.entries({ after: options.after, limit: options.limit });
+      checkOptions(options, [...READ_OPTIONS, "after", "limit", "upcast"]);
+      const query = Object.entries({ after: options.after, limit: options.limit, upcast: upcastOf(options) });
       const page = await read(transport, { method: "GET", path: [...path, "events"], query }, options, "events");
       return { events: page?.events ?? [], next: page?.next ?? null };
     },
@@ -111,14 +111,15 @@ async function read(transport, call, options, member) {
  * This uses long polls, because the event stream renames types if the gateway has a prefix for CloudEvents.
  * @param {Transport} transport
  * @param {string[]} path
- * @param {import("./index.js").FollowOptions & { after?: number }} options
+ * @param {import("./index.js").FollowOptions & { after?: number, upcast?: boolean }} options
  * @returns {AsyncGenerator<import("./index.js").HistoryEvent, void>}
  */
 async function* follow(transport, path, options) {
-  checkOptions(options, [...FOLLOW_OPTIONS, "after"]);
+  checkOptions(options, [...FOLLOW_OPTIONS, "after", "upcast"]);
+  const upcast = upcastOf(options);
   let after = options.after ?? 0;
   /** @type {(wait: number) => Call} */
-  const next = (wait) => ({ method: "GET", path: [...path, "events"], query: Object.entries({ after, wait }) });
+  const next = (wait) => ({ method: "GET", path: [...path, "events"], query: Object.entries({ after, wait, upcast }) });
   // An entity that had events and has none now was lost in a recovery, which the caller must hear of.
   for await (const text of poll(transport, next, options, (problem) => after === 0 && hasNoEvents(problem))) {
     for (const event of objectOf(text, "events").events) {
@@ -127,6 +128,11 @@ async function* follow(transport, path, options) {
       yield event;
     }
   }
+}
+
+/** @param {{ upcast?: boolean }} options */
+function upcastOf({ upcast }) {
+  return upcast === undefined ? undefined : String(upcast);
 }
 
 /**

@@ -10,7 +10,7 @@ import { FOLLOW_OPTIONS, poll } from "./stream.js";
 /** @typedef {import("./index.js").FeedQuery} FeedQuery */
 /** @typedef {import("./index.js").FeedPage} FeedPage */
 
-const FEED_OPTIONS = ["kinds", "prefix", "view", "from", "cursor", "limit", "partition"];
+const FEED_OPTIONS = ["kinds", "prefix", "view", "from", "cursor", "limit", "partition", "upcast"];
 
 /**
  * @param {Transport} transport
@@ -46,8 +46,8 @@ export async function* followFeed(transport, query) {
  * @param {number} wait In seconds.
  * @returns {import("./call.js").Call}
  */
-function feedCall({ kinds, prefix, view, from, cursor, limit, partition }, wait) {
+function feedCall({ kinds, prefix, view, from, cursor, limit, partition, upcast }, wait) {
   if (kinds?.length === 0) throw new TypeError("kinds is empty; leave it out to read all kinds");
-  const body = stringifyJson({ kind: kinds, prefix, view, from: timeText(from), cursor, limit, partition, wait });
+  const body = stringifyJson({ kind: kinds, prefix, view, from: timeText(from), cursor, limit, partition, upcast, wait });
   return { method: "POST", path: ["feed"], body, waitMs: wait * 1000 };
 }

@@ -129,9 +129,9 @@ export interface EntityMethods<Kind extends KindShape = AnyKind> {
   /** Deletes the entity. `erase` also removes its history. */
   delete(options?: WriteOptions & { erase?: boolean }): Promise<Written>;
   /** Reads one page of the history. */
-  history(options?: ReadOptions & { after?: number; limit?: number }): Promise<HistoryPage<Kind>>;
+  history(options?: ReadOptions & UpcastOptions & { after?: number; limit?: number }): Promise<HistoryPage<Kind>>;
   /** Yields each event after the version `after` once, including future ones. It takes a connection of its own. */
-  follow(options?: FollowOptions & { after?: number }): AsyncGenerator<HistoryEvent<Kind>, void>;
+  follow(options?: FollowOptions & UpcastOptions & { after?: number }): AsyncGenerator<HistoryEvent<Kind>, void>;
   /** Reports the current state, and then newer ones. Versions may be skipped. Up to 256 entities share a connection. */
   watch(listener: (update: Update<Kind>) => void, options?: WatchOptions): Stop;
 }
@@ -297,7 +297,12 @@ export interface Totals {
 
 // The change feed
 
-export interface FeedQuery<Name extends string = string> {
+export interface UpcastOptions {
+  /** Gives events as their kind writes them today, instead of their stored form, so that they match the generated types. */
+  upcast?: boolean;
+}
+
+export interface FeedQuery<Name extends string = string> extends UpcastOptions {
   /** All kinds by default. */
   kinds?: readonly Name[];
   prefix?: string;

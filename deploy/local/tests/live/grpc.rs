@@ -15,14 +15,18 @@ use tower::util::BoxCloneService;
 
 use crate::Arrived;
 
-type Channel = BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
+pub(crate) type Channel =
+    BoxCloneService<http::Request<tonic::body::Body>, http::Response<hyper::body::Incoming>, hyper::Error>;
 
-async fn connect(seams: &Seams) -> EntitiesClient<Channel> {
+pub(crate) async fn channel(seams: &Seams) -> Channel {
     let stream = seams.network.connect("gateway:80").await.unwrap();
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     seams.spawner.spawn(connection);
-    let channel = tower::service_fn(move |request| sender.clone().send_request(request)).boxed_clone();
-    EntitiesClient::with_origin(channel, "http://gateway".parse().unwrap())
+    tower::service_fn(move |request| sender.clone().send_request(request)).boxed_clone()
+}
+
+pub(crate) async fn connect(seams: &Seams) -> EntitiesClient<Channel> {
+    EntitiesClient::with_origin(channel(seams).await, "http://gateway".parse().unwrap())
 }
 
 /// Reads the live history of a counter until told to stop. Resumes after the last event when the stream ends.

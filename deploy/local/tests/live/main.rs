@@ -2,6 +2,7 @@
 //! failovers, readers miss no event, get none twice, and never see an older state than before.
 
 mod grpc;
+mod releases;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -59,6 +59,9 @@ shared! {
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
     after => "after", in_query("after", "The page starts after this version.",
         number(0).maximum(Some(usize::MAX)).default(Some(json!(0))).build());
+    upcast => "upcast", in_query("upcast",
+        "Gives events as their kind writes them today, instead of their stored form, so that they match the kind's description.",
+        ObjectBuilder::new().schema_type(Type::Boolean).build());
     limit => "limit", in_query("limit", "The maximum number of entries on a page.",
         number(1).maximum(Some(LIMIT_MAX as usize)).default(Some(json!(LIMIT_DEFAULT))).build());
     if_match => "If-Match", in_header("If-Match",

@@ -7,7 +7,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::feed::{self, Entry, Horizons, Part, Range, Read};
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
-use berth_shared::message::{Request, Response};
+use berth_shared::message::{Request, Response, UPCAST_NOT_YET};
 use berth_shared::peer;
 use berth_shared::problem::Code;
 use bytes::Bytes;
@@ -47,16 +47,24 @@ impl Called {
 
 impl<N: Nodes> Forward<N> {
     /// Sends `read` to the node at `address`. Dropping the future cancels the request.
-    pub(super) fn call_feed(self: Arc<Self>, address: String, read: Read<'_>) -> BoxFuture<'static, Called> {
+    pub(super) fn call_feed(
+        self: Arc<Self>,
+        address: String,
+        read: Read<'_>,
+        upcasts: bool,
+    ) -> BoxFuture<'static, Called> {
         let (ranges, wait) = (read.ranges.clone(), Duration::from_millis(read.wait_millis.into()));
         let is_older = |version| version < ClusterVersion::REPLICATED_KINDS;
         if read.view == feed::View::Keys && self.nodes.version(&address).is_some_and(is_older) {
             let detail = "a node runs a release without view=keys; try again once all nodes are updated";
             return std::future::ready(Called::Refused(Code::NeedsUpdate, detail.to_owned())).boxed();
         }
-        let payload = peer::encode(&Request::Feed(read));
+        if upcasts && self.nodes.version(&address).is_some_and(|version| version < ClusterVersion::UPCAST_READS) {
+            return std::future::ready(Called::Refused(Code::NeedsUpdate, UPCAST_NOT_YET.to_owned())).boxed();
+        }
+        let payload = Request::Feed(read).encode_for_events(upcasts);
         let call = async move {
-            let Ok(payload) = payload else { return Called::Failed(Delay::NoOwner) };
+            let Some(payload) = payload else { return Called::Failed(Delay::NoOwner) };
             let shards: Vec<ShardId> = ranges.iter().map(|range| range.shard).collect();
             let began = self.seams.clock.now();
             let deadline = began + wait + self.attempt_time();

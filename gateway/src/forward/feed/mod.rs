@@ -54,6 +54,7 @@ const LONG_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Wanted {
     pub(crate) selection: Selection,
     pub(crate) view: View,
+    pub(crate) upcasts: bool,
     pub(crate) limit: usize,
     pub(crate) traceparent: String,
 }
@@ -238,10 +239,11 @@ impl<N: Nodes> Reading<N> {
                 Some((_, version, _)) if version < ClusterVersion::FEED_AND_QUERIES => {
                     std::future::ready(Called::Failed(Delay::OldNode)).boxed()
                 }
-                Some((address, _, cluster)) => self
-                    .forward
-                    .clone()
-                    .call_feed(address.to_owned(), self.read(cluster, &tracks, draft, shares, waits)),
+                Some((address, _, cluster)) => self.forward.clone().call_feed(
+                    address.to_owned(),
+                    self.read(cluster, &tracks, draft, shares, waits),
+                    self.wanted.upcasts,
+                ),
             };
             tracks.iter().for_each(|track| self.turns[*track].is_in_call = true);
             let is_retry = tracks.iter().all(|track| self.turns[*track].delays > 0);

@@ -107,6 +107,7 @@ impl<N: Nodes> Operations<N> {
         traceparent: &str,
     ) -> Result<Follower<N>, Problem> {
         authorize(&self.guard, principal, Role::Read, Target::Anything, about)?;
+        let upcasts = parameters.upcasts;
         let Checked { kinds, prefix, view, limit, filter, start } = parameters.check(self.seams.clock.wall_micros())?;
         let mut selection = Selection::default();
         if kinds.is_empty() {
@@ -122,7 +123,7 @@ impl<N: Nodes> Operations<N> {
             let readable = principal.grants.readable(&kind, &prefix);
             selection.kinds.insert(kind, readable);
         }
-        let wanted = Wanted { selection, view, limit, traceparent: traceparent.to_owned() };
+        let wanted = Wanted { selection, view, upcasts, limit, traceparent: traceparent.to_owned() };
         let reading = Reading::new(self.forward.clone(), wanted, start);
         Ok(Follower { reading, filter, principal: principal.clone(), cursor: String::new(), is_caught_up: false })
     }
@@ -192,7 +193,7 @@ fn delayed(delay: Delay) -> Problem {
         Delay::Unreadable(key) => Problem::new(
             Code::Internal,
             format!(
-                "the feed needs the state of {key}, but its owner cannot read its events; repair the kind, erase the entity, or read only other kinds"
+                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; repair the kind, erase the entity, or read only other kinds"
             ),
         ),
     }

@@ -30,6 +30,8 @@ pub(crate) struct Parameters {
     pub(crate) limit: Option<u64>,
     /// The number of the partition, from 0, and the number of partitions.
     pub(crate) partition: Option<(u64, u64)>,
+    /// True for the events as their kinds write them today. Cursors do not depend on it.
+    pub(crate) upcasts: bool,
 }
 
 /// Parameters that are valid.
@@ -46,7 +48,7 @@ pub(crate) struct Checked {
 
 impl Parameters {
     pub(crate) fn check(self, now_micros: u64) -> Result<Checked, Problem> {
-        let Self { kinds, prefix, view, from, cursor, limit, partition } = self;
+        let Self { kinds, prefix, view, from, cursor, limit, partition, upcasts: _ } = self;
         if kinds.len() > KINDS_MAX {
             return Err(Problem::invalid("at most 64 kinds may be named; leave out kind to read all"));
         }

@@ -89,7 +89,15 @@ impl<N: Nodes> Reader<N> {
     }
 
     async fn first_event(&self, key: &EntityKey, after: Version, wait: Duration) -> Option<Reply> {
-        let page = Page { after, limit: 1, bytes_max: 1, consistency: Consistency::Linearizable, wait, is_live: true };
+        let page = Page {
+            after,
+            limit: 1,
+            bytes_max: 1,
+            consistency: Consistency::Linearizable,
+            wait,
+            is_live: true,
+            upcasts: false,
+        };
         let time = if wait.is_zero() { self.forward.time(READ_TIME) } else { wait + self.forward.time(POLL_GRACE) };
         self.forward.events(key, page, "", time).await.ok()
     }

@@ -18,6 +18,8 @@ pub(crate) fn pages() -> Vec<Line> {
         ("HEAD", feed, [("accept", "text/event-stream")], "" => 200 "", [("content-type", "text/event-stream")]),
         ("GET", "/v1/feed?kind=cart&cursor={fed}", [], "" => 400 "invalid-request", []),
         ("GET", format!("{feed}&cursor=x"), [], "" => 400 "invalid-request", []),
+        ("POST", "/v1/feed", [JSON], r#"{"kind":["counter"],"prefix":"feed-","cursor":"","upcast":true}"# => 200 "", [("/events/0/data/by", "4")]),
+        ("GET", format!("{feed}&upcast=yes"), [], "" => 400 "invalid-request", []),
         ("GET", "/v1/feed?kind=boat", [], "" => 404 "unknown-kind", []),
         ("GET", "/v1/feed?kind=berth-consumer", [], "" => 400 "no-feed", []),
         ("GET", feed, [("accept", "text/html")], "" => 406 "not-acceptable", []),

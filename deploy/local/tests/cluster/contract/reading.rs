@@ -29,6 +29,8 @@ pub(crate) fn reads() -> Vec<Line> {
         ("GET", "/v1/entities/counter?prefix=reads", [("berth-session", "{seen}")], "" => 200 "", [("/entities", r#"[{"id":"reads","version":1}]"#), ("berth-session", "=listed")]),
         ("GET", format!("{entity}?consistency=session"), [("berth-session", "{listed}")], "" => 200 "", [("/version", "1")]),
         ("GET", "/v1/entities/counter", [("berth-session", "forged")], "" => 400 "invalid-request", []),
+        ("GET", format!("{events}?upcast=true&consistency=stale"), [], "" => 200 "", [("berth-lag", "*")]),
+        ("GET", format!("{events}?upcast=1"), [], "" => 400 "invalid-request", []),
         // Long polls return at once if there are events, and an empty page after the wait.
         ("GET", format!("{events}?wait=30"), [], "" => 200 "", [("/events/0/version", "1"), ("/next", "null")]),
         ("GET", format!("{events}?after=1&wait=1"), [], "" => 200 "", [("/events", "[]"), ("/next", "null")]),

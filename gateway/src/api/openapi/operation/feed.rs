@@ -114,6 +114,7 @@ fn with_query(operation: OperationBuilder) -> OperationBuilder {
             "Only one of up to 1024 equal parts of the entities, counted from 0: `3/16` is the fourth of 16.",
             formatted("berth-partition"),
         ))
+        .parameter_ref(parameter::upcast())
 }
 
 fn formatted(format: &str) -> utoipa::openapi::Object {

@@ -24,6 +24,7 @@ pub(super) fn add(paths: Paths) -> Paths {
         .parameter_ref(parameter::prefer_wait());
     let operation = live::add(wait::add(operation), page);
     let operation = parameter::common().into_iter().fold(operation, OperationBuilder::parameter_ref);
+    let operation = operation.parameter_ref(parameter::upcast());
     let path = "/v1/entities/{kind}/{id}/events";
     paths.path(path, get(response::refused(operation, &response::READ))).path(path, live::token())
 }

@@ -1,0 +1,33 @@
+//! Converts the events of histories and the feed to the form that their kinds write today, for readers that ask for it.
+
+use berth_shared::key::EntityKey;
+
+use crate::entity::Registry;
+use crate::shard::reads::feed::{Part, Status};
+use crate::shard::reads::polling::Polled;
+use crate::shard::reads::reader::Error;
+use crate::shard::state::summary;
+use crate::store::StoredEvent;
+
+pub(super) fn page(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Result<Polled, Error> {
+    if convert(registry, key, &mut polled.page.events) { Ok(polled) } else { Err(Error::Unreadable) }
+}
+
+/// A part with an event that cannot be converted yields nothing, and names the entity.
+pub(super) fn feed(registry: &Registry, parts: &mut [Part]) {
+    for part in parts {
+        let mut entries = part.entries.iter_mut();
+        let failed =
+            entries.find_map(|entry| (!convert(registry, &entry.key, &mut entry.events)).then(|| entry.key.clone()));
+        if let Some(key) = failed.filter(|_| part.status != Status::NotOwner) {
+            part.status = Status::Unreadable(key);
+        }
+    }
+}
+
+/// Returns false if an event cannot be read. Those of a kind that the program no longer has stay as they are stored.
+fn convert(registry: &Registry, key: &EntityKey, events: &mut [StoredEvent]) -> bool {
+    let Some(kind) = registry.get(key.kind()) else { return true };
+    let converted = events.iter_mut().try_for_each(|event| summary::upcast(&**kind, event));
+    converted.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot upcast an event")).is_ok()
+}
