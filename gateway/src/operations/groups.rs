@@ -89,7 +89,8 @@ impl<N: Nodes> Operations<N> {
         if selection.kinds.len() > super::feed::parameters::KINDS_MAX || key::check_prefix(prefix).is_err() {
             return Ok(());
         }
-        let wanted = Wanted { selection, view: View::Events, limit: 1, traceparent: command.traceparent.to_owned() };
+        let traceparent = command.traceparent.to_owned();
+        let wanted = Wanted { selection, view: View::Events, upcasts: false, limit: 1, traceparent };
         let time = self.seams.time(PROBE_TIME).min(command.time / 4);
         let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
         let mut reading = Reading::new(self.forward.clone(), wanted, Start::Now(Hashes::ALL));
