@@ -60,6 +60,12 @@ impl ClusterVersion {
     pub const KEYS_ON_DISK: Self = Self(9);
     /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
     pub const FEED_AND_QUERIES: Self = Self(10);
+    /// A store may mark erased replies and old events, and remove them later.
+    pub const DEFERRED_REMOVALS: Self = Self(14);
+    /// A consumer group may have the view `keys`.
+    pub const GROUPS_OF_KEYS: Self = Self(14);
+    /// The schemas of nodes tell a `Timestamp` from other times.
+    pub const TIME_PATTERNS: Self = Self(14);
     /// Shards may split.
     pub const SPLITS: Self = Self(11);
     /// Commands may have sequence numbers.
@@ -70,6 +76,16 @@ impl ClusterVersion {
     pub const REPLICATED_KINDS: Self = Self(13);
     /// Nodes and gateways tell each other about regions and round trips.
     pub const REGIONS: Self = Self(13);
+    /// Nodes answer requests for events in their upcast form.
+    pub const UPCAST_READS: Self = Self(14);
+    /// Shards may store for which state version of a kind their timers are set.
+    pub const TIMER_MARKS: Self = Self(14);
+    /// The halves of a split may keep their index rows in ranges of their own.
+    pub const INDEX_RANGES: Self = Self(14);
+    /// Nodes say whether their replicas have the newest events of another one.
+    pub const EVENT_CHECKS: Self = Self(14);
+    /// Nodes are asked for room before a snapshot is read for them.
+    pub const SNAPSHOT_OFFERS: Self = Self(14);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(14);
 

@@ -12,10 +12,12 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
 use crate::operations::credential::Credential;
+use crate::operations::parse::parse_upcast;
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const UPCAST: HeaderName = HeaderName::from_static("berth-upcast");
 /// Maximum number of digits in a time-out.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -37,6 +39,8 @@ pub(super) struct Call {
     sequence: Option<HeaderValue>,
     /// Set if the call may last long.
     credential: Option<Arc<Credential>>,
+    /// The metadata `berth-upcast`. It is no field of the requests, because Rust programs construct those.
+    pub(super) upcasts: bool,
 }
 
 impl Call {
@@ -55,6 +59,7 @@ impl Call {
         };
         let (path, from) = ("".into(), "".into());
         let sequence = sequence::header(headers)?.cloned();
+        let upcasts = parse_upcast(headers.get(UPCAST).map(|value| value.to_str().unwrap_or_default()))?;
         Ok(Self {
             traceparent,
             passed_on: passed_on.into(),
@@ -64,6 +69,7 @@ impl Call {
             began,
             timeout,
             sequence,
+            upcasts,
             credential: None,
         })
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::planted::{self, Bug};
 
 use super::Error;
@@ -16,7 +17,7 @@ use crate::maintenance::backfill::Backfill;
 use crate::maintenance::consumers;
 use crate::shard::derived::{Definitions, Settings};
 
-/// Fails if the settings name a kind or a field that the program does not have.
+/// Fails if the settings or a reaction name a kind or a field that the program does not have.
 pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Registry, Arc<Definitions>), Error> {
     // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
@@ -28,6 +29,7 @@ pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Regist
     if registry.iter().any(|kind| kind.is_replicated()) && registry.get(Replication::KIND).is_none() {
         registry = registry.add(Replication)?;
     }
+    registry.check_complete()?;
     for IndexConfig { kind, on, with } in &config.indexes {
         registry = registry.add_index(kind, on.clone(), with.clone())?;
     }
@@ -46,6 +48,15 @@ impl Node {
         if !self.config.feed.kinds.is_empty() {
             let (registry, page) = (self.registry.clone(), self.metrics.page.clone());
             self.while_running(consumers::run(registry, context.shard_table.clone(), page, self.seams.clone()));
+        }
+        let (definitions, committed) = (self.definitions.clone(), context.versions.committed.clone());
+        if committed.allows(ClusterVersion::INDEX_RANGES) {
+            definitions.separate_halves();
+        } else {
+            self.while_running(async move {
+                committed.exceeds(ClusterVersion(ClusterVersion::INDEX_RANGES.0 - 1)).await;
+                definitions.separate_halves();
+            });
         }
         let announced = context.clone();
         let backfill = Backfill {

@@ -16,7 +16,9 @@ use tracing::Span;
 
 use super::backlog::Room;
 use super::{Service, refusal, refuse, send};
+use crate::entity::Entity;
 use crate::entity::erased::{CommandError, Kind};
+use crate::entity::kinds::consumer::Consumer;
 use crate::entity::violations::Violation;
 use crate::record::{Fingerprint, KeyOrigin, RequestKey, Scope, SequenceRow};
 use crate::shard::executor::command::{self, Action, Answer, Command};
@@ -55,6 +57,9 @@ impl Service {
         if sequence.is_some() && !self.versions.committed.allows(ClusterVersion::SEQUENCES) {
             return refuse(reply, Code::NeedsUpdate, sequence::NOT_YET);
         }
+        if !self.versions.committed.allows(ClusterVersion::GROUPS_OF_KEYS) && is_for_group_of_keys(execute) {
+            return refuse(reply, Code::NeedsUpdate, "the cluster's version has no consumer groups with the view keys");
+        }
         let Some(kind) = self.registry.get(execute.kind) else {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         };
@@ -78,8 +83,15 @@ impl Service {
         if self.journal.is_full() {
             return refuse(reply, Code::Overloaded, "the node's journal is full");
         }
-        if hosted.shard.lacks_room() {
-            let detail = "the disks of the entity's nodes are nearly full; reads still work";
+        if hosted.shard.is_full() {
+            return refuse(
+                reply,
+                Code::Overloaded,
+                "the disks of the entity's nodes are nearly full; reads still work",
+            );
+        }
+        if hosted.shard.lacks_room() && !matches!(write, Some(Write::Delete | Write::Erase)) {
+            let detail = "the disks of the entity's nodes are nearly full; reads, deletions and erasures still work";
             return refuse(reply, Code::Overloaded, detail);
         }
         let (request, other_scope) = match write {
@@ -165,6 +177,12 @@ impl Service {
 fn without_key(execute: &Execute<'_>) -> RequestKey {
     let id = execute.request_id.0.to_le_bytes();
     RequestKey { scope: Scope(id), fingerprint: Fingerprint(id), origin: KeyOrigin::Internal }
+}
+
+/// Earlier releases cannot read the events of such a group.
+fn is_for_group_of_keys(execute: &Execute<'_>) -> bool {
+    execute.kind == Consumer::KIND
+        && serde_json::from_slice(execute.body).is_ok_and(|body: serde_json::Value| body["filter"]["view"] == "keys")
 }
 
 fn decode(write: Option<Write>, execute: &Execute<'_>, kind: &dyn Kind) -> Result<Action, CommandError> {

@@ -2,6 +2,7 @@
 //! they are applied, refused, lost, or applied later, and leadership and lease come and go.
 
 mod asking;
+mod busy_states;
 mod mailing;
 #[expect(dead_code, reason = "the tests of replication use the rest")]
 mod scripted;
@@ -20,6 +21,7 @@ mod proposing;
 mod queries;
 mod reads;
 mod refusals;
+mod releases;
 mod replicated;
 mod retries;
 mod sequences;

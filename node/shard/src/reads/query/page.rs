@@ -3,6 +3,7 @@
 //! A merge would come back to each shard, and need all their views at once. Instead each shard is read once, and only as far as
 //! the end of the page found so far. With evenly spread entities, the n-th shard then adds about `limit` / n rows.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use berth_shared::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Paging};
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
-use crate::reads::states::{self, Wanted};
+use crate::reads::states::{self, SharedView, Wanted};
 
 /// Limit on the rows read for one page. Rows that do not match count too.
 const ROWS_MAX: usize = 64 * 1024;
@@ -39,10 +40,10 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
         }
         let viewers = sources[first..].iter().take(SHARDS_AT_ONCE).map(|source| source.reader.shard.viewer()).collect();
         let (plan, sources) = (plan.clone(), sources.clone());
-        search = shard.blocking(move || search.read_shards(&plan, &sources, first, viewers)).await?;
+        search = shard.scan(move || search.read_shards(&plan, &sources, first, viewers)).await?;
     }
     drop(turn);
-    let Search { mut found, end, limit, covered, .. } = search;
+    let Search { mut found, end, limit, covered, views, .. } = search;
     let count = found.len();
     found.truncate(limit);
     let (mut entities, origins, bytes) = decode(&plan, found)?;
@@ -50,12 +51,12 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
         let wanted = entities.iter().zip(origins).map(|(entity, origin)| {
             let key = EntityKey::new(&plan.kind, &entity.id).map_err(|_| scan::damaged(&entity.key))?;
             let Source { reader, warrant, .. } = &sources[origin];
-            Ok(Wanted { reader, warrant: *warrant, key, version: entity.version })
+            Ok(Wanted { reader, warrant: *warrant, key, version: entity.version, view: views.get(&origin).cloned() })
         });
         let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
         let states = states::read(&wanted, PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
         entities.truncate(states.len());
-        entities.iter_mut().zip(states).for_each(|(entity, state)| entity.state = state);
+        entities.iter_mut().zip(states).for_each(|(entity, (_, state))| entity.state = state);
     }
     let is_cut = entities.len() < count;
     let more_after = if is_cut { Some(entities.last().map_or(paging.after, |last| last.key.clone())) } else { end };
@@ -91,6 +92,9 @@ struct Search {
     end: Option<Vec<u8>>,
     rows_left: usize,
     shards_left: usize,
+    wants_state: bool,
+    /// If states are wanted, the views of the sources that have rows in `found`.
+    views: BTreeMap<usize, SharedView>,
     covered: Covered,
 }
 
@@ -115,6 +119,8 @@ impl Search {
             end: None,
             rows_left: ROWS_MAX,
             shards_left: shards,
+            wants_state: paging.wants_state,
+            views: BTreeMap::new(),
             covered,
         }
     }
@@ -130,8 +136,13 @@ impl Search {
         let mut covered = std::mem::take(&mut self.covered);
         for (source, viewer) in (first..).zip(viewers) {
             let read = |view: &View, scan: &Scan| Ok(self.read_shard(view, scan, source)?);
-            if let Some(part) = covered.read(plan, &sources[source], viewer, read)? {
+            let view = viewer.view()?;
+            if let Some(part) = covered.read(plan, &sources[source], &view, read)? {
                 self.add(part);
+                if self.wants_state {
+                    self.views.insert(source, SharedView::new(view.into()));
+                    self.views.retain(|source, _| self.found.iter().any(|found| found.source == *source));
+                }
             }
             self.shards_left -= 1;
         }
@@ -139,34 +150,39 @@ impl Search {
     }
 
     fn read_shard(&mut self, view: &View, scan: &Scan, source: usize) -> Result<Part, store::Error> {
-        let (from, to) = self.range(scan);
         let rows_max = (self.rows_left / self.shards_left).max(SHARD_ROWS_MIN);
-        let (mut found, mut own, mut foreign, mut end) = (Vec::new(), 0, 0, None);
-        scan.visit(view, (&from, &to), self.direction, |key, value, visited| {
-            match visited {
-                Visited::Foreign => foreign += 1,
-                Visited::Match(_) | Visited::Mismatch => own += 1,
-            }
-            if matches!(visited, Visited::Match(_)) {
-                found.push(Found { row: Row { key: key.to_vec(), value: value.to_vec() }, source, hash: scan.hash });
-            }
-            if own + foreign / FOREIGN_ROWS_PER_ROW < rows_max && found.len() <= self.limit {
-                return ControlFlow::Continue(());
-            }
-            end = Some(key.to_vec());
-            ControlFlow::Break(())
-        })?;
-        self.rows_left = self.rows_left.saturating_sub(own + foreign / FOREIGN_ROWS_PER_ROW);
+        let (mut found, mut end) = (Vec::new(), None);
+        // Each range is read only as far as those before it, so the last end is the earliest.
+        for range in view.index_ranges(scan.hash) {
+            let (from, to) = self.range(scan, end.as_deref().or(self.end.as_deref()));
+            let (before, mut own, mut foreign) = (found.len(), 0, 0);
+            scan.visit(view, range, (&from, &to), self.direction, |key, value, visited| {
+                match visited {
+                    Visited::Foreign => foreign += 1,
+                    Visited::Match(_) | Visited::Mismatch => own += 1,
+                }
+                if matches!(visited, Visited::Match(_)) {
+                    let row = Row { key: key.to_vec(), value: value.to_vec() };
+                    found.push(Found { row, source, hash: scan.hash });
+                }
+                if own + foreign / FOREIGN_ROWS_PER_ROW < rows_max && found.len() - before <= self.limit {
+                    return ControlFlow::Continue(());
+                }
+                end = Some(key.to_vec());
+                ControlFlow::Break(())
+            })?;
+            self.rows_left = self.rows_left.saturating_sub(own + foreign / FOREIGN_ROWS_PER_ROW);
+        }
         Ok((found, end))
     }
 
     /// The keys that can still enter the page. A cursor can only narrow the range of the conditions, so a forged one reveals nothing.
-    fn range(&self, scan: &Scan) -> (Vec<u8>, Vec<u8>) {
+    fn range(&self, scan: &Scan, end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
         let next = |key: &[u8]| [key, &[0]].concat();
         let after = Some(self.after.as_slice()).filter(|after| !after.is_empty());
         let (from, to) = match self.direction {
-            Direction::Ascending => (after.map(next), self.end.as_deref().map(next)),
-            Direction::Descending => (self.end.clone(), after.map(<[u8]>::to_vec)),
+            Direction::Ascending => (after.map(next), end.map(next)),
+            Direction::Descending => (end.map(<[u8]>::to_vec), after.map(<[u8]>::to_vec)),
         };
         let from = from.filter(|from| *from > scan.filter.from).unwrap_or_else(|| scan.filter.from.clone());
         (from, to.filter(|to| *to < scan.filter.to).unwrap_or_else(|| scan.filter.to.clone()))
