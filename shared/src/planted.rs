@@ -72,6 +72,8 @@ pub enum Bug {
     CursorForgetsHorizon,
     /// A feed cursor continues although it is beyond the events that survived a recovery.
     CursorBeyondBreakAccepted,
+    /// `resume` takes each shard back only to its own break, and not to the time that the reader is told.
+    ResumeSkipsOtherShards,
     /// A backfill writes the index row of an entity that has changed since it was read.
     BackfillOverwritesNewerRow,
     /// A deletion leaves the entity's index rows.
@@ -142,10 +144,12 @@ pub enum Bug {
     ReplicateSkipsMerged,
     /// The connector makes no full pass after a cluster has lost data.
     ReplicateIgnoresIncarnation,
+    /// An erasure rewrites all idempotency keys of its entity in one transaction, however little room the disk has.
+    EraseInOneTransaction,
 }
 
 impl Bug {
-    pub const ALL: [Self; 65] = [
+    pub const ALL: [Self; 67] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -176,6 +180,7 @@ impl Bug {
         Self::CursorPassesCutEvents,
         Self::CursorForgetsHorizon,
         Self::CursorBeyondBreakAccepted,
+        Self::ResumeSkipsOtherShards,
         Self::BackfillOverwritesNewerRow,
         Self::DeletedEntityKeepsIndexRow,
         Self::IncompleteIndexAnswers,
@@ -211,6 +216,7 @@ impl Bug {
         Self::ReplicateStoresPositionEarly,
         Self::ReplicateSkipsMerged,
         Self::ReplicateIgnoresIncarnation,
+        Self::EraseInOneTransaction,
     ];
 
     /// Name on a command line.
@@ -246,6 +252,7 @@ impl Bug {
             Self::CursorPassesCutEvents => "cursor-passes-cut-events",
             Self::CursorForgetsHorizon => "cursor-forgets-horizon",
             Self::CursorBeyondBreakAccepted => "cursor-beyond-break-accepted",
+            Self::ResumeSkipsOtherShards => "resume-skips-other-shards",
             Self::BackfillOverwritesNewerRow => "backfill-overwrites-newer-row",
             Self::DeletedEntityKeepsIndexRow => "deleted-entity-keeps-index-row",
             Self::IncompleteIndexAnswers => "incomplete-index-answers",
@@ -281,6 +288,7 @@ impl Bug {
             Self::ReplicateStoresPositionEarly => "replicate-stores-position-early",
             Self::ReplicateSkipsMerged => "replicate-skips-merged",
             Self::ReplicateIgnoresIncarnation => "replicate-ignores-incarnation",
+            Self::EraseInOneTransaction => "erase-in-one-transaction",
         }
     }
 }

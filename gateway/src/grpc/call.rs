@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_shared::auth::{About, Principal};
-use berth_shared::seam::BootInstant;
+use berth_shared::seam::{BootInstant, Spawner};
 use berth_shared::sequence::Sequence;
 use berth_shared::telemetry::Traceparent;
+use futures_util::future::{BoxFuture, pending};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::Status;
 
+use crate::operations::credential::Credential;
+use crate::operations::parse::parse_upcast;
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX, sequence};
 
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const UPCAST: HeaderName = HeaderName::from_static("berth-upcast");
 /// Maximum number of digits in a time-out.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -33,6 +37,10 @@ pub(super) struct Call {
     timeout: Option<Duration>,
     /// The metadata `berth-sequence`, unparsed.
     sequence: Option<HeaderValue>,
+    /// Set if the call may last long.
+    credential: Option<Arc<Credential>>,
+    /// The metadata `berth-upcast`. It is no field of the requests, because Rust programs construct those.
+    pub(super) upcasts: bool,
 }
 
 impl Call {
@@ -51,7 +59,19 @@ impl Call {
         };
         let (path, from) = ("".into(), "".into());
         let sequence = sequence::header(headers)?.cloned();
-        Ok(Self { traceparent, passed_on: passed_on.into(), principal, path, from, began, timeout, sequence })
+        let upcasts = parse_upcast(headers.get(UPCAST).map(|value| value.to_str().unwrap_or_default()))?;
+        Ok(Self {
+            traceparent,
+            passed_on: passed_on.into(),
+            principal,
+            path,
+            from,
+            began,
+            timeout,
+            sequence,
+            upcasts,
+            credential: None,
+        })
     }
 
     /// The sequence number of a command, if it has one.
@@ -62,6 +82,19 @@ impl Call {
     /// Adds the details for the log of refusals.
     pub(super) fn about(self, about: &About<'_>) -> Self {
         Self { path: about.path.into(), from: about.from.into(), ..self }
+    }
+
+    /// Adds the credential that a stream checks while it runs.
+    pub(super) fn with_credential(self, credential: Credential) -> Self {
+        Self { credential: Some(Arc::new(credential)), ..self }
+    }
+
+    /// Completes with the reason once the call's credential no longer holds.
+    pub(super) fn lapse(&self, spawner: Spawner) -> BoxFuture<'static, Problem> {
+        match self.credential.as_deref() {
+            Some(credential) => credential.clone().lapse(spawner),
+            None => Box::pin(pending()),
+        }
     }
 
     /// The details for the log of refusals.

@@ -17,6 +17,7 @@ use super::status::Refusal;
 use super::stream::Source;
 use crate::nodes::Nodes;
 use crate::operations::DEADLINE_SECONDS_MAX;
+use crate::operations::credential::unless_lapsed;
 use crate::operations::feed::{self, Follower, Page, Parameters};
 use crate::operations::problem::{Problem, ProblemCode};
 
@@ -47,7 +48,7 @@ impl<N: Nodes> Service<N> {
     async fn begin_feed(&self, asked: FeedRequest, call: &Call) -> Result<Pages, Refusal> {
         let (parameters, extent) = parse(asked)?;
         let cursor = parameters.cursor.clone();
-        let pages = self.pages(parameters, extent, call).await;
+        let pages = self.pages(Parameters { upcasts: call.upcasts, ..parameters }, extent, call).await;
         pages.or_else(|problem| match last_page(problem, cursor) {
             (None, problem) => Err(problem.into()),
             (Some(page), problem) => {
@@ -60,7 +61,8 @@ impl<N: Nodes> Service<N> {
         let (principal, about, traceparent) = (&call.principal, &call.details(), &call.passed_on);
         if let Extent::Page(wait) = extent {
             let (wait, time) = call.with_wait(wait, self.operations.seams.clock.now());
-            let page = self.operations.feed_page(parameters, principal, about, wait, time, traceparent).await?;
+            let page = Box::pin(self.operations.feed_page(parameters, principal, about, wait, time, traceparent));
+            let page = unless_lapsed(call.lapse(self.operations.seams.spawner), page).await?;
             return Ok(stream::iter([Ok(message(page))]).boxed());
         }
         let (first, follower, permit) =
@@ -137,6 +139,7 @@ pub(super) fn parse(asked: FeedRequest) -> Result<(Parameters, Extent), Refusal>
         cursor: asked.cursor,
         limit: (asked.limit != 0).then_some(asked.limit.into()),
         partition: asked.partition.map(|partition| (partition.index.into(), partition.count.into())),
+        upcasts: false,
     };
     Ok((parameters, extent))
 }

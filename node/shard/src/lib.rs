@@ -10,6 +10,7 @@ pub mod maintenance;
 pub mod messaging;
 pub mod metrics;
 pub mod reads;
+mod room;
 pub mod state;
 pub mod table;
 
@@ -74,12 +75,16 @@ pub struct Shard {
     oldest_use: AtomicU64,
     /// True if the disks of its nodes are too full for commands.
     lacks_room: AtomicBool,
+    /// True if they are too full even for deletions and erasures.
+    is_full: AtomicBool,
     /// See [`refold`].
     outdated_kinds: Mutex<BTreeSet<String>>,
     refolding: tokio::sync::Mutex<()>,
     /// Held while a batch is prepared and applied, and for each background write of derived rows. The index keys and histories
     /// that were read for the batch thus stay current. Not used without definitions.
     deriving: tokio::sync::Mutex<()>,
+    /// The generation in which all index rows are in the shard's own ranges; `u64::MAX` if there is none.
+    separated_in: AtomicU64,
     /// Notified when something is sent, or due.
     agenda_changed: Notify,
     /// The last term in which gateways have asked this node for the shard's [origin](reads::origin), and that origin.
@@ -130,6 +135,8 @@ impl Shard {
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
         let mut machine = Machine::new(id, founded, registry, head, window, agenda);
         machine.derived = Maintained::load(definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
+        let part = machine.head().part;
+        machine.derived.follow(part);
         let shard = Self::of_machine(machine, definitions, store, residency.clone(), seams);
         residency.fit_filters();
         drop(loading);
@@ -158,9 +165,11 @@ impl Shard {
             reported_keys: AtomicUsize::new(0),
             oldest_use: AtomicU64::new(u64::MAX),
             lacks_room: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
             outdated_kinds: Mutex::default(),
             refolding: tokio::sync::Mutex::default(),
             deriving: tokio::sync::Mutex::default(),
+            separated_in: AtomicU64::new(u64::MAX),
             agenda_changed: Notify::new(),
             owned_origin: Mutex::default(),
         });
@@ -207,15 +216,6 @@ impl Shard {
     /// True if the node has as many idempotency keys in memory as it may.
     pub fn is_full_of_keys(&self) -> bool {
         self.residency.is_full_of_keys()
-    }
-
-    /// True if the disks of the shard's nodes are too full for commands.
-    pub fn lacks_room(&self) -> bool {
-        self.lacks_room.load(Ordering::Relaxed)
-    }
-
-    pub fn set_lacks_room(&self, lacks_room: bool) {
-        self.lacks_room.store(lacks_room, Ordering::Relaxed);
     }
 
     fn seams(&self) -> &Seams {
@@ -408,6 +408,11 @@ impl Shard {
     /// Runs a read of the store on a thread that may block.
     async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
         self.residency.read(self.seams.spawner, read).await
+    }
+
+    /// Like [`Self::blocking`], for the feed, listings, queries and earlier states, which must not crowd out commands.
+    async fn scan<T: Send + 'static>(&self, scan: impl FnOnce() -> T + Send + 'static) -> T {
+        self.residency.scan(self.seams.spawner, scan).await
     }
 
     /// Divides `items` among concurrent reads of the store, and returns their results in order. A node has few shards, so one

@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use crate::call::{Answer, Call};
 use crate::client::Client;
 use crate::error::Error;
+use crate::status::{Observer, Status};
 use crate::{answer, time};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
@@ -45,6 +46,7 @@ pub struct Feed {
     pub(crate) wait_behind: Duration,
     deadline: Option<Duration>,
     pub(crate) pace: Pace,
+    pub(crate) observer: Option<Observer>,
 }
 
 /// How the next request is made, which follows from the previous page.
@@ -77,6 +79,8 @@ pub(crate) struct Parameters {
     pub(crate) partition: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    upcast: bool,
 }
 
 /// A page of the feed. It may be empty.
@@ -132,6 +136,7 @@ impl Feed {
             wait_behind: Duration::ZERO,
             deadline: None,
             pace: Pace::Behind,
+            observer: None,
         }
     }
 
@@ -150,6 +155,12 @@ impl Feed {
     /// Reads each changed entity's current state or deletion, instead of its events.
     pub fn states(mut self) -> Self {
         self.parameters.view = Some("states");
+        self
+    }
+
+    /// Gives the events as their kind writes them today, instead of their stored form.
+    pub fn upcast(mut self) -> Self {
+        self.parameters.upcast = true;
         self
     }
 
@@ -192,6 +203,13 @@ impl Feed {
     /// Sets how long a page may take with all its attempts, besides the wait, instead of the client's usual deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
+        self
+    }
+
+    /// Calls `callback` at once when a request fails, and when one is answered again, which may take a whole [`wait`](Self::wait).
+    /// It also applies to the members of this reader's [`group`](Self::group).
+    pub fn on_status(mut self, callback: impl FnMut(&Status) + Send + 'static) -> Self {
+        self.observer = Some(Observer::new(callback));
         self
     }
 
@@ -252,6 +270,7 @@ impl Feed {
         // The gateway refuses longer waits at once, and they could overflow the deadline.
         call.wait = Duration::from_secs(wait.unwrap_or(0).min(30));
         call.deadline = self.deadline;
+        call.observer.clone_from(&self.observer);
         Ok(call)
     }
 }

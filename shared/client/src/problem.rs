@@ -41,7 +41,7 @@ pub struct Problem {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryChanged {
-    /// Events up to this time (RFC 3339) have survived. Check what you have derived from later ones.
+    /// Events up to this time (RFC 3339) have survived. Later ones of this cursor come again if they have survived too.
     pub time: Option<String>,
     /// The cursor to continue with.
     pub resume: Option<String>,
@@ -168,7 +168,8 @@ impl Problem {
             | Code::InProgress
             | Code::RequestTimeout
             | Code::Building => true,
-            Code::Other(code) => code.is_empty() && matches!(self.status, 408 | 425 | 429 | 500 | 502..=504),
+            // Proxies have statuses and codes of their own, such as a CDN's 521.
+            Code::Other(code) => self.status >= 500 || (code.is_empty() && matches!(self.status, 408 | 425 | 429)),
             _ => false,
         }
     }

@@ -10,7 +10,7 @@ import { FOLLOW_OPTIONS, poll } from "./stream.js";
 /** @typedef {import("./index.js").FeedQuery} FeedQuery */
 /** @typedef {import("./index.js").FeedPage} FeedPage */
 
-const FEED_OPTIONS = ["kinds", "prefix", "view", "from", "cursor", "limit", "partition"];
+const FEED_OPTIONS = ["kinds", "prefix", "view", "from", "cursor", "limit", "partition", "upcast"];
 
 /**
  * @param {Transport} transport
@@ -31,9 +31,7 @@ export async function* followFeed(transport, query) {
   checkOptions(query, [...FEED_OPTIONS, ...FOLLOW_OPTIONS]);
   let { cursor } = query;
   let hasCaughtUp = false;
-  for await (const text of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), query)) {
-    /** @type {FeedPage} */
-    const page = objectOf(text, "cursor");
+  for await (const page of poll(transport, (seconds) => feedCall({ ...query, cursor }, seconds), "cursor", query)) {
     const isNews = page.events.length > 0 || (page.caughtUp && !hasCaughtUp);
     cursor = page.cursor;
     hasCaughtUp ||= page.caughtUp;
@@ -46,8 +44,8 @@ export async function* followFeed(transport, query) {
  * @param {number} wait In seconds.
  * @returns {import("./call.js").Call}
  */
-function feedCall({ kinds, prefix, view, from, cursor, limit, partition }, wait) {
+function feedCall({ kinds, prefix, view, from, cursor, limit, partition, upcast }, wait) {
   if (kinds?.length === 0) throw new TypeError("kinds is empty; leave it out to read all kinds");
-  const body = stringifyJson({ kind: kinds, prefix, view, from: timeText(from), cursor, limit, partition, wait });
+  const body = stringifyJson({ kind: kinds, prefix, view, from: timeText(from), cursor, limit, partition, upcast, wait });
   return { method: "POST", path: ["feed"], body, waitMs: wait * 1000 };
 }

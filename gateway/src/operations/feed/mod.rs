@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_shared::auth::{About, Principal, Role, Target};
 use berth_shared::feed::Selection;
 use berth_shared::problem::Code;
+use berth_shared::seam::Seams;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::parameters::Parameters;
@@ -15,6 +16,7 @@ pub(crate) use crate::forward::feed::FeedEvent;
 use self::parameters::Checked;
 use super::Operations;
 use super::guard::authorize;
+use super::live::OUTAGE_MAX;
 use super::parse::format_time;
 use super::problem::Problem;
 use super::streams::StreamPermit;
@@ -39,6 +41,7 @@ pub(crate) struct Page {
 pub(crate) struct Follower<N> {
     reading: Reading<N>,
     filter: Filter,
+    seams: Seams,
     principal: Principal,
     /// What the previous page has told the reader.
     cursor: String,
@@ -59,9 +62,8 @@ impl<N: Nodes> Operations<N> {
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
         let patience = Patience { wait, time, ends_caught_up: false };
         let page = if wait.is_zero() {
-            let busy = || Problem::new(Code::Overloaded, "too many pages of the feed are in flight; try again later");
-            let _permits = (self.admit()?, self.forward.enter_feed_page().ok_or_else(busy)?);
-            follower.page(patience, &CancellationToken::new()).await
+            let (_turn, _permit, time) = self.admit_in_turn(&self.forward.feed_pages, time).await?;
+            follower.page(Patience { time, ..patience }, &CancellationToken::new()).await
         } else {
             follower.page(patience, self.enter_watch()?.ending()).await
         };
@@ -87,7 +89,7 @@ impl<N: Nodes> Operations<N> {
 
     /// True if the caller gets all of a kind's feed because it replicates the kind. Fails while that cannot be told, because other
     /// roles might narrow the feed, and a connector would then pass changes for good.
-    fn may_replicate(&self, principal: &Principal, kind: &str) -> Result<bool, Problem> {
+    pub(super) fn may_replicate(&self, principal: &Principal, kind: &str) -> Result<bool, Problem> {
         let (nodes, grants) = (self.forward.nodes(), &principal.grants);
         if !grants.allow(Role::Replicate, Target::Kind(kind)) || grants.readable(kind, "") == [""] {
             return Ok(false);
@@ -107,6 +109,7 @@ impl<N: Nodes> Operations<N> {
         traceparent: &str,
     ) -> Result<Follower<N>, Problem> {
         authorize(&self.guard, principal, Role::Read, Target::Anything, about)?;
+        let upcasts = parameters.upcasts;
         let Checked { kinds, prefix, view, limit, filter, start } = parameters.check(self.seams.clock.wall_micros())?;
         let mut selection = Selection::default();
         if kinds.is_empty() {
@@ -122,27 +125,31 @@ impl<N: Nodes> Operations<N> {
             let readable = principal.grants.readable(&kind, &prefix);
             selection.kinds.insert(kind, readable);
         }
-        let wanted = Wanted { selection, view, limit, traceparent: traceparent.to_owned() };
+        let wanted = Wanted { selection, view, upcasts, limit, traceparent: traceparent.to_owned() };
         let reading = Reading::new(self.forward.clone(), wanted, start);
-        Ok(Follower { reading, filter, principal: principal.clone(), cursor: String::new(), is_caught_up: false })
+        let (seams, principal) = (self.seams.clone(), principal.clone());
+        Ok(Follower { reading, filter, seams, principal, cursor: String::new(), is_caught_up: false })
     }
 }
 
 impl<N: Nodes> Follower<N> {
-    /// Waits for the next page that tells the reader something, even while shards have no owner. Fails if a retry makes no sense.
-    /// If the future is dropped, the follower must be dropped too.
+    /// Waits for the next page that tells the reader something, also through failovers. Fails if a retry makes no sense, or if
+    /// there has been no page for [`OUTAGE_MAX`]. If the future is dropped, the follower must be dropped too.
     pub(crate) async fn next(&mut self) -> Result<Page, Problem> {
-        let never = CancellationToken::new();
+        let (never, mut waited) = (CancellationToken::new(), Duration::ZERO);
         loop {
             let patience =
                 Patience { wait: CURSOR_INTERVAL, time: CURSOR_INTERVAL, ends_caught_up: !self.is_caught_up };
-            match self.page(patience, &never).await {
+            let began = self.seams.clock.now();
+            let page = self.page(patience, &never).await;
+            waited = if page.is_ok() { Duration::ZERO } else { waited + self.seams.clock.now().since(began) };
+            match page {
                 Ok(page) if page.cursor == self.cursor && page.is_caught_up == self.is_caught_up => {}
                 Ok(page) => {
                     (self.cursor, self.is_caught_up) = (page.cursor.clone(), page.is_caught_up);
                     return Ok(page);
                 }
-                Err(Failure::Delayed(delay)) if !matches!(delay, Delay::Unreadable(_)) => {}
+                Err(Failure::Delayed(delay)) if waited < OUTAGE_MAX && !matches!(delay, Delay::Unreadable(_)) => {}
                 Err(failure) => return Err(self.problem(failure)),
             }
         }
@@ -168,8 +175,8 @@ impl<N: Nodes> Follower<N> {
             ),
             Failure::Broken(Break::After { time_micros, resume }) => {
                 let detail = format!(
-                    "a recovery or restore has lost events after {}, and the cursor has passed some of them; check what you \
-                     derived from later events, then continue with the cursor in resume",
+                    "a recovery or restore has lost events after {}, and the cursor has passed some of them; drop what this \
+                     cursor has given you from after that time, then continue with the cursor in resume",
                     format_time(time_micros)
                 );
                 let resume = resume.map(|cursor| cursor.encode(self.filter));
@@ -192,7 +199,7 @@ fn delayed(delay: Delay) -> Problem {
         Delay::Unreadable(key) => Problem::new(
             Code::Internal,
             format!(
-                "the feed needs the state of {key}, but its owner cannot read its events; repair the kind, erase the entity, or read only other kinds"
+                "the feed needs the state of {key} or its upcast events, but its owner cannot read its history; repair the kind, erase the entity, or read only other kinds"
             ),
         ),
     }

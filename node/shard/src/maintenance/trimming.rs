@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::Retention;
-use berth_node_storage::store::{self, Span, StoredEvent};
+use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
@@ -36,7 +36,9 @@ impl Shard {
         }
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let listed = self.blocking(move || store.list_all(&span, &[(id, after)], AT_ONCE)).await?;
+        let list =
+            move || store.check_room(Purpose::Removal).and_then(|()| store.list_all(&span, &[(id, after)], AT_ONCE));
+        let listed = self.blocking(list).await?;
         let Some(page) = listed.into_iter().next() else { return Ok(None) };
         for (entity, version) in page.entities {
             let Some(key) = EntityKey::new(kind, &entity).ok().filter(|key| !self.has_lost(key)) else { continue };
@@ -90,6 +92,11 @@ impl Shard {
         };
         // After an erasure, the history begins later.
         let Some(kind) = self.registry.get(key.kind()).filter(|_| event.version == last) else { return Ok(None) };
+        // A summary takes the place of its events for good.
+        if let Err(error) = kind.check_stored(&state) {
+            tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");
+            return Ok(None);
+        }
         let Some(first) = self.event(key, 1).await? else { return Ok(None) };
         let beginning = summary::of(&first, &event, state, kind.state_version());
         self.load(vec![key.clone()]).await?;
