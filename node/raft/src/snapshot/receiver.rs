@@ -126,7 +126,7 @@ impl<R: Runtime> Target<R> {
     }
 
     async fn admit(&self, from: Option<NodeId>) -> Result<(Staging, Turn), String> {
-        let room = self.shard.room_for_snapshots().await.map_err(|error| error.to_string())?;
+        let room = self.shard.room_for_snapshots().await;
         let turn = self.intake.admit(self.shard.id(), room.spare_bytes, room.file_bytes, self.seams.clock.now())?;
         if let Some(leader) = from
             && !self.last_copy.is_covered_by(leader).await

@@ -20,7 +20,7 @@ impl Shard {
         self.store.snapshot_with_derived(self.id).await
     }
 
-    pub async fn room_for_snapshots(&self) -> Result<store::SnapshotRoom, store::Error> {
+    pub async fn room_for_snapshots(&self) -> store::SnapshotRoom {
         self.store.room_for_snapshots().await
     }
 

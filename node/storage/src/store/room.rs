@@ -54,6 +54,19 @@ impl Shared {
         Err(Error::Disk(Arc::new(io::Error::new(io::ErrorKind::StorageFull, message))))
     }
 
+    /// The bytes that snapshots may take, in the file's free pages or beyond them.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        let space = self.space();
+        space.with_reusable(self.reusable_bytes()).free.saturating_sub(self.kept_bytes(space))
+    }
+
+    /// Snapshots and copies of the file leave half as much again as the reserve, so that they never make the node refuse commands,
+    /// and room for the changes that are on their way into the file.
+    pub(super) fn kept_bytes(&self, space: Space) -> u64 {
+        let reserve = space.reserve(self.config.reserve_bytes);
+        reserve + reserve / 2 + 2 * self.queue.lock().pending_bytes(&self.config)
+    }
+
     /// `None` if removals must wait: nothing fits, or a long read would let them use up the reserve.
     pub(super) fn allowance(&self) -> Option<Allowance> {
         let space = self.space();

@@ -60,10 +60,10 @@ pub(super) struct Reservation {
 }
 
 impl Store {
-    pub async fn room_for_snapshots(&self) -> Result<SnapshotRoom, Error> {
+    pub async fn room_for_snapshots(&self) -> SnapshotRoom {
         let shared = self.shared.clone();
-        let spare_bytes = self.shared.seams.spawner.blocking(move || shared.spare_bytes()).await?;
-        Ok(SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() })
+        let spare_bytes = self.shared.seams.spawner.blocking(move || shared.spare_bytes()).await;
+        SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() }
     }
 
     /// Begins to receive a snapshot of `shard`. Waits until the rows of abandoned ones are deleted, so that the file holds no
@@ -127,7 +127,7 @@ impl Staging {
         // The closure holds the reservation: if this future is dropped, no rows may be written after they were cleared.
         let work = move || {
             let (mut taken, shared) = (received.take(&chunk)?, &reservation.shared);
-            if shared.spare_bytes()? < DISK_BYTES_PER_BYTE * chunk.len() as u64 {
+            if shared.spare_bytes() < DISK_BYTES_PER_BYTE * chunk.len() as u64 {
                 return Err(Error::NoRoom);
             }
             taken.rows.retain(|row| keeps_derived || row.kind != Table::Derived);

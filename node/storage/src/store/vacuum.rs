@@ -192,23 +192,10 @@ async fn copy(shared: &Arc<Shared>) -> Result<(), Error> {
 }
 
 impl Shared {
-    /// Free bytes that a copy may take.
-    pub(super) fn spare_bytes(&self) -> Result<u64, Error> {
-        self.free_and_kept_bytes().map(|(free, kept)| free.saturating_sub(kept))
-    }
-
     /// The free space that the disk lacks for so many bytes of a copy.
     fn lacking_bytes(&self, bytes: u64) -> Result<u64, Error> {
-        self.free_and_kept_bytes().map(|(free, kept)| (bytes + kept).saturating_sub(free))
-    }
-
-    /// A copy keeps half as much again as the reserve free, so that it never makes the node refuse commands, and room for the
-    /// changes that are on their way into the file.
-    fn free_and_kept_bytes(&self) -> Result<(u64, u64), Error> {
         let space = self.disk()?.space().map_err(|error| Error::Disk(Arc::new(error)))?;
-        let (reserve, pending) =
-            (space.reserve(self.config.reserve_bytes), self.queue.lock().pending_bytes(&self.config));
-        Ok((space.free, reserve + reserve / 2 + 2 * pending))
+        Ok((bytes + self.kept_bytes(space)).saturating_sub(space.free))
     }
 
     /// Fails unless the disk has room for the pages of `copy` that may be in the engine's cache only, and for `bytes` more.
