@@ -367,6 +367,7 @@ async fn halves_count_only_their_own_keys() {
         assert!(retries.iter().all(|verdict| *verdict == Verdict::KnownKey));
         run(&upper, [record(&high, KEYS, 2 * SECOND)]).await;
         run(&upper, [record(&high, KEYS + 1, 20 * SECOND)]).await;
-        assert_eq!((upper.machine().window.len(), upper.recount_keys().await.unwrap()), (5002, false));
+        assert!(!upper.recount_keys().await.unwrap(), "new segments have only its own keys");
+        assert_eq!(upper.machine().window.len(), 5002);
     }
 }
