@@ -39,7 +39,7 @@ impl Description {
             return if response["content"].is_null() { Ok(()) } else { Err("there is a body".to_owned()) };
         }
         let content = response["content"].get(media_type).ok_or(format!("the type {media_type} is missing"))?;
-        if !media_type.ends_with("json") {
+        if !media_type.ends_with("json") || !answer.header("content-encoding").is_empty() {
             return Ok(());
         }
         let schema =

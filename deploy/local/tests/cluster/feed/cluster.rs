@@ -8,6 +8,7 @@ use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
 use berth_node::config::{Config, IndexConfig};
 use berth_node::disk::SimulatedDisk;
+use berth_node::entity::kinds::Reminder;
 use berth_node::entity::{Context, Decision, Entity, Registry, Retention, Timestamp};
 use berth_shared::config::HumanDuration;
 use berth_shared::peer::Versions;
@@ -140,7 +141,8 @@ impl Cluster {
         config.indexes = ["dueAt", "@updated"].map(index).into();
         config.feed.keep = HumanDuration::from_secs(0);
         config.store.forced_trim_interval = (place == 0).then_some(Duration::from_secs(1));
-        let (disk, kinds) = (Arc::new(self.disks[place].clone()), Registry::built_in().add(Meter).unwrap());
+        let (disk, kinds) =
+            (Arc::new(self.disks[place].clone()), Registry::built_in().add(Meter).unwrap().add(Reminder).unwrap());
         let node = app::start(config, kinds, disk, Arc::new(Chitchat), self.seams.clone(), Tracing::OFF);
         self.nodes[place] = Some(node.await.unwrap());
     }
