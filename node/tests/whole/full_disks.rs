@@ -47,13 +47,14 @@ async fn removals_may_use_the_reserve() {
     cluster.set_free([100; 3]).await;
     assert_eq!(cluster.add("p", "2").await, Err(Code::Overloaded));
     assert_eq!([cluster.remove("p", false).await, cluster.remove("q", true).await], [Ok(()); 2]);
+    cluster.pass(5).await;
+    assert_eq!(cluster.event_times("reminder", "p").await.len(), 1, "timers wait like commands");
 
     // Whichever node is the owner, it hears of the others.
     for free in [[1000, 50, 50], [50, 1000, 50], [50, 50, 1000]] {
         cluster.set_free(free).await;
         assert_eq!(cluster.remove("r", true).await, Err(Code::Overloaded), "{free:?}");
     }
-    assert_eq!(cluster.event_times("reminder", "p").await.len(), 1, "timers wait like commands");
     cluster.set_free([1000; 3]).await;
     assert_eq!(cluster.event_times("reminder", "p").await.len(), 2);
 }

@@ -18,6 +18,8 @@ pub(super) struct Usage {
     row_bytes: u64,
     /// The store's growth counter at the time of the count.
     growth: i64,
+    /// Limit on the free pages that are set aside for the copies of one checkpoint interval.
+    working_bytes_max: u64,
 }
 
 impl Store {
@@ -51,19 +53,23 @@ impl Store {
 }
 
 impl Shared {
-    /// Estimates the free pages that have their space on the disk already; 0 before the first count.
+    /// Estimates the free pages that have their space on the disk already; 0 before the first count. Pages in use are copied when they
+    /// change, so some free ones are always needed for that, and are no room for new rows.
     pub(super) fn reusable_bytes(&self) -> u64 {
         let Some(usage) = *self.usage.lock() else { return 0 };
         // Added rows count twice, because their pages may be half empty.
         let used = usage.page_bytes_now(self) + u64::try_from(usage.grown(self)).unwrap_or(0);
-        self.written_size.lock().bytes().saturating_sub(used)
+        self.written_size.lock().bytes().saturating_sub(used + used.min(usage.working_bytes_max))
     }
 }
 
 impl Usage {
     /// Counts the pages, and leaves the result in `shared`.
     pub(super) fn count(shared: &Shared) -> Result<Self, Error> {
-        let mut usage = Self { page_bytes: 0, row_bytes: 0, growth: shared.counters.growth.load(Ordering::Relaxed) };
+        let working_bytes_max =
+            shared.space().reserve(shared.config.reserve_bytes).min(shared.config.checkpoint_bytes as u64);
+        let growth = shared.counters.growth.load(Ordering::Relaxed);
+        let mut usage = Self { page_bytes: 0, row_bytes: 0, growth, working_bytes_max };
         let (reading, _long_read) = (shared.begin_read()?, shared.long_reads.clone());
         for table in Table::ALL {
             let stats = reading.open_table(table.definition()).map_err(redb::Error::from)?.stats()?;

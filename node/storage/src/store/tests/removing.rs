@@ -176,10 +176,9 @@ async fn removals_wait_for_snapshots_near_the_reserve() {
 
 #[tokio::test(start_paused = true)]
 async fn pages_of_expired_keys_are_reusable() {
-    let (disk, store) = cramped(&filled().await, Config { reserve_bytes: 1 << 20, ..Config::default() }).await;
+    let (disk, store) = cramped(&filled().await, Config { reserve_bytes: 512 << 10, ..Config::default() }).await;
     store.count_pages(0).await.unwrap();
-    let before = store.statistics().reusable_bytes;
-    assert!(before < 300 << 10, "holes are no free pages, but {before} bytes are counted");
+    assert_eq!(store.statistics().reusable_bytes, 0, "neither holes nor the working space count");
     assert!(store.check_room(Purpose::Growth).is_err() && store.check_room(Purpose::Removal).is_ok());
     assert!(store.prepare_split(SHARD, &[SHARD, ShardId(7)]).await.is_err());
 
@@ -189,6 +188,6 @@ async fn pages_of_expired_keys_are_reusable() {
     let estimated = store.statistics().reusable_bytes;
     store.count_pages(0).await.unwrap();
     let counted = store.statistics().reusable_bytes;
-    assert!(estimated.min(counted) > before + KEYS * 700, "{estimated} and {counted} after {before}");
+    assert!(estimated.min(counted) > 300 << 10, "{estimated} and {counted}");
     assert!(store.check_room(Purpose::Growth).is_ok() && !disk.has_run_full());
 }
