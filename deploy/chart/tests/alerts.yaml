@@ -120,6 +120,19 @@ tests:
       - expr: count(ALERTS{alertname="BerthDiskWillFill", pod="b"})
         eval_time: 800m
 
+  - name: parked messages and stopped timers raise their alerts
+    interval: 1m
+    input_series:
+      - {series: 'berth_node_parked_messages{namespace="default", service="berth-nodes", pod="a"}', values: 0x20 1x20}
+      - {series: 'berth_node_stopped_timers_total{namespace="default", service="berth-nodes", pod="a"}', values: 0x30 1x10}
+      - {series: 'berth_node_stopped_messages_total{namespace="default", service="berth-nodes", pod="a"}', values: 0x40}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"BerthMessagesParked|BerthTimersOrMessagesStopped", alertstate="firing"})
+        eval_time: 25m
+      - expr: count(ALERTS{alertname=~"BerthMessagesParked|BerthTimersOrMessagesStopped", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: "{}", value: 2}]
+
   - name: each symptom raises its alert
     interval: 1m
     input_series:

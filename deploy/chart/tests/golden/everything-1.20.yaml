@@ -1089,6 +1089,27 @@ spec:
             runbook: >-
               GET /v1/entities/berth-consumer?include=state shows the groups and their partitions. Start the members of a group that has none, or add members
               to one that is slow. Delete a group that is no longer used.
+        - alert: BerthMessagesParked
+          expr: sum(berth_node_parked_messages{namespace="default", service="berth-nodes"}) > 0
+          for: 10m
+          labels: {severity: warning}
+          annotations:
+            summary: Messages between entities cannot be handled.
+            description: "{{ $value }} messages are parked. Later ones between the same entities wait behind them."
+            runbook: >-
+              GET /v1/agenda on the nodes' admin ports lists them, and the logs name the causes. Deploy code that handles them, and they run by themselves.
+              Or drop them with DELETE /v1/agenda/parked/CAUSE.
+        - alert: BerthTimersOrMessagesStopped
+          expr: |
+            sum by (pod) (increase(berth_node_stopped_timers_total{namespace="default", service="berth-nodes"}[15m]))
+              + sum by (pod) (increase(berth_node_stopped_messages_total{namespace="default", service="berth-nodes"}[15m])) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: A timer has failed, or a limit has stopped a timer or message.
+            description: "On {{ $labels.pod }}, that happened about {{ $value | humanize }} times in 15 minutes."
+            runbook: >-
+              The node's log names the cause, such as a state beyond 1 MiB. Repair the kind. A timer that a limit has stopped rings again after its entity's
+              next event, or once the kind's STATE_VERSION is raised.
         - alert: BerthCredentialsRefused
           expr: |
             sum(rate(berth_gateway_auth_refusals_total{namespace="default", service="berth-admin"}[5m]))
