@@ -24,7 +24,7 @@ use crate::timers::{Nowhere, pass};
 
 /// Defines a release of the kind `counter`, which has the commands and the events of the built-in one.
 macro_rules! counter {
-    ($name:ident, $state:ty, $($item:item)*) => {
+    ($name:ident, $state:ty, $($item:item),* $(,)?) => {
         struct $name;
 
         impl Entity for $name {
