@@ -20,6 +20,8 @@ use crate::record::{AgendaChange, MEMORY_LANE_MAX};
 
 /// Bytes on the disk per byte of a chunk, at most: its keys get prefixes, and pages may be half empty.
 const DISK_BYTES_PER_BYTE: u64 = 3;
+/// While room is scarce, the file's pages are counted again whenever this fraction of it has changed.
+const COUNTS_PER_FILE: u64 = 32;
 
 /// A snapshot being received. Dropping it abandons it, and its rows are deleted.
 pub struct Staging {
@@ -64,6 +66,17 @@ impl Store {
         let shared = self.shared.clone();
         let spare_bytes = self.shared.seams.spawner.blocking(move || shared.spare_bytes()).await;
         SnapshotRoom { spare_bytes, file_bytes: self.shared.file_size.lock().bytes() }
+    }
+
+    async fn check_room_for_chunk(&self, bytes: u64) -> Result<(), Error> {
+        let room = self.room_for_snapshots().await;
+        if room.spare_bytes >= bytes {
+            return Ok(());
+        }
+        // That estimate is cautious about pages that are not synced or not counted.
+        self.checkpoint().await?;
+        self.count_pages(room.file_bytes / COUNTS_PER_FILE).await?;
+        if self.room_for_snapshots().await.spare_bytes >= bytes { Ok(()) } else { Err(Error::NoRoom) }
     }
 
     /// Begins to receive a snapshot of `shard`. Waits until the rows of abandoned ones are deleted, so that the file holds no
@@ -122,14 +135,12 @@ impl Staging {
     /// Verifies and writes the next chunk, without an fsync, if the disk has room. A refused chunk has no effect, and a cancelled call can be
     /// repeated.
     pub async fn add(&mut self, chunk: Bytes) -> Result<(), Error> {
+        self.store.check_room_for_chunk(DISK_BYTES_PER_BYTE * chunk.len() as u64).await?;
         let (received, reservation) = (self.received.clone(), self.reservation.clone());
         let keeps_derived = self.keeps_derived;
         // The closure holds the reservation: if this future is dropped, no rows may be written after they were cleared.
         let work = move || {
             let (mut taken, shared) = (received.take(&chunk)?, &reservation.shared);
-            if shared.spare_bytes() < DISK_BYTES_PER_BYTE * chunk.len() as u64 {
-                return Err(Error::NoRoom);
-            }
             taken.rows.retain(|row| keeps_derived || row.kind != Table::Derived);
             shared.stage_rows(reservation.shard, std::mem::take(&mut taken.rows))?;
             Ok(taken)

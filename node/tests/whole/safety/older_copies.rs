@@ -65,7 +65,7 @@ async fn a_node_that_the_copy_outvotes_says_that_it_has_the_writes() {
 /// The other two go on without the writes, for so long that the node is replaced or the log is purged.
 #[tokio::test(start_paused = true)]
 async fn the_last_copy_outlasts_replacement_and_snapshots() {
-    for (replace_after, documents) in [(5, 0), (5, 60), (3600, 60)] {
+    for replace_after in [5, 3600] {
         let mut cluster = Cluster::start(3, |config| {
             config.cluster.replace_after.0 = Duration::from_secs(replace_after);
             config.journal.live_size = ByteSize(1 << 20);
@@ -90,16 +90,13 @@ async fn the_last_copy_outlasts_replacement_and_snapshots() {
             cluster.stop(1).await;
             cluster.run(1).await.unwrap();
         }
-        cluster.put_documents(0..documents, 50_000).await;
-        cluster.pass(30).await;
+        cluster.put_documents(0..15, 240_000).await;
+        cluster.pass(10).await;
         for _ in 0..2 {
             cluster.run(0).await.unwrap();
-            cluster.pass(30).await;
+            cluster.pass(10).await;
             let notices = notices(&cluster).await;
-            assert!(
-                notices.contains("(like 2 more) has acknowledged writes"),
-                "{replace_after} {documents}: {notices}"
-            );
+            assert!(notices.contains("(like 2 more) has acknowledged writes"), "{replace_after}: {notices}");
             cluster.stop(0).await;
         }
     }

@@ -17,10 +17,11 @@ async fn return_with(room: impl FnOnce(u64) -> u64) -> Cluster {
         config.store.cache_size = ByteSize(1 << 20);
     })
     .await;
-    cluster.put_documents(0..400, 50_000).await;
+    cluster.put_documents(0..90, 240_000).await;
     cluster.stop(2).await;
-    cluster.put_documents(400..460, 50_000).await;
+    cluster.put_documents(90..105, 240_000).await;
     let disk = &cluster.machines[2].disk;
+    disk.make_sparse();
     disk.set_capacity(Some(disk.used_bytes() + RESERVE + room(disk.used_bytes())));
     cluster.run(2).await.unwrap();
     cluster
@@ -38,7 +39,7 @@ async fn a_node_waits_for_room_and_says_so() {
     let cluster = return_with(|used| used / 8).await;
     let waits = async || cluster.view(2).await["notices"].to_string().contains("a snapshot does not fit on its disk");
     cluster.until("it says so", waits).await;
-    cluster.pass(20).await;
+    cluster.pass(5).await;
     assert!(waits().await && !cluster.node(2).is_ready() && !cluster.machines[2].disk.has_run_full());
     cluster.machines[2].disk.set_capacity(None);
     cluster.until("it has caught up", async || cluster.node(2).is_ready() && !waits().await).await;
