@@ -358,7 +358,8 @@ async fn halves_count_only_their_own_keys() {
     let installed = other.open(1);
     install(&upper, &installed).await;
 
-    assert_eq!((lower.machine().window.len(), node.residency.key_figures().keys), (15_000, 20_000));
+    assert_eq!(lower.machine().window.len(), 15_000);
+    assert_eq!(node.residency.key_figures().keys, 20_000);
     for upper in [upper, restarted.open(1), installed] {
         assert!(!upper.recount_keys().await.unwrap(), "nothing is read again");
         let filters = upper.machine().window.segments.bytes();
