@@ -36,5 +36,7 @@ mod webhook;
 pub use cli::main;
 #[cfg(fuzzing)]
 pub use files::fuzz::{read as fuzz_file_read, write as fuzz_file_write};
+#[cfg(all(fuzzing, feature = "nats"))]
+pub use nats::fuzz as fuzz_nats_headers;
 #[cfg(any(test, fuzzing))]
 pub use webhook::fuzz as webhook_fuzz;

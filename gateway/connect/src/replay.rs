@@ -16,7 +16,7 @@ use crate::driver::{
 use crate::run::{Flow, Progress, Runtime};
 
 /// The sink's partition for replays. Its position is the [`mark`] of the last letter that was written.
-const PARTITION: &str = "replay";
+pub(crate) const PARTITION: &str = "replay";
 const LETTERS_AT_ONCE: usize = 100;
 
 struct Replay<'a> {

@@ -12,6 +12,8 @@ use crate::error::Error;
 
 #[derive(Deserialize)]
 struct Overview {
+    #[serde(default)]
+    cluster: String,
     lineage: String,
 }
 
@@ -19,8 +21,17 @@ impl Client {
     /// Returns an opaque text that changes with every recovery or restore, and with nothing else. It needs cluster version 13
     /// and an owner for every shard, and is retried until `deadline`.
     pub async fn lineage(&self, deadline: Duration) -> Result<String, Error> {
+        Ok(self.overview(deadline).await?.lineage)
+    }
+
+    /// Returns the cluster's id, which changes only with a restore. It needs the same as [`lineage`](Self::lineage).
+    pub async fn cluster_id(&self, deadline: Duration) -> Result<String, Error> {
+        Ok(self.overview(deadline).await?.cluster)
+    }
+
+    async fn overview(&self, deadline: Duration) -> Result<Overview, Error> {
         let mut call = Call::new(Method::GET, &["replicas"]);
         call.deadline = Some(deadline);
-        Ok(answer::json::<Overview>(&self.call(&call).await?)?.lineage)
+        answer::json(&self.call(&call).await?)
     }
 }

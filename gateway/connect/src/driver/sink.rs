@@ -16,6 +16,12 @@ pub trait Sink: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// For `berth-connect resume` and `reset`: lets a partition go on although the sink has lost its records or position. Returns
+    /// what had stopped it, if anything.
+    fn accept_loss<'a>(&'a self, _partition: &'a str, _is_reset: bool) -> Reply<'a, Option<String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Opens a partition, whose name is any text that is unique within the flow. Many partitions are open and write at once.
     ///
     /// A sink that stores positions must **fence**: once this returns, no earlier writer of the partition, in any process, can
@@ -43,6 +49,11 @@ pub struct Opened {
 pub trait Writer: Send {
     /// Returns once every record is durable or rejected. After an error the runner drops the writer and opens the partition again.
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()>;
+
+    /// Is called for a page that has nothing to write, so that an idle sink can notice that its records are gone.
+    fn idle(&mut self) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 /// The results of one page.

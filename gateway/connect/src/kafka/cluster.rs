@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +13,13 @@ use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, Top
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{Consumer as _, ConsumerContext, StreamConsumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::message::{Headers, OwnedMessage};
 use rdkafka::producer::future_producer::Delivery;
 use rdkafka::producer::{DeliveryFuture, FutureProducer, Producer as _};
-use rdkafka::{ClientContext, Offset, TopicPartitionList};
+use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
 
 use super::settings::Settings;
+use crate::broker::text;
 use crate::driver::{Context, Error, Invalid, redact};
 
 /// Time limit of a request.
@@ -50,6 +53,8 @@ pub(super) struct Shared<T: Send + Sync + 'static>(Option<Arc<T>>);
 pub(super) struct Topic {
     pub(super) partitions: usize,
     pub(super) replicas: usize,
+    /// The number of the cluster's brokers that are running.
+    pub(super) brokers: usize,
 }
 
 impl Cluster {
@@ -121,14 +126,14 @@ impl Cluster {
     }
 
     /// Makes a call that blocks.
-    pub(super) async fn call<T: Send + 'static>(
+    pub(super) async fn call<C: Send + Sync + 'static, T: Send + 'static>(
         &self,
         what: &str,
-        producer: &Producer,
-        call: impl FnOnce(&FutureProducer<Listener>) -> KafkaResult<T> + Send + 'static,
+        client: &Shared<C>,
+        call: impl FnOnce(&C) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let producer = producer.clone();
-        self.outcome(what, tokio::task::spawn_blocking(move || call(&producer)).await)
+        let client = client.clone();
+        self.outcome(what, tokio::task::spawn_blocking(move || call(&client)).await)
     }
 
     /// Waits until the broker has a record that was sent.
@@ -147,10 +152,9 @@ impl Cluster {
                 Some(RDKafkaErrorCode::UnknownTopicOrPartition | RDKafkaErrorCode::UnknownTopic) => Ok(None),
                 Some(code) => Err(KafkaError::MetadataFetch(code)),
                 None => {
-                    let partitions = found.partitions();
-                    Ok(partitions
-                        .first()
-                        .map(|first| Topic { partitions: partitions.len(), replicas: first.replicas().len() }))
+                    let (partitions, brokers) = (found.partitions().len(), metadata.brokers().len());
+                    let replicas = found.partitions().first().map(|first| first.replicas().len());
+                    Ok(replicas.map(|replicas| Topic { partitions, replicas, brokers }))
                 }
             }
         };
@@ -194,7 +198,10 @@ impl Cluster {
             &topics,
             &AdminOptions::new().request_timeout(Some(TIMEOUT)).operation_timeout(Some(TIMEOUT)),
         );
-        let what = format!("cannot create the topic {name}; create it with one partition and cleanup.policy=compact");
+        let what = format!(
+            "cannot create the topic {name}; grant the permission Create, or create it with one partition and \
+             cleanup.policy=compact"
+        );
         match created.await.map_err(|error| self.outage(&what, error))?.pop() {
             Some(Err((_, code))) if code != RDKafkaErrorCode::TopicAlreadyExists => Err(self.outage(&what, code)),
             _ => Ok(()),
@@ -218,6 +225,34 @@ impl Cluster {
     fn outcome<T>(&self, what: &str, joined: Result<KafkaResult<T>, tokio::task::JoinError>) -> Result<T, Error> {
         joined.map_err(|error| self.outage(what, error))?.map_err(|error| self.failure(what, &error))
     }
+}
+
+/// Waits for a consumer's next record. The library also reports here that some broker cannot be reached, which may not even be
+/// the partition's. It keeps trying by itself, and the callers' time limits notice if that is in vain.
+pub(super) async fn receive(consumer: &Consumer) -> KafkaResult<OwnedMessage> {
+    use RDKafkaErrorCode::{AllBrokersDown, BrokerTransportFailure, OperationTimedOut, Resolve};
+    loop {
+        match consumer.recv().await {
+            Err(KafkaError::MessageConsumption(
+                AllBrokersDown | BrokerTransportFailure | OperationTimedOut | Resolve,
+            )) => {}
+            received => return received.map(|message| message.detach()),
+        }
+    }
+}
+
+/// Returns the last value of each of a record's headers, and what is wrong with them.
+pub(super) fn headers(message: &OwnedMessage) -> (BTreeMap<String, String>, Option<String>) {
+    let (mut found, mut flaw) = (BTreeMap::new(), None);
+    let Some(headers) = message.headers() else { return (found, flaw) };
+    for index in 0..headers.count() {
+        // The library panics at such a name, and has no other way to read it.
+        match catch_unwind(AssertUnwindSafe(|| headers.get(index))) {
+            Ok(header) => drop(found.insert(header.key.to_owned(), text(header.value.unwrap_or_default()))),
+            Err(_) => flaw = Some("the name of a header is not UTF-8".to_owned()),
+        }
+    }
+    (found, flaw)
 }
 
 impl ClientContext for Listener {

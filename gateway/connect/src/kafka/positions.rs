@@ -6,18 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::error::KafkaError;
+use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::FutureRecord;
 use rdkafka::{Message, Offset};
 use tokio::sync::Mutex;
 
-use super::cluster::{Cluster, Producer};
+use super::cluster::{Cluster, Producer, Topic, headers, receive};
+use crate::broker::text;
 use crate::driver::{Error, Invalid, Unfit};
 
 /// The open transaction of a killed process holds readers up until its timeout of 30 seconds, and the broker's next check.
 const LOAD_MAX: Duration = Duration::from_secs(45);
-/// Only closed segments are compacted, and every start reads the whole topic.
-const CONFIG: [(&str, &str); 3] =
-    [("cleanup.policy", "compact"), ("segment.ms", "600000"), ("min.cleanable.dirty.ratio", "0.1")];
+const CONFIG: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    // Only closed segments are compacted, and every start reads the whole topic.
+    ("segment.ms", "600000"),
+    ("min.cleanable.dirty.ratio", "0.1"),
+    (UNCLEAN, "false"),
+];
+/// Lets a replica that is behind become the leader.
+const UNCLEAN: &str = "unclean.leader.election.enable";
+const LABEL_HEADER: &str = "berth-label";
 
 pub(super) struct Positions {
     cluster: Arc<Cluster>,
@@ -32,7 +41,14 @@ pub(super) struct Positions {
 #[derive(Default)]
 struct Read {
     offset_next: Option<i64>,
-    by_key: BTreeMap<Vec<u8>, String>,
+    by_key: BTreeMap<Vec<u8>, Entry>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) position: String,
+    /// What a sink says about its position. It is a header, which releases before 0.2.0 ignore.
+    pub(super) label: Option<String>,
 }
 
 impl Positions {
@@ -61,22 +77,24 @@ impl Positions {
         self.exists().await.map(drop).map_err(unfit)
     }
 
-    /// Creates the topic if it is missing, with as many replicas as the flow's topic has.
+    /// Creates the topic if it is missing. All flows share it, so it gets three replicas even if this flow's topic has fewer.
     pub(super) async fn prepare(&self, of_topic: &str) -> Result<(), Error> {
         let mut is_prepared = self.is_prepared.lock().await;
         if !*is_prepared && !self.exists().await? {
-            let replicas = self.cluster.existing_topic(of_topic).await?.replicas;
-            self.cluster.create_topic(&self.topic, replicas, &CONFIG).await?;
+            let Topic { replicas, brokers, .. } = self.cluster.existing_topic(of_topic).await?;
+            let replicas = replicas.max(brokers.min(3));
+            let in_sync = [("min.insync.replicas", if replicas < 3 { "1" } else { "2" })];
+            self.cluster.create_topic(&self.topic, replicas, &[&CONFIG[..], &in_sync].concat()).await?;
             *self.read.lock().await = Read::default();
         }
         *is_prepared = true;
         Ok(())
     }
 
-    /// Returns a partition's position, including every write that has ended before this call. After a failure, the next call
+    /// Returns the positions of partitions, including every write that has ended before this call. After a failure, the next call
     /// continues where this one has stopped reading.
-    pub(super) async fn load(&self, partition: &str) -> Result<Option<String>, Error> {
-        let loaded = tokio::time::timeout(LOAD_MAX, self.catch_up(partition)).await.unwrap_or_else(|_| {
+    pub(super) async fn load(&self, partitions: &[String]) -> Result<Vec<Option<Entry>>, Error> {
+        let loaded = tokio::time::timeout(LOAD_MAX, self.catch_up(partitions)).await.unwrap_or_else(|_| {
             let what = format!("cannot read the topic {} to its end", self.topic);
             Err(self.cluster.outage(&what, "a transaction stays open, or the broker is slow"))
         });
@@ -87,15 +105,25 @@ impl Positions {
     }
 
     /// Writes a position, as part of the producer's transaction if it has one.
-    pub(super) async fn store(&self, producer: &Producer, partition: &str, position: &str) -> Result<(), Error> {
-        self.append(producer, &self.key(partition), position).await.map(drop)
+    pub(super) async fn store(
+        &self,
+        producer: &Producer,
+        partition: &str,
+        position: &str,
+        label: Option<&str>,
+    ) -> Result<(), Error> {
+        let stored = self.append(producer, &self.key(partition), position, label).await;
+        if stored.is_err() {
+            *self.is_prepared.lock().await = false;
+        }
+        stored.map(drop)
     }
 
-    async fn catch_up(&self, partition: &str) -> Result<Option<String>, Error> {
+    async fn catch_up(&self, partitions: &[String]) -> Result<Vec<Option<Entry>>, Error> {
         let read_before = self.read.lock().await.offset_next;
         // A consumer sees the end of the topic already at the first open transaction of any flow, which may precede our last
         // commit. So reading goes on until a marker that is written now.
-        let marker = self.append(&self.cluster.common().await?, "berth-connect/marker", "-").await?;
+        let marker = self.append(&self.cluster.common().await?, "berth-connect/marker", "-", None).await?;
         let mut read = self.read.lock().await;
         if read_before.is_some_and(|offset| marker < offset) {
             *read = Read::default();
@@ -103,7 +131,7 @@ impl Positions {
         if read.offset_next.is_none_or(|offset| offset <= marker) {
             self.read_up_to(marker, &mut read).await?;
         }
-        Ok(read.by_key.get(self.key(partition).as_bytes()).cloned())
+        Ok(partitions.iter().map(|partition| read.by_key.get(self.key(partition).as_bytes()).cloned()).collect())
     }
 
     async fn read_up_to(&self, marker: i64, read: &mut Read) -> Result<(), Error> {
@@ -111,7 +139,7 @@ impl Positions {
         self.cluster.assign(&consumer, &self.topic, 0, read.offset_next.map_or(Offset::Beginning, Offset::Offset))?;
         let what = format!("cannot read the topic {}", self.topic);
         while read.offset_next.is_none_or(|offset| offset <= marker) {
-            let message = match consumer.recv().await {
+            let message = match receive(&consumer).await {
                 Ok(message) => message,
                 Err(KafkaError::PartitionEOF(_)) => continue,
                 Err(error) => return Err(self.cluster.outage(&what, error)),
@@ -119,7 +147,10 @@ impl Positions {
             read.offset_next = Some(message.offset() + 1);
             if let Some(key) = message.key().filter(|key| key.starts_with(self.prefix.as_bytes())) {
                 match message.payload() {
-                    Some(position) => read.by_key.insert(key.to_vec(), String::from_utf8_lossy(position).into_owned()),
+                    Some(position) => {
+                        let label = headers(&message).0.remove(LABEL_HEADER);
+                        read.by_key.insert(key.to_vec(), Entry { position: text(position), label })
+                    }
                     None => read.by_key.remove(key),
                 };
             }
@@ -127,10 +158,13 @@ impl Positions {
         Ok(())
     }
 
-    async fn append(&self, producer: &Producer, key: &str, value: &str) -> Result<i64, Error> {
-        let sent = producer
-            .send_result(FutureRecord::to(&self.topic).partition(0).key(key).payload(value))
-            .map_err(|(error, _)| error);
+    async fn append(&self, producer: &Producer, key: &str, value: &str, label: Option<&str>) -> Result<i64, Error> {
+        let sent = {
+            let mut record = FutureRecord::to(&self.topic).partition(0).key(key).payload(value);
+            record.headers =
+                label.map(|label| OwnedHeaders::new().insert(Header { key: LABEL_HEADER, value: Some(label) }));
+            producer.send_result(record).map_err(|(error, _)| error)
+        };
         match self.cluster.delivery(&self.topic, sent).await?.offset {
             offset if offset >= 0 => Ok(offset),
             _ => Err(Error::Outage(format!(
@@ -146,7 +180,13 @@ impl Positions {
         if self.cluster.topic(topic).await?.is_none() {
             return Ok(false);
         }
-        match self.cluster.topic_config(topic).await?.get("cleanup.policy") {
+        let config = self.cluster.topic_config(topic).await?;
+        // Releases before 0.2.0 left this to the broker's default, and their flows must go on.
+        if config.get(UNCLEAN).is_some_and(|value| value == "true") {
+            let flow = self.cluster.flow();
+            tracing::warn!(flow, topic, "a broker's failure may lose positions; set {UNCLEAN}=false on the topic");
+        }
+        match config.get("cleanup.policy") {
             Some(policy) if policy != "compact" => Err(Error::Fatal(format!(
                 "the topic {topic} has cleanup.policy={policy}, so positions would expire; set cleanup.policy=compact"
             ))),

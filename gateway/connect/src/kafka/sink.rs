@@ -1,8 +1,9 @@
 //! Writes each batch and its position in one transaction, so that consumers with `read_committed` see every record once. The
 //! transactional id names the flow's partition: a new writer thereby fences the one before, and ends its open transaction.
+//! After each commit, Berth gets a [`Trail`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::try_join;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -13,6 +14,8 @@ use tokio::time::Instant;
 use super::cluster::{Cluster, PRODUCING, Producer, TIMEOUT};
 use super::positions::Positions;
 use super::settings::{Settings, check_topic};
+use super::trail::{Fate, ID_HEADER, Inspector, Mark, Objection, Trail};
+use crate::broker::{CHECK_INTERVAL, Ledger, sink_gap};
 use crate::driver::{Batch, BoxFuture, Context, Error, Invalid, Opened, Record, Reply, Sink, Unfit, Writer};
 
 /// Room for the headers and the framing of a record.
@@ -26,6 +29,10 @@ struct Target {
     positions: Positions,
     /// The topic's limit for a record and when it was read, so that partitions that open together ask once.
     bytes_max: Mutex<Option<(usize, Instant)>>,
+    ledger: Ledger<Trail>,
+    inspector: Inspector,
+    /// True in `resume` and `reset`.
+    accepts_loss: AtomicBool,
 }
 
 struct TopicSink(Arc<Target>);
@@ -37,8 +44,9 @@ struct TopicWriter {
     transactional: Producer,
     /// For batches without a position, which several processes write at once.
     unfenced: Option<Producer>,
-    /// The last offset that was written to each of the topic's partitions.
-    offsets: BTreeMap<i32, i64>,
+    trail: Trail,
+    /// When the trail's record was last read or written.
+    checked_at: Instant,
 }
 
 pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
@@ -46,7 +54,10 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
     check_topic("topic", &topic)?;
     let cluster = Cluster::new(settings, context).await?;
     let positions = Positions::new(Arc::clone(&cluster), positions_topic, "to", &topic)?;
-    Ok(Box::new(TopicSink(Arc::new(Target { cluster, topic, positions, bytes_max: Mutex::default() }))))
+    let ledger = Ledger::new(context, format!("to/kafka:{topic}"));
+    let (inspector, (bytes_max, accepts_loss)) =
+        (Inspector::new(Arc::clone(&cluster), topic.clone()), Default::default());
+    Ok(Box::new(TopicSink(Arc::new(Target { cluster, topic, positions, bytes_max, ledger, inspector, accepts_loss }))))
 }
 
 impl Sink for TopicSink {
@@ -58,26 +69,48 @@ impl Sink for TopicSink {
         Box::pin(self.0.positions.check(&self.0.topic))
     }
 
+    fn accept_loss<'a>(&'a self, partition: &'a str, _is_reset: bool) -> Reply<'a, Option<String>> {
+        // The partitions from which a doubled one inherits are opened later.
+        self.0.accepts_loss.store(true, Ordering::Relaxed);
+        Box::pin(async move { Ok(self.open_partition(partition).await?.1) })
+    }
+
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
-        Box::pin(async move {
-            let Target { cluster, topic, positions, .. } = &*self.0;
-            cluster.existing_topic(topic).await?;
-            positions.prepare(topic).await?;
-            let bytes_max = self.0.bytes_max().await?;
-            let id = positions.key(partition);
-            let transactional =
-                self.0.producer(bytes_max, &[("transactional.id", &id), ("transaction.timeout.ms", "30000")]).await?;
-            cluster
-                .call("cannot begin to use transactions", &transactional, |producer| {
-                    producer.init_transactions(TIMEOUT)
-                })
-                .await?;
-            let position = positions.load(partition).await?;
-            let (target, partition) = (Arc::clone(&self.0), partition.to_owned());
-            let writer =
-                TopicWriter { target, partition, bytes_max, transactional, unfenced: None, offsets: BTreeMap::new() };
-            Ok(Opened { writer: Box::new(writer), position })
-        })
+        Box::pin(async move { Ok(self.open_partition(partition).await?.0) })
+    }
+}
+
+impl TopicSink {
+    /// Also returns the loss that it has accepted.
+    async fn open_partition(&self, partition: &str) -> Result<(Opened, Option<String>), Error> {
+        let Target { cluster, topic, positions, ledger, .. } = &*self.0;
+        cluster.existing_topic(topic).await?;
+        positions.prepare(topic).await?;
+        let bytes_max = self.0.bytes_max().await?;
+        let id = positions.key(partition);
+        let transactional =
+            self.0.producer(bytes_max, &[("transactional.id", &id), ("transaction.timeout.ms", "30000")]).await?;
+        let what = "cannot begin to use transactions";
+        cluster.call(what, &transactional, |producer| producer.init_transactions(TIMEOUT)).await?;
+        // The trail comes before the position, so that it cannot be ahead because another process has gone on meanwhile.
+        let mut trail = ledger.load(partition).await?.unwrap_or_default();
+        if trail.owner.is_empty() && ledger.is_durable() {
+            trail.owner = format!("{:016x}", rand::random::<u64>());
+            ledger.save(partition, trail.clone()).await?;
+        }
+        if !ledger.is_durable() {
+            trail.owner.clear();
+        }
+        let stored = positions.load(&[partition.to_owned()]).await?.pop().flatten();
+        let objection = trail.judge(stored.as_ref());
+        let position = match objection {
+            Some(Objection::Lost) => trail.position.clone(),
+            _ => stored.map(|stored| stored.position),
+        };
+        let (target, partition, checked_at) = (Arc::clone(&self.0), partition.to_owned(), Instant::now());
+        let mut writer = TopicWriter { target, partition, bytes_max, transactional, unfenced: None, trail, checked_at };
+        let loss = writer.admit(objection, position.as_deref()).await?;
+        Ok((Opened { writer: Box::new(writer), position }, loss))
     }
 }
 
@@ -85,29 +118,108 @@ impl Writer for TopicWriter {
     /// After an error the transaction stays open. Opening the partition again aborts it, or completes a commit that was under way.
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
         Box::pin(async move {
-            let target = Arc::clone(&self.target);
+            self.check().await?;
             let records = self.without_oversized(batch).await?;
             let Some(position) = batch.position else {
                 let producer = match self.unfenced.take() {
                     Some(producer) => producer,
-                    None => target.producer(self.bytes_max, &[]).await?,
+                    None => self.target.producer(self.bytes_max, &[]).await?,
                 };
                 self.unfenced = Some(producer.clone());
-                return self.send(&producer, &records).await;
+                let last = self.send(&producer, &records).await?;
+                return self.note(last).await;
             };
-            let producer = self.transactional.clone();
-            target.cluster.call("cannot begin a transaction", &producer, FutureProducer::begin_transaction).await?;
-            let partition = self.partition.clone();
-            try_join(self.send(&producer, &records), target.positions.store(&producer, &partition, position)).await?;
-            target
-                .cluster
-                .call("cannot commit a transaction", &producer, |producer| producer.commit_transaction(TIMEOUT))
-                .await
+            self.commit(&records, position).await
         })
+    }
+
+    fn idle(&mut self) -> Reply<'_, ()> {
+        Box::pin(async { if self.checked_at.elapsed() >= CHECK_INTERVAL { self.check().await } else { Ok(()) } })
     }
 }
 
 impl TopicWriter {
+    /// Fails if the position or the topic cannot be trusted, unless an operator accepts that. It then returns the cause.
+    async fn admit(&mut self, objection: Option<Objection>, position: Option<&str>) -> Result<Option<String>, Error> {
+        let target = Arc::clone(&self.target);
+        let flow = target.cluster.flow();
+        let lost_records = self.loss(true).await?;
+        let (cause, remedy) = match (objection, &lost_records) {
+            (Some(Objection::Foreign), _) => (
+                "the sink's position belongs to a flow of this name in another Berth cluster",
+                "If that flow still runs, give this one another name; `resume` takes the position over".to_owned(),
+            ),
+            (Some(Objection::Lost), None) => (
+                "the topic of positions was deleted or has lost records",
+                format!(
+                    "`resume` goes on at Berth's copy of the position, which is one page behind if the flow was killed. \
+                     `berth-connect reset {flow}` writes all records again"
+                ),
+            ),
+            (_, Some(cause)) if !target.accepts_loss.load(Ordering::Relaxed) => return Err(sink_gap(cause, flow)),
+            (_, Some(cause)) => (cause.as_str(), String::new()),
+            (None, None) => {
+                // A position of an earlier release gets its copy at once.
+                if self.trail.position.as_deref() != position {
+                    self.trail.position = position.map(str::to_owned);
+                    self.note(None).await?;
+                }
+                return Ok(None);
+            }
+        };
+        if !target.accepts_loss.load(Ordering::Relaxed) {
+            return Err(Error::Gap { cause: format!("{cause}. {remedy}"), resume: Some(String::new()) });
+        }
+        if lost_records.is_some() {
+            self.trail.last = None;
+        }
+        match position {
+            Some(position) => self.commit(&[], position).await?,
+            None => self.note(None).await?,
+        }
+        Ok(Some(cause.to_owned()))
+    }
+
+    async fn commit(&mut self, records: &[&Record], position: &str) -> Result<(), Error> {
+        let (target, producer, label) = (Arc::clone(&self.target), self.transactional.clone(), self.trail.next_label());
+        target.cluster.call("cannot begin a transaction", &producer, FutureProducer::begin_transaction).await?;
+        let storing = target.positions.store(&producer, &self.partition, position, Some(&label));
+        let (last, ()) = try_join(self.send(&producer, records), storing).await?;
+        target.cluster.call("cannot commit a transaction", &producer, |one| one.commit_transaction(TIMEOUT)).await?;
+        self.trail.position = Some(position.to_owned());
+        self.note(last).await
+    }
+
+    async fn note(&mut self, last: Option<Mark>) -> Result<(), Error> {
+        if last.is_some() {
+            (self.trail.last, self.checked_at) = (last, Instant::now());
+        }
+        self.target.ledger.save(&self.partition, self.trail.clone()).await
+    }
+
+    /// Just after a write, the offsets are enough to tell that the topic is the same.
+    async fn check(&mut self) -> Result<(), Error> {
+        let loss = self.loss(self.checked_at.elapsed() >= CHECK_INTERVAL).await?;
+        loss.map_or(Ok(()), |cause| Err(sink_gap(&cause, self.target.cluster.flow())))
+    }
+
+    /// Says what has happened if the topic lacks the trail's record. The trail forgets one that has expired.
+    async fn loss(&mut self, is_thorough: bool) -> Result<Option<String>, Error> {
+        let Some(mark) = &self.trail.last else { return Ok(None) };
+        match self.target.inspector.fate(mark, is_thorough).await? {
+            Fate::Kept if is_thorough => self.checked_at = Instant::now(),
+            Fate::Kept => {}
+            Fate::Expired => {
+                self.trail.last = None;
+                self.note(None).await?;
+            }
+            Fate::Lost(loss) => {
+                return Ok(Some(format!("the topic {} {loss} after the flow wrote to it", self.target.topic)));
+            }
+        }
+        Ok(None)
+    }
+
     /// The broker would refuse a record that is too large together with its neighbours, so it is rejected here.
     async fn without_oversized<'a>(&self, batch: Batch<'a>) -> Result<Vec<&'a Record>, Error> {
         let mut fitting = Vec::with_capacity(batch.records.len());
@@ -128,11 +240,12 @@ impl TopicWriter {
         Ok(fitting)
     }
 
-    async fn send(&mut self, producer: &Producer, records: &[&Record]) -> Result<(), Error> {
+    /// Returns the place of the last record.
+    async fn send(&self, producer: &Producer, records: &[&Record]) -> Result<Option<Mark>, Error> {
         let Target { cluster, topic, .. } = &*self.target;
         let send = |record: &&Record| {
             let mut headers =
-                OwnedHeaders::new().insert(Header { key: "berth-id", value: Some(&record.id(cluster.flow())) });
+                OwnedHeaders::new().insert(Header { key: ID_HEADER, value: Some(&record.id(cluster.flow())) });
             if let Some(traceparent) = &record.traceparent {
                 headers = headers.insert(Header { key: "traceparent", value: Some(traceparent) });
             }
@@ -144,22 +257,19 @@ impl TopicWriter {
         let sent: Result<Vec<_>, _> = records.iter().map(send).collect();
         let sent = match sent {
             Ok(sent) => sent,
-            Err(error) => return cluster.delivery(topic, Err(error)).await.map(drop),
+            Err(error) => return cluster.delivery(topic, Err(error)).await.map(|_| None),
         };
+        let (mut last, time) = (None, jiff::Timestamp::now().as_second());
         for one in sent {
-            let delivery = cluster.delivery(topic, Ok(one)).await?;
-            if delivery.offset >= 0
-                && self.offsets.insert(delivery.partition, delivery.offset).is_some_and(|last| last >= delivery.offset)
-            {
-                let flow = cluster.flow();
-                tracing::warn!(
-                    flow,
-                    topic,
-                    "the topic was created again or has lost records; reset the flow to fill it again"
-                );
-            }
+            last = Some(cluster.delivery(topic, Ok(one)).await?);
         }
-        Ok(())
+        let last = last.filter(|last| last.offset >= 0).zip(records.last());
+        Ok(last.map(|(at, record)| Mark {
+            partition: at.partition,
+            offset: at.offset,
+            id: record.id(cluster.flow()),
+            time,
+        }))
     }
 }
 

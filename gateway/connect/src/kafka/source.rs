@@ -2,7 +2,7 @@
 //!
 //! Sequence numbers are offsets, so the sender must change when a topic is created again. The client library does not tell a
 //! topic's id, and records stand in for it: the sender has a fingerprint of the first record that was read, and a position has
-//! one of the last, which the reader compares with the broker's.
+//! one of the last, which the reader compares with the broker's. In a compacted topic, a [`Token`] helps.
 
 use std::sync::Arc;
 
@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::positions::Positions;
-use super::reader::PartitionReader;
+use super::reader::{Loss, PartitionReader};
 use super::settings::{Settings, check_topic};
-use crate::broker::{decode, encode};
+use super::token::Token;
+use crate::broker::{Bookmark, Bookmarks, Found, Ordered, Start, decode};
 use crate::driver::{BoxFuture, Context, Error, Invalid, Reader, Reply, Source, Unfit};
 
 #[derive(Clone)]
@@ -20,7 +21,17 @@ pub(super) struct Topic {
     pub(super) cluster: Arc<Cluster>,
     pub(super) name: String,
     positions: Arc<Positions>,
+    bookmarks: Arc<Bookmarks<Position>>,
     is_preview: bool,
+}
+
+/// A partition, and where its position is kept.
+#[derive(Clone)]
+pub(super) struct Place {
+    pub(super) topic: Topic,
+    pub(super) partition: i32,
+    /// `None` in a preview, which changes nothing.
+    pub(super) bookmark: Option<Bookmark<Position>>,
 }
 
 /// Stored as JSON.
@@ -36,6 +47,8 @@ pub(super) struct Position {
     pub(super) last: Option<Mark>,
     /// True until reading has begun, which it does at whichever record is the oldest by then.
     pub(super) at_oldest: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) token: Option<Token>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +62,8 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
     check_topic("topic", &topic)?;
     let cluster = Cluster::new(settings, context).await?;
     let positions = Arc::new(Positions::new(Arc::clone(&cluster), positions_topic, "from", &topic)?);
-    Ok(Box::new(Topic { cluster, name: topic, positions, is_preview: context.is_preview }))
+    let bookmarks = Bookmarks::new(context, format!("kafka:{topic}"));
+    Ok(Box::new(Topic { cluster, name: topic, positions, bookmarks, is_preview: context.is_preview }))
 }
 
 impl Source for Topic {
@@ -69,69 +83,84 @@ impl Source for Topic {
 
     fn open<'a>(&'a self, partition: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
         Box::pin(async move {
+            let mut known = position.map(|text| decode(text.as_bytes())).transpose()?;
             // Loading a position writes a marker, so a preview begins at the start.
+            let mut place = Place { topic: self.clone(), partition: number(partition)?, bookmark: None };
             if !self.is_preview {
-                self.positions.prepare(&self.name).await?;
+                let (bookmark, found) = self.find(partition).await?;
+                place.bookmark = Some(bookmark.clone());
+                if known.is_none() {
+                    known = match bookmark.start(found).await? {
+                        Start::At(position) => position,
+                        Start::Rewound(position) => Some(place.rewound(position).await?),
+                    };
+                }
             }
-            let text = match position {
-                None if !self.is_preview => self.positions.load(partition).await?,
-                given => given.map(str::to_owned),
-            };
-            let known = text.map(|text| decode(text.as_bytes())).transpose()?;
-            let start = known.unwrap_or_else(|| Position::at_start(0));
-            Ok(Box::new(PartitionReader::open(self.clone(), number(partition)?, start).await?) as Box<dyn Reader>)
+            let reader = PartitionReader::new(place, known.unwrap_or_else(|| Position::at_start(0))).await?;
+            Ok(Box::new(reader.begin().await?) as Box<dyn Reader>)
         })
     }
 
     fn reposition<'a>(&'a self, partition: &'a str, position: Option<&'a str>) -> Reply<'a, ()> {
         Box::pin(async move {
-            self.positions.prepare(&self.name).await?;
-            let position = match position {
-                Some(text) => decode(text.as_bytes())?,
-                None => {
-                    let Some(text) = self.positions.load(partition).await? else { return Ok(()) };
-                    // The same records keep their sender, so that commands are recognised as repetitions.
-                    let known: Position = decode(text.as_bytes())?;
-                    let known = match PartitionReader::open(self.clone(), number(partition)?, known.clone()).await {
-                        Ok(_) => known,
-                        Err(Error::Gap { resume: Some(resumed), .. }) => decode(resumed.as_bytes())?,
-                        Err(error) => return Err(error),
-                    };
-                    Position { origin: known.origin, ..Position::at_start(known.epoch) }
-                }
+            let (bookmark, found) = self.find(partition).await?;
+            let place = Place { topic: self.clone(), partition: number(partition)?, bookmark: Some(bookmark.clone()) };
+            let position = match (position, found.any()) {
+                (Some(text), _) => decode(text.as_bytes())?,
+                (None, None) => return Ok(()),
+                (None, Some(known)) => place.rewound(known).await?,
             };
-            self.store(number(partition)?, &position).await
+            bookmark.copy(Some(&position)).await?;
+            place.store(&position).await
         })
+    }
+}
+
+impl Ordered for Position {
+    fn is_before(&self, other: &Self) -> bool {
+        (self.epoch, self.next, self.origin.is_some()) < (other.epoch, other.next, other.origin.is_some())
     }
 }
 
 impl Position {
     pub(super) fn at_start(epoch: u32) -> Self {
-        Self { origin: None, epoch, next: 0, last: None, at_oldest: true }
+        Self { origin: None, epoch, next: 0, last: None, at_oldest: true, token: None }
     }
 }
 
 impl Topic {
-    /// A frozen process that returns may store an earlier position. That only causes repetitions.
-    pub(super) async fn store(&self, partition: i32, position: &Position) -> Result<(), Error> {
-        if self.is_preview {
-            return Ok(());
-        }
-        self.positions.store(&self.cluster.common().await?, &partition.to_string(), &encode(position)).await
+    async fn find(&self, partition: &str) -> Result<(Bookmark<Position>, Found<Position>), Error> {
+        self.positions.prepare(&self.name).await?;
+        let load = |owners: Vec<Option<String>>| async move {
+            let keys: Vec<_> = owners.iter().map(|owner| key(partition, owner.as_deref())).collect();
+            Ok(self.positions.load(&keys).await?.into_iter().map(|entry| Some(entry?.position)).collect())
+        };
+        self.bookmarks.open(partition, load).await
     }
+}
+
+impl Place {
+    /// A frozen process that returns may store an earlier position. That only causes repetitions.
+    pub(super) async fn store(&self, position: &Position) -> Result<(), Error> {
+        let (Topic { cluster, positions, .. }, Some(bookmark)) = (&self.topic, &self.bookmark) else { return Ok(()) };
+        let key = key(&self.partition.to_string(), bookmark.owner());
+        positions.store(&cluster.common().await?, &key, &bookmark.text(position), None).await?;
+        bookmark.copy(Some(position)).await
+    }
+
+    /// The position at the partition's start. The same records keep their sender, so that commands are recognised as repetitions.
+    async fn rewound(&self, known: Position) -> Result<Position, Error> {
+        Ok(match PartitionReader::new(self.clone(), known.clone()).await?.inspect().await?.0 {
+            None | Some(Loss::Expired(_)) => Position { origin: known.origin, ..Position::at_start(known.epoch) },
+            Some(Loss::Replaced | Loss::Doubtful) => Position::at_start(known.epoch + 1),
+        })
+    }
+}
+
+fn key(partition: &str, owner: Option<&str>) -> String {
+    owner.map_or_else(|| partition.to_owned(), |cluster| format!("{partition}/{cluster}"))
 }
 
 fn number(partition: &str) -> Result<i32, Error> {
     partition.parse().map_err(|_| Error::Fatal(format!("{partition} is not a partition of a topic")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_positions_keep_their_form() {
-        let text = r#"{"origin":"ab","epoch":1,"next":8,"last":{"offset":6,"fingerprint":"cd"},"at_oldest":false}"#;
-        assert_eq!(encode(&serde_json::from_str::<Position>(text).unwrap()), text);
-    }
 }

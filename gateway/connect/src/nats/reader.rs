@@ -1,8 +1,8 @@
 //! Reads a stream in order through a consumer of its own, which the server removes once it is idle. Nothing is acknowledged or
 //! redelivered: if a delivery may have been lost, a new consumer begins at the position.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_nats::{StatusCode, jetstream};
@@ -11,10 +11,11 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::direct::{self, Message};
 use super::position::Position;
 use super::server::{Connection, StreamInfo, TIMEOUT};
 use super::source::Stream;
-use crate::broker::{Envelope, Incoming, Place, encode};
+use crate::broker::{Bookmark, Envelope, Incoming, Place, encode, text};
 use crate::driver::{Error, PAGE_BYTES, Page, Reader, Reply, Sequence};
 
 /// How long a pull waits for a message. The stream is checked after each.
@@ -22,10 +23,13 @@ const WAIT: Duration = Duration::from_secs(2);
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Room for a message's subject and reply subject, which count towards the size of a pull.
 const OVERHEAD_BYTES: usize = 8 << 10;
+/// Reading goes back to a consumer after this many ordinary messages.
+const DIRECT_READS: usize = 64;
 
 pub(super) struct StreamReader {
     stream: Stream,
     connection: Arc<Connection>,
+    bookmark: Bookmark<Position>,
     sender: Arc<str>,
     position: Position,
     /// The position that the last page had.
@@ -42,22 +46,20 @@ struct Consumer {
     received: u64,
 }
 
-struct Delivered {
-    message: jetstream::Message,
-    sequence: u64,
-    time: i64,
-}
-
 impl Reader for StreamReader {
     fn pull(&mut self, limit: usize) -> Reply<'_, Page> {
         Box::pin(async move {
-            let delivered = self.fetch(limit).await?;
+            let mut delivered = self.fetch_directly(limit).await?;
+            if delivered.is_empty() {
+                delivered = self.fetch(limit).await?;
+            }
             // A consumer that has answered and has nothing would otherwise be asked without a pause if the last message was deleted.
             let is_drained = delivered.is_empty() && self.consumer.is_some();
             // The stream is checked after the fetch, so that no message of another one is passed on.
             let info = self.stream.info(&self.connection).await?;
-            if self.position.is_foreign_to(&info) {
-                return Err(self.stream.replaced(&self.position, &info));
+            self.stream.recognise(&self.connection, &mut self.position, &info).await?;
+            if let Some(first) = delivered.first() {
+                self.mark_first(first).await?;
             }
             let mut page = self.accept(delivered, &info)?;
             if is_drained && self.position.at_oldest {
@@ -71,7 +73,8 @@ impl Reader for StreamReader {
                 let (stored, position) = (Arc::clone(&self.stream.stored), self.position.clone());
                 self.reported = Some(position.clone());
                 page.position = Some(encode(&position));
-                page.acknowledge = Some(Box::pin(async move { stored.advance(&position).await }));
+                let bookmark = self.bookmark.clone();
+                page.acknowledge = Some(Box::pin(async move { stored.advance(&bookmark, &position).await }));
             }
             Ok(page)
         })
@@ -79,13 +82,18 @@ impl Reader for StreamReader {
 }
 
 impl StreamReader {
-    pub(super) fn new(stream: Stream, connection: Arc<Connection>, position: Position) -> Self {
+    pub(super) fn new(
+        stream: Stream,
+        connection: Arc<Connection>,
+        bookmark: Bookmark<Position>,
+        position: Position,
+    ) -> Self {
         let sender = format!("nats:{}:{}:{}", stream.name, position.created, position.epoch).into();
-        Self { stream, connection, sender, position, reported: None, consumer: None, is_caught_up: false }
+        Self { stream, connection, bookmark, sender, position, reported: None, consumer: None, is_caught_up: false }
     }
 
     /// Returns the consumer's next messages without a gap. The consumer is kept only if the server ended the pull properly.
-    async fn fetch(&mut self, limit: usize) -> Result<Vec<Delivered>, Error> {
+    async fn fetch(&mut self, limit: usize) -> Result<Vec<Message>, Error> {
         let is_new = self.consumer.is_none();
         let mut consumer = match self.consumer.take() {
             Some(consumer) => consumer,
@@ -100,7 +108,7 @@ impl StreamReader {
         } else {
             (limit.max(1), json!({ "batch": limit.max(1), "max_bytes": bytes_max, "no_wait": true }))
         };
-        let inbox = client.new_inbox();
+        let (inbox, mut disconnections) = (client.new_inbox(), self.connection.disconnections.subscribe());
         let mut answers = client.subscribe(inbox.clone()).await.map_err(|error| failed(error.to_string()))?;
         let subject = format!("{prefix}.CONSUMER.MSG.NEXT.{}.{}", self.stream.name, consumer.name);
         client
@@ -109,30 +117,79 @@ impl StreamReader {
             .map_err(|error| failed(error.to_string()))?;
         let mut delivered = Vec::new();
         while delivered.len() < count {
-            let trouble = match tokio::time::timeout(WAIT + TIMEOUT, answers.next()).await {
-                Ok(Some(message)) => match message.status {
-                    None | Some(StatusCode::OK) => {
-                        let message = jetstream::Message { message, context: jetstream.clone() };
-                        let info = message.info().map_err(|error| failed(error.to_string()))?;
-                        let (sequence, time) = (info.stream_sequence, info.published.unix_timestamp_nanos() as i64);
-                        consumer.received += 1;
-                        if info.consumer_sequence == consumer.received {
-                            delivered.push(Delivered { message, sequence, time });
-                            continue;
-                        }
-                        "a delivery was lost".to_owned()
+            let answer = tokio::select! {
+                biased;
+                answer = tokio::time::timeout(WAIT + TIMEOUT, answers.next()) => answer.ok().flatten(),
+                _ = disconnections.changed() => None,
+            };
+            let Some(message) = answer else {
+                // The client library drops its connection at a header that it cannot parse.
+                self.stream.direct_reads.store(DIRECT_READS, Ordering::Relaxed);
+                self.remove(&consumer).await;
+                return Ok(delivered);
+            };
+            let trouble = match message.status {
+                // A publisher can give a message a status too, but only deliveries have a reply subject.
+                _ if message.reply.is_some() => {
+                    let (number, message) =
+                        received(jetstream::Message { message, context: jetstream.clone() }).map_err(failed)?;
+                    consumer.received += 1;
+                    if number == consumer.received {
+                        delivered.push(message);
+                        continue;
                     }
-                    Some(StatusCode::NOT_FOUND | StatusCode::TIMEOUT) => break,
-                    // The page is full. Servers differ in whether they keep the message that did not fit.
-                    Some(status) => format!("{status} {}", message.description.unwrap_or_default()),
-                },
-                Ok(None) | Err(_) => "the server does not answer".to_owned(),
+                    // If the rest of this pull was sent after a reconnection, an odd header may have been the cause.
+                    self.stream.direct_reads.store(DIRECT_READS, Ordering::Relaxed);
+                    "a delivery was lost".to_owned()
+                }
+                Some(StatusCode::NOT_FOUND | StatusCode::TIMEOUT) => break,
+                // The page is full. Servers differ in whether they keep the message that did not fit.
+                status => format!("{} {}", status.unwrap_or(StatusCode::OK), message.description.unwrap_or_default()),
             };
             self.remove(&consumer).await;
             return if is_new && delivered.is_empty() { Err(failed(trouble)) } else { Ok(delivered) };
         }
         self.consumer = Some(consumer);
         Ok(delivered)
+    }
+
+    /// Returns the next messages through the API, as long as odd ones are likely among them.
+    async fn fetch_directly(&mut self, limit: usize) -> Result<Vec<Message>, Error> {
+        let (mut messages, mut bytes) = (Vec::<Message>::new(), 0);
+        let mut left = self.stream.direct_reads.load(Ordering::Relaxed);
+        while left > 0 && messages.len() < limit.max(1) && bytes < PAGE_BYTES {
+            let after = messages.last().map_or(self.position.sequence, |last| last.sequence);
+            let selector = json!({ "seq": after + 1, "next_by_subj": ">" });
+            let Some(message) = direct::message(&self.connection, &self.stream.name, &selector).await? else {
+                left = 0;
+                break;
+            };
+            left = if message.flaw.is_some() { DIRECT_READS } else { left - 1 };
+            bytes += message.data.len() + message.headers.values().map(String::len).sum::<usize>();
+            messages.push(message);
+        }
+        if !messages.is_empty() {
+            self.consumer = None;
+            self.check_mark().await?;
+        }
+        self.stream.direct_reads.store(left, Ordering::Relaxed);
+        Ok(messages)
+    }
+
+    async fn check_mark(&self) -> Result<(), Error> {
+        if self.stream.was_rewritten(&self.connection, &self.position).await? {
+            return Err(self.stream.replaced(&self.position, &self.stream.info(&self.connection).await?));
+        }
+        Ok(())
+    }
+
+    /// Stores the sender and the first message before they are used, so that the stream is recognised after a failure in its page.
+    async fn mark_first(&mut self, first: &Message) -> Result<(), Error> {
+        if self.position.mark().is_some() || self.stream.is_preview {
+            return Ok(());
+        }
+        self.position.first = Some((first.sequence, first.time));
+        self.stream.stored.advance(&self.bookmark, &self.position).await
     }
 
     async fn create_consumer(&self) -> Result<Consumer, Error> {
@@ -144,9 +201,7 @@ impl StreamReader {
         });
         let request = json!({ "stream_name": name, "config": config });
         let consumer = self.connection.demand(&format!("CONSUMER.CREATE.{name}"), &request).await?;
-        if self.stream.was_rewritten(&self.connection, &self.position).await? {
-            return Err(self.stream.replaced(&self.position, &self.stream.info(&self.connection).await?));
-        }
+        self.check_mark().await?;
         Ok(consumer)
     }
 
@@ -158,7 +213,7 @@ impl StreamReader {
     }
 
     /// Moves the position over the messages, up to the first gap that is a loss.
-    fn accept(&mut self, delivered: Vec<Delivered>, info: &StreamInfo) -> Result<Page, Error> {
+    fn accept(&mut self, delivered: Vec<Message>, info: &StreamInfo) -> Result<Page, Error> {
         let mut page = Page::default();
         let start = self.position.sequence;
         if delivered.is_empty() && self.position.has_expired_in(info) {
@@ -169,7 +224,8 @@ impl StreamReader {
             self.consumer = None;
         }
         let mut deleted = 0;
-        for Delivered { message, sequence, time } in delivered {
+        for message in delivered {
+            let Message { sequence, time, .. } = message;
             if sequence <= self.position.sequence {
                 continue;
             }
@@ -183,9 +239,9 @@ impl StreamReader {
             if !std::mem::take(&mut self.position.at_oldest) {
                 deleted += sequence - self.position.sequence - 1;
             }
-            (self.position.sequence, self.position.time) = (sequence, time);
+            (self.position.sequence, self.position.time, self.position.first) = (sequence, time, None);
             if time > self.position.floor && self.stream.selects(&message.subject) {
-                self.incoming(&message, sequence, time).add_to(&mut page);
+                self.incoming(&message).add_to(&mut page);
             }
         }
         // A stream with one message per subject is meant to give only the latest.
@@ -196,19 +252,29 @@ impl StreamReader {
         Ok(page)
     }
 
-    fn incoming<'a>(&self, message: &'a jetstream::Message, sequence: u64, time: i64) -> Incoming<'a> {
-        let headers = message.headers.iter().flat_map(async_nats::HeaderMap::iter);
-        let headers: BTreeMap<_, _> =
-            headers.filter_map(|(name, values)| Some((name.to_string(), values.last()?.to_string()))).collect();
+    fn incoming<'a>(&self, message: &'a Message) -> Incoming<'a> {
+        let Message { subject, sequence, time, headers, data, flaw } = message;
         // Our sink publishes all entities under one subject.
-        let key = headers.get("Berth-Key").map(|key| percent_decode_str(key).decode_utf8_lossy().into_owned());
-        let time = jiff::Timestamp::from_nanosecond(time.into()).ok().map(|time| time.to_string());
+        let key = headers.get("Berth-Key").map(|key| text(&percent_decode_str(key).collect::<Vec<u8>>()));
+        let time = jiff::Timestamp::from_nanosecond((*time).into()).ok().map(|time| time.to_string());
         Incoming {
-            envelope: Envelope { place: Place::Nats { subject: &message.subject, sequence }, time, headers },
-            payload: &message.payload,
-            key: key.unwrap_or_else(|| message.subject.to_string()),
+            envelope: Envelope { place: Place::Nats { subject, sequence: *sequence }, time, headers: headers.clone() },
+            payload: data,
+            key: key.unwrap_or_else(|| subject.clone()),
             position: format!("{} message {sequence}", self.stream.name),
-            sequence: Sequence { sender: Arc::clone(&self.sender), number: sequence },
+            sequence: Sequence { sender: Arc::clone(&self.sender), number: *sequence },
+            flaw: flaw.clone(),
         }
     }
+}
+
+/// Returns a delivery's number among its consumer's, and its message.
+fn received(delivery: jetstream::Message) -> Result<(u64, Message), String> {
+    let info = delivery.info().map_err(|error| error.to_string())?;
+    let (number, sequence, time) =
+        (info.consumer_sequence, info.stream_sequence, info.published.unix_timestamp_nanos() as i64);
+    let async_nats::Message { subject, headers, payload: data, .. } = delivery.message;
+    let headers = headers.iter().flat_map(async_nats::HeaderMap::iter);
+    let headers = headers.filter_map(|(name, values)| Some((name.to_string(), values.last()?.to_string()))).collect();
+    Ok((number, Message { subject: subject.to_string(), sequence, time, headers, data, flaw: None }))
 }

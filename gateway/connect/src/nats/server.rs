@@ -13,6 +13,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::watch;
 use url::Url;
 
 use crate::broker::Addresses;
@@ -53,6 +54,10 @@ pub(super) struct Connection {
     pub(super) jetstream: jetstream::Context,
     /// What the subjects of the API begin with.
     pub(super) prefix: String,
+    /// What the subject of a write to a bucket begins with. Leaf nodes pass on only those that name a domain.
+    pub(super) bucket_prefix: String,
+    /// Changes whenever the client is disconnected.
+    pub(super) disconnections: watch::Sender<()>,
     /// The server reports a missing permission apart from the request, which then times out.
     complaint: Arc<parking_lot::Mutex<Option<String>>>,
 }
@@ -68,7 +73,9 @@ pub(super) struct StreamInfo {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct StreamConfig {
+    pub(super) name: String,
     pub(super) retention: String,
+    pub(super) discard: String,
     pub(super) num_replicas: u32,
     pub(super) max_msgs_per_subject: i64,
     pub(super) max_msgs: i64,
@@ -82,6 +89,10 @@ pub(super) struct StreamConfig {
 pub(super) struct StreamState {
     pub(super) first_seq: u64,
     pub(super) last_seq: u64,
+    #[serde(default)]
+    pub(super) first_ts: String,
+    #[serde(default)]
+    pub(super) last_ts: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -110,10 +121,13 @@ impl Server {
         }
         let (options, addresses) = self.options().await.map_err(|invalid| Error::Outage(invalid.to_string()))?;
         let complaint = Arc::new(parking_lot::Mutex::new(None));
-        let noted = Arc::clone(&complaint);
+        let disconnections = watch::Sender::new(());
+        let (noted, told) = (Arc::clone(&complaint), disconnections.clone());
         let options = options.max_reconnects(addresses.len()).event_callback(move |event| {
-            if let Event::ServerError(error) = event {
-                *noted.lock() = Some(error.to_string());
+            match event {
+                Event::ServerError(error) => *noted.lock() = Some(error.to_string()),
+                Event::Disconnected => told.send_replace(()),
+                _ => {}
             }
             async {}
         });
@@ -125,7 +139,9 @@ impl Server {
             self.access.domain.as_ref().map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API"));
         let mut jetstream = jetstream::with_prefix(client.clone(), &prefix);
         jetstream.set_timeout(TIMEOUT);
-        Ok(Arc::clone(current.insert(Arc::new(Connection { client, jetstream, prefix, complaint }))))
+        let bucket_prefix = if self.access.domain.is_some() { format!("{prefix}.") } else { String::new() };
+        let connection = Connection { client, jetstream, prefix, bucket_prefix, disconnections, complaint };
+        Ok(Arc::clone(current.insert(Arc::new(connection))))
     }
 
     async fn options(&self) -> Result<(ConnectOptions, Vec<ServerAddr>), Invalid> {
@@ -217,6 +233,11 @@ impl Connection {
             self.complaint.lock().take().map(|text| format!("; the server said: {text}")).unwrap_or_default();
         Error::Outage(format!("{what}: {cause}{complaint}"))
     }
+}
+
+/// A time of the server's as nanoseconds since 1970. It writes the year 1 or 1970 where there is none.
+pub(super) fn nanoseconds(time: &str) -> Option<i64> {
+    i64::try_from(time.parse::<jiff::Timestamp>().ok()?.as_nanosecond()).ok().filter(|time| *time > 0)
 }
 
 /// Names become part of the API's subjects.

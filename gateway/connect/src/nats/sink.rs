@@ -1,5 +1,6 @@
 //! Publishes records to a stream, each with its id as `Nats-Msg-Id`, so that the stream drops repetitions within its duplicate
-//! window. A key's next record is sent only after the stream has confirmed the one before.
+//! window. A key's next record is sent only after the stream has confirmed the one before. Before each batch, the sink looks for
+//! the last message that it has published.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error as _;
@@ -7,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::jetstream::context::{PublishError, PublishErrorKind};
+use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::{self, ErrorCode};
 use async_nats::{HeaderMap, HeaderValue};
 use bytes::Bytes;
@@ -14,9 +16,11 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::Instant;
 
-use super::server::{Access, Auth, Connection, Server, check_subject};
-use crate::broker::Addresses;
+use super::server::{Access, Auth, Connection, Server, StreamInfo, check_subject};
+use super::trail::{Mark, REPLACED, Trail};
+use crate::broker::{Addresses, CHECK_INTERVAL, Ledger, sink_gap};
 use crate::driver::{
     Batch, BoxFuture, Context, Delivery, Error, Invalid, Opened, Record, Reply, Sink, Tls, Unfit, Writer,
 };
@@ -25,6 +29,8 @@ use crate::driver::{
 const IN_FLIGHT_MAX: usize = 128;
 /// Another process repeats the last pages of a killed one about 15 seconds later.
 const WINDOW_MIN: Duration = Duration::from_secs(30);
+/// What a stream adds to the size of a message's subject, headers and payload, at most.
+const OVERHEAD_BYTES: usize = 256;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
 #[derive(Debug, Deserialize)]
@@ -42,15 +48,23 @@ pub(crate) struct Settings {
 struct Publisher {
     server: Arc<Server>,
     subject: String,
-    /// The highest sequence number that the stream has given to this writer's earlier batches.
-    sequence_last: u64,
+    ledger: Arc<Ledger<Trail>>,
+}
+
+struct PartitionWriter {
+    publisher: Publisher,
+    partition: String,
+    trail: Trail,
+    /// The trail that Berth has, and when it got it.
+    saved: (Trail, Instant),
+    checked_at: Instant,
 }
 
 /// The records of one key that are not yet in the stream.
 struct Lane<'a> {
     waiting: VecDeque<&'a Record>,
-    /// The stream's numbers for the records that were new to it.
-    sequences: Vec<u64>,
+    /// The last record that was new to the stream.
+    last: Option<Mark>,
     outage: Option<Error>,
 }
 
@@ -58,7 +72,8 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
     let Settings { nats, subject, tls, auth, domain } = settings;
     check_subject("subject", &subject, false)?;
     let server = Server::new(Access { nats, tls, auth, domain }, context).await?;
-    Ok(Box::new(Publisher { server, subject, sequence_last: 0 }))
+    let ledger = Arc::new(Ledger::new(context, format!("to/nats:{subject}")));
+    Ok(Box::new(Publisher { server, subject, ledger }))
 }
 
 impl Sink for Publisher {
@@ -69,15 +84,15 @@ impl Sink for Publisher {
     fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
         Box::pin(async {
             let subject = &self.subject;
-            let (stream, window) =
+            let StreamInfo { config, .. } =
                 self.find_stream().await.map_err(|error| Unfit::Outage(error.to_string()))?.ok_or_else(|| {
                     Invalid::new(
                         "subject",
                         format!("no stream stores {subject}; create one, or add the subject to one"),
                     )
                 })?;
-            if window < WINDOW_MIN {
-                let flow = self.server.flow();
+            if Duration::from_nanos(config.duplicate_window) < WINDOW_MIN {
+                let (flow, stream) = (self.server.flow(), config.name);
                 tracing::warn!(
                     flow,
                     stream,
@@ -88,42 +103,98 @@ impl Sink for Publisher {
         })
     }
 
-    fn open<'a>(&'a self, _partition: &'a str) -> Reply<'a, Opened> {
-        Box::pin(async { Ok(Opened { writer: Box::new(self.clone()), position: None }) })
+    fn accept_loss<'a>(&'a self, partition: &'a str, is_reset: bool) -> Reply<'a, Option<String>> {
+        Box::pin(async move {
+            let mut trail = self.ledger.load(partition).await?.unwrap_or_default();
+            let loss = self.loss(&mut trail).await?;
+            if loss.is_some() {
+                trail = Trail::default();
+            }
+            if is_reset {
+                let StreamInfo { config, state, .. } = self.existing_stream().await?;
+                trail.purged = if config.retention == "limits" { state.first_seq.saturating_sub(1) } else { 0 };
+            }
+            self.ledger.save(partition, trail).await?;
+            Ok(loss)
+        })
+    }
+
+    fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
+        Box::pin(async move {
+            let (trail, now) = (self.ledger.load(partition).await?.unwrap_or_default(), Instant::now());
+            let (publisher, partition, saved) = (self.clone(), partition.to_owned(), (trail.clone(), now));
+            let mut writer = PartitionWriter { publisher, partition, trail, saved, checked_at: now };
+            writer.check().await?;
+            Ok(Opened { writer: Box::new(writer), position: None })
+        })
     }
 }
 
-impl Writer for Publisher {
+impl Writer for PartitionWriter {
     /// Outages are retried here. Sending the whole batch again could repeat records that have left the duplicate window.
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
         Box::pin(async move {
             let mut by_key: BTreeMap<&str, VecDeque<&Record>> = BTreeMap::new();
             batch.records.iter().for_each(|record| by_key.entry(&record.key).or_default().push_back(record));
             let mut lanes: Vec<Lane<'_>> =
-                by_key.into_values().map(|waiting| Lane { waiting, sequences: Vec::new(), outage: None }).collect();
+                by_key.into_values().map(|waiting| Lane { waiting, last: None, outage: None }).collect();
             let mut attempt = 0_u32;
-            while let Some(outage) = self.round(&mut lanes, batch.delivery).await? {
-                batch.delivery.pause(attempt, &outage.to_string()).await;
+            loop {
+                match self.round(&mut lanes, batch.delivery).await {
+                    Err(Error::Outage(cause)) => batch.delivery.pause(attempt, &cause).await,
+                    result => return result,
+                }
                 attempt = attempt.saturating_add(1);
             }
-            let sequences = lanes.iter().flat_map(|lane| &lane.sequences);
-            if sequences.clone().any(|sequence| *sequence <= self.sequence_last) {
-                let (flow, subject) = (self.server.flow(), self.subject.as_str());
-                tracing::warn!(
-                    flow,
-                    subject,
-                    "the stream was created again or has lost messages; reset the flow to fill it again"
-                );
+        })
+    }
+
+    fn idle(&mut self) -> Reply<'_, ()> {
+        Box::pin(async {
+            if self.checked_at.elapsed() >= CHECK_INTERVAL {
+                self.check().await?;
             }
-            self.sequence_last = sequences.copied().max().unwrap_or(self.sequence_last);
-            Ok(())
+            self.save().await
         })
     }
 }
 
+impl PartitionWriter {
+    async fn check(&mut self) -> Result<(), Error> {
+        let loss = self.publisher.loss(&mut self.trail).await?;
+        self.checked_at = Instant::now();
+        loss.map_or(Ok(()), |cause| Err(sink_gap(&cause, self.publisher.server.flow())))
+    }
+
+    /// Any message of ours shows that the stream is the same, so Berth need not get each.
+    async fn save(&mut self) -> Result<(), Error> {
+        let (saved, at) = &self.saved;
+        if *saved != self.trail && (saved.last.is_none() || at.elapsed() >= CHECK_INTERVAL) {
+            self.publisher.ledger.save(&self.partition, self.trail.clone()).await?;
+            self.saved = (self.trail.clone(), Instant::now());
+        }
+        Ok(())
+    }
+
+    /// Sends each lane up to its first outage, and fails with one of those.
+    async fn round(&mut self, lanes: &mut [Lane<'_>], delivery: &dyn Delivery) -> Result<(), Error> {
+        self.check().await?;
+        let (publisher, purged) = (&self.publisher, self.trail.purged);
+        let connection = publisher.server.connection().await?;
+        let sending: Vec<Reply<'_, ()>> =
+            lanes.iter_mut().map(|lane| publisher.send(&connection, lane, purged, delivery).boxed()).collect();
+        stream::iter(sending).buffer_unordered(IN_FLIGHT_MAX).boxed().try_collect::<()>().await?;
+        if let Some(last) = lanes.iter_mut().filter_map(|lane| lane.last.take()).max_by_key(|last| last.sequence) {
+            self.trail.last = Some(last);
+        }
+        self.save().await?;
+        lanes.iter().find_map(|lane| lane.outage.clone()).map_or(Ok(()), Err)
+    }
+}
+
 impl Publisher {
-    /// The stream that stores the subject, and its duplicate window.
-    async fn find_stream(&self) -> Result<Option<(String, Duration)>, Error> {
+    /// The stream that stores the subject.
+    async fn find_stream(&self) -> Result<Option<StreamInfo>, Error> {
         #[derive(Deserialize)]
         struct Names {
             streams: Option<Vec<String>>,
@@ -131,42 +202,60 @@ impl Publisher {
         let connection = self.server.connection().await?;
         let names: Names = connection.demand("STREAM.NAMES", &json!({ "subject": self.subject })).await?;
         let Some(name) = names.streams.unwrap_or_default().pop() else { return Ok(None) };
-        Ok(connection.stream(&name).await?.map(|info| (name, Duration::from_nanos(info.config.duplicate_window))))
+        connection.stream(&name).await
     }
 
-    /// Sends each lane up to its first outage, and returns one of those.
-    async fn round(&self, lanes: &mut [Lane<'_>], delivery: &dyn Delivery) -> Result<Option<Error>, Error> {
-        let connection = match self.server.connection().await {
-            Ok(connection) => connection,
-            Err(outage) => return Ok(Some(outage)),
+    async fn existing_stream(&self) -> Result<StreamInfo, Error> {
+        self.find_stream().await?.ok_or_else(|| Error::Outage(format!("no stream stores {}", self.subject)))
+    }
+
+    /// Says what has happened if the stream lacks the trail's message. The trail forgets one that has expired.
+    async fn loss(&self, trail: &mut Trail) -> Result<Option<String>, Error> {
+        let Some(mark) = &trail.last else { return Ok(None) };
+        let loss = match mark.is_stored(&*self.server.connection().await?).await? {
+            Some(true) => return Ok(None),
+            Some(false) => Some(REPLACED),
+            None => mark.loss(&self.existing_stream().await?, jiff::Timestamp::now().as_second()),
         };
-        let sending: Vec<Reply<'_, ()>> =
-            lanes.iter_mut().map(|lane| self.send(&connection, lane, delivery).boxed()).collect();
-        stream::iter(sending).buffer_unordered(IN_FLIGHT_MAX).boxed().try_collect::<()>().await?;
-        Ok(lanes.iter().find_map(|lane| lane.outage.clone()))
+        let cause = loss.map(|loss| format!("the stream {} {loss} after the flow wrote to it", mark.stream));
+        if cause.is_none() {
+            trail.last = None;
+        }
+        Ok(cause)
     }
 
-    async fn send(&self, connection: &Connection, lane: &mut Lane<'_>, delivery: &dyn Delivery) -> Result<(), Error> {
+    async fn send(
+        &self,
+        connection: &Connection,
+        lane: &mut Lane<'_>,
+        purged: u64,
+        delivery: &dyn Delivery,
+    ) -> Result<(), Error> {
         lane.outage = None;
         while let Some(record) = lane.waiting.front() {
-            let mut headers = HeaderMap::new();
-            headers.insert("Nats-Msg-Id", record.id(self.server.flow()));
-            headers.insert("Berth-Key", utf8_percent_encode(&record.key, ESCAPED).to_string());
-            if let Some(traceparent) = &record.traceparent {
-                headers.insert("traceparent", HeaderValue::from_lossy(traceparent));
+            let mut id = record.id(self.server.flow());
+            let mut confirmed = self.publish(connection, record, &id).await;
+            if confirmed.as_ref().is_ok_and(|ack| ack.duplicate && (1..=purged).contains(&ack.sequence)) {
+                id = format!("{id}-{purged}");
+                confirmed = self.publish(connection, record, &id).await;
             }
-            let payload = Bytes::copy_from_slice(record.value.get().as_bytes());
-            let confirmed = async {
-                connection.jetstream.publish_with_headers(self.subject.clone(), headers, payload).await?.await
-            };
-            match confirmed.await {
+            let what = || format!("cannot publish to {}", self.subject);
+            match confirmed {
+                // Some servers remember the id of a message that they have refused, until the duplicate window has passed.
+                Ok(ack) if ack.sequence == 0 => {
+                    lane.outage =
+                        Some(connection.outage(&what(), "the stream knows the record's id, but has not stored it"));
+                    break;
+                }
                 Ok(ack) if ack.duplicate => {}
-                Ok(ack) => lane.sequences.push(ack.sequence),
-                Err(error) if is_too_large(&error) => {
+                Ok(PublishAck { stream, sequence, .. }) => {
+                    lane.last = Some(Mark { stream, sequence, id, time: jiff::Timestamp::now().as_second() });
+                }
+                Err(error) if is_too_large(&error) || self.exceeds_stream(record, &error).await => {
                     delivery.reject(record, &format!("the record is too large for NATS: {error}")).await?;
                 }
                 Err(error) => {
-                    lane.outage = Some(connection.outage(&format!("cannot publish to {}", self.subject), error));
+                    lane.outage = Some(connection.outage(&what(), error));
                     break;
                 }
             }
@@ -174,11 +263,35 @@ impl Publisher {
         }
         Ok(())
     }
+
+    async fn publish(&self, connection: &Connection, record: &Record, id: &str) -> Result<PublishAck, PublishError> {
+        let mut headers = HeaderMap::new();
+        headers.insert("Nats-Msg-Id", id.to_owned());
+        headers.insert("Berth-Key", utf8_percent_encode(&record.key, ESCAPED).to_string());
+        if let Some(traceparent) = &record.traceparent {
+            headers.insert("traceparent", HeaderValue::from_lossy(traceparent));
+        }
+        let payload = Bytes::copy_from_slice(record.value.get().as_bytes());
+        connection.jetstream.publish_with_headers(self.subject.clone(), headers, payload).await?.await
+    }
+
+    /// Whether the stream has refused a record that would not fit even if it were empty. The error is that of a full stream.
+    async fn exceeds_stream(&self, record: &Record, error: &PublishError) -> bool {
+        if code(error) != Some(ErrorCode::STREAM_STORE_FAILED) {
+            return false;
+        }
+        let size = (record.value.get().len() + record.key.len() + self.subject.len() + OVERHEAD_BYTES) as u64;
+        let limit = self.existing_stream().await.map_or(0, |stream| stream.config.max_bytes);
+        limit > 0 && size > limit.unsigned_abs()
+    }
+}
+
+fn code(error: &PublishError) -> Option<ErrorCode> {
+    error.source()?.downcast_ref::<jetstream::Error>().map(jetstream::Error::error_code)
 }
 
 fn is_too_large(error: &PublishError) -> bool {
-    let code =
-        error.source().and_then(|source| source.downcast_ref::<jetstream::Error>()).map(jetstream::Error::error_code);
+    let code = code(error);
     error.kind() == PublishErrorKind::MaxPayloadExceeded
         || code == Some(ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
         || code == Some(ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM)

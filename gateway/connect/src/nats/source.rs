@@ -1,14 +1,16 @@
 //! A stream as a source with one partition. This file has the settings, and decides where reading begins.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use serde::Deserialize;
 use serde_json::json;
 
-use super::position::{self, Position, Stored};
+use super::direct;
+use super::position::{Position, Stored};
 use super::reader::StreamReader;
 use super::server::{Access, Auth, Connection, Server, StreamInfo, check_name, check_subject};
-use crate::broker::{Addresses, decode, gap};
+use crate::broker::{Addresses, Start, decode, gap};
 use crate::driver::{BoxFuture, Context, Error, Invalid, Reader, Reply, Source, Tls, Unfit};
 
 #[derive(Debug, Deserialize)]
@@ -30,7 +32,9 @@ pub(super) struct Stream {
     pub(super) stored: Arc<Stored>,
     /// It is applied here and not by the server, whose gaps could not be told from lost messages.
     subject: Option<String>,
-    is_preview: bool,
+    pub(super) is_preview: bool,
+    /// How many messages are still to be read without a consumer. It outlasts a reader, which an odd message may end.
+    pub(super) direct_reads: Arc<AtomicUsize>,
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
@@ -40,8 +44,9 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         check_subject("subject", subject, true)?;
     }
     let server = Server::new(Access { nats, tls, auth, domain }, context).await?;
-    let stored = Arc::new(Stored::new(Arc::clone(&server), &stream));
-    Ok(Box::new(Stream { server, name: stream, stored, subject, is_preview: context.is_preview }))
+    let stored = Arc::new(Stored::new(Arc::clone(&server), &stream, context));
+    let (is_preview, direct_reads) = (context.is_preview, Arc::default());
+    Ok(Box::new(Stream { server, name: stream, stored, subject, is_preview, direct_reads }))
 }
 
 impl Source for Stream {
@@ -66,37 +71,37 @@ impl Source for Stream {
         Box::pin(async move {
             let connection = self.server.connection().await?;
             // The position is read first, so that another process cannot move it beyond the end that we see.
-            let known = match position {
-                Some(text) => Some(decode(text.as_bytes())?),
-                None => self.stored.load(&connection).await?.1,
+            let (bookmark, found) = self.stored.open(&connection).await?;
+            let start = match position {
+                Some(text) => Start::At(Some(decode(text.as_bytes())?)),
+                None => bookmark.start(found).await?,
             };
             let info = self.info(&connection).await?;
             self.check_retention(&info).map_err(Error::Fatal)?;
             if !self.is_preview {
                 Stored::prepare(&connection, info.config.num_replicas).await?;
             }
-            let start = known.unwrap_or_else(|| Position::at_start(&info));
-            if start.is_foreign_to(&info) {
-                return Err(self.replaced(&start, &info));
-            }
-            Ok(Box::new(StreamReader::new(self.clone(), connection, start)) as Box<dyn Reader>)
+            let mut start = match start {
+                Start::At(known) => known.unwrap_or_else(|| Position::at_start(&info)),
+                Start::Rewound(known) => self.rewound(&connection, known, &info).await?,
+            };
+            self.recognise(&connection, &mut start, &info).await?;
+            Ok(Box::new(StreamReader::new(self.clone(), connection, bookmark, start)) as Box<dyn Reader>)
         })
     }
 
     fn reposition<'a>(&'a self, _partition: &'a str, position: Option<&'a str>) -> Reply<'a, ()> {
         Box::pin(async move {
             let connection = self.server.connection().await?;
-            let position = match position {
-                Some(text) => decode(text.as_bytes())?,
-                None => {
-                    let Some(known) = self.stored.load(&connection).await?.1 else { return Ok(()) };
-                    let info = self.info(&connection).await?;
-                    // The same messages keep their sender, so that commands are recognised as repetitions.
-                    let is_replaced = known.is_foreign_to(&info) || self.was_rewritten(&connection, &known).await?;
-                    Position { epoch: known.epoch + u32::from(is_replaced), ..Position::at_start(&info) }
-                }
+            let (bookmark, found) = self.stored.open(&connection).await?;
+            let info = self.info(&connection).await?;
+            let position = match (position, found.any()) {
+                (Some(text), _) => decode(text.as_bytes())?,
+                (None, None) => return Ok(()),
+                (None, Some(known)) => self.rewound(&connection, known, &info).await?,
             };
-            self.stored.replace(&connection, &position).await
+            Stored::prepare(&connection, info.config.num_replicas).await?;
+            self.stored.replace(&connection, &bookmark, &position).await
         })
     }
 }
@@ -113,14 +118,49 @@ impl Stream {
         self.subject.as_ref().is_none_or(|pattern| matches(pattern, subject))
     }
 
+    /// Fails unless the stream is the one that the position is in. It costs a request only if the creation time has changed.
+    pub(super) async fn recognise(
+        &self,
+        connection: &Connection,
+        position: &mut Position,
+        info: &StreamInfo,
+    ) -> Result<(), Error> {
+        if position.knows(info) && info.state.last_seq >= position.sequence {
+            return Ok(());
+        }
+        if !self.continues(connection, position, info).await? {
+            return Err(self.replaced(position, info));
+        }
+        position.created_later = Some(info.created.clone());
+        Ok(())
+    }
+
     /// Whether the stream has reused the position's number for another message.
     pub(super) async fn was_rewritten(&self, connection: &Connection, position: &Position) -> Result<bool, Error> {
-        if position.sequence == 0 || position.time == 0 {
-            return Ok(false);
+        Ok(self.has_mark(connection, position).await? == Some(false))
+    }
+
+    /// The position at the stream's start. The same messages keep their sender, so that commands are recognised as repetitions.
+    async fn rewound(&self, connection: &Connection, known: Position, info: &StreamInfo) -> Result<Position, Error> {
+        if !self.continues(connection, &known, info).await? {
+            return Ok(Position { epoch: known.epoch + 1, ..Position::at_start(info) });
         }
-        let found = position::message(connection, &self.name, &json!({ "seq": position.sequence })).await?;
-        let time = found.and_then(|message| message.time.parse::<jiff::Timestamp>().ok());
-        Ok(time.is_some_and(|time| time.as_nanosecond() != i128::from(position.time)))
+        let (first, created_later) = (known.mark(), Some(info.created.clone()).filter(|now| *now != known.created));
+        Ok(Position { created: known.created, epoch: known.epoch, first, created_later, ..Position::at_start(info) })
+    }
+
+    /// Whether the stream's numbers continue the position. A message that was read decides, and the creation time only if it is gone.
+    async fn continues(&self, connection: &Connection, position: &Position, info: &StreamInfo) -> Result<bool, Error> {
+        let has_mark = self.has_mark(connection, position).await?;
+        Ok(info.state.last_seq >= position.sequence
+            && has_mark.unwrap_or_else(|| position.knows(info) || position.finds_older(info)))
+    }
+
+    /// `None` if the position has no mark, or the stream no message with its number.
+    async fn has_mark(&self, connection: &Connection, position: &Position) -> Result<Option<bool>, Error> {
+        let Some((sequence, time)) = position.mark() else { return Ok(None) };
+        let found = direct::message(connection, &self.name, &json!({ "seq": sequence })).await?;
+        Ok(found.map(|message| message.time == time))
     }
 
     /// A stream that was restored still has messages that were read before, so resuming skips those by their time.

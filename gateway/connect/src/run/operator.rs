@@ -65,6 +65,7 @@ pub(crate) async fn repair(
             if assignment.held.len() < usize::from(assignment.partitions) {
                 return Err(still_running());
             }
+            accept_losses(runtime, source, partitions(source, &assignment).await?, repair, say).await?;
             match repair {
                 Repair::Resume => resume(runtime, source, &assignment, &mut reports, say).await,
                 Repair::Reset => reset(runtime, source, &assignment, say).await,
@@ -77,6 +78,10 @@ pub(crate) async fn repair(
         let left = member.leave(reports).await.map_err(|error| refused(&error));
         result.and(left)?;
     }
+    for source in &others {
+        accept_losses(runtime, &***source, source.partitions().await?, repair, say).await?;
+    }
+    sink.accept_loss(crate::replay::PARTITION, repair == Repair::Reset).await?;
     if let (Repair::Reset, Receipts::UntilReset, Some(letters)) = (repair, sink.receipts(), dead_letters) {
         letters.remove_receipts().await?;
     }
@@ -115,6 +120,22 @@ async fn check_replayed(
         )));
     }
     say(&format!("{SKIPPED}; the flow's log names each of them"));
+    Ok(())
+}
+
+async fn accept_losses(
+    runtime: &Runtime,
+    source: &dyn Source,
+    partitions: Vec<String>,
+    repair: Repair,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    for partition in partitions {
+        let name = position::name(source, &partition);
+        if let Some(cause) = runtime.flow.sink.accept_loss(&name, repair == Repair::Reset).await? {
+            say(&format!("{name} continues after: {cause}"));
+        }
+    }
     Ok(())
 }
 

@@ -179,6 +179,8 @@ impl<'a> Worker<'a> {
         let mut written = 0;
         if must_store || !outputs.is_empty() {
             written = self.write(writer, outputs, position.as_deref()).await?;
+        } else {
+            writer.idle().await?;
         }
         if position.is_some() {
             self.status.lock().position = position;

@@ -1,20 +1,31 @@
-//! What the Kafka and NATS drivers share: the form of an address, and the record that a message becomes.
+//! What the Kafka and NATS drivers share: the form of an address, the record that a message becomes, and the care of positions.
 //!
 //! Both sources read a partition strictly in order, from a position before which every record is done. So whichever process sends
 //! an entity's record has seen all its earlier records take effect, and a frozen process that returns can only repeat. Neither
 //! source uses the broker's redelivery of single messages: a redelivered record would arrive after a higher sequence number, be
 //! taken for a repetition, and be lost.
 
+mod bookmark;
+mod ledger;
+
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+#[cfg(feature = "nats")]
+pub(crate) use bookmark::Owned;
+pub(crate) use bookmark::{Bookmark, Bookmarks, Found, Ordered, Start};
+pub(crate) use ledger::Ledger;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::driver::{Context, Error, Invalid, Json, Page, Record, SecretRef, Sequence, Unreadable};
+
+/// How often an idle sink looks for the last record that it has written.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The addresses of servers, separated by commas: in the file itself, or kept like a secret.
 #[derive(Clone, Debug)]
@@ -31,6 +42,8 @@ pub(crate) struct Incoming<'a> {
     pub(crate) key: String,
     pub(crate) position: String,
     pub(crate) sequence: Sequence,
+    /// Why the message is unreadable, whatever its payload is.
+    pub(crate) flaw: Option<String>,
 }
 
 /// The fields of a record beside `data`.
@@ -79,7 +92,7 @@ impl<'de> Deserialize<'de> for Addresses {
 }
 
 impl Incoming<'_> {
-    /// Adds the message to the page's records, or to the unreadable ones if it is not JSON.
+    /// Adds the message to the page's records, or to the unreadable ones if it has a flaw or is not JSON.
     pub(crate) fn add_to(self, page: &mut Page) {
         let envelope = encode(&self.envelope);
         let whole = |data: &str| format!("{},\"data\":{data}}}", &envelope[..envelope.len() - 1]);
@@ -91,6 +104,7 @@ impl Incoming<'_> {
                 let json = if text.is_empty() { "null" } else { text.trim_start_matches('\u{feff}') };
                 match serde_json::from_str::<&RawValue>(json).and_then(|data| RawValue::from_string(whole(data.get())))
                 {
+                    Ok(value) if self.flaw.is_some() => (string(value.get()), self.flaw),
                     Ok(value) => (value, None),
                     Err(error) => unreadable(format!("text:{text}"), format!("the message is not JSON: {error}")),
                 }
@@ -114,6 +128,18 @@ pub(crate) fn gap(cause: String, resume: &impl Serialize) -> Error {
     Error::Gap { cause, resume: Some(encode(resume)) }
 }
 
+/// Stops a partition whose sink no longer has what the flow wrote.
+pub(crate) fn sink_gap(cause: &str, flow: &str) -> Error {
+    let cause =
+        format!("{cause}. `berth-connect reset {flow}` writes all records again, and `resume` only the new ones");
+    Error::Gap { cause, resume: Some(String::new()) }
+}
+
+/// The bytes as they are if they are UTF-8, and otherwise in a form that keeps different ones apart.
+pub(crate) fn text(bytes: &[u8]) -> String {
+    std::str::from_utf8(bytes).map_or_else(|_| format!("base64:{}", STANDARD.encode(bytes)), str::to_owned)
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(position: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(position).map_err(|error| Error::Fatal(format!("the stored position is damaged: {error}")))
 }
@@ -135,7 +161,7 @@ mod tests {
             Envelope { place: Place::Nats { subject: "a", sequence: 7 }, time: None, headers: BTreeMap::new() };
         let sequence = Sequence { sender: "s".into(), number: 7 };
         let mut page = Page::default();
-        Incoming { envelope, payload, key: "a".into(), position: "7".into(), sequence }.add_to(&mut page);
+        Incoming { envelope, payload, key: "a".into(), position: "7".into(), sequence, flaw: None }.add_to(&mut page);
         page
     }
 
