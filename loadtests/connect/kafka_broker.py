@@ -1,9 +1,8 @@
 """Kafka as a broker for the tests, through the client confluent-kafka.
 
-CONNECT_TEST_KAFKA=HOST:PORT names any broker that needs no credentials. The tests create topics that begin with `berth-test-` there, and
-delete them at the end. CONNECT_TEST_KAFKA_RESTART may hold a command that kills that broker and starts it again. Without an address,
-the tests start noida-db, an independent implementation of the protocol. That one loses records when it is killed, and forgets transactions
-when it is restarted, so the tests cut its connections instead. Their proxy also corrects its list of aborted transactions.
+The tests start Apache Kafka, unless CONNECT_TEST_KAFKA=HOST:PORT names a broker that needs no credentials. They create topics that begin
+with `berth-test-` there, and delete them at the end. CONNECT_TEST_KAFKA_RESTART may hold a command that kills that broker and starts it
+again.
 """
 
 import contextlib
@@ -12,33 +11,18 @@ import os
 import secrets
 import shlex
 import subprocess
+import unittest
 from collections.abc import Callable, Iterator, Sequence
-from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from connect.harness import HOST, WAIT_SECONDS_MAX, Program, at_end, folder, free_port, is_listening, need, unique, until
-from connect.kafka_proxy import Proxy
+from connect.harness import WAIT_SECONDS_MAX, at_end, folder, need, unique, until
+from connect.kafka_server import PASSWORD, USER, KafkaCluster
 from connect.kills import Server
 
 PARTITIONS = 3
-TIMEOUT_SECONDS = 10
-
-
-class Noida(Program):
-    def __init__(self) -> None:
-        need("noida-db==0.2.3")
-        # The package's launcher would leave this program running when it is killed.
-        program = Path(str(resources.files("noida_db") / "noida-db"))
-        program.chmod(0o755)
-        place, self.port = folder("kafka"), free_port()
-        words = ["start", "--only", "kafka", "--host", HOST, "--kafka-port", str(self.port), "--data-dir", str(place / "data")]
-        super().__init__("kafka", [str(program), *words], place=place)
-        self.start()
-
-    def start(self) -> None:
-        super().start()
-        until("the broker listens", lambda: is_listening(self.port))
+TIMEOUT_SECONDS = 30
+own_brokers_only = unittest.skipIf(os.environ.get("CONNECT_TEST_KAFKA"), "needs the brokers that the tests start")
 
 
 class Restarted:
@@ -57,34 +41,62 @@ class Restarted:
 class Kafka:
     server: Server | None
 
-    def __init__(self) -> None:
+    def __init__(self, brokers: int = 1) -> None:
         need("confluent-kafka==2.16.2")
         from confluent_kafka import Producer
         from confluent_kafka.admin import AdminClient
 
+        _prefer_current_library()
         if address := os.environ.get("CONNECT_TEST_KAFKA"):
             restart = os.environ.get("CONNECT_TEST_KAFKA_RESTART")
             self.address, self.server = address, Restarted(restart) if restart else None
         else:
-            proxy = Proxy(Noida().port)
-            self.address, self.server = f"{HOST}:{proxy.port}", proxy
+            self.server = self.cluster = KafkaCluster(brokers)
+            self.address = self.cluster.address("OPEN")
         self.prefix = f"berth-test-{secrets.token_hex(4)}-"
         self.positions = f"{self.prefix}positions"
+        # How connectors reach the brokers.
+        self.access = f'kafka = "{self.address}"'
         self.settings = {"bootstrap.servers": self.address, "reconnect.backoff.max.ms": 200, "log_level": 0}
         self.admin = AdminClient(self.settings)
-        self.producer = Producer({**self.settings, "max.in.flight": 1, "message.timeout.ms": 1000 * TIMEOUT_SECONDS})
+        # Keys go to the same partitions as those of connectors.
+        self.producing = {**self.settings, "enable.idempotence": True, "partitioner": "murmur2", "message.timeout.ms": 30_000}
+        self.producer = Producer(self.producing)
         if address:
             at_end.callback(self.delete_all)
+
+    def secure(self, mechanism: str = "SCRAM-SHA-512") -> None:
+        """From now on, connectors use SCRAM over TLS, and have only the permissions that the manual lists."""
+        from confluent_kafka.admin import AclBinding, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
+
+        permissions = [
+            *((ResourceType.TOPIC, self.prefix, operation) for operation in ("READ", "WRITE", "DESCRIBE_CONFIGS")),
+            (ResourceType.TOPIC, self.positions, "CREATE"),
+            (ResourceType.TRANSACTIONAL_ID, "berth-connect/", "WRITE"),
+            (ResourceType.GROUP, "berth-connect-", "READ"),
+        ]
+        rules = [
+            AclBinding(kind, name, ResourcePatternType.PREFIXED, f"User:{USER}", "*", AclOperation[operation], AclPermissionType.ALLOW)
+            for kind, name, operation in permissions
+        ]
+        for created in self.admin.create_acls(rules).values():
+            created.result()
+        password = folder("secret") / "password"
+        password.write_text(PASSWORD)
+        auth = f'{{ mechanism = "{mechanism}", user = "{USER}", password = {{ file = "{password}" }} }}'
+        tls = f'{{ ca_file = "{self.cluster.certificates.authority}" }}'
+        self.access = f'kafka = "{self.cluster.address("SCRAM")}", tls = {tls}, auth = {auth}'
 
     def partitions(self, name: str, offset: int) -> list[Any]:
         from confluent_kafka import TopicPartition
 
         return [TopicPartition(name, partition, offset) for partition in range(PARTITIONS)]
 
-    def create(self, name: str | None = None, bytes_max: int | None = None) -> str:
+    def create(self, name: str | None = None, bytes_max: int | None = None, config: dict[str, str] | None = None) -> str:
         from confluent_kafka.admin import NewTopic
 
-        topic = NewTopic(name or self.prefix + unique("topic"), PARTITIONS, config={"max.message.bytes": str(bytes_max or 1 << 20)})
+        config = {"max.message.bytes": str(bytes_max or 1 << 20), "unclean.leader.election.enable": "false", **(config or {})}
+        topic = NewTopic(name or self.prefix + unique("topic"), PARTITIONS, config=config)
 
         def is_created() -> bool:
             with _as_assertion():
@@ -93,11 +105,33 @@ class Kafka:
 
         # A deletion of the same name may still be under way.
         until("the topic is created", is_created)
+        until("its partitions have leaders", lambda: self.end(topic.topic) >= 0)
         return str(topic.topic)
 
+    def config(self, name: str) -> dict[str, str]:
+        from confluent_kafka.admin import ConfigResource, ResourceType
+
+        with _as_assertion():
+            [described] = self.admin.describe_configs([ConfigResource(ResourceType.TOPIC, name)]).values()
+            return {key: entry.value for key, entry in described.result().items()}
+
+    def is_replicated(self) -> bool:
+        """Whether all replicas of all partitions are in sync."""
+        with _as_assertion():
+            topics = self.admin.list_topics(timeout=TIMEOUT_SECONDS).topics.values()
+        return all(len(one.isrs) == len(self.cluster.brokers) for topic in topics for one in topic.partitions.values())
+
     def delete(self, name: str) -> None:
+        from confluent_kafka import Producer
+
         with _as_assertion():
             self.admin.delete_topics([name], operation_timeout=TIMEOUT_SECONDS)[name].result()
+            until("the topic is gone", lambda: name not in self.admin.list_topics(timeout=TIMEOUT_SECONDS).topics)
+        # The producer's sequence numbers would not fit a new topic of this name.
+        self.producer = Producer(self.producing)
+
+    def delete_positions(self) -> None:
+        self.delete(self.positions)
 
     def delete_all(self) -> None:
         for name in self.admin.list_topics(timeout=TIMEOUT_SECONDS).topics:
@@ -122,12 +156,15 @@ class Kafka:
         """A producer that has begun a transaction."""
         from confluent_kafka import Producer
 
-        producer = Producer({**self.settings, "transactional.id": identity})
+        producer = Producer({**self.producing, "transactional.id": identity})
         producer.init_transactions(WAIT_SECONDS_MAX)
         producer.begin_transaction()
         return producer
 
     def read(self, name: str, parse: Callable[[bytes], Any] = json.loads, partitions: int = PARTITIONS) -> list[tuple[str, Any]]:
+        return [(message.key().decode(), parse(message.value())) for message in self.messages(name, partitions)]
+
+    def messages(self, name: str, partitions: int = PARTITIONS) -> list[Any]:
         from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError
 
         reading = {"enable.partition.eof": True, "enable.auto.commit": False, "isolation.level": "read_committed", "fetch.wait.max.ms": 10}
@@ -141,22 +178,36 @@ class Kafka:
                     assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
                     ended.add(message.partition())
                 else:
-                    records.append((message.key().decode(), parse(message.value())))
+                    records.append(message)
         return records
 
     def end(self, name: str) -> int:
         from confluent_kafka import IsolationLevel
-        from confluent_kafka.admin import OffsetSpec
+        from confluent_kafka.admin import AdminClient, OffsetSpec
 
         asked = {partition: OffsetSpec.latest() for partition in self.partitions(name, 0)}
+        # An older client would go on asking former leaders, or remember that the topic was missing.
+        admin = AdminClient(self.settings)
         with _as_assertion():
-            ends = self.admin.list_offsets(asked, isolation_level=IsolationLevel.READ_UNCOMMITTED, request_timeout=TIMEOUT_SECONDS)
+            ends = admin.list_offsets(asked, isolation_level=IsolationLevel.READ_UNCOMMITTED, request_timeout=TIMEOUT_SECONDS)
             return sum(int(end.result().offset) for end in ends.values())
 
     def source(self, name: str) -> str:
-        return f'{{ kafka = "{self.address}", topic = "{name}", positions_topic = "{self.positions}" }}'
+        return f'{{ {self.access}, topic = "{name}", positions_topic = "{self.positions}" }}'
 
     sink = source
+
+
+def _prefer_current_library() -> None:
+    """A berth-connect that links to the system's librdkafka gets the Python package's instead, which is about as new as the one in
+    releases. Versions before 2.6.1 cannot use SCRAM with Kafka 4."""
+    import confluent_kafka
+
+    libraries = Path(confluent_kafka.__file__).parents[1] / "confluent_kafka.libs"
+    for library in libraries.glob("librdkafka-*"):
+        with contextlib.suppress(FileExistsError):
+            (libraries / "librdkafka.so.1").symlink_to(library.name)
+        os.environ["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, (str(libraries), os.environ.get("LD_LIBRARY_PATH"))))
 
 
 @contextlib.contextmanager

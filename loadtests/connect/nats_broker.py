@@ -5,11 +5,12 @@ import base64
 import binascii
 import json
 import logging
+import socket
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from urllib.parse import unquote
 
-from connect.harness import need, unique
+from connect.harness import HOST, WAIT_SECONDS_MAX, need, unique
 from connect.kills import Server
 from connect.servers import Nats
 
@@ -23,7 +24,7 @@ class JetStream:
     def __init__(self, server: Nats, **options: Any) -> None:
         need("nats-py==2.17.0")
         self.server: Server | None = server
-        self.url, self.options = server.url, options
+        self.url, self.urls, self.port, self.options = server.url, [server.url], server.port, options
 
     def session(self, work: Callable[[Any], Awaitable[Any]]) -> Any:
         """Runs `work` with a new connection."""
@@ -33,7 +34,7 @@ class JetStream:
             """The call that the error affects fails too."""
 
         async def run() -> Any:
-            connection = await nats.connect(self.url, allow_reconnect=False, error_cb=ignore, **self.options)
+            connection = await nats.connect(self.urls, allow_reconnect=False, error_cb=ignore, **self.options)
             try:
                 return await work(connection)
             finally:
@@ -55,6 +56,9 @@ class JetStream:
     def delete(self, name: str) -> None:
         self.ask(f"STREAM.DELETE.{name}", {})
 
+    def delete_positions(self) -> None:
+        self.delete("KV_berth-positions")
+
     def remove_all(self, name: str) -> None:
         self.ask(f"STREAM.PURGE.{name}", {})
 
@@ -64,6 +68,13 @@ class JetStream:
                 await _ask(connection, f"{name}.{key}", value)
 
         self.session(work)
+
+    def publish_raw(self, subject: bytes, headers: bytes, value: bytes) -> None:
+        """Publishes bytes that clients refuse to send."""
+        with socket.create_connection((HOST, self.port), WAIT_SECONDS_MAX) as link, link.makefile("rb") as lines:
+            link.sendall(b'CONNECT {"verbose": false, "headers": true}\r\nSUB answer 1\r\n')
+            link.sendall(b"HPUB %s answer %d %d\r\n%s%s\r\n" % (subject, len(headers), len(headers + value), headers, value))
+            assert b'"seq"' in next(line for line in lines if line.startswith(b"{"))
 
     def read(self, name: str) -> list[tuple[str, Any]]:
         async def work(connection: Any) -> list[tuple[str, Any]]:

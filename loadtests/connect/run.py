@@ -3,7 +3,7 @@
 Python packages are installed under target/.
 
 Each test file runs in a process of its own, several at a time, because most of them wait for leases. Without NAMES, the files for Kafka
-and Flink are left out.
+and Flink are left out. Kafka needs a JDK and Maven. With --full, Go builds a current nats-server.
 """
 
 import argparse

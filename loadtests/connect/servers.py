@@ -11,9 +11,10 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from connect.harness import HOST, Program, folder, free_port, is_listening, need, unique, until
+from connect.harness import FULL, HOST, TARGET, Program, folder, free_port, is_listening, need, unique, until
 
 PSYCOPG = "psycopg[binary]==3.2.9"
+NATS_VERSION = "v2.15.3"
 
 
 def find(program: str, package: str, *places: str) -> str:
@@ -123,16 +124,28 @@ class Database:
 class Nats(Program):
     """A server with JetStream. `arguments` are added to its command line, as for TLS or users."""
 
-    def __init__(self, *arguments: str) -> None:
+    def __init__(self, *arguments: str, has_streams: bool = True) -> None:
         place, self.port = folder("nats"), free_port()
         self.url = f"nats://{HOST}:{self.port}"
-        words = [find("nats-server", "nats-server", "/usr/sbin"), "-a", HOST, "-p", str(self.port), "-js", "-sd", str(place), *arguments]
+        words = [nats_program(), "-a", HOST, "-p", str(self.port), *(["-js", "-sd", str(place)] if has_streams else []), *arguments]
         super().__init__("nats", words, place=place)
         self.start()
 
     def start(self) -> None:
         super().start()
         until("NATS listens", lambda: is_listening(self.port))
+
+
+@functools.cache
+def nats_program() -> str:
+    """The system's server, or with --full a current one, which Go builds into target/."""
+    if not FULL:
+        return find("nats-server", "nats-server", "/usr/sbin")
+    place = TARGET / f"nats-{NATS_VERSION}"
+    if not (place / "nats-server").exists():
+        words = [find("go", "golang"), "install", f"github.com/nats-io/nats-server/v2@{NATS_VERSION}"]
+        subprocess.run(words, env={**os.environ, "GOBIN": str(place)}, check=True)
+    return str(place / "nats-server")
 
 
 @functools.cache

@@ -1,7 +1,6 @@
-"""TLS and SASL, through a proxy that puts TLS in front of a single broker which accepts any password."""
+"""TLS, SASL and permissions. It is also the short run with Apache Kafka, which CI makes."""
 
-import os
-import ssl
+import json
 import unittest
 
 from chaos.servers import Certificates
@@ -9,36 +8,47 @@ from chaos.servers import Certificates
 from connect.broker_cases import TO_COMMANDS, added, additions
 from connect.cluster import shared_berth
 from connect.connector import Connector
-from connect.harness import HOST, folder, unique, until
-from connect.kafka_broker import Kafka
-from connect.kafka_proxy import Proxy
+from connect.harness import folder, unique, until
+from connect.kafka_broker import Kafka, own_brokers_only
+from connect.kafka_server import PASSWORD, USER
 from connect.kills import KIND
 
-PASSWORD = "correct-horse-battery"
 
-
-@unittest.skipIf(os.environ.get("CONNECT_TEST_KAFKA"), "needs the broker that the tests start")
+@own_brokers_only
 class Access(unittest.TestCase):
-    def test_records_pass_both_ways_over_mutual_tls_with_a_password(self):
-        ours, others = Certificates(folder("tls") / "server"), Certificates(folder("tls") / "server")
-        broker, berth, entity = Kafka(), shared_berth(), unique("entity")
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=ours.authority)
-        context.load_cert_chain(ours.certificate, ours.key)
-        context.verify_mode = ssl.CERT_REQUIRED
-        proxy, incoming, outgoing = Proxy(int(broker.address.rpartition(":")[2]), context), broker.create(), broker.create()
+    @classmethod
+    def setUpClass(cls):
+        cls.broker = Kafka()
+        cls.broker.secure("SCRAM-SHA-256")
 
-        def connector(authority):
+    def test_the_listed_permissions_suffice_with_scram(self):
+        broker, berth, entity = self.broker, shared_berth(), unique("entity")
+        incoming, outgoing = broker.create(config={"cleanup.policy": "compact"}), broker.create()
+        flows = f"[flows.in]\nfrom = [{broker.source(incoming)}]\n{TO_COMMANDS}\n"
+        flows += f'[flows.out]\nfrom = [{{ feed = "{KIND}", prefix = "{entity}" }}]\nto = {broker.sink(outgoing)}'
+        connector = Connector(berth, flows)
+        for amount in (1, 2):
+            broker.publish(incoming, additions(entity, amount))
+            with connector:
+                until("the event is in the topic", lambda amount=amount: len(broker.read(outgoing)) >= amount)
+        self.assertEqual(added(berth, entity), [1, 2])
+        self.assertEqual([json.loads(value)["data"]["by"] for _, value in broker.cluster.read_with_java(outgoing)], [1, 2])
+        self.assertEqual(broker.config(broker.positions)["unclean.leader.election.enable"], "false")
+        self.assertNotIn(PASSWORD, connector.log())
+
+    def test_certificates_and_passwords_are_checked(self):
+        ours, others, topic = self.broker.cluster.certificates, Certificates(folder("tls") / "server"), self.broker.prefix + "missing"
+
+        def check(authority, password):
             tls = f'{{ ca_file = "{authority}", certificate_file = "{ours.certificate}", key_file = "{ours.key}" }}'
-            access = f'kafka = "{HOST}:{proxy.port}", tls = {tls}, auth = {{ mechanism = "PLAIN", user = "shop", password = "SECRET" }}'
-            flows = f'[flows.in]\nfrom = [{{ topic = "{incoming}", {access} }}]\n{TO_COMMANDS}\n'
-            flows += f'[flows.out]\nfrom = [{{ feed = "{KIND}", prefix = "{entity}" }}]\nto = {{ topic = "{outgoing}", {access} }}'
-            return Connector(berth, flows, {"SECRET": PASSWORD})
+            auth = f'{{ mechanism = "PLAIN", user = "{USER}", password = "SECRET" }}'
+            source = f'{{ kafka = "{self.broker.cluster.address("MUTUAL")}", topic = "{topic}", tls = {tls}, auth = {auth} }}'
+            return Connector(shared_berth(), f"[flows.f]\nfrom = [{source}]\n{TO_COMMANDS}", {"SECRET": password}).run("check").stderr
 
-        self.assertIn("certificate verify failed", connector(others.authority).run("check", "in").stderr)
-        self.assertEqual(proxy.logins, [])
-        broker.publish(incoming, additions(entity, 1, 2))
-        with connector(ours.authority) as running:
-            until("the events are in the topic", lambda: [event["data"]["by"] for _, event in broker.read(outgoing)] == [1, 2])
-            self.assertEqual(added(berth, entity), [1, 2])
-            self.assertIn(f"\0shop\0{PASSWORD}".encode(), proxy.logins[0])
-            self.assertNotIn(PASSWORD, running.log())
+        for authority, password, said in (
+            (ours.authority, PASSWORD, "has no topic"),
+            (ours.authority, "wrong-horse-battery", "Authentication failed"),
+            (others.authority, PASSWORD, "certificate verify failed"),
+        ):
+            # A check gives up after a few seconds, which a busy machine may need.
+            until(f"the check says {said!r}", lambda case=(authority, password), said=said: self.assertIn(said, check(*case)) is None)

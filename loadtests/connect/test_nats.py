@@ -1,11 +1,15 @@
 """JetStream as a sink and as a source."""
 
+import contextlib
+import socket
+import threading
+
 from connect import broker_cases
 from connect.broker_cases import TO_COMMANDS, additions
-from connect.harness import unique, until
+from connect.harness import HOST, folder, free_port, unique, until
 from connect.kills import KIND
 from connect.nats_broker import JetStream
-from connect.servers import shared_nats
+from connect.servers import Nats, shared_nats
 
 
 class Streams(broker_cases.Cases):
@@ -43,3 +47,85 @@ class Streams(broker_cases.Cases):
 
     def test_a_work_queue_is_refused(self):
         self.assertIn("retention limits", self.reader_of(self.broker.create(unique("queue"), retention="workqueue")).refusal())
+
+    def test_an_edited_stream_stays_the_same(self):
+        self.broker = JetStream(server := Nats())
+        stream = self.broker.create()
+        server.stop()
+        server.start()
+        # NATS 2.9 now stores another creation time, which it states after its next start.
+        until("the stream is edited", lambda: self.broker.ask(f"STREAM.UPDATE.{stream}", {"name": stream, "subjects": [f"{stream}.>"]}))
+        self.broker.publish(stream, additions(self.entity, 1, 2))
+        with self.reader_of(stream) as connector:
+            self.await_added(1, 2)
+            server.stop()
+            server.start()
+            until("a message is published", lambda: self.broker.publish(stream, additions(self.entity, 3)) is None)
+            self.await_added(1, 2, 3)
+            self.assertEqual(connector.stop(), 0)
+            self.repair(connector, "reset")
+            self.broker.publish(stream, additions(self.entity, 4))
+            self.await_added(1, 2, 3, 4)
+
+    def test_positions_pass_a_leaf_node(self):
+        hub, leaf, port = folder("config") / "hub.conf", folder("config") / "leaf.conf", free_port()
+        hub.write_text(f'jetstream {{ domain: hub }}\nleafnodes {{ listen: "{HOST}:{port}" }}')
+        leaf.write_text(f'leafnodes {{ remotes: [{{ url: "nats://{HOST}:{port}" }}] }}')
+        self.broker = JetStream(Nats("-c", str(hub)))
+        stream, entrance = self.broker.create(), Nats("-c", str(leaf), has_streams=False)
+        self.broker.source = lambda name: f'{{ nats = "{entrance.url}", stream = "{name}", domain = "hub" }}'
+        until("the leaf node reaches the hub", lambda: JetStream(entrance).publish(stream, additions(self.entity, 1)) is None)
+        connector = self.copier_of(stream)
+        self.copy(connector, 1)
+        self.assertGreater(self.broker.end("KV_berth-positions"), 0)
+        self.broker.publish(stream, additions(self.entity, 2))
+        self.copy(connector, 1, 2)
+
+    def test_odd_headers_make_dead_letters(self):
+        stream = self.broker.create()
+        headers = (b"\r\nA: b", b"\r\nCustomer: M\xfcller", b" 404 No Messages", b"\r\nno colon", b"\r\nA: b")
+        for amount, header in enumerate(headers, 1):
+            self.broker.publish_raw(f"{stream}.odd".encode(), b"NATS/1.0%s\r\n\r\n" % header, additions(self.entity, amount)[0][1])
+        with self.reader_of(stream) as connector:
+            self.await_added(1, 3, 5)
+            self.broker.publish_raw(f"{stream}.odd".encode(), b"NATS/1.0 404\r\n\r\n", additions(self.entity, 6)[0][1])
+            self.await_added(1, 3, 5, 6)
+        causes = sorted(letter["cause"] for letter in self.dead_letters())
+        self.assertEqual(causes, ["a header has no colon", "the header Customer is not UTF-8"])
+        self.assertEqual(connector.run("replay", self.flow).returncode, 0)
+        self.await_added(1, 3, 5, 6, 2, 4)
+
+    def test_a_record_larger_than_its_stream_is_a_dead_letter(self):
+        stream = self.broker.create(max_bytes=5000, discard="new")
+        self.add(1, 2)
+        steps = """steps = [{ jq = 'if .version == 1 then .padding = "x" * 6000 else . end' }]"""
+        with self.connector(f'from = [{{ feed = "{KIND}", prefix = "{self.entity}" }}]\n{steps}\nto = {self.broker.sink(stream)}'):
+            self.await_written(stream, 2)
+        self.assertEqual(len(self.dead_letters()), 1)
+
+    def test_a_duplicate_without_a_sequence_is_retried(self):
+        stream, port, forged = self.broker.create(max_msgs=1, discard="new"), free_port(), threading.Event()
+        listener = socket.create_server((HOST, port))
+
+        def forward(source, target):
+            """Replaces each refusal by the answer that a replicated stream of NATS 2.10 gives to the retry of a refused message."""
+            with contextlib.suppress(OSError), source.makefile("rb") as lines, target:
+                for line in lines:
+                    if b"maximum messages exceeded" in line:
+                        line = b'{"stream":"S","seq":0,"duplicate":true}'.ljust(len(line) - 2) + b"\r\n"
+                        forged.set()
+                    target.sendall(line)
+
+        def serve():
+            with listener:
+                ends = listener.accept()[0], socket.create_connection((HOST, self.broker.port))
+            for pair in (ends, ends[::-1]):
+                threading.Thread(target=forward, args=pair, daemon=True).start()
+
+        threading.Thread(target=serve, daemon=True).start()
+        self.add(1, 2)
+        sink = self.broker.sink(stream).replace(self.broker.url, f"nats://{HOST}:{port}")
+        with self.connector(f'from = [{{ feed = "{KIND}", prefix = "{self.entity}" }}]\nto = {sink}'):
+            until("the stream is full", forged.is_set)
+            self.broker.ask(f"STREAM.UPDATE.{stream}", {"name": stream, "subjects": [f"{stream}.>"]})
+            self.await_written(stream, 1, 2)
