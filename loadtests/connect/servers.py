@@ -120,6 +120,25 @@ class Database:
         return self.rows(statement, *parameters)[0][0]
 
 
+class PgBouncer(Program):
+    """Gives each transaction the next of two sessions. `database` leads through it."""
+
+    def __init__(self, database: Database) -> None:
+        place, port = folder("pgbouncer"), free_port()
+        self.database = Database(database.server, database.name)
+        self.database.url = database.url.replace(f":{database.server.port}/", f":{port}/")
+        (place / "pgbouncer.ini").write_text(
+            f"[databases]\n* = host={HOST} port={database.server.port} user=postgres\n[pgbouncer]\nlisten_addr = {HOST}\n"
+            f"listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n"
+            "server_round_robin = 1\n"
+        )
+        # It refuses to run as root.
+        as_user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--pdeathsig=KILL"] if os.geteuid() == 0 else []
+        super().__init__("pgbouncer", [*as_user, find("pgbouncer", "pgbouncer", "/usr/sbin"), str(place / "pgbouncer.ini")], place=place)
+        self.start()
+        until("PgBouncer listens", lambda: is_listening(port))
+
+
 class Nats(Program):
     """A server with JetStream. `arguments` are added to its command line, as for TLS or users."""
 

@@ -41,7 +41,7 @@ class OwnCluster(unittest.TestCase):
             until("the cluster is restored", berth.is_settled)
             flow.add(81)
             with connector:
-                until("a partition has stopped", lambda: connector.metric(STOPPED) >= 1)
+                until("a partition has stopped", lambda: connector.metric(STOPPED) and "history-changed" in connector.log())
                 self.assertRegex(connector.log(), f"history-changed.*berth-connect resume {flow.name}")
                 self.assertEqual(connector.stop(), 0)
             flow.expect([[1, 1], [2, 41]])

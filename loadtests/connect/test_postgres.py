@@ -1,11 +1,12 @@
 """The PostgreSQL sink, its dead letters and the outbox, against a real server."""
 
+import shutil
 import unittest
 
 from connect.cluster import shared_berth
 from connect.connector import Connector
 from connect.harness import unique, until
-from connect.servers import Database, shared_postgres
+from connect.servers import Database, PgBouncer, shared_postgres
 
 EVENTS = "create table events (id text, version int, amount int constraint is_small check (amount < 100))"
 INSERT = "insert into events values ($1->>'id', ($1->>'version')::int, ($1->'data'->>'by')::int)"
@@ -111,6 +112,40 @@ class Sink(Case):
             self.expect_amounts(1, 2)
             self.expect("select position('too large' in cause) > 0 from letters", [(True,)])
 
+    def test_own_codes_and_row_policies_make_dead_letters(self):
+        self.prepare(
+            f"{EVENTS}; create sequence attempts; create function refuse() returns trigger language plpgsql as $$ begin "
+            "if new.amount = 2 then raise exception 'no' using errcode = 'U0001'; end if; "
+            "if new.amount = 3 then raise insufficient_privilege; end if; "
+            "if new.amount = 4 and nextval('attempts') = 1 then raise serialization_failure; end if; return new; end $$; "
+            "create trigger refuse before insert on events for each row execute function refuse(); "
+            "alter table events enable row level security; create policy small on events with check (amount <> 5); "
+            f"create role {self.flow}; grant all on events, attempts to {self.flow}; grant all on schema public to {self.flow}"
+        )
+        self.add(1, 2, 3, 4, 5, 6)
+        with self.connector(more=LETTERS, DATABASE=f"{self.database.url}&options=-crole%3D{self.flow}"):
+            self.expect_amounts(1, 4, 6)
+            self.expect("select count(*) from letters", [(3,)])
+
+    @unittest.skipUnless(shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer"), "needs the package pgbouncer")
+    def test_checks_behind_a_pooler_leave_no_statement(self):
+        self.prepare()
+        with PgBouncer(self.database) as pooler, pooler.database.connect() as first, pooler.database.connect() as second:
+            # The pool gets two sessions, which have the first names that the library gives.
+            with first.transaction(), second.transaction():
+                for session in (first, second):
+                    session.execute("prepare s0 as select 1")
+            connector = self.connector(DATABASE=pooler.database.url)
+            for _ in range(3):
+                checked = connector.run("check")
+                self.assertEqual(checked.returncode, 0, checked.stderr)
+            with first.transaction(), second.transaction():
+                for session in (first, second):
+                    self.assertEqual(session.execute("select name from pg_prepared_statements").fetchall(), [("s0",)])
+            self.add(1, 2)
+            with connector:
+                self.expect_amounts(1, 2)
+
     def test_a_role_needs_only_privileges_on_tables(self):
         self.prepare(
             f"{EVENTS}; create table berth_positions (flow text, partition text, holder text, position text, primary key (flow, partition))"
@@ -189,7 +224,7 @@ class Fencing(Case):
         with self.connector():
             self.add(1)
             self.expect_amounts(1)
-            self.expect("select count(*) from berth_positions", [(16,)])
+            self.expect("select count(*) from berth_positions where partition like '%%/16'", [(16,)])
             # A commit then takes effect, but waits for a standby before it answers.
             server.rows("alter system set synchronous_standby_names = 'absent'")
             try:
@@ -290,12 +325,12 @@ class States(Case):
             self.expect(query, [("a", "1"), ("c", "500")])
 
 
-class Outbox(Case):
-    def reader(self, flow=None, table="outbox"):
+class OutboxCase(Case):
+    def reader(self, flow=None, table="outbox", columns="", by="."):
         config = f"""
             [flows.{flow or self.flow}]
-            from = [{{ postgres = "DATABASE", outbox = "{table}" }}]
-            steps = [{{ jq = '{{kind: "counter", id: "{self.prefix}a", command: "add", body: {{by: .}}}}' }}]
+            from = [{{ postgres = "DATABASE", outbox = "{table}", columns = {{ {columns} }} }}]
+            steps = [{{ jq = '{{kind: "counter", id: "{self.prefix}a", command: "add", body: {{by: {by}}}}}' }}]
             to = {{ commands = true }}
             dead_letters = {{ postgres = "DATABASE", table = "letters" }}
         """
@@ -304,6 +339,27 @@ class Outbox(Case):
     def expect_added(self, *amounts):
         self.expect("select count(*) from outbox", [(0,)])
         self.assertEqual([event["data"]["by"] for event in self.berth.history("counter", self.prefix + "a")], list(amounts))
+
+    def insert(self, *amounts):
+        for amount in amounts:
+            self.database.rows(f"insert into outbox (payload) values ('{amount}')")
+
+
+class Outbox(OutboxCase):
+    def test_a_layout_of_debezium_needs_an_order(self):
+        self.prepare(
+            "create table outbox (id uuid primary key default gen_random_uuid(), aggregatetype varchar(255) default 'order', "
+            "aggregateid varchar(255) default 'a', type varchar(255) default 'paid', payload jsonb)"
+        )
+        columns = 'key = "aggregateid", with = ["aggregatetype", "type"]'
+        self.assertIn("add berth_number", self.reader(columns=columns).refusal())
+        self.database.rows("alter table outbox add berth_number bigint unique")
+        self.assertRegex(self.reader(columns=columns).refusal(), "has the type uuid.*berth_order")
+        self.database.rows("alter table outbox add berth_order bigint generated always as identity")
+        self.insert(*range(1, 11))
+        by = '(select([.aggregatetype, .type] == ["order", "paid"]) | .payload)'
+        with self.reader(columns=f'{columns}, order = "berth_order"', by=by):
+            self.expect_added(*range(1, 11))
 
     def test_a_late_commit_is_not_skipped(self):
         self.prepare(OUTBOX)
@@ -331,9 +387,10 @@ class Outbox(Case):
         with self.reader() as connector:
             self.database.rows("insert into outbox (payload) values ('1'), ('2')")
             self.expect_added(1, 2)
-            connector.kill()
+            connector.stop()
             self.database.rows("insert into outbox overriding system value table sent; update berth_outboxes set last_number = 0")
             self.database.rows("insert into outbox (payload) values ('3')")
+            self.assertIn("is older than", connector.run("resume", self.flow).stdout)
             connector.start()
             self.expect_added(1, 2, 3)
 

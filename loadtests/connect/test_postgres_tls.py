@@ -1,5 +1,6 @@
 """PostgreSQL over TLS, with SCRAM passwords and client certificates."""
 
+import shutil
 import subprocess
 import unittest
 
@@ -62,6 +63,46 @@ class Tls(unittest.TestCase):
                 self.assertEqual(result.returncode, 1 if refusal else 0, result.stderr)
                 if refusal:
                     self.assertRegex(result.stderr, f"to.postgres: .*{refusal}")
+
+    def test_certificates_as_in_the_postgresql_manual_work(self):
+        place, key = folder("manual"), "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+        # Before OpenSSL 3.2, `x509 -req` makes version 1. `forged` has the name of `root`, and another key.
+        commands = [f"req -x509 {key} -subj /CN=root -keyout {name}.key -out {name}.crt" for name in ("root", "forged")]
+        commands += ["req -x509 -newkey rsa:2048 -nodes -subj /CN=db.test -keyout self.key -out self.crt"]
+        for name, subject, days in (("signed", "db.test", 2), ("expired", "db.test", -1), ("holder", "holder", 2)):
+            commands += [f"req -new {key} -subj /CN={subject} -keyout {name}.key -out {name}.csr"]
+            commands += [f"x509 -req -in {name}.csr -days {days} -CA root.crt -CAkey root.key -out {name}.crt"]
+        for words in commands:
+            subprocess.run(["openssl", *words.split()], cwd=place, check=True, capture_output=True)
+        self.server = Postgres(ACCESS, (place / "signed.crt", place / "signed.key", place / "root.crt"))
+        self.database = self.server.database(
+            f"create role shop login superuser password '{PASSWORD}'; create role holder login superuser; create table events (id text)"
+        )
+
+        def check(mode, authority="", host="db.test", refusal="", more="", **others):
+            tls = (authority and f'ca_file = "{place}/{authority}.crt"') + more
+            result = self.connector(f"sslmode={mode}&hostaddr={HOST}", tls, host=host, **others).run("check")
+            self.assertEqual((result.returncode, refusal in result.stderr), (bool(refusal), True), (mode, authority, result.stderr))
+
+        def serve(name, version):
+            self.server.close()
+            for ending in ("crt", "key"):
+                shutil.copyfile(place / f"{name}.{ending}", self.server.folder / f"server.{ending}")
+            with open(self.server.folder / "data/postgresql.conf", "a") as settings:
+                settings.write(f"ssl_max_protocol_version = 'TLSv{version}'\n")
+            self.server.start()
+
+        check("prefer")
+        check("verify-full&channel_binding=require", "root")
+        check("verify-full", "root", "other.test", "certificate")
+        check("verify-ca", "forged", refusal="certificate")
+        check("verify-full", "root", user="holder", more=f', certificate_file = "{place}/holder.crt", key_file = "{place}/holder.key"')
+        serve("expired", "1.2")
+        check("require")
+        check("verify-ca", "root", refusal="certificate")
+        serve("self", "1.3")
+        check("verify-full", "self")
+        check("verify-ca", "root", refusal="certificate")
 
     def test_a_server_without_tls_gets_no_password(self):
         self.database.rows("alter system set ssl = off")

@@ -65,7 +65,7 @@ enum Command {
     Replicate(replicate::Arguments),
     /// Sends a flow's dead letters through it again.
     Replay { flow: String },
-    /// Continues a stopped flow after `history-changed`, or after records that its source has lost.
+    /// Continues a stopped flow after `history-changed`, or after its source or sink has lost records or positions.
     Resume { flow: String },
     /// Makes a stopped flow read its sources from the beginning, so that its sink gets every record again.
     Reset {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
 use crate::registry::{self, DEAD_LETTERS, SINKS, SOURCES, decode};
-use crate::run::{self, Flow, Guard, presentable};
+use crate::run::{self, Binding, Flow, Guard, presentable};
 use crate::steps::Steps;
 
 const NAME_BYTES_MAX: usize = 48;
@@ -72,6 +72,7 @@ impl Definition {
             sink: sink.await.map_err(|invalid| self.below("to", invalid))?,
             dead_letters: self.dead_letters().await.map_err(|invalid| self.below("dead_letters", invalid))?,
             guard: (sends_commands || reads_files).then(|| Guard::new(&self.context)),
+            binding: to.get("postgres").or(to.get("sqlite")).map(|_| Binding::new(&self.context)),
         })
     }
 

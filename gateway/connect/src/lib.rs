@@ -32,6 +32,7 @@ mod setup;
 mod sql;
 mod steps;
 mod webhook;
+mod witness;
 
 pub use cli::main;
 #[cfg(fuzzing)]

@@ -21,6 +21,11 @@ pub trait Sink: Send + Sync {
     /// A sink that stores positions must **fence**: once this returns, no earlier writer of the partition, in any process, can
     /// commit a position, and the returned position includes every commit of theirs, also one whose outcome was unknown.
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened>;
+
+    /// Returns a partition's position. Unlike [`Self::open`], it need not fence.
+    fn position<'a>(&'a self, partition: &'a str) -> Reply<'a, Option<String>> {
+        Box::pin(async move { Ok(self.open(partition).await?.position) })
+    }
 }
 
 /// How long a record whose dead letter was replayed must be kept from the sink.

@@ -33,6 +33,17 @@ pub trait Source: Send + Sync {
         self.sharing() == Sharing::Leased
     }
 
+    /// False if opening the source at an older position does not give the records after it again. It then has one partition.
+    fn goes_back(&self) -> bool {
+        true
+    }
+
+    /// For `berth-connect resume`: accepts a server that was restored, or that another cluster has read. Returns what had
+    /// stopped the source, if anything.
+    fn accept_server(&self) -> Reply<'_, Option<String>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Stores a position as if it had been acknowledged, or goes back to the beginning. No process reads the partition meanwhile.
     fn reposition<'a>(&'a self, _partition: &'a str, _position: Option<&'a str>) -> Reply<'a, ()> {
         Box::pin(async { Err(Error::Fatal(format!("{} cannot be read again", self.name()))) })

@@ -95,6 +95,10 @@ impl Source for Files {
         Box::pin(async { self.list().await.map(drop).map_err(|cause| Invalid::new("files", cause).into()) })
     }
 
+    fn goes_back(&self) -> bool {
+        false
+    }
+
     fn partitions(&self) -> Reply<'_, Vec<String>> {
         Box::pin(async { Ok(vec!["0".to_owned()]) })
     }

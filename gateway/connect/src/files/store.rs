@@ -35,6 +35,16 @@ pub(crate) enum Error {
     Call { name: String, error: berth_client::Error },
 }
 
+impl Error {
+    /// True if the cluster or the credential does not allow ledgers at all.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        match self {
+            Self::Call { error, .. } => error.code() == Some(&Code::Forbidden),
+            error => matches!(error, Self::NoKind),
+        }
+    }
+}
+
 impl Store {
     pub(crate) fn new(client: &Client, name: &str) -> Self {
         Self { entity: client.entity(KIND, name), name: name.to_owned(), version: None, is_new: false }

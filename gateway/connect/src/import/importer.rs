@@ -43,11 +43,15 @@ pub(super) struct Policy {
     /// After a recovery or restore of Berth, goes on although it may have forgotten that lines have failed or were repaired.
     #[arg(long)]
     pub(super) trust_progress: bool,
+    /// After a recovery or restore of Berth, does not send the commands to replicated kinds up to this line, because another region
+    /// returns their effects. Give 0 if there is no other region. It includes --trust-progress.
+    #[arg(long, value_name = "LINE")]
+    pub(super) replicated_through: Option<u64>,
 }
 
 impl Policy {
     pub(super) fn trusts_progress(self) -> bool {
-        self.trust_progress || self.accept_loss
+        self.trust_progress || self.accept_loss || self.replicated_through.is_some()
     }
 }
 
@@ -119,6 +123,9 @@ impl<T: Target> Importer<'_, T> {
             });
             self.report.show_import(scan.offset);
             if let Some(end) = end {
+                if end.is_ok() {
+                    self.ledger.replicated_through = None;
+                }
                 self.target.save(&self.ledger).await?;
                 return end;
             }
@@ -180,7 +187,7 @@ impl<T: Target> Importer<'_, T> {
         };
         let (mut keys, mut orders): (Vec<_>, Vec<_>) = commands.into_iter().map(order).unzip();
         while !orders.is_empty() {
-            let sent = tokio::time::timeout(deadline(&orders), self.target.send(&orders)).await.ok();
+            let sent = tokio::time::timeout(deadline(&orders), self.deliver(&keys, &orders)).await.ok();
             let sent = sent.context("Berth has not answered for minutes; the same command continues the import")??;
             if attempt == Attempt::First && !self.policy.trusts_progress() && self.were_sent_before(&keys, &sent) {
                 self.ledger.may_be_behind = true;
@@ -203,6 +210,20 @@ impl<T: Target> Importer<'_, T> {
         }
         self.ledger.settle(&[]);
         Ok(())
+    }
+
+    /// Sends the orders, except those whose effects another region returns.
+    async fn deliver(&mut self, keys: &[(Key, Place)], orders: &[Order]) -> anyhow::Result<Vec<Sent>> {
+        let Some(last) = self.ledger.replicated_through else { return self.target.send(orders).await };
+        let (mut are_returned, mut rest) = (Vec::new(), Vec::new());
+        for ((key, _), order) in keys.iter().zip(orders) {
+            let is_returned = key.line <= last && self.target.is_replicated(order.command.entity().0).await?;
+            are_returned.push(is_returned);
+            rest.extend((!is_returned).then(|| order.clone()));
+        }
+        let mut sent = self.target.send(&rest).await?.into_iter();
+        let outcome = |is_returned| if is_returned { Sent::Applied } else { sent.next().unwrap_or(Sent::NotSent) };
+        Ok(are_returned.into_iter().map(outcome).collect())
     }
 
     /// Whether Berth knew commands that were claimed only now, as it does if a restore has lost the whole ledger. A retry

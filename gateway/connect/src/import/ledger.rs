@@ -12,6 +12,8 @@
 //!    Sequence numbers go back with their entities, so exactly the lost ones run.
 //! 6. The ledger may have gone back too, and forgotten the failures and senders of lines that it has not settled. Berth cannot tell
 //!    them, so such lines are sent only if the user agrees.
+//! 7. Another region returns lost writes to replicated kinds without their sequence numbers, so rule 5 would double them. The user
+//!    must say up to which line it has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,6 +67,9 @@ pub(super) struct Ledger {
     pub(super) may_be_behind: bool,
     /// The claimed commands after this line are in doubt.
     pub(super) doubted_after: Option<u64>,
+    /// Commands to replicated kinds up to this line count as applied. It is set until a run has reached the file's end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replicated_through: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,7 +140,7 @@ impl Ledger {
         let Some(present) = lineage else { return };
         if self.lineage.replace(present.to_owned()).is_some_and(|former| former != present) {
             self.doubted_after = (self.commands > 0).then_some(0);
-            self.may_be_behind = true;
+            (self.may_be_behind, self.replicated_through) = (true, None);
         }
     }
 

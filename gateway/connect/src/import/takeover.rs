@@ -9,7 +9,7 @@ use super::digests::Digests;
 use super::importer::{BEHIND, Policy, sender};
 use super::ledger::{Ledger, Standing};
 use super::report::Report;
-use super::scan::Input;
+use super::scan::{Input, Selection};
 use super::target::Target;
 use crate::files::{blocking, store};
 
@@ -56,6 +56,9 @@ pub(super) async fn take_over(
             );
         }
         ledger.caller = caller;
+        if ledger.may_be_behind {
+            check_replicated(input, &mut ledger, policy, target, report).await?;
+        }
         if std::mem::take(&mut ledger.may_be_behind)
             && !policy.trusts_progress()
             && has_unsettled_lines(input, &ledger, policy).await?
@@ -68,6 +71,43 @@ pub(super) async fn take_over(
         return Ok(ledger);
     }
     bail!("another process is importing under the name {name:?}")
+}
+
+/// Fails if the run would send a command whose effect another region may return, unless the user has said up to which line.
+async fn check_replicated(
+    input: &Arc<Input>,
+    ledger: &mut Ledger,
+    policy: Policy,
+    target: &mut impl Target,
+    report: &Report,
+) -> anyhow::Result<()> {
+    if let Some(line) = policy.replicated_through {
+        report.tell(format_args!("commands to replicated kinds up to line {line} are not sent, and count as imported"));
+        ledger.replicated_through = Some(line);
+        return Ok(());
+    }
+    let mut scan = input.scan(Selection::all());
+    while let Some(line) = scan.next().await? {
+        for (key, command) in line.commands.iter().flatten() {
+            let is_sent = match ledger.standing(*key) {
+                Standing::Unsent | Standing::InFlight => true,
+                Standing::Doubted => !policy.accept_loss,
+                Standing::Failed(_) => policy.retry,
+                Standing::Done => false,
+            };
+            let (kind, _) = command.entity();
+            if is_sent && target.is_replicated(kind).await? {
+                bail!(
+                    "Berth was recovered or restored, and {} goes to the replicated kind {kind}. Another region returns lost \
+                     writes without their sequence numbers, so sending the lines again could count them twice. Wait for its \
+                     full pass, and give --replicated-through with the last line that it had received, or with 0 if there is \
+                     no other region",
+                    line.place
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether the run would send a command that the ledger does not know to have taken effect.

@@ -1,9 +1,10 @@
 //! What an import needs from Berth: keeping its ledger, and running commands. Tests replace it with a model that can crash.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use berth_client::Client;
+use berth_client::{Client, Code};
 use tokio::time::{Instant, sleep};
 
 use super::ledger::Ledger;
@@ -26,6 +27,8 @@ pub(super) trait Target {
     /// Returns the cluster's lineage, if it can tell. Fails if that has changed since the first call.
     async fn lineage(&mut self) -> anyhow::Result<Option<String>>;
 
+    async fn is_replicated(&mut self, kind: &str) -> anyhow::Result<bool>;
+
     /// Fails if the lineage changes meanwhile.
     async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>>;
 }
@@ -36,11 +39,14 @@ pub(super) struct Cluster {
     lineage: Lineage,
     /// The answer to the first question for the lineage.
     first: Option<Seen>,
+    /// Whether each kind that was asked for is replicated.
+    kinds: HashMap<String, bool>,
 }
 
 impl Cluster {
     pub(super) fn new(client: Client, name: &str) -> Self {
-        Self { store: Store::new(&client, name), lineage: Lineage::new(client.clone()), client, first: None }
+        let (store, lineage) = (Store::new(&client, name), Lineage::new(client.clone()));
+        Self { client, store, lineage, first: None, kinds: HashMap::new() }
     }
 
     /// Asks for the lineage, unless a recent answer will do.
@@ -80,6 +86,20 @@ impl Target for Cluster {
         let may_be_recent = self.first.as_ref().is_none_or(|first| first.lineage.is_none());
         let seen = self.confirm(may_be_recent).await?;
         Ok(self.first.get_or_insert(seen).lineage.clone())
+    }
+
+    async fn is_replicated(&mut self, kind: &str) -> anyhow::Result<bool> {
+        if let Some(is_replicated) = self.kinds.get(kind) {
+            return Ok(*is_replicated);
+        }
+        let is_replicated = match self.client.kind(kind).await {
+            Ok(description) => description["replicated"] == true,
+            // Its first command stops the import, and says why.
+            Err(error) if matches!(error.code(), Some(Code::UnknownKind | Code::Forbidden)) => false,
+            Err(error) => return Err(error).with_context(|| format!("cannot ask Berth about the kind {kind}")),
+        };
+        self.kinds.insert(kind.to_owned(), is_replicated);
+        Ok(is_replicated)
     }
 
     async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>> {

@@ -17,7 +17,8 @@ use crate::files::store::Error;
 
 /// A line `ENTITY,TEXT` appends the text to the entity. `bad` is rejected, and so is `late` while the entity is empty.
 const JQ: &str = r#"{kind: "list", id: .id, command: "add", body: (.text | split("+")[])}"#;
-const STOP: Policy = Policy { keep_going: false, retry: false, accept_loss: false, trust_progress: false };
+const STOP: Policy =
+    Policy { keep_going: false, retry: false, accept_loss: false, trust_progress: false, replicated_through: None };
 const TRUST: Policy = Policy { trust_progress: true, ..STOP };
 const KEEP_GOING: Policy = Policy { keep_going: true, ..STOP };
 
@@ -32,6 +33,7 @@ struct Model {
     is_forbidden: bool,
     recoveries: u32,
     is_too_old: bool,
+    is_replicated: bool,
     lists: BTreeMap<String, String>,
     /// By entity, caller and sender.
     numbers: BTreeMap<(String, String, Arc<str>), Latest>,
@@ -135,6 +137,10 @@ impl Target for Model {
         Ok((!self.is_too_old).then(|| self.recoveries.to_string()))
     }
 
+    async fn is_replicated(&mut self, _kind: &str) -> anyhow::Result<bool> {
+        Ok(self.is_replicated)
+    }
+
     async fn send(&mut self, orders: &[Order]) -> anyhow::Result<Vec<Sent>> {
         let (mut ended, mut all) = (HashSet::new(), Vec::new());
         for order in orders {
@@ -164,6 +170,31 @@ fn input(lines: &str, jq: &str) -> Arc<Input> {
 #[track_caller]
 fn assert_fails(result: Result<(), String>, text: &str) {
     assert!(result.as_ref().is_err_and(|error| error.contains(text)), "{result:?}");
+}
+
+#[tokio::test]
+async fn lines_that_a_region_has_returned_count_once() {
+    for steps in 0.. {
+        let mut model = Model { is_replicated: true, ..Model::default() };
+        model.run("a,1", STOP).await.unwrap();
+        let backup = model.backup();
+        model.run("a,1 a,2 a,3", STOP).await.unwrap();
+        model.recover(&backup, "a");
+        model.recover(&backup, "ledger");
+        model.lists.insert("a".to_owned(), "123".to_owned());
+
+        let (lines, returned) = ("a,1 a,2 a,3 a,4", Policy { replicated_through: Some(4), ..STOP });
+        assert_fails(model.run(lines, TRUST).await, "--replicated-through");
+        let was_killed = model.kill_after(steps, lines, returned).await;
+        // The ledger keeps the line from the first window on.
+        if model.run(lines, TRUST).await.is_err() {
+            model.run(lines, returned).await.unwrap();
+        }
+        assert_eq!(model.lists(), "a=1234", "killed after {steps} steps");
+        if !was_killed {
+            break;
+        }
+    }
 }
 
 #[tokio::test]

@@ -76,7 +76,7 @@ pub(crate) async fn run(arguments: Arguments, config: &Config, shutdown: &Cancel
     sides.to.check_one_cluster(&sides.credentials.1).await?;
     let route = format!("from {} to {}", sides.from.name(), sides.to.name());
     let (source, target) = sides.clients(&sides.credentials)?;
-    let replicator = Replicator::new(source, target).pass_interval(arguments.pass_interval.0);
+    let replicator = Replicator::new(source, target).audit().pass_interval(arguments.pass_interval.0);
     let replicator = arguments.kind.iter().fold(replicator, Replicator::kind);
     if arguments.status {
         let status = shutdown.run_until_cancelled(replicator.status()).await.context("interrupted")?;

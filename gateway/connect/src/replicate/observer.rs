@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use berth_client::replication::{Notice, Replicator};
+use berth_client::replication::{Error, Notice, Replicator};
 use berth_shared::telemetry::{Counter, Gauge, Metrics};
 use parking_lot::Mutex;
 
@@ -21,6 +21,7 @@ pub(super) struct Observer {
     entities: Counter,
     changed: Counter,
     passes: Counter,
+    discards: Counter,
     pass_running: Gauge,
     unmatched_kinds: Gauge,
     refusals: Warning,
@@ -57,6 +58,10 @@ impl Observer {
             entities: counter("berth_connect_replication_entities_total", "States that the target has merged."),
             changed: counter("berth_connect_replication_changed_total", "Merges that had news for the target."),
             passes: counter("berth_connect_replication_passes_total", "Full passes that have ended."),
+            discards: counter(
+                "berth_connect_replication_discards_total",
+                "Entities whose writes after a deletion may have been discarded by another region's deletions.",
+            ),
             pass_running: gauge("berth_connect_replication_pass_running", "1 during a full pass."),
             unmatched_kinds: gauge("berth_connect_replication_unmatched_kinds", "Kinds that only one cluster has."),
             refusals: warning("berth_connect_replication_refusals_total", "Merges that were refused for their size."),
@@ -104,6 +109,15 @@ impl Observer {
                     tracing::info!("the recent changes have arrived");
                 }
             }
+            // Each is logged, because nothing else tells which writes to repeat.
+            Notice::Discarded { kind, id, side } => {
+                self.discards.increment();
+                tracing::warn!(
+                    entity = presentable(&format!("{kind}/{id}")),
+                    "the {side} has written to an entity after deleting it, but another region has deleted it more often, \
+                     possibly without having seen those writes; they are discarded, and the {side}'s history has them"
+                );
+            }
             warning => self.warn(warning),
         }
     }
@@ -127,7 +141,12 @@ impl Observer {
             }
             Notice::Failed(error) if self.retries.count() => {
                 *self.is_interrupted.lock() = true;
-                tracing::warn!(cause = presentable(&error.to_string()), "replication is delayed, and tries again");
+                let cause = presentable(&error.to_string());
+                if matches!(error, Error::Copied { .. }) {
+                    tracing::error!(cause, "replication has stopped");
+                } else {
+                    tracing::warn!(cause, "replication is delayed, and tries again");
+                }
             }
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! Stops a flow that writes to Berth, or keeps its positions there, after a recovery or restore. Its positions and its effects
 //! may then be from different times. The lineage that the flow has accepted is in the entity `berth-import/FLOW/lineage`.
 
-use berth_client::{Client, Code};
+use berth_client::Client;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OnceCell};
 use tokio::time::Instant;
@@ -54,8 +54,8 @@ impl Guard {
         }
         let cause = format!(
             "Berth was recovered or restored, and may have lost commands or positions of this flow. `berth-connect reset {}` \
-             sends all records again, which repeats commands from the feed whose idempotency keys have expired. `resume` goes \
-             on without the lost commands",
+             sends all records again, which repeats commands from the feed whose idempotency keys have expired, and those to \
+             replicated kinds that another region returns. `resume` goes on without the lost commands",
             self.flow
         );
         Err(Error::Gap { cause, resume: Some(String::new()) })
@@ -77,7 +77,7 @@ impl Guard {
         let look = || async {
             match self.entity().load::<Stored>().await {
                 Ok(Some(_)) | Err(store::Error::Foreign(_)) => self.lineage.require(),
-                Err(error) if !is_unavailable(&error) => return Err(Error::Outage(error.to_string())),
+                Err(error) if !error.is_unavailable() => return Err(Error::Outage(error.to_string())),
                 Ok(None) | Err(_) => {}
             }
             Ok(())
@@ -108,7 +108,7 @@ impl Guard {
         };
         match stored.await {
             Ok(stored) => Ok(stored),
-            Err(error) if is_unavailable(&error) => {
+            Err(error) if error.is_unavailable() => {
                 let flow = &self.flow;
                 tracing::warn!(
                     flow,
@@ -121,13 +121,6 @@ impl Guard {
             Err(error @ store::Error::Foreign(_)) => Err(Error::Fatal(error.to_string())),
             Err(error) => Err(Error::Outage(error.to_string())),
         }
-    }
-}
-
-fn is_unavailable(error: &store::Error) -> bool {
-    match error {
-        store::Error::Call { error, .. } => error.code() == Some(&Code::Forbidden),
-        error => matches!(error, store::Error::NoKind),
     }
 }
 

@@ -7,6 +7,7 @@
 //! 4. Outages are retried for ever, and never make a dead letter.
 //! 5. A record that has a dead letter, or the receipt of its replay, is not sent again when its page is read again.
 
+mod binding;
 mod guard;
 mod leases;
 mod operator;
@@ -20,6 +21,7 @@ mod testing;
 mod tests;
 mod worker;
 
+pub(crate) use binding::Binding;
 pub(crate) use guard::Guard;
 pub(crate) use leases::check as check_leases;
 pub(crate) use operator::{Repair, repair};
@@ -38,4 +40,6 @@ pub(crate) struct Flow {
     pub(crate) dead_letters: Option<Box<dyn DeadLetters>>,
     /// Only for a flow that sends commands, or keeps its source's positions in Berth.
     pub(crate) guard: Option<Guard>,
+    /// Only for a sink that is a database.
+    pub(crate) binding: Option<Binding>,
 }

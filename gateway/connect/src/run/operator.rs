@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_client::{Assignment, Client, Code, Group, ManualMember, Report};
 use tokio::time::{Instant, sleep};
 
+use super::binding::Objection;
 use super::{Flow, Runtime, leases, position};
 use crate::driver::{Error, Receipts, Sharing, Source};
 
@@ -161,6 +162,9 @@ async fn reset(
             position::replace(runtime, source, &partition, position::RESET).await?;
         }
     }
+    if let Some(binding) = &runtime.flow.binding {
+        binding.accept(runtime, source).await?;
+    }
     say(&format!("{} begins again", source.name()));
     Ok(())
 }
@@ -173,13 +177,27 @@ async fn resume(
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
     let stores_positions = runtime.flow.sink.stores_positions();
-    let mut has_gaps = false;
+    let (mut has_gaps, mut objection) = (false, None);
+    if let Some(cause) = source.accept_server().await? {
+        has_gaps = true;
+        say(&format!("{} continues after: {cause}", source.name()));
+    }
     for (index, partition) in partitions(source, assignment).await?.iter().enumerate() {
         let held = source.feed().map(|_| &assignment.held[index]);
-        let stored = match stores_positions {
-            true => position::open(runtime, source, partition).await?.position,
-            false => held.and_then(|held| held.cursor.clone()),
+        let reported = held.and_then(|held| held.cursor.clone());
+        let mut stored = match stores_positions {
+            true => position::find(runtime, source, partition).await?,
+            false => reported.clone(),
         };
+        if let Some(binding) = &runtime.flow.binding {
+            let found = binding.objection(runtime, source, stored.is_none().then_some(partition.as_str())).await?;
+            // Other sources keep their own positions, and begin there.
+            if let (Some(Objection::Missing), None, Some(cursor)) = (found, &stored, reported) {
+                position::replace(runtime, source, partition, &cursor).await?;
+                stored = Some(cursor);
+            }
+            objection = objection.or(found);
+        }
         let Some((cause, resumed)) = after_gaps(source, partition, stored).await? else { continue };
         match held {
             Some(held) => {
@@ -194,7 +212,11 @@ async fn resume(
         has_gaps = true;
         say(&format!("{} continues after: {cause}", position::name(source, partition)));
     }
-    if !has_gaps {
+    // This comes last, so that a repair that fails or is killed leaves the flow stopped.
+    if let (Some(binding), Some(objection)) = (&runtime.flow.binding, objection) {
+        binding.accept(runtime, source).await?;
+        say(&format!("{} continues after: {objection}", source.name()));
+    } else if !has_gaps {
         say(&format!("{} has no gap, and continues where it was", source.name()));
     }
     Ok(())

@@ -17,7 +17,22 @@ const PARTITIONS_MAX: u16 = 64;
 
 /// Opens a partition at the sink. The position is `None` if the partition begins where its source says.
 pub(super) async fn open(runtime: &Runtime, source: &dyn Source, partition: &str) -> Result<Opened, Error> {
-    let Opened { writer, position } = open_stored(runtime, source, partition).await?;
+    let mut opened = open_stored(runtime, source, partition).await?;
+    if let Some(binding) = &runtime.flow.binding {
+        opened = binding.admit(runtime, source, partition, opened).await?;
+    }
+    resolve(runtime, source, partition, opened).await
+}
+
+/// The position that a partition has, whether or not it can be trusted.
+pub(super) async fn find(runtime: &Runtime, source: &dyn Source, partition: &str) -> Result<Option<String>, Error> {
+    let opened = open_stored(runtime, source, partition).await?;
+    Ok(resolve(runtime, source, partition, opened).await?.position)
+}
+
+/// Replaces the marks by what they stand for.
+async fn resolve(runtime: &Runtime, source: &dyn Source, partition: &str, opened: Opened) -> Result<Opened, Error> {
+    let Opened { writer, position } = opened;
     let position = match position {
         Some(position) if position.starts_with(DOUBLED) => {
             let cause = "the sink has positions of a consumer group with more partitions, which has been deleted; double \

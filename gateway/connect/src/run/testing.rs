@@ -65,6 +65,7 @@ impl World {
             sink: Box::new(self.clone()),
             dead_letters: Some(Box::new(self.clone())),
             guard: None,
+            binding: None,
         }
     }
 

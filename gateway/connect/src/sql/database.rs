@@ -32,6 +32,14 @@ pub(super) struct Dialect {
     pub record_time: &'static str,
     /// Ends a transaction that has locked the position of flow `$1` and partition `$2`.
     pub evict: Option<&'static str>,
+    /// The function that makes a JSON object of names and values.
+    pub object: &'static str,
+    /// Selects a text that is the same for all names of a table. `$1` is a name as SQL, and `$2` its last part.
+    pub identity: &'static str,
+    /// Selects the type of that table's column `$3`, unless it holds numbers.
+    pub type_unless_number: &'static str,
+    /// What to do about an outbox whose ids have no order.
+    pub order_remedy: &'static str,
 }
 
 /// A statement with the values of `$1`, `$2` and so on.
@@ -74,6 +82,10 @@ pub(super) enum Failure {
     /// The address, the credentials or a certificate is at fault.
     #[error("{0}")]
     Access(String),
+    /// The database is no longer the one that was opened.
+    #[error("{0}")]
+    #[cfg_attr(not(feature = "sqlite"), expect(dead_code, reason = "only a file can be replaced while it is open"))]
+    Replaced(String),
     #[error("{0}")]
     Outage(String),
 }
@@ -93,7 +105,7 @@ impl Failure {
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Value(cause) => Self::Fatal(cause),
+            Failure::Value(cause) | Failure::Replaced(cause) => Self::Fatal(cause),
             other => Self::Outage(other.to_string()),
         }
     }

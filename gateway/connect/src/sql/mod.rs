@@ -18,8 +18,3 @@ mod tests;
 pub(crate) use postgres::{postgres_dead_letters, postgres_sink, postgres_source};
 #[cfg(feature = "sqlite")]
 pub(crate) use sqlite::{sqlite_dead_letters, sqlite_sink, sqlite_source};
-
-/// 32 random hexadecimal digits.
-fn random_name() -> String {
-    format!("{:032x}", rand::random::<u128>())
-}

@@ -10,9 +10,10 @@ use serde::Deserialize;
 use tokio::sync::OnceCell;
 
 use super::database::{Applied, Database, Failure, Input, Step, Work};
-use super::states::{States, Verdict};
+use super::states::{Sample, States, Verdict};
 use super::table::{Layout, Table};
 use crate::driver::{Batch, BoxFuture, Context, Error, Invalid, Opened, Receipts, Record, Reply, Sink, Unfit, Writer};
+use crate::witness::random_name;
 
 const POSITIONS: Layout<'_> = Layout {
     table: "berth_positions",
@@ -23,6 +24,7 @@ const TAKE_OVER: &str = "insert into berth_positions (flow, partition, holder, p
                          on conflict (flow, partition) do update set holder = excluded.holder returning position";
 const ADVANCE: &str =
     "update berth_positions set position = $5 where flow = $1 and partition = $2 and holder = $3 and position = $4";
+const LOOK_UP: &str = "select position from berth_positions where flow = $1 and partition = $2";
 
 /// The setting `sql`.
 #[derive(Debug, Deserialize)]
@@ -41,7 +43,11 @@ struct Shared {
     statements: Vec<String>,
     uses_id: bool,
     states: Option<States>,
+    /// The statement that begins a page's transaction.
+    advance: String,
     is_checked: OnceCell<()>,
+    /// A process creates the table only once. If it vanishes later, a restore may be under way, which a new table would spoil.
+    has_positions: OnceCell<()>,
 }
 
 struct PartitionWriter {
@@ -50,6 +56,7 @@ struct PartitionWriter {
     holder: String,
     /// Empty before the first commit.
     position: String,
+    sample: Option<Sample>,
 }
 
 pub(super) fn build(
@@ -73,8 +80,13 @@ pub(super) fn build(
         return Err(Invalid::new("sql", "must use $1, which is the record as JSON"));
     }
     let uses_id = states.is_none() && statements.iter().any(|statement| statement.contains("$2"));
-    let (flow, is_checked) = (context.flow.clone(), OnceCell::new());
-    Ok(Box::new(SqlSink(Arc::new(Shared { database, flow, statements, uses_id, states, is_checked }))))
+    let advance = match &states {
+        Some(states) => format!("{ADVANCE} and not exists ({})", states.lost_sample()),
+        None => ADVANCE.to_owned(),
+    };
+    let (flow, is_checked, has_positions) = (context.flow.clone(), OnceCell::new(), OnceCell::new());
+    let shared = Shared { database, flow, statements, uses_id, states, advance, is_checked, has_positions };
+    Ok(Box::new(SqlSink(Arc::new(shared))))
 }
 
 impl Sink for SqlSink {
@@ -88,42 +100,77 @@ impl Sink for SqlSink {
 
     fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
         Box::pin(async {
-            let (database, dialect) = (&*self.0.database, self.0.database.dialect());
+            let dialect = self.0.database.dialect();
             let key = if self.0.states.is_some() { "table" } else { "sql" };
             self.0
                 .is_checked
                 .get_or_try_init(|| self.0.check_statements())
                 .await
                 .map_err(|failure| failure.unfit(key, dialect))?;
-            POSITIONS.ensure(database).await.map_err(|failure| failure.unfit(dialect.key, dialect))
+            self.0.ensure_positions().await.map_err(|failure| failure.unfit(dialect.key, dialect))
         })
     }
 
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
         Box::pin(async move {
-            let (sink, holder) = (&self.0, super::random_name());
+            let (sink, holder) = (&self.0, random_name());
             let database = &*sink.database;
-            let partition = sink.states.as_ref().map(States::prefix).unwrap_or_default() + partition;
-            POSITIONS.ensure(database).await?;
+            let partition = sink.stored_name(partition);
+            // The check at the start is skipped if the server is down then. A database that fails it is left as it is.
+            if sink.states.is_none() {
+                sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
+            }
+            sink.ensure_positions().await?;
             // A frozen holder may have the row locked.
             if let Some(evict) = database.dialect().evict {
-                database.run(&[Step(evict, &[&sink.flow, &partition])]).await?;
+                database.run(&[Step(evict, &[&sink.flow, &partition])]).await.map_err(explain)?;
             }
-            // The check at the start is skipped if the server is down then.
             sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
-            let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, &partition, &holder])]).await?;
+            let sample = match &sink.states {
+                Some(states) => Some(states.open(database, &sink.flow, &partition).await.map_err(explain)?),
+                None => None,
+            };
+            let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, &partition, &holder])]).await.map_err(explain)?;
             let position = rows.into_iter().flatten().next().unwrap_or_default();
             let stored = (!position.is_empty()).then(|| position.clone());
-            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position };
+            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position, sample };
             Ok(Opened { writer: Box::new(writer), position: stored })
+        })
+    }
+
+    fn position<'a>(&'a self, partition: &'a str) -> Reply<'a, Option<String>> {
+        Box::pin(async move {
+            let sink = &self.0;
+            sink.ensure_positions().await?;
+            let rows = sink.database.run(&[Step(LOOK_UP, &[&sink.flow, &sink.stored_name(partition)])]).await;
+            Ok(rows.map_err(explain)?.into_iter().flatten().find(|position| !position.is_empty()))
         })
     }
 }
 
+/// Says what to do about a table of connect that has vanished.
+fn explain(failure: Failure) -> Failure {
+    match failure {
+        Failure::MissingTable(cause) => Failure::MissingTable(format!(
+            "{cause}. The flow waits for a restore of the table. If none comes, restart the flow; it then fills a table of \
+             states again, and otherwise stops for `berth-connect resume` or `reset`"
+        )),
+        other => other,
+    }
+}
+
 impl Shared {
+    fn stored_name(&self, partition: &str) -> String {
+        self.states.as_ref().map(States::prefix).unwrap_or_default() + partition
+    }
+
+    async fn ensure_positions(&self) -> Result<(), Failure> {
+        self.has_positions.get_or_try_init(|| POSITIONS.ensure(&*self.database)).await.copied()
+    }
+
     async fn check_statements(&self) -> Result<(), Failure> {
         if let Some(states) = &self.states {
-            POSITIONS.ensure(&*self.database).await?;
+            self.ensure_positions().await?;
             states.ensure(&*self.database).await?;
         }
         for statement in &self.statements {
@@ -158,7 +205,10 @@ impl Writer for PartitionWriter {
             let mut records = sink.admit(batch).await?;
             let next = batch.position.unwrap_or_default();
             let parameters = [&*sink.flow, &self.partition, &self.holder, &self.position, next];
-            let fence = batch.position.map(|_| Step(ADVANCE, &parameters));
+            let fence = batch.position.map(|_| Step(&sink.advance, &parameters));
+            if let Some(sample) = &mut self.sample {
+                sample.prepare(&*sink.database, &records).await?;
+            }
             // Each round removes at least one record. Dead letters are written between transactions, because they may need the
             // same locks.
             loop {
@@ -178,6 +228,9 @@ impl Writer for PartitionWriter {
             }
             if let Some(position) = batch.position {
                 position.clone_into(&mut self.position);
+            }
+            if let (Some(sample), Some(states)) = (&mut self.sample, &sink.states) {
+                sample.choose(&*sink.database, &states.table, &records).await?;
             }
             Ok(())
         })

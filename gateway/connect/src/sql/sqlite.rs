@@ -1,6 +1,7 @@
 //! SQLite, through one connection per role. Each transaction runs to its end on a blocking thread, so it never waits for the runner
 //! while it holds the file's lock.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::database::{Answer, Applied, Database, Dialect, Failure, Rows, Step, Work};
+use super::outbox::Columns;
 use super::sink::Statements;
 use super::table::Table;
 use super::{dead_letters, outbox, sink};
@@ -25,6 +27,11 @@ const DIALECT: Dialect = Dialect {
     serial: "integer primary key",
     record_time: "$1->>'time'",
     evict: None,
+    object: "json_object",
+    identity: "select lower($2)",
+    type_unless_number: "select type from pragma_table_info($2) where lower(name) = lower($3) \
+                         and type <> '' and type not like '%int%' and type not like 'num%'",
+    order_remedy: "set columns.order = \"rowid\"",
 };
 
 #[derive(Debug, Deserialize)]
@@ -40,6 +47,8 @@ pub(crate) struct SinkSettings {
 pub(crate) struct SourceSettings {
     sqlite: PathBuf,
     outbox: Table,
+    #[serde(default)]
+    columns: Columns,
 }
 
 #[derive(Debug, Deserialize)]
@@ -55,7 +64,7 @@ pub(crate) async fn sqlite_sink(settings: SinkSettings, context: &Context) -> Re
 }
 
 pub(crate) async fn sqlite_source(settings: SourceSettings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
-    Ok(outbox::build(Sqlite::boxed(settings.sqlite, false)?, settings.outbox, context))
+    Ok(outbox::build(Sqlite::boxed(settings.sqlite, false)?, settings.outbox, settings.columns, context))
 }
 
 pub(crate) async fn sqlite_dead_letters(
@@ -69,8 +78,11 @@ struct Sqlite {
     path: PathBuf,
     /// False where the role needs a table of the user, which a new file would lack.
     may_create: bool,
-    connection: Arc<Mutex<Option<Connection>>>,
+    connection: Arc<Mutex<Option<(Connection, FileId)>>>,
 }
+
+/// The device and inode that a path leads to, if any.
+type FileId = Option<(u64, u64)>;
 
 /// A [`Step`] that can move to another thread.
 struct OwnedStep(String, Vec<String>);
@@ -91,13 +103,18 @@ impl Sqlite {
         let mut slot = self.connection.clone().lock_owned().await;
         let (path, may_create, work) = (self.path.clone(), self.may_create, prepare());
         let task = tokio::task::spawn_blocking(move || {
-            let mut connection = slot.take().map_or_else(|| open(&path, may_create), Ok)?;
-            let result = work(&mut connection)?;
-            *slot = Some(connection);
-            Ok(result)
+            let (mut connection, file) = match slot.take() {
+                Some(open) => open,
+                None => (open(&path, may_create).map_err(|error| failure(&path, &error))?, file_id(&path)),
+            };
+            // A commit to a file that has lost its name would vanish, so the name is checked afterwards too.
+            let result = (file_id(&path) == file).then(|| work(&mut connection)).filter(|_| file_id(&path) == file);
+            if !matches!(result, Some(Err(_))) {
+                *slot = Some((connection, file));
+            }
+            result.ok_or_else(|| replaced(&path))?.map_err(|error| failure(&path, &error))
         });
-        let result = task.await.map_err(|error| Failure::Outage(error.to_string()))?;
-        result.map_err(|error| failure(&self.path, &error))
+        task.await.map_err(|error| Failure::Outage(error.to_string()))?
     }
 }
 
@@ -133,7 +150,13 @@ impl Database for Sqlite {
         Box::pin(self.with(move || {
             let (fence, statements) = (work.fence.map(OwnedStep::from), work.statements.to_vec());
             let inputs: Vec<_> = work.inputs.iter().map(|input| [input.value.to_owned(), input.id.clone()]).collect();
-            move |connection: &mut Connection| apply(connection, fence, &statements, &inputs)
+            move |connection: &mut Connection| match apply(connection, fence, &statements, &inputs) {
+                Err(error) if is_of_foreign_key(&error) && !inputs.is_empty() => {
+                    let index = find_orphan(connection, &statements, &inputs)?;
+                    Ok(Applied::Refused(vec![(index, format!("SQLite says: {error}"))]))
+                }
+                result => result,
+            }
         }))
     }
 }
@@ -142,6 +165,19 @@ impl From<Step<'_>> for OwnedStep {
     fn from(Step(sql, values): Step<'_>) -> Self {
         Self(sql.to_owned(), values.iter().map(|value| (*value).to_owned()).collect())
     }
+}
+
+fn file_id(path: &Path) -> FileId {
+    path.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+/// The new file is not opened, because SQLite would apply the old one's write-ahead log to it.
+fn replaced(path: &Path) -> Failure {
+    let path = path.display();
+    Failure::Replaced(format!(
+        "{path} was removed or replaced while the flow had it open. Stop the flow, and delete {path}-wal and {path}-shm if the \
+         former file has left them"
+    ))
 }
 
 fn open(path: &Path, may_create: bool) -> rusqlite::Result<Connection> {
@@ -200,6 +236,28 @@ fn apply(
     Ok(Applied::Committed)
 }
 
+/// A deferred foreign key fails at the commit, where it names no record. Each check reads whole tables, so this bisects the page.
+fn find_orphan(connection: &mut Connection, statements: &[String], inputs: &[[String; 2]]) -> rusqlite::Result<usize> {
+    let mut transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    let orphans = |connection: &Connection| {
+        connection.query_row("select count(*) from pragma_foreign_key_check", [], |row| row.get::<_, i64>(0))
+    };
+    let (before, mut good, mut bad) = (orphans(&transaction)?, 0, inputs.len());
+    while bad - good > 1 {
+        let (middle, savepoint) = (usize::midpoint(good, bad), transaction.savepoint()?);
+        for input in &inputs[good..middle] {
+            statements.iter().try_for_each(|sql| query(&mut *savepoint.prepare_cached(sql)?, input).map(drop))?;
+        }
+        if orphans(&savepoint)? > before {
+            bad = middle;
+        } else {
+            savepoint.commit()?;
+            good = middle;
+        }
+    }
+    Ok(good)
+}
+
 /// SQLite takes `$2` for a name, and numbers names in the order of their appearance.
 fn bind(statement: &mut Statement<'_>, values: &[impl AsRef<str>]) -> rusqlite::Result<()> {
     for index in 1..=statement.parameter_count() {
@@ -224,6 +282,10 @@ fn is_of_value(error: &rusqlite::Error) -> bool {
         error.sqlite_error_code(),
         Some(ErrorCode::ConstraintViolation | ErrorCode::TypeMismatch | ErrorCode::TooBig)
     )
+}
+
+fn is_of_foreign_key(error: &rusqlite::Error) -> bool {
+    error.sqlite_error().is_some_and(|error| error.extended_code.get() == rusqlite::ffi::SQLITE_CONSTRAINT_FOREIGNKEY)
 }
 
 fn failure(path: &Path, error: &rusqlite::Error) -> Failure {

@@ -1,4 +1,7 @@
 //! The table of current states, which a sink maintains in place of a user's statement.
+//!
+//! A table that has lost its rows is filled again. To notice that, each partition keeps the key of one row that it has written in
+//! `berth_positions`, under `PARTITION#row`. Only that partition removes the row, and its pages commit only while the row exists.
 
 use std::borrow::Cow;
 
@@ -18,6 +21,14 @@ const REWIND: &str = "update berth_positions set position = '' where substr(part
 pub(super) struct States {
     pub table: Table,
     pub client: Client,
+}
+
+/// The row by which a partition notices that the table was emptied.
+pub(super) struct Sample {
+    flow: String,
+    /// Its name in `berth_positions`, where `holder` has the row's kind and `position` its id.
+    name: String,
+    key: Option<[String; 2]>,
 }
 
 pub(super) enum Verdict {
@@ -47,13 +58,37 @@ impl States {
         format!("{}/", self.table.name())
     }
 
-    /// A table that has been dropped is filled again.
+    /// A table that has been dropped or is empty is filled again.
     pub(super) async fn ensure(&self, database: &dyn Database) -> Result<(), Failure> {
         let Dialect { json, time, .. } = database.dialect();
         let columns = [("kind", "text"), ("id", "text"), ("version", "bigint"), ("updated", *time), ("state", *json)];
         Layout { table: &self.table.to_string(), columns: &columns, constraints: &["primary key (kind, id)"] }
             .ensure_with(database, &[Step(REWIND, &[&self.prefix()])])
-            .await
+            .await?;
+        let rewind = format!("{REWIND} and position <> '' and not exists (select 1 from {})", self.table);
+        database.run(&[Step(&rewind, &[&self.prefix()])]).await.map(drop)
+    }
+
+    /// Selects a row if the sample of flow `$1` and partition `$2` has vanished from the table.
+    pub(super) fn lost_sample(&self) -> String {
+        format!(
+            "select 'x' from berth_positions as sample where sample.flow = $1 and sample.partition = $2 || '#row' \
+             and sample.position <> '' and not exists \
+             (select 1 from {} as kept where kept.kind = sample.holder and kept.id = sample.position)",
+            self.table
+        )
+    }
+
+    /// Returns a partition's sample. If that has vanished, all partitions start again.
+    pub(super) async fn open(&self, database: &dyn Database, flow: &str, partition: &str) -> Result<Sample, Failure> {
+        if !database.run(&[Step(&self.lost_sample(), &[flow, partition])]).await?.is_empty() {
+            tracing::warn!(flow, table = self.table.name(), "the table has lost rows, and is filled again");
+            database.run(&[Step(REWIND, &[&self.prefix()])]).await?;
+        }
+        let name = format!("{partition}#row");
+        let find = "select holder, position from berth_positions where flow = $1 and partition = $2 and position <> ''";
+        let key = database.run(&[Step(find, &[flow, &name])]).await?.concat().try_into().ok();
+        Ok(Sample { flow: flow.to_owned(), name, key })
     }
 
     /// A deletion and an erasure both remove the row. Versions are not compared, because they may fall after a recovery.
@@ -93,4 +128,45 @@ impl States {
         };
         Ok(if is_current { Verdict::Apply } else { Verdict::Superseded })
     }
+}
+
+impl Sample {
+    /// Gives the row up if the page is about to delete it.
+    pub(super) async fn prepare(&mut self, database: &dyn Database, records: &[&Record]) -> Result<(), Failure> {
+        let mut likely = records.iter().filter(|record| record.value.get().contains(DELETED));
+        if self.key.is_some() && likely.any(|record| key_of(record, DELETED) == self.key) {
+            let clear = "update berth_positions set position = '' where flow = $1 and partition = $2";
+            database.run(&[Step(clear, &[&self.flow, &self.name])]).await?;
+            self.key = None;
+        }
+        Ok(())
+    }
+
+    /// Takes a row of a committed page, unless there is a sample. A trigger may have kept the row out of the table.
+    pub(super) async fn choose(
+        &mut self,
+        database: &dyn Database,
+        table: &Table,
+        records: &[&Record],
+    ) -> Result<(), Failure> {
+        if self.key.is_some() {
+            return Ok(());
+        }
+        // The rows of replays belong to other partitions.
+        let mut own = records.iter().rev().filter(|record| !record.is_replay());
+        let Some([kind, id]) = own.find_map(|record| key_of(record, SUMMARY)) else { return Ok(()) };
+        let store = format!(
+            "insert into berth_positions (flow, partition, holder, position) select $1, $2, kind, id from {table} \
+             where kind = $3 and id = $4 on conflict (flow, partition) \
+             do update set holder = excluded.holder, position = excluded.position returning holder, position"
+        );
+        self.key = database.run(&[Step(&store, &[&self.flow, &self.name, &kind, &id])]).await?.concat().try_into().ok();
+        Ok(())
+    }
+}
+
+/// The kind and id of a record, if it has this type.
+fn key_of(record: &Record, event_type: &str) -> Option<[String; 2]> {
+    let change: Change<'_> = serde_json::from_str(record.value.get()).ok()?;
+    (change.event_type == event_type).then(|| [change.kind.into_owned(), change.id.into_owned()])
 }

@@ -19,6 +19,24 @@ impl Table {
     pub(super) fn name(&self) -> &str {
         &self.0
     }
+
+    /// The name without its schema.
+    pub(super) fn bare_name(&self) -> &str {
+        self.0.split_once('.').map_or(&self.0, |(_, name)| name)
+    }
+
+    pub(super) async fn is_same_as(&self, other: &Self, database: &dyn Database) -> Result<bool, Failure> {
+        if !self.bare_name().eq_ignore_ascii_case(other.bare_name()) {
+            return Ok(false);
+        }
+        let identity = database.dialect().identity;
+        let own = database.run(&[Step(identity, &[&self.to_string(), self.bare_name()])]).await?;
+        match database.run(&[Step(identity, &[&other.to_string(), other.bare_name()])]).await {
+            // The role may not look into that schema, so it is another one.
+            Err(Failure::Statement(_)) => Ok(false),
+            found => Ok(found? == own),
+        }
+    }
 }
 
 impl TryFrom<String> for Table {
@@ -82,7 +100,7 @@ impl Layout<'_> {
         format!("create table {} ({})", self.table, parts.join(", "))
     }
 
-    fn explain(&self, failure: Failure) -> Failure {
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
         let explained = format!("{failure}; the flow needs this table: {}", self.creation());
         match failure {
             Failure::MissingTable(_) => Failure::MissingTable(explained),

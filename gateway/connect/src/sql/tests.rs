@@ -23,7 +23,15 @@ struct Fixture {
 
 impl Fixture {
     fn new(schema: &str) -> Self {
-        let context = Context::new("flow", berth_client::Client::new("http://127.0.0.1:1").unwrap());
+        // This Berth lets the flow keep nothing.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let client = berth_client::Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let refusal =
+            (http::StatusCode::FORBIDDEN, [("content-type", "application/problem+json")], r#"{"code":"forbidden"}"#);
+        let berth = axum::Router::new().fallback(move || async move { refusal });
+        tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), berth).into_future());
+        let context = Context::new("flow", client);
         let fixture = Self { folder: tempfile::tempdir().unwrap(), context, rejected: Mutex::default() };
         fixture.connection().execute_batch(schema).unwrap();
         fixture
@@ -96,6 +104,71 @@ async fn a_refused_record_leaves_nothing_of_its_statements() {
         fixture.write(&mut *writer, &["1", "500", "2", "\"{\"", "3"], Some("end")).await.unwrap();
         assert_eq!([fixture.numbers("numbers"), fixture.numbers("seen")], ["1,2,3", "1,2,3"], "{insert}");
         assert_eq!(*fixture.rejected.lock(), ["500", "\"{\""]);
+    }
+}
+
+#[tokio::test]
+async fn a_deferred_foreign_key_names_its_record() {
+    let fixture = Fixture::new(
+        "create table seen (n integer primary key); insert into seen values (1), (2), (3); \
+         create table numbers (n integer references seen deferrable initially deferred)",
+    );
+    let mut writer = fixture.sink(json!("insert into numbers values ($1)")).await.open("0").await.unwrap().writer;
+    fixture.write(&mut *writer, &["7", "1", "2", "8", "3", "9"], Some("end")).await.unwrap();
+    assert_eq!([fixture.numbers("numbers"), fixture.rejected.lock().join(",")], ["1,2,3", "7,8,9"]);
+}
+
+#[tokio::test]
+async fn a_replaced_file_takes_no_write() {
+    let fixture = Fixture::new(&format!("pragma journal_mode = wal; {NUMBERS}"));
+    let mut writer = fixture.sink(json!("insert into numbers values ($1)")).await.open("0").await.unwrap().writer;
+    let [file, copy] = ["db", "copy"].map(|name| fixture.folder.path().join(name));
+    std::fs::copy(&file, &copy).unwrap();
+    std::fs::rename(copy, file).unwrap();
+    let result = fixture.write(&mut *writer, &["1"], Some("one")).await;
+    assert!(matches!(&result, Err(Error::Fatal(cause)) if cause.contains("was removed or replaced")), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_running_outbox_notices_a_restore_without_a_role() {
+    let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values (1)"));
+    let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();
+    let mut reader = source.open("0", None).await.unwrap();
+    assert_eq!(reader.pull(9).await.unwrap().records.len(), 1);
+    let restore = "update outbox set berth_number = null; update berth_outboxes set last_number = 0";
+    fixture.connection().execute_batch(restore).unwrap();
+    assert!(matches!(reader.pull(9).await, Err(Error::Gap { .. })));
+    assert!(matches!(source.open("0", None).await.map(drop), Err(Error::Gap { .. })));
+}
+
+#[tokio::test]
+async fn an_outbox_is_read_by_its_named_columns() {
+    let fixture = Fixture::new(
+        "create table events (uuid text primary key, topic text, body text, berth_number bigint unique); \
+         insert into events values ('b', 'x', '1', null), ('a', 'y', null, null), ('c', 'z', '1, \"topic\": 2', null)",
+    );
+    let mut columns = json!({ "id": "uuid", "key": "topic", "payload": "body", "with": ["topic"] });
+    for (order, refusal) in [(Value::Null, "rowid"), (json!("rwid"), "no such column"), (json!("rowid"), "")] {
+        columns["order"] = order;
+        let settings = fixture.settings(json!({ "outbox": "events", "columns": columns }));
+        let source = sqlite_source(settings, &fixture.context).await.unwrap();
+        if !refusal.is_empty() {
+            assert!(source.check().await.unwrap_err().to_string().contains(refusal));
+            continue;
+        }
+        let page = source.open("0", None).await.unwrap().pull(9).await.unwrap();
+        let records: Vec<_> = page.records.iter().map(|record| (&*record.key, record.value.get())).collect();
+        assert_eq!(records, [("x", r#"{"topic":"x","payload":1}"#), ("y", r#"{"topic":"y","payload":null}"#)]);
+        assert_eq!(page.unreadable.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn an_outbox_has_one_spelling() {
+    let fixture = Fixture::new(OUTBOX);
+    for (name, is_accepted) in [("outbox", true), ("main.outbox", false), ("OUTBOX", false), ("outbox", true)] {
+        let source = sqlite_source(fixture.settings(json!({ "outbox": name })), &fixture.context).await.unwrap();
+        assert_eq!(source.check().await.is_ok(), is_accepted, "{name}");
     }
 }
 

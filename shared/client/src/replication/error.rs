@@ -43,6 +43,12 @@ pub enum Error {
         "there are {0} replicated kinds, but one feed selects at most 64; run several connectors, each with some of the kinds"
     )]
     TooManyKinds(usize),
+    #[error(
+        "the source is a copy of a cluster that the target also replicates, or was started from older copies of its disks, so \
+         the writes of one would replace those of the other. Start the new region empty, or restore it from an archive. If only \
+         this one is left, and lost writes may stay lost, delete the entity berth-replication/{id} in the target"
+    )]
+    Copied { id: String },
     /// One entity could not be read or merged. The others go on, but the position waits for it.
     #[error("the {side} answers {code} for {kind}/{id}: {detail}")]
     Entity { side: Side, kind: String, id: String, code: String, detail: String },

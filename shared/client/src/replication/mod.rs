@@ -1,7 +1,7 @@
 //! Keeps the replicated kinds of one cluster merged into another, as `berth-connect replicate` does. `deploy/REGIONS.md` is the
 //! manual.
 //!
-//! A [`Replicator`] never interprets a state: it reads it in the source, and the target merges it. A repeated or late merge is
+//! A [`Replicator`] never changes a state: it reads it in the source, and the target merges it. A repeated or late merge is
 //! harmless, so any number of replicators may run between the same clusters, and each may stop or freeze at any moment.
 //!
 //! | file | duty |
@@ -9,9 +9,14 @@
 //! | `session.rs` | rounds that follow the source's feed, and passes over all its entities |
 //! | `transfer.rs` | reading and merging some entities |
 //! | `record.rs` | the position, which the target stores, and when it calls for a pass |
+//! | `pace.rs` | the size of requests over a slow link |
+//! | `copies.rs`, `discards.rs` | the checks of [`Replicator::audit`] |
 //! | `protocol.rs` | the requests |
 
+mod copies;
+mod discards;
 mod error;
+mod pace;
 mod protocol;
 mod record;
 mod session;
@@ -53,6 +58,7 @@ pub struct Replicator {
     /// Empty for all kinds that both clusters have.
     kinds: BTreeSet<String>,
     batch: usize,
+    is_audited: bool,
     pause: Duration,
     pass_interval: Duration,
     wall_clock: Arc<dyn Fn() -> SystemTime + Send + Sync>,
@@ -99,6 +105,13 @@ pub enum Notice {
         kind: String,
         id: String,
     },
+    /// This side has written to the entity after a deletion, and another region has deleted it more often, possibly without having
+    /// seen those writes. They are discarded. It needs [`Replicator::audit`].
+    Discarded {
+        kind: String,
+        id: String,
+        side: Side,
+    },
     /// A request has failed, and will be repeated.
     Failed(Error),
     /// The target has everything that the source had when this round began, except what an unfinished pass will bring.
@@ -140,6 +153,7 @@ impl Replicator {
             target: Cluster::new(target, Side::Target),
             kinds: BTreeSet::new(),
             batch: BATCH_MAX,
+            is_audited: false,
             pause: Duration::from_millis(100),
             pass_interval: Duration::from_secs(24 * 60 * 60),
             wall_clock: Arc::new(time::wall),
@@ -161,7 +175,13 @@ impl Replicator {
         self
     }
 
-    /// Sets the number of entities per request, from 1 to the default of 256.
+    /// Refuses a source that is a copy of another cluster's disks, and gives [`Notice::Discarded`]. That costs a write to each
+    /// cluster every few seconds, and a read for each entity that was ever deleted.
+    pub fn audit(self) -> Self {
+        Self { is_audited: true, ..self }
+    }
+
+    /// Sets the number of entities per request, from 1 to the default of 256. A slow link gets fewer.
     pub fn batch(self, batch: usize) -> Self {
         Self { batch: batch.clamp(1, BATCH_MAX), ..self }
     }
@@ -220,6 +240,9 @@ impl Replicator {
     /// Asks both clusters how far replication is, whichever process does it. Changes nothing.
     pub async fn status(&self) -> Result<Status, Error> {
         let (pair, unmatched) = self.survey().await?;
+        if self.is_audited {
+            copies::check(self, &pair).await?;
+        }
         let record = self.target.load(&pair.record_id(&self.kinds)).await?;
         let is_complete = |record: &Record| record.pair == pair && !record.is_in_needed_pass();
         Ok(Status {

@@ -30,6 +30,8 @@ const FEED_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct Cluster {
     client: Client,
     pub(super) side: Side,
+    /// Replaces the client's time limits for reads and merges.
+    patience: Option<Duration>,
 }
 
 /// The response to `GET /v1/replicas`.
@@ -84,7 +86,16 @@ struct Batch {
 
 impl Cluster {
     pub(super) fn new(client: Client, side: Side) -> Self {
-        Self { client, side }
+        Self { client, side, patience: None }
+    }
+
+    /// The same cluster with the longest time limit that a gateway takes, for one large entity on a slow link.
+    pub(super) fn patient(&self) -> Self {
+        Self { patience: Some(Duration::from_secs(30)), ..self.clone() }
+    }
+
+    pub(super) fn random(&self) -> u64 {
+        self.client.shared.transport.random()
     }
 
     pub(super) async fn describe(&self) -> Result<Description, Error> {
@@ -142,7 +153,7 @@ impl Cluster {
         consistency: Consistency,
     ) -> Result<Vec<Item>, Error> {
         let mut call = Call::new(Method::POST, &["replicas", kind]);
-        call.consistency = consistency;
+        (call.consistency, call.attempt, call.deadline) = (consistency, self.patience, self.patience);
         call.set_body(&json!({ "ids": ids })).map_err(|error| self.failed(error))?;
         let items = self.batch(cluster, &call).await?;
         let is_prefix =
@@ -159,6 +170,7 @@ impl Cluster {
             replicas: &'a [Replica],
         }
         let mut call = Call::new(Method::PATCH, &["replicas", kind]);
+        (call.attempt, call.deadline) = (self.patience, self.patience);
         call.set_body(&Body { replicas }).map_err(|error| self.failed(error))?;
         let items = self.batch(cluster, &call).await?;
         let is_whole = items.iter().map(|item| &item.id).eq(replicas.iter().map(|replica| &replica.id));
@@ -170,8 +182,13 @@ impl Cluster {
 
     /// Returns `None` if there is no record, or one of an unknown layout.
     pub(super) async fn load(&self, id: &str) -> Result<Option<Record>, Error> {
+        Ok(self.load_as(id).await?.map(|(_, record)| record))
+    }
+
+    /// The same for any layout, with the entity's version.
+    pub(super) async fn load_as<T: DeserializeOwned>(&self, id: &str) -> Result<Option<(u64, T)>, Error> {
         match self.ask::<State>(&Call::new(Method::GET, &["entities", RECORD_KIND, id])).await {
-            Ok(stored) => Ok(stored.state_as().ok()),
+            Ok(stored) => Ok(stored.state_as().ok().map(|state| (stored.version, state))),
             Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Deleted)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -179,7 +196,7 @@ impl Cluster {
 
     /// Returns the record's new version. The call has no idempotency key, because a repetition is harmless, and a client's keys
     /// are stored for a day.
-    pub(super) async fn store(&self, id: &str, record: &Record) -> Result<u64, Error> {
+    pub(super) async fn store(&self, id: &str, record: &impl Serialize) -> Result<u64, Error> {
         let mut call = Call::new(Method::POST, &["entities", RECORD_KIND, id, "store"]);
         call.wants_state = false;
         call.set_body(&json!({ "record": record })).map_err(|error| self.failed(error))?;

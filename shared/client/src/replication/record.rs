@@ -140,6 +140,15 @@ impl Pair {
         }
     }
 
+    pub(super) fn opposite(&self) -> Self {
+        Self { source: self.target.clone(), target: self.source.clone(), kinds: self.kinds.clone() }
+    }
+
+    /// The id of the entity by which copies of the source are noticed. Its versions rise only within these two histories.
+    pub(super) fn step_id(&self) -> String {
+        format!("step-{}-{}", self.source.lineage, self.target.lineage)
+    }
+
     /// The id of the record in the target. It names no address, because a cluster may have several.
     pub(super) fn record_id(&self, selected: &BTreeSet<String>) -> String {
         if selected.is_empty() {

@@ -18,10 +18,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::error::{Error, Side};
+use super::pace::Pace;
 use super::protocol::{Listing, PAGE_MAX};
 use super::record::{Pair, Pass, PassReason, Record};
 use super::transfer::Transfer;
-use super::{ERROR_PAUSE, Notice, PlantedBug, Replicator};
+use super::{ERROR_PAUSE, Notice, PlantedBug, Replicator, copies};
 use crate::feed::Feed;
 use crate::problem::Code;
 use crate::time;
@@ -33,6 +34,8 @@ const IDLE_STORE_INTERVAL: Duration = Duration::from_secs(15);
 /// When a pass begins, the rounds keep a cursor up to this age, so that the last changes need not wait for the pass. They skip to
 /// the present from an older one, as in a restored target, so that new changes need not wait for the backlog.
 const CURSOR_AGE_MAX: Duration = Duration::from_secs(60);
+/// Pages of the feed and of listings shrink to this size on a slow link.
+const PAGE_MIN: usize = 16;
 const MERGED_EVENT: &str = "berth-merged";
 
 #[derive(Debug)]
@@ -51,6 +54,7 @@ pub(super) struct Session<'a> {
 #[derive(Debug)]
 struct Reader {
     feed: Feed,
+    pace: Pace,
     /// The position after the entities that were given to the transfer.
     cursor: String,
     /// The entities before `cursor` include all that the source acknowledged before this instant.
@@ -61,6 +65,9 @@ impl<'a> Session<'a> {
     /// Continues from the stored record, or begins a pass if that record, or the previous session with `reason`, calls for one.
     pub(super) async fn open(replicator: &'a Replicator, reason: Option<PassReason>) -> Result<Self, Error> {
         let (pair, unmatched) = replicator.survey().await?;
+        if replicator.is_audited {
+            copies::step(replicator, &pair).await?;
+        }
         let record_id = pair.record_id(&replicator.kinds);
         let stored = replicator.target.load(&record_id).await?;
         if let Some(stored) = &stored {
@@ -95,14 +102,18 @@ impl<'a> Session<'a> {
 
     /// Replicates until a new pass is needed.
     pub(super) async fn run(&self) -> PassReason {
-        let (rounds, passes, keeper) = (pin!(self.rounds()), pin!(self.passes()), pin!(self.keep()));
+        let (rounds, passes, keeper) = (Box::pin(self.rounds()), Box::pin(self.passes()), pin!(self.keep()));
         let work = pin!(async { select(rounds, passes).await.factor_first().0 });
-        select(work, keeper).await.factor_first().0
+        let copies = Box::pin(copies::watch(self.replicator, &self.pair));
+        let care = pin!(async { select(keeper, copies).await.factor_first().0 });
+        select(work, care).await.factor_first().0
     }
 
     async fn rounds(&self) -> PassReason {
         let cursor = self.record.lock().cursor.clone();
-        let mut reader = Reader { feed: feed(self.replicator, &self.pair).cursor(&cursor), cursor, complete_at: None };
+        let (feed, pace) =
+            (feed(self.replicator, &self.pair).cursor(&cursor), Pace::new(PAGE_MIN, page(self.replicator)));
+        let mut reader = Reader { feed, pace, cursor, complete_at: None };
         let mut transfer = Transfer::new(self.replicator, &self.pair);
         loop {
             let began = time::now();
@@ -141,7 +152,10 @@ impl<'a> Session<'a> {
         let mut keys = Vec::new();
         if transfer.has_room() {
             let asked = time::now();
-            let (mut changes, cursor, is_caught_up) = self.replicator.source.changes(&mut reader.feed).await?;
+            reader.feed = reader.feed.clone().limit(reader.pace.size() as u32);
+            let page = self.replicator.source.changes(&mut reader.feed).await;
+            let (mut changes, cursor, is_caught_up) = page.inspect_err(|_| reader.pace.fail(reader.pace.size()))?;
+            reader.pace.succeed(changes.len(), time::now() - asked);
             if self.replicator.has(PlantedBug::SkipsMerged) {
                 changes.retain(|changed| changed.event_type != MERGED_EVENT);
             }
@@ -195,12 +209,15 @@ impl<'a> Session<'a> {
     /// Sends the entities from `pass` on, and notes its progress after each page.
     async fn pass(&self, mut pass: Pass) -> Result<(), PassReason> {
         let mut transfer = Transfer::new(self.replicator, &self.pair);
+        let pace = Pace::new(PAGE_MIN, page(self.replicator));
         while pass.kind < self.pair.kinds.len() || !transfer.is_done() {
             let mut keys = Vec::new();
             if let Some(kind) = self.pair.kinds.get(pass.kind).filter(|_| transfer.has_room()) {
-                let (cluster, limit) = (&self.pair.source.cluster, page(self.replicator));
-                match self.replicator.source.ids(cluster, kind, pass.cursor.as_deref(), limit).await {
+                let (cluster, limit, asked) = (&self.pair.source.cluster, pace.size(), time::now());
+                let listed = self.replicator.source.ids(cluster, kind, pass.cursor.as_deref(), limit).await;
+                match listed.inspect_err(|_| pace.fail(limit)) {
                     Ok(Listing { ids, next, .. }) => {
+                        pace.succeed(ids.len(), time::now() - asked);
                         keys.extend(ids.into_iter().map(|id| (kind.clone(), id)));
                         pass.kind += usize::from(next.is_none());
                         pass.cursor = next;

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use futures_util::{StreamExt, stream};
 
 use super::error::{Error, Side};
+use super::pace::Pace;
 use super::protocol::{Item, PAGE_MAX, Replica};
 use super::record::Pair;
-use super::{Notice, PlantedBug, Replicator};
+use super::{Notice, PlantedBug, Replicator, discards};
 use crate::problem::Code;
 use crate::read::Consistency;
+use crate::time;
 
 /// Batches in flight, per transfer.
 const BATCHES_MAX: usize = 4;
@@ -28,6 +30,9 @@ pub(super) struct Transfer<'a> {
     turn: Key,
     /// True if a whole request has failed. Batches then go one by one, because several may be too much for a slow link.
     is_cut_off: bool,
+    pace: Pace,
+    /// True if even a single entity has failed, although both clusters answer small requests. It then gets more time.
+    is_patient: bool,
 }
 
 /// What became of one batch.
@@ -40,7 +45,8 @@ struct Sent {
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(replicator: &'a Replicator, pair: &'a Pair) -> Self {
-        Self { replicator, pair, open: BTreeSet::new(), turn: Key::default(), is_cut_off: false }
+        let (open, turn, pace) = (BTreeSet::new(), Key::default(), Pace::new(1, replicator.batch));
+        Self { replicator, pair, open, turn, is_cut_off: false, pace, is_patient: false }
     }
 
     /// True if the target has acknowledged every entity that was given to [`Self::send`].
@@ -62,13 +68,17 @@ impl<'a> Transfer<'a> {
         // Entities that fail again would use up the time of the others in their batch.
         let mut batches = into_batches(fresh, self.replicator.batch);
         batches.extend(into_batches(repeated, self.replicator.batch));
-        let (replicator, pair) = (self.replicator, self.pair);
+        let (replicator, pair, pace) = (self.replicator, self.pair, &self.pace);
+        let is_smallest = pace.is_reduced() && pace.size() == 1;
+        self.is_patient =
+            is_smallest && if self.is_cut_off { replicator.survey().await.is_ok() } else { self.is_patient };
+        let is_patient = self.is_patient;
         let sending = stream::iter(batches).map(|(kind, ids)| async move {
             let mut sent = Sent::default();
-            let result = send_batch(replicator, pair, &kind, &ids, &mut sent).await;
+            let result = send_batch(replicator, pair, (pace, is_patient), &kind, &ids, &mut sent).await;
             (kind, sent, result)
         });
-        let mut sending = sending.buffer_unordered(if self.is_cut_off { 1 } else { BATCHES_MAX });
+        let mut sending = sending.buffer_unordered(if self.is_cut_off || pace.is_reduced() { 1 } else { BATCHES_MAX });
         let mut error = None;
         while let Some((kind, sent, result)) = sending.next().await {
             for id in sent.done {
@@ -98,31 +108,58 @@ fn into_batches(keys: BTreeSet<Key>, size: usize) -> Vec<(String, Vec<String>)> 
 async fn send_batch(
     replicator: &Replicator,
     pair: &Pair,
+    (pace, is_patient): (&Pace, bool),
     kind: &str,
     mut ids: &[String],
     sent: &mut Sent,
 ) -> Result<(), Error> {
+    while !ids.is_empty() {
+        let (part, began, done) = (&ids[..ids.len().min(pace.size())], time::now(), sent.done.len());
+        let sending = send_part(replicator, pair, is_patient && pace.size() == 1, kind, part, sent);
+        let count = sending.await.inspect_err(|_| pace.fail(part.len()))?;
+        // An entity that fails has probably waited for its shard's owner.
+        if sent.done.len() - done < count {
+            pace.widen();
+        } else {
+            pace.succeed(count, time::now() - began);
+        }
+        ids = &ids[count..];
+    }
+    Ok(())
+}
+
+/// Reads as many of the entities as fit into a response, merges them, and returns their number.
+async fn send_part(
+    replicator: &Replicator,
+    pair: &Pair,
+    is_patient: bool,
+    kind: &str,
+    ids: &[String],
+    sent: &mut Sent,
+) -> Result<usize, Error> {
+    let [source, target] = [&replicator.source, &replicator.target]
+        .map(|cluster| if is_patient { cluster.patient() } else { cluster.clone() });
     // Only the owner is sure to have the change that the feed has reported.
     let consistency =
         if replicator.has(PlantedBug::ReadsStale) { Consistency::Stale } else { Consistency::Linearizable };
-    while !ids.is_empty() {
-        let items = replicator.source.read(&pair.source.cluster, kind, ids, consistency).await?;
-        ids = &ids[items.len()..];
-        let mut replicas = Vec::with_capacity(items.len());
-        for item in items {
-            match item {
-                Item { id, code: None, state: Some(state), .. } => replicas.push(Replica { id, state }),
-                // The source has lost the entity since it named it, so there is nothing to send.
-                item if item.has(&Code::NotFound) => sent.done.push(item.id),
-                item => sent.error = Some(item.into_error(Side::Source, kind)),
-            }
-        }
-        if !replicas.is_empty() {
-            let items = replicator.target.merge(&pair.target.cluster, kind, &replicas).await?;
-            settle(replicator, kind, items, sent);
+    let items = source.read(&pair.source.cluster, kind, ids, consistency).await?;
+    let (count, mut replicas) = (items.len(), Vec::with_capacity(items.len()));
+    for item in items {
+        match item {
+            Item { id, code: None, state: Some(state), .. } => replicas.push(Replica { id, state }),
+            // The source has lost the entity since it named it, so there is nothing to send.
+            item if item.has(&Code::NotFound) => sent.done.push(item.id),
+            item => sent.error = Some(item.into_error(Side::Source, kind)),
         }
     }
-    Ok(())
+    if replicator.is_audited {
+        discards::report(replicator, pair, kind, &replicas).await?;
+    }
+    if !replicas.is_empty() {
+        let items = target.merge(&pair.target.cluster, kind, &replicas).await?;
+        settle(replicator, kind, items, sent);
+    }
+    Ok(count)
 }
 
 fn settle(replicator: &Replicator, kind: &str, items: Vec<Item>, sent: &mut Sent) {

@@ -29,6 +29,8 @@ pub(super) struct Data {
     /// The version and content of each stored position.
     pub(super) records: BTreeMap<String, (u64, Value)>,
     pub(super) is_cut_off: bool,
+    /// The time that a response takes for each entity that it reads.
+    pub(super) time_per_entity: Duration,
     /// The code with which reads and merges of an id fail.
     pub(super) failing: BTreeMap<String, &'static str>,
     /// Merges are answered by this other cluster, and have no effect here.
@@ -63,7 +65,9 @@ impl Network for Region {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'static, Result<Response<Bytes>, String>> {
         let region = self.clone();
         Box::pin(async move {
-            time::sleep(DELAY).await;
+            let body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
+            let reading = region.data().time_per_entity * body["ids"].as_array().map_or(0, Vec::len) as u32;
+            time::sleep(DELAY + reading).await;
             let mut data = region.data();
             if data.is_cut_off {
                 return Err("cut off".to_owned());

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::regions::Region;
-use crate::replication::{Notice, PassReason, Replicator, Side};
+use crate::replication::{Error, Notice, PassReason, Replicator, Side};
 use crate::time::{self, Task};
 
 struct Scene {
@@ -191,6 +191,35 @@ async fn a_failing_entity_holds_the_position_but_not_the_others() {
         wait(2).await;
         assert!(scene.is_equal() && scene.passes().is_empty());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_shrink_on_a_slow_link() {
+    // At the second speed, even one entity exceeds the client's time limit.
+    for seconds in [1, 10] {
+        let scene = Scene::new(10);
+        scene.source.data().time_per_entity = Duration::from_secs(seconds);
+        let _task = start(&scene.replicator());
+        wait(seconds * 60).await;
+        assert!(scene.is_equal() && scene.is_complete().await, "{seconds} s per entity");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_two_running_copies_is_refused() {
+    let scene = Scene::new(1);
+    let original = scene.replicator().audit();
+    let (_task, _second) = (start(&original), start(&scene.replicator().audit()));
+    wait(12).await;
+    let copy = Scene { target: scene.target.clone(), ..Scene::new(0) };
+    copy.source.data().records = scene.source.data().records.clone();
+    let _rival = start(&copy.replicator().audit());
+    wait(6).await;
+    scene.source.write("a", "lost", 1);
+    copy.source.write("a", "kept", 1);
+    wait(6).await;
+    assert_eq!([scene.target.state("a", "lost"), scene.target.state("a", "kept")], [None, Some(1)]);
+    assert!(matches!(original.status().await, Err(Error::Copied { .. })));
 }
 
 #[tokio::test(start_paused = true)]

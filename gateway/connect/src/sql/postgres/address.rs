@@ -11,7 +11,7 @@ use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{failure, verifier};
+use super::{certificate, failure, verifier};
 use crate::driver::{Context, Invalid, Secret, SecretRef, Tls};
 use crate::sql::database::Failure;
 
@@ -66,7 +66,7 @@ impl Address {
         let environment = &self.context.environment;
         let url = self.url.read("postgres", environment)?;
         let invalid = |cause| Invalid::new("postgres", format!("{} {cause}", self.url));
-        let (mut config, tls, check) = parse(url.expose().trim(), self.tls.clone()).map_err(invalid)?;
+        let (mut config, mut tls, check) = parse(url.expose().trim(), self.tls.clone()).map_err(invalid)?;
         if let Some(password) = &self.password {
             config.password(password.read("password", environment)?.expose());
         }
@@ -77,14 +77,22 @@ impl Address {
             config.connect_timeout(HOST_TIMEOUT);
         }
         config.keepalives_idle(config.get_keepalives_idle().min(KEEPALIVE_IDLE));
+        let own = tls.certificate_file.as_deref().and_then(certificate::chain_of_version_1).zip(tls.key_file.clone());
+        if own.is_some() {
+            (tls.certificate_file, tls.key_file) = (None, None);
+        }
         let mut client = match tls == Tls::default() {
             true => self.default_tls.get_or_try_init(|| tls.client_config(&self.context)).await?.clone(),
             false => tls.client_config(&self.context).await?,
         };
         // Required by `sslnegotiation=direct`, and ignored by servers that lack it.
         client.alpn_protocols = vec![b"postgresql".to_vec()];
-        if check != Check::Full {
-            verifier::relax(&mut client, tls.ca_file.as_deref()).map_err(|cause| Invalid::new("tls.ca_file", cause))?;
+        if let Some((chain, key_file)) = own {
+            certificate::present(&mut client, chain, &key_file).map_err(|cause| Invalid::new("tls.key_file", cause))?;
+        }
+        if check != Check::Full || tls.ca_file.is_some() {
+            let installed = verifier::install(&mut client, tls.ca_file.as_deref(), check == Check::Full);
+            installed.map_err(|cause| Invalid::new("tls.ca_file", cause))?;
         }
         Ok((config, MakeRustlsConnect::new(client)))
     }

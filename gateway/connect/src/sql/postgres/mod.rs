@@ -1,6 +1,7 @@
 //! PostgreSQL: the settings of its three roles, and its implementation of [`Database`].
 
 mod address;
+mod certificate;
 mod failure;
 mod page;
 mod pool;
@@ -11,16 +12,20 @@ use std::time::Duration;
 
 use berth_shared::config::HumanDuration;
 use serde::Deserialize;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::database::{Answer, Applied, Database, Dialect, Failure, Rows, Step, Work};
+use super::outbox::Columns;
 use super::sink::Statements;
 use super::table::Table;
 use super::{dead_letters, outbox, sink};
 use crate::driver::{Context, DeadLetters, Invalid, SecretRef, Sink, Source, Tls};
 use address::Address;
-use pool::Pool;
+use pool::{Connection, Pool};
 
+/// Behind a pooler, other clients may have left prepared statements under the names that the library counts through.
+const NAMES_TRIED_MAX: usize = 32;
 const CONNECTIONS_DEFAULT: usize = 4;
 const CONNECTIONS_MAX: usize = 64;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
@@ -36,6 +41,11 @@ const DIALECT: Dialect = Dialect {
         "select cast(pg_terminate_backend(pid) as text) from pg_stat_activity where usename = current_user \
          and backend_xid = (select xmax from berth_positions where flow = $1 and partition = $2)",
     ),
+    object: "json_build_object",
+    identity: "select cast(cast(to_regclass($1) as oid) as text)",
+    type_unless_number: "select format_type(atttypid, null) from pg_attribute join pg_type on pg_type.oid = atttypid \
+                         where attrelid = to_regclass($1) and cast(attname as text) = $3 and typcategory <> 'N'",
+    order_remedy: "add the column `berth_order bigint generated always as identity` and set columns.order = \"berth_order\"",
 };
 
 #[derive(Debug, Deserialize)]
@@ -60,6 +70,8 @@ pub(crate) struct SourceSettings {
     #[serde(default)]
     tls: Tls,
     outbox: Table,
+    #[serde(default)]
+    columns: Columns,
 }
 
 #[derive(Debug, Deserialize)]
@@ -87,7 +99,7 @@ pub(crate) async fn postgres_sink(settings: SinkSettings, context: &Context) -> 
 
 pub(crate) async fn postgres_source(settings: SourceSettings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
     let address = Address::new(settings.postgres, settings.password, settings.tls, context).await?;
-    Ok(outbox::build(Postgres::boxed(address, 2, TIMEOUT_DEFAULT), settings.outbox, context))
+    Ok(outbox::build(Postgres::boxed(address, 2, TIMEOUT_DEFAULT), settings.outbox, settings.columns, context))
 }
 
 pub(crate) async fn postgres_dead_letters(
@@ -154,14 +166,9 @@ impl Database for Postgres {
 
     fn check<'a>(&'a self, statement: &'a str) -> Answer<'a, ()> {
         Box::pin(async move {
-            let prepared = self.pool.with(move |connection| {
-                Box::pin(async move {
-                    connection.begin().await?;
-                    let prepared = connection.client.prepare_typed(statement, &[Type::JSONB, Type::TEXT]).await?;
-                    connection.client.batch_execute("rollback").await?;
-                    Ok(prepared.params().len())
-                })
-            });
+            let prepared = self
+                .pool
+                .with(move |connection| Box::pin(async move { count_parameters(&connection, statement).await }));
             match prepared.await {
                 // A call has no plan.
                 Ok(2) if statement.trim_start().to_ascii_lowercase().starts_with("call") => Ok(()),
@@ -176,5 +183,22 @@ impl Database for Postgres {
 
     fn apply<'a>(&'a self, work: Work<'a>) -> Answer<'a, Applied> {
         Box::pin(self.pool.with(move |connection| Box::pin(self.apply_page(connection, work))))
+    }
+}
+
+/// The statement is closed within its transaction. Behind a pooler, it would otherwise stay in a session that others get.
+async fn count_parameters(connection: &Connection, statement: &str) -> Result<usize, tokio_postgres::Error> {
+    let mut tried = 0;
+    loop {
+        connection.begin().await?;
+        let count =
+            connection.client.prepare_typed(statement, &[Type::JSONB, Type::TEXT]).await.map(|it| it.params().len());
+        connection.client.batch_execute("rollback").await?;
+        match count {
+            Err(error) if error.code() == Some(&SqlState::DUPLICATE_PSTATEMENT) && tried < NAMES_TRIED_MAX => {
+                tried += 1
+            }
+            count => return count,
+        }
     }
 }

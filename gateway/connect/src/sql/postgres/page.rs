@@ -37,7 +37,7 @@ impl Postgres {
                 // Behind a pooler, this may be another session than the one that has the function.
                 Failure::Statement(_) | Failure::MissingTable(_) => connection.has_function = false,
                 // The commit's outcome may be unknown.
-                Failure::Access(_) | Failure::Outage(_) => return Err(error),
+                Failure::Access(_) | Failure::Replaced(_) | Failure::Outage(_) => return Err(error),
             }
             connection.client.batch_execute("rollback").await?;
         }

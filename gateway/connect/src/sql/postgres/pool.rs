@@ -70,11 +70,13 @@ impl Pool {
 }
 
 impl Connection {
-    /// The settings are local to the transaction, so that they also hold behind a pooler.
+    /// The settings are local to the transaction, so that they also hold behind a pooler. Its commit must survive a crash,
+    /// because the flow then acts on it.
     pub(super) async fn begin(&self) -> Result<(), tokio_postgres::Error> {
         let statements = format!(
             "begin isolation level read committed; set local statement_timeout = {}; \
-             set local idle_in_transaction_session_timeout = {}",
+             set local idle_in_transaction_session_timeout = {}; \
+             select set_config('synchronous_commit', 'local', true) where current_setting('synchronous_commit') = 'off'",
             self.timeout.as_millis(),
             IDLE_IN_TRANSACTION_MAX.as_millis()
         );

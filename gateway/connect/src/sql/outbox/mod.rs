@@ -7,6 +7,9 @@
 //! Only rows that were read are deleted. A page has consecutive numbers, so its position also tells which rows it had. A number
 //! that an application has inserted is replaced if this source cannot have given it, and otherwise holds the flow up.
 
+mod columns;
+mod registration;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +17,12 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
 use super::database::{Database, Failure, Rows, Step};
-use super::table::{Layout, Table};
+use super::table::Table;
 use crate::driver::{
     BoxFuture, Context, Error, PAGE_BYTES, Page, Reader, Record, Reply, Sequence, Source, Unfit, Unreadable,
 };
+pub(super) use columns::Columns;
+use registration::{IS_TRUSTED, Registration};
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -25,19 +30,6 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const NUMBER_MIN: u64 = 1_000_000_000_000_000;
 const PAGE_ROWS_MAX: usize = 1000;
 
-const OUTBOXES: Layout<'_> = Layout {
-    table: "berth_outboxes",
-    columns: &[
-        ("name", "text"),
-        ("flow", "text not null"),
-        ("sender", "text not null"),
-        ("last_number", "bigint not null"),
-    ],
-    constraints: &["primary key (name)"],
-};
-const REGISTER: &str =
-    "insert into berth_outboxes (name, flow, sender, last_number) values ($1, $2, $3, 0) on conflict do nothing";
-const LOOK_UP: &str = "select flow, sender from berth_outboxes where name = $1";
 /// Reserves `$3` numbers above `$2`.
 const RESERVE: &str = "update berth_outboxes set last_number = cast($3 as bigint) + \
                        case when last_number > cast($2 as bigint) then last_number else cast($2 as bigint) end \
@@ -51,7 +43,8 @@ struct OutboxSource(Arc<Outbox>);
 struct Outbox {
     database: Box<dyn Database>,
     table: Table,
-    flow: String,
+    columns: Columns,
+    registration: Registration,
     is_preview: bool,
 }
 
@@ -63,8 +56,9 @@ struct OutboxReader {
     has_pulled: bool,
 }
 
-pub(super) fn build(database: Box<dyn Database>, table: Table, context: &Context) -> Box<dyn Source> {
-    let outbox = Outbox { database, table, flow: context.flow.clone(), is_preview: context.is_preview };
+pub(super) fn build(database: Box<dyn Database>, table: Table, columns: Columns, context: &Context) -> Box<dyn Source> {
+    let registration = Registration::new(table.clone(), context);
+    let outbox = Outbox { database, table, columns, registration, is_preview: context.is_preview };
     Box::new(OutboxSource(Arc::new(outbox)))
 }
 
@@ -75,7 +69,25 @@ impl Source for OutboxSource {
 
     fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
         let unfit = |failure: Failure| failure.unfit("outbox", self.0.database.dialect());
-        Box::pin(async move { self.0.register().await.map(drop).map_err(unfit) })
+        Box::pin(async move {
+            let Outbox { database, table, columns, registration, is_preview } = &*self.0;
+            columns.check(&**database, table).await.map_err(unfit)?;
+            if !is_preview {
+                registration.register(&**database).await.map_err(unfit)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn goes_back(&self) -> bool {
+        false
+    }
+
+    fn accept_server(&self) -> Reply<'_, Option<String>> {
+        Box::pin(async move {
+            self.0.columns.check(&*self.0.database, &self.0.table).await?;
+            self.0.registration.accept(&*self.0.database).await
+        })
     }
 
     fn keeps_records(&self) -> bool {
@@ -88,7 +100,7 @@ impl Source for OutboxSource {
 
     fn open<'a>(&'a self, _partition: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
         Box::pin(async move {
-            let sender = self.0.register().await?;
+            let sender = self.0.confirm().await?;
             // A position of another sender belongs to another database.
             let number = position.and_then(|position| position.strip_prefix(&sender)?.strip_prefix('/')?.parse().ok());
             if let Some(number) = number {
@@ -101,30 +113,14 @@ impl Source for OutboxSource {
 }
 
 impl Outbox {
-    /// Returns the sender. The outbox itself is never created, because a misspelt name would then pass as an empty outbox.
-    async fn register(&self) -> Result<String, Failure> {
-        let (database, dialect, name) = (&*self.database, self.database.dialect(), self.table.name());
-        let columns =
-            [("id", dialect.serial), ("key", "text"), ("payload", dialect.json), ("berth_number", "bigint unique")];
-        Layout { table: &self.table.to_string(), columns: &columns, constraints: &[] }.require(database).await?;
-        if self.is_preview {
-            return Ok("preview".to_owned());
-        }
-        OUTBOXES.ensure(database).await?;
-        let sender = format!("outbox-{}", super::random_name());
-        let rows = database.run(&[Step(REGISTER, &[name, &self.flow, &sender]), Step(LOOK_UP, &[name])]).await?;
-        let [flow, sender] = rows.concat().try_into().unwrap_or_default();
-        if flow != self.flow {
-            return Err(Failure::Statement(format!(
-                "{name} is read by the flow {flow}, and a second flow would take rows away from it; if that flow is gone, \
-                 change its name in berth_outboxes"
-            )));
-        }
-        Ok(sender)
+    /// Returns the sender, unless the rows must not be read.
+    async fn confirm(&self) -> Result<String, Error> {
+        self.columns.check(&*self.database, &self.table).await?;
+        if self.is_preview { Ok("preview".to_owned()) } else { self.registration.confirm(&*self.database).await }
     }
 
-    /// Returns number, id, key and payload of the next rows, and numbers new rows if there are none.
-    async fn rows_after(&self, last: u64, limit: usize) -> Result<Rows, Failure> {
+    /// Returns number, id, key, payload and other columns of the next rows, and numbers new rows if there are none.
+    async fn rows_after(&self, last: u64, limit: usize) -> Result<Rows, Error> {
         let (table, name) = (&self.table, self.table.name());
         let (last_text, limit) = (last.to_string(), limit.to_string());
         // Numbers keep up with the clock. After a restore of the database, new rows would otherwise get numbers that were used
@@ -144,35 +140,44 @@ impl Outbox {
             return Ok(rows);
         }
         let clear = format!("update {table} set berth_number = null where {is_foreign}");
+        let (id, order) = (&self.columns.id, self.columns.order());
         let number = format!(
             "update {table} as outbox \
-             set berth_number = (select last_number from berth_outboxes where name = $1) - cast($2 as bigint) + fresh.place \
-             from (select id, row_number() over (order by id) as place from \
-             (select id from {table} where berth_number is null order by id limit cast($2 as bigint)) as oldest) as fresh \
-             where outbox.id = fresh.id"
+             set berth_number = (select last_number from berth_outboxes where name = $1) - cast($3 as bigint) + fresh.place \
+             from (select id, row_number() over (order by turn) as place from \
+             (select {id} as id, {order} as turn from {table} as outbox where berth_number is null order by {order} \
+             limit cast($3 as bigint)) as oldest) as fresh \
+             where {id} = fresh.id and {IS_TRUSTED}"
         );
-        let (reserved, cleared, numbered) = ([name, &floor, &limit], [name, &now], [name, &limit]);
+        // A restored database must keep its old number, by which it is recognised.
+        let reserve = format!("{RESERVE} and {IS_TRUSTED}");
+        let [claimed, owner_row, owner] = self.registration.conditions().await;
+        let (cleared, all) = ([name, &now], [name, &floor, &limit, &now, &claimed, &owner_row, &owner]);
         // The first step only takes the lock, so that numbers which another process has just given do not look foreign.
         let lock = Step(RESERVE, &[name, "0", "0"]);
-        self.database
-            .run(&[lock, Step(&clear, &cleared), Step(RESERVE, &reserved), Step(&number, &numbered), page])
-            .await
+        let rows =
+            self.database.run(&[lock, Step(&clear, &cleared), Step(&reserve, &all), Step(&number, &all), page]).await?;
+        if rows.is_empty() {
+            self.confirm().await?;
+        }
+        Ok(rows)
     }
 
     /// Selects up to `$2` rows after the number `$1`, and ends with the row that fills the page. Except in a preview, it also
     /// takes the parameters of [`NUMBER_MAX`].
     fn page_query(&self) -> String {
-        let table = &self.table;
+        let (table, Columns { id, key, payload, .. }) = (&self.table, &self.columns);
+        let others = self.columns.others(self.database.dialect());
+        let rest = format!("{id} as id, {key} as key, {payload} as payload, {others} as more from {table} as outbox");
         let rows = match self.is_preview {
-            true => format!("(select row_number() over (order by id) as berth_number, id, key, payload from {table})"),
-            false => format!(
-                "(select berth_number, id, key, payload from {table} where berth_number between {NUMBER_MIN} and {NUMBER_MAX})"
-            ),
+            true => format!("(select row_number() over (order by {}) as berth_number, {rest})", self.columns.order()),
+            false => format!("(select berth_number, {rest} where berth_number between {NUMBER_MIN} and {NUMBER_MAX})"),
         };
         format!(
-            "select cast(number as text), cast(id as text), cast(key as text), payload from \
-             (select number, id, key, payload, sum(bytes) over (order by number) - bytes as earlier from \
-             (select berth_number as number, id, key, cast(payload as text) as payload, coalesce(length(cast(payload as text)), 0) as bytes \
+            "select cast(number as text), cast(id as text), cast(key as text), payload, more from \
+             (select number, id, key, payload, more, sum(bytes) over (order by number) - bytes as earlier from \
+             (select berth_number as number, id, key, cast(payload as text) as payload, more, \
+             coalesce(length(cast(payload as text)), 0) + length(more) as bytes \
              from {rows} as outbox where berth_number > cast($1 as bigint) order by berth_number \
              limit cast($2 as bigint)) as page) as summed \
              where earlier < {PAGE_BYTES} order by summed.number"
@@ -197,7 +202,8 @@ impl Outbox {
         let delete =
             format!("delete from {table} where berth_number between cast($1 as bigint) and cast($2 as bigint)");
         let passed = format!(
-            "select cast(id as text) from {table} where berth_number between {NUMBER_MIN} and cast($1 as bigint) limit 1"
+            "select cast({} as text) from {table} as outbox where berth_number between {NUMBER_MIN} and cast($1 as bigint) limit 1",
+            self.columns.id
         );
         match self.database.run(&[Step(&delete, &[&first, &last]), Step(&passed, &[&last])]).await?.concat().first() {
             None => Ok(()),
@@ -220,7 +226,7 @@ impl Reader for OutboxReader {
                 if !rows.is_empty() {
                     // The next pull says at once whether these were the last rows.
                     self.has_pulled = false;
-                    return self.page(rows);
+                    return self.page(rows).await;
                 }
                 if Instant::now() >= deadline {
                     return Ok(Page { caught_up: true, ..Page::default() });
@@ -232,11 +238,11 @@ impl Reader for OutboxReader {
 }
 
 impl OutboxReader {
-    fn page(&mut self, rows: Rows) -> Result<Page, Error> {
+    async fn page(&mut self, rows: Rows) -> Result<Page, Error> {
         let (mut page, name) = (Page::default(), self.outbox.table.name());
-        let mut first = None;
+        let (mut first, mut last_id) = (None, String::new());
         for row in rows {
-            let [number, id, key, payload] = row.try_into().unwrap_or_default();
+            let [number, id, key, payload, others] = row.try_into().unwrap_or_default();
             let foreign = |_| Error::Fatal(format!("row {id} of {name} has the berth_number {number}; set it to null"));
             let next = number.parse().map_err(foreign)?;
             if *first.get_or_insert(next) != next && next != self.last + 1 {
@@ -246,18 +252,35 @@ impl OutboxReader {
             let sequence = Some(Sequence { sender: self.sender.clone(), number: self.last });
             let position = format!("{name} row {id} number {number}");
             let record = |value| Record { sequence, ..Record::new(value, key, position) };
-            match serde_json::from_str::<Box<RawValue>>(&payload) {
+            last_id = id;
+            match value(payload, &others) {
                 Ok(value) => page.records.push(record(value)),
-                Err(error) => {
-                    let text = to_raw_value(&payload).map_err(|error| Error::Fatal(error.to_string()))?;
+                Err((text, error)) => {
+                    let text = to_raw_value(&text).map_err(|error| Error::Fatal(error.to_string()))?;
                     let cause = format!("the payload is not JSON: {error}");
                     page.unreadable.push(Unreadable { record: record(text), cause });
                 }
             }
         }
         let (outbox, last) = (self.outbox.clone(), self.last);
+        if !outbox.is_preview {
+            outbox.registration.claim(last, last_id).await?;
+        }
         page.position = Some(format!("{}/{last}", self.sender));
         page.acknowledge = Some(Box::pin(async move { outbox.delete(first.unwrap_or(last), last).await }));
         Ok(page)
     }
+}
+
+/// A row's record, or its text and why that is not JSON. `others` is empty, or the object that the payload joins.
+fn value(payload: String, others: &str) -> Result<Box<RawValue>, (String, serde_json::Error)> {
+    let Some(members) = others.strip_suffix('}') else {
+        return serde_json::from_str(&payload).map_err(|error| (payload.clone(), error));
+    };
+    let payload = if payload.is_empty() { "null" } else { &payload };
+    let text = format!("{members},\"payload\":{payload}}}");
+    // A payload such as `1, "type": 2` would pass within the object.
+    serde_json::from_str::<&RawValue>(payload)
+        .and_then(|_| serde_json::from_str(&text))
+        .map_err(|error| (text.clone(), error))
 }

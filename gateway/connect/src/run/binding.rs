@@ -1,0 +1,276 @@
+//! Ties the positions in a sink to this Berth cluster, so that a flow notices when they are missing, older or another cluster's.
+//! For each source, the sink keeps a *mark* under the partition `SOURCE#flow`, and Berth keeps a witness of it.
+//!
+//! 1. The owner's name is in Berth before it is in the sink, so another name in the sink is another cluster's.
+//! 2. Everything else is in the sink before it is in Berth, so a sink that has less has lost it.
+//! 3. An older position needs no repair if the source reads again from it. For other sources, the mark counts the pages.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::{Runtime, position};
+use crate::driver::{Batch, Context, Delivery, Error, Opened, Receipts, Reply, Sharing, Source, Writer};
+use crate::witness::{Witness, random_name};
+
+const MARK_PARTITION: &str = "flow";
+
+type Shared = Arc<Mutex<Witness<Known>>>;
+
+pub(crate) struct Binding {
+    context: Context,
+    /// By the name of the source.
+    witnesses: parking_lot::Mutex<HashMap<String, Shared>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "the sink's positions belong to a flow of this name in another Berth cluster, or in one that this cluster has \
+         replaced. If that flow still runs, give this one another name or database; `resume` takes the positions over"
+    )]
+    Foreign,
+    #[error(
+        "the sink has lost the flow's positions, or is another database. If it has no records of the flow either, `reset` \
+         writes all again. If it has them all, `resume` goes on after the last page that the flow has reported, which after a \
+         kill may repeat those of the last seconds"
+    )]
+    Missing,
+    #[error(
+        "the sink is older than what the flow has written, as after a restore, and the source does not go back by itself. \
+         `resume` goes on without the lost records. For files, remove the flow's rows and run `reset` instead"
+    )]
+    Older,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Known {
+    layout: Layout,
+    owner: String,
+    is_marked: bool,
+    pages: u64,
+    /// The partitions that have stored a position. Without one, they would begin where their source says, and skip records.
+    partitions: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Layout {
+    #[default]
+    #[serde(rename = "sink-1")]
+    First,
+}
+
+/// Stored as `!` and JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Mark {
+    /// Empty if the flow may keep no witness in Berth.
+    owner: String,
+    pages: u64,
+    /// The position after the last page that was counted.
+    position: Option<String>,
+}
+
+/// Tells the witness about each page after its commit, and before the source forgets its records.
+struct WitnessedWriter {
+    writer: Box<dyn Writer>,
+    witness: Shared,
+    partition: String,
+    /// Only for a source whose pages are counted, which has one partition.
+    counter: Option<(Mark, Box<dyn Writer>)>,
+}
+
+impl Binding {
+    pub(crate) fn new(context: &Context) -> Self {
+        Self { context: context.clone(), witnesses: parking_lot::Mutex::default() }
+    }
+
+    /// Passes a partition on if its position can be trusted. It must be open already, so that a later restore fences its writer.
+    pub(super) async fn admit(
+        &self,
+        runtime: &Runtime,
+        source: &dyn Source,
+        partition: &str,
+        opened: Opened,
+    ) -> Result<Opened, Error> {
+        if source.sharing() == Sharing::Everywhere {
+            return Ok(opened);
+        }
+        let Opened { writer, position } = opened;
+        let lacking = position.is_none().then_some(partition);
+        let counter = match self.confirm(runtime, source, lacking).await {
+            // A restore of Berth may have lost the witness. The feed can then say which events it has lost too.
+            Err(gap @ Error::Gap { .. }) if source.feed().is_some() && position.is_some() => {
+                let pulled = async { source.open(partition, position.as_deref()).await?.pull(1).await }.await;
+                return Err(pulled
+                    .err()
+                    .filter(|own| matches!(own, Error::Gap { resume: Some(_), .. }))
+                    .unwrap_or(gap));
+            }
+            confirmed => confirmed?,
+        };
+        if source.feed().is_some() {
+            return Ok(Opened { writer, position });
+        }
+        let mut writer =
+            WitnessedWriter { writer, witness: self.witness(source), partition: partition.to_owned(), counter };
+        // A crash may have come between the commit and this.
+        if let Some(position) = &position {
+            writer.note(position, &runtime.handle(None)).await?;
+        }
+        Ok(Opened { writer: Box::new(writer), position })
+    }
+
+    /// What would stop the source. `lacking` is a partition without a position.
+    pub(super) async fn objection(
+        &self,
+        runtime: &Runtime,
+        source: &dyn Source,
+        lacking: Option<&str>,
+    ) -> Result<Option<Objection>, Error> {
+        let witness = self.witness(source);
+        let mut witness = witness.lock().await;
+        witness.load().await?;
+        let mark = Mark::parse(runtime.flow.sink.position(&position::name(source, MARK_PARTITION)).await?);
+        Ok(judge(runtime, &witness, mark.as_ref(), lacking))
+    }
+
+    /// Lets the source go on with the positions that the sink has now.
+    pub(super) async fn accept(&self, runtime: &Runtime, source: &dyn Source) -> Result<(), Error> {
+        let witness = self.witness(source);
+        let mut witness = witness.lock().await;
+        witness.load().await?;
+        let owner = owner(&mut witness).await?;
+        let Opened { mut writer, position } = runtime.flow.sink.open(&position::name(source, MARK_PARTITION)).await?;
+        let (mark, known) = (Mark::parse(position).unwrap_or_default(), witness.known().clone());
+        // The count never falls, so that an even older backup is noticed too.
+        let mark = Mark { owner, pages: mark.pages.max(known.pages), ..mark };
+        mark.store(&mut *writer, &runtime.handle(None)).await?;
+        witness.save(Known { is_marked: true, partitions: BTreeSet::new(), ..known }).await
+    }
+
+    /// Marks the sink if that is still to do. Returns the mark with its writer if the source's pages are counted.
+    async fn confirm(
+        &self,
+        runtime: &Runtime,
+        source: &dyn Source,
+        lacking: Option<&str>,
+    ) -> Result<Option<(Mark, Box<dyn Writer>)>, Error> {
+        let (witness, name) = (self.witness(source), position::name(source, MARK_PARTITION));
+        let mut witness = witness.lock().await;
+        witness.load().await?;
+        let found = Mark::parse(runtime.flow.sink.position(&name).await?);
+        judge(runtime, &witness, found.as_ref(), lacking).map_or(Ok(()), Objection::stop)?;
+        let owner = owner(&mut witness).await?;
+        let mut counter = None;
+        if !source.goes_back() || found.is_none_or(|mark| mark.owner.is_empty() && !owner.is_empty()) {
+            let Opened { mut writer, position } = runtime.flow.sink.open(&name).await?;
+            let found = Mark::parse(position);
+            judge(runtime, &witness, found.as_ref(), lacking).map_or(Ok(()), Objection::stop)?;
+            let mut mark = found.clone().unwrap_or_default();
+            if mark.owner.is_empty() {
+                mark.owner = owner;
+            }
+            if found.as_ref() != Some(&mark) {
+                mark.store(&mut *writer, &runtime.handle(None)).await?;
+            }
+            counter = (!source.goes_back()).then_some((mark, writer));
+        }
+        let known = Known { is_marked: true, ..witness.known().clone() };
+        witness.save(known).await?;
+        Ok(counter)
+    }
+
+    fn witness(&self, source: &dyn Source) -> Shared {
+        let new = |name: &String| Arc::new(Mutex::new(Witness::new(&self.context, "sink", name)));
+        self.witnesses.lock().entry(source.name()).or_insert_with_key(new).clone()
+    }
+}
+
+/// The name of this cluster's flow, which is drawn at its first start.
+async fn owner(witness: &mut Witness<Known>) -> Result<String, Error> {
+    if witness.known().owner.is_empty() {
+        let known = Known { owner: random_name(), ..witness.known().clone() };
+        witness.save(known).await?;
+    }
+    Ok(if witness.is_durable() { witness.known().owner.clone() } else { String::new() })
+}
+
+fn judge(runtime: &Runtime, witness: &Witness<Known>, mark: Option<&Mark>, lacking: Option<&str>) -> Option<Objection> {
+    let known = witness.known();
+    match mark {
+        Some(mark) if witness.is_durable() && !mark.owner.is_empty() && mark.owner != known.owner => {
+            Some(Objection::Foreign)
+        }
+        // Such a sink fills itself again.
+        _ if runtime.flow.sink.receipts() == Receipts::Needless => None,
+        None => known.is_marked.then_some(Objection::Missing),
+        Some(mark) if mark.pages < known.pages => Some(Objection::Older),
+        Some(_) => lacking.is_some_and(|partition| known.partitions.contains(partition)).then_some(Objection::Missing),
+    }
+}
+
+impl Objection {
+    fn stop(self) -> Result<(), Error> {
+        Err(Error::Gap { cause: self.to_string(), resume: Some(String::new()) })
+    }
+}
+
+impl Mark {
+    fn parse(stored: Option<String>) -> Option<Self> {
+        serde_json::from_str(stored?.strip_prefix('!')?).ok()
+    }
+
+    async fn store(&self, writer: &mut dyn Writer, delivery: &dyn Delivery) -> Result<(), Error> {
+        let text = format!("!{}", serde_json::json!(self));
+        writer.write(Batch { records: &[], position: Some(&text), delivery }).await
+    }
+}
+
+impl Writer for WitnessedWriter {
+    fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
+        Box::pin(async move {
+            self.writer.write(batch).await?;
+            match batch.position {
+                Some(position) => self.note(position, batch.delivery).await,
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+impl WitnessedWriter {
+    async fn note(&mut self, position: &str, delivery: &dyn Delivery) -> Result<(), Error> {
+        let mut witness = self.witness.lock().await;
+        if let Some((mark, writer)) = &mut self.counter {
+            if mark.position.as_deref() != Some(position) {
+                (mark.pages, mark.position) = (mark.pages + 1, Some(position.to_owned()));
+                mark.store(&mut **writer, delivery).await?;
+            }
+            let known = Known { pages: mark.pages, ..witness.known().clone() };
+            witness.save(known).await?;
+        } else if !witness.known().partitions.contains(&self.partition) {
+            // Other processes add their partitions too.
+            witness.load().await?;
+            let mut known = witness.known().clone();
+            known.partitions.insert(self.partition.clone());
+            witness.save(known).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_layouts_stay_readable() {
+        let mark = Mark::parse(Some(r#"!{"owner":"ab","pages":7,"position":"x/1"}"#.to_owned()));
+        assert_eq!(mark, Some(Mark { owner: "ab".to_owned(), pages: 7, position: Some("x/1".to_owned()) }));
+        let known = r#"{"layout":"sink-1","owner":"ab","isMarked":true,"pages":7,"partitions":["0"]}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Known>(known).unwrap()).unwrap(), known);
+    }
+}

@@ -1,0 +1,200 @@
+//! Makes sure that an outbox has one reader, and that its database has not gone back in time.
+//!
+//! The outbox's row in `berth_outboxes` names its flow, and has the highest number that was given. A witness in Berth learns each
+//! number before its row is sent. A database with a lower one has been restored, and its rows may have been sent under numbers
+//! that it has forgotten. Neither ids nor payloads tell which, because new rows may repeat both, so the flow stops. A second row,
+//! `OUTBOX..FLOW`, has a name that only this Berth cluster knows.
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::driver::{Context, Error};
+use crate::sql::database::{Database, Failure, Step};
+use crate::sql::table::{Layout, Table};
+use crate::witness::{Witness, random_name};
+
+const OUTBOXES: Layout<'_> = Layout {
+    table: "berth_outboxes",
+    columns: &[
+        ("name", "text"),
+        ("flow", "text not null"),
+        ("sender", "text not null"),
+        ("last_number", "bigint not null"),
+    ],
+    constraints: &["primary key (name)"],
+};
+const INSERT: &str =
+    "insert into berth_outboxes (name, flow, sender, last_number) values ($1, $2, $3, 0) on conflict do nothing";
+const LOOK_UP: &str = "select flow, sender, cast(last_number as text) from berth_outboxes where name = $1";
+/// True if the outbox `$1` may give numbers. `$5` to `$7` are the [`Registration::conditions`].
+pub(super) const IS_TRUSTED: &str = "exists (select 1 from berth_outboxes as own where own.name = $1 \
+                                     and own.last_number >= cast($5 as bigint)) \
+                                     and ($7 = '' or exists (select 1 from berth_outboxes as owned where owned.name = $6 \
+                                     and owned.sender = $7))";
+const FOREIGN: &str = "the outbox is read by a flow of this name in another Berth cluster, and each would take rows away from \
+                       the other. If that cluster is gone, or either side was restored, `resume` takes the outbox over";
+
+pub(super) struct Registration {
+    table: Table,
+    flow: String,
+    witness: Mutex<Witness<Known>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Known {
+    layout: KnownLayout,
+    owner: String,
+    /// Of the last row that was handed out.
+    number: u64,
+    id: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum KnownLayout {
+    #[default]
+    #[serde(rename = "outbox-1")]
+    First,
+}
+
+impl Registration {
+    pub(super) fn new(table: Table, context: &Context) -> Self {
+        let witness = Mutex::new(Witness::new(context, "outbox", table.name()));
+        Self { table, flow: context.flow.clone(), witness }
+    }
+
+    /// Returns the sender. Fails if another flow has the outbox, under any spelling of its name.
+    pub(super) async fn register(&self, database: &dyn Database) -> Result<String, Failure> {
+        let name = self.table.name();
+        OUTBOXES.ensure(database).await?;
+        // A refused flow must leave no row, which would stop the first one too.
+        self.check_spellings(database).await?;
+        let sender = format!("outbox-{}", random_name());
+        let rows = database.run(&[Step(INSERT, &[name, &self.flow, &sender]), Step(LOOK_UP, &[name])]).await?;
+        let [flow, sender, _] = rows.concat().try_into().unwrap_or_default();
+        if flow != self.flow {
+            return Err(Failure::Statement(format!(
+                "{name} is read by the flow {flow}, and a second flow would take rows away from it; if that flow is gone, \
+                 change its name in berth_outboxes"
+            )));
+        }
+        // Another flow may have registered at the same time.
+        self.check_spellings(database).await?;
+        Ok(sender)
+    }
+
+    /// Returns the sender, or a gap if the rows must not be sent.
+    pub(super) async fn confirm(&self, database: &dyn Database) -> Result<String, Error> {
+        let gap = |cause| Error::Gap { cause, resume: Some(String::new()) };
+        let mut witness = self.witness.lock().await;
+        witness.load().await?;
+        // This comes before any write, which could disturb a restore that is under way.
+        if let Some(cause) = self.loss(database, witness.known()).await? {
+            return Err(gap(cause));
+        }
+        let sender = self.register(database).await?;
+        if witness.known().owner.is_empty() {
+            let known = Known { owner: random_name(), ..witness.known().clone() };
+            witness.save(known).await?;
+        }
+        if witness.is_durable() {
+            let (row, owner) = (self.owner_row(), &witness.known().owner);
+            let rows = database.run(&[Step(INSERT, &[&row, &self.flow, owner]), Step(LOOK_UP, &[&row])]).await?;
+            if rows.concat().get(1) != Some(owner) {
+                return Err(gap(FOREIGN.to_owned()));
+            }
+        }
+        Ok(sender)
+    }
+
+    /// Lets the flow go on with the rows that the outbox has now. Returns what had stopped it.
+    pub(super) async fn accept(&self, database: &dyn Database) -> Result<Option<String>, Error> {
+        let cause = match self.confirm(database).await {
+            Ok(_) => None,
+            Err(Error::Gap { cause, .. }) => Some(cause),
+            Err(error) => return Err(error),
+        };
+        self.register(database).await?;
+        let mut witness = self.witness.lock().await;
+        // A cluster that was restored from another one's archive has its name too. Both must not go on under it.
+        let known = Known { owner: random_name(), ..witness.known().clone() };
+        witness.save(known.clone()).await?;
+        let raise = "update berth_outboxes set last_number = cast($2 as bigint) \
+                     where name = $1 and last_number < cast($2 as bigint)";
+        database.run(&[Step(raise, &[self.table.name(), &known.number.to_string()])]).await?;
+        if witness.is_durable() {
+            let (row, rename) = (self.owner_row(), "update berth_outboxes set sender = $3 where name = $1");
+            let values = [&*row, &self.flow, &known.owner];
+            database.run(&[Step(INSERT, &values), Step(rename, &values)]).await?;
+        }
+        Ok(cause)
+    }
+
+    /// Must have succeeded before the rows up to this one are sent.
+    pub(super) async fn claim(&self, number: u64, id: String) -> Result<(), Error> {
+        let mut witness = self.witness.lock().await;
+        if number <= witness.known().number {
+            return Ok(());
+        }
+        let known = Known { number, id, ..witness.known().clone() };
+        witness.save(known).await
+    }
+
+    /// The last parameters of [`IS_TRUSTED`].
+    pub(super) async fn conditions(&self) -> [String; 3] {
+        let witness = self.witness.lock().await;
+        let owner = if witness.is_durable() { witness.known().owner.clone() } else { String::new() };
+        [witness.known().number.to_string(), self.owner_row(), owner]
+    }
+
+    /// No table has this name.
+    fn owner_row(&self) -> String {
+        format!("{}..{}", self.table.name(), self.flow)
+    }
+
+    async fn loss(&self, database: &dyn Database, known: &Known) -> Result<Option<String>, Failure> {
+        let row = match database.run(&[Step(LOOK_UP, &[self.table.name()])]).await {
+            Err(Failure::MissingTable(_)) => Vec::new(),
+            rows => rows?.concat(),
+        };
+        let number: u64 = row.get(2).and_then(|number| number.parse().ok()).unwrap_or(0);
+        Ok((number < known.number).then(|| {
+            format!(
+                "the outbox's database is older than what the flow has sent, as after a restore or a failover, so its rows \
+                 may have taken effect already. The last row that was sent had the id {}, but new rows may have got used ids. \
+                 Delete the rows that were sent; `resume` sends all that remain",
+                known.id
+            )
+        }))
+    }
+
+    async fn check_spellings(&self, database: &dyn Database) -> Result<(), Failure> {
+        let (own, rows) =
+            (self.table.name(), database.run(&[Step("select name, flow from berth_outboxes", &[])]).await?);
+        let is_registered = rows.iter().any(|row| row.first().is_some_and(|name| name == own));
+        for row in rows {
+            let [name, flow] = row.try_into().unwrap_or_default();
+            let Ok(other) = Table::try_from(name) else { continue };
+            let is_rival = other.name() != own && !(is_registered && flow == self.flow);
+            if is_rival && self.table.is_same_as(&other, database).await? {
+                return Err(Failure::Statement(format!(
+                    "{own} is read by the flow {flow} as {}, and a second reader would take rows away from it; use that \
+                     spelling, or if that flow is gone, delete its row in berth_outboxes",
+                    other.name()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_layout_stays_readable() {
+        let known = r#"{"layout":"outbox-1","owner":"ab","number":1700000000000001,"id":"7"}"#;
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Known>(known).unwrap()).unwrap(), known);
+    }
+}

@@ -1,0 +1,79 @@
+//! What a flow remembers in Berth about another system, so that it notices when that system was restored or replaced. It is an
+//! entity below `berth-import/FLOW/`. A flow that may not write there remembers only while its process runs, and warns.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::driver::{Context, Error};
+use crate::files::store::{self, KIND, Store};
+
+pub(crate) struct Witness<T> {
+    store: Store,
+    flow: String,
+    known: T,
+    is_durable: bool,
+}
+
+impl<T: Default + PartialEq + Serialize + DeserializeOwned> Witness<T> {
+    /// `role` and the name of the flow's `source` select the entity.
+    pub(crate) fn new(context: &Context, role: &str, source: &str) -> Self {
+        let (flow, source) = (context.flow.clone(), blake3::hash(source.as_bytes()).to_hex());
+        let store = Store::new(&context.client, &format!("{flow}/{role}/{}", &source[..16]));
+        Self { store, flow, known: T::default(), is_durable: true }
+    }
+
+    /// What was last loaded or saved.
+    pub(crate) fn known(&self) -> &T {
+        &self.known
+    }
+
+    /// False once Berth has refused to keep it.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.is_durable
+    }
+
+    pub(crate) async fn load(&mut self) -> Result<(), Error> {
+        if self.is_durable {
+            match self.store.load().await {
+                Ok(known) => self.known = known.unwrap_or_default(),
+                Err(error) => self.tolerate(error)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with [`Error::Fenced`] if another process has saved since the last load.
+    pub(crate) async fn save(&mut self, known: T) -> Result<(), Error> {
+        if self.is_durable
+            && known != self.known
+            && let Err(error) = self.store.save(&known).await
+        {
+            self.tolerate(error)?;
+        }
+        self.known = known;
+        Ok(())
+    }
+
+    fn tolerate(&mut self, error: store::Error) -> Result<(), Error> {
+        match error {
+            error if error.is_unavailable() => {
+                let flow = &self.flow;
+                tracing::warn!(
+                    flow,
+                    "the flow cannot tell whether its database is shared with another Berth cluster, or was restored while the \
+                     flow was stopped; that needs the role write:{KIND}:{flow}/"
+                );
+                self.is_durable = false;
+                Ok(())
+            }
+            store::Error::Fenced => Err(Error::Fenced),
+            error @ store::Error::Foreign(_) => Err(Error::Fatal(error.to_string())),
+            error => Err(Error::Outage(error.to_string())),
+        }
+    }
+}
+
+/// 32 random hexadecimal digits.
+pub(crate) fn random_name() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
