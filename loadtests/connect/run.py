@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests berth-connect against real servers on loopback, and ends them afterwards. Needs Linux, PostgreSQL, PgBouncer, nats-server and openssl.
+"""Tests berth-connect against real servers on loopback, and ends them afterwards. Needs Linux, PostgreSQL, nats-server and openssl.
 Python packages are installed under target/.
 
 Each test file runs in a process of its own, several at a time, because most of them wait for leases. Without NAMES, the files for Kafka

@@ -148,7 +148,7 @@ class Flows(unittest.TestCase):
         more = f"dead_letters = {{ {letters.format(flow.letters)} }}"
         # No position of the flow can be stored, so its page is never committed.
         self.assertEqual(flow.connector().run("check").returncode, 0)
-        stalled = "before update of position on berth_positions when new.partition <> 'replay'"
+        stalled = "before update of position on berth_positions when new.partition like '%/16'"
         flow.query(f"create trigger stall {stalled} begin select raise(ignore); end")
         with flow.connector('.data.by | if . == 1 then error("no") end', more=more) as connector:
             until("there is a letter", lambda: connector.metric("berth_connect_dead_letters_total"))

@@ -130,6 +130,7 @@ class Sink(Case):
     @unittest.skipUnless(shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer"), "needs the package pgbouncer")
     def test_checks_behind_a_pooler_leave_no_statement(self):
         self.prepare()
+        self.assertEqual(self.connector().run("check").returncode, 0)
         with PgBouncer(self.database) as pooler, pooler.database.connect() as first, pooler.database.connect() as second:
             # The pool gets two sessions, which have the first names that the library gives.
             with first.transaction(), second.transaction():

@@ -1,5 +1,6 @@
 """What can cost replicated kinds their writes, or double them: a cloned region, repeated deletions, and imports after a restore."""
 
+import re
 import shutil
 import unittest
 
@@ -17,26 +18,33 @@ class TwoRegions(unittest.TestCase):
         return (region.state("crdt-counter", "c") or {}).get("value")
 
     def test_a_clone_is_refused(self):
-        with Region("asia") as asia:
-            for program in (*self.eu.nodes, *asia.nodes, asia.gateway):
-                program.kill()
-            for original, copy in zip(self.eu.nodes, asia.nodes, strict=True):
-                shutil.rmtree(copy.settings["BERTH_DATA_DIR"], ignore_errors=True)
-                shutil.copytree(original.settings["BERTH_DATA_DIR"], copy.settings["BERTH_DATA_DIR"])
-            for program in (*self.eu.nodes, *asia.nodes, asia.gateway):
-                program.start()
-            until("both are ready", lambda: self.eu.is_settled() and asia.is_settled())
-            with Replicate(self.eu, self.us, 0):
-                self.eu.command("crdt-counter", "c", "add", {"by": 1})
-                until("the original is replicated", lambda: self.value(self.us) == 1)
-                asia.command("crdt-counter", "c", "add", {"by": 20})
-                with Replicate(asia, self.us, 0) as clone:
-                    clone.doom()
-                    self.assertEqual(clone.child.wait(90), 1)
-                    self.assertIn("the source is a copy", clone.log())
-                    self.assertIn("the source is a copy", clone.status().stderr)
-                self.eu.command("crdt-counter", "c", "add", {"by": 1})
-                until("the original goes on", lambda: self.value(self.us) == 2)
+        eu, copy = self.eu, folder("copy")
+
+        def restart(change):
+            for node in eu.nodes:
+                node.kill()
+                change(node)
+            for node in eu.nodes:
+                node.start()
+            until("the region is ready", eu.is_settled)
+
+        restart(lambda node: shutil.copytree(node.settings["BERTH_DATA_DIR"], copy / node.name))
+        with Replicate(eu, self.us, 0):
+            eu.command("crdt-counter", "c", "add", {"by": 1})
+            until("the original is replicated", lambda: self.value(self.us) == 1)
+        # On one machine, a node would find its running original, and end.
+        restart(lambda node: node.settings.update(BERTH_DATA_DIR=str(copy / node.name)))
+        eu.command("crdt-counter", "c", "add", {"by": 20})
+        with Replicate(eu, self.us, 0) as clone:
+            clone.doom()
+            self.assertEqual(clone.child.wait(90), 1)
+            self.assertIn("the source is a copy", clone.log())
+            self.assertIn("the source is a copy", clone.status().stderr)
+        self.assertEqual(self.value(self.us), 1)
+        note = re.search(r"berth-replication/(\S+) in the target", clone.log())[1]
+        self.us.delete("berth-replication", note)
+        with Replicate(eu, self.us, 0):
+            until("the copy is accepted", lambda: self.value(self.us) == 20)
 
     def test_writes_that_more_deletions_discard_are_named(self):
         for entity, first, second in (("pulled", self.eu, self.us), ("pushed", self.us, self.eu)):

@@ -77,3 +77,16 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Witness<T> {
 pub(crate) fn random_name() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
+
+/// The context of a flow whose Berth refuses every request for lack of a role.
+#[cfg(test)]
+pub(crate) fn forbidden_context() -> Context {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let client = berth_client::Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let refusal =
+        (http::StatusCode::FORBIDDEN, [("content-type", "application/problem+json")], r#"{"code":"forbidden"}"#);
+    let berth = axum::Router::new().fallback(move || async move { refusal });
+    tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), berth).into_future());
+    Context::new("flow", client)
+}

@@ -265,6 +265,22 @@ impl WitnessedWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::Flow;
+    use crate::run::testing::World;
+
+    #[tokio::test]
+    async fn a_partition_that_has_lost_its_position_stops() {
+        let (world, binding) = (World::default(), Binding::new(&crate::witness::forbidden_context()));
+        let runtime = Runtime::unobserved(Flow { binding: Some(binding), ..world.flow(".") });
+        let mut writer = position::open(&runtime, &world, "0").await.unwrap().writer;
+        writer.write(Batch { records: &[], position: Some("5"), delivery: &runtime.handle(None) }).await.unwrap();
+        world.0.lock().positions.insert("lines#0".to_owned(), "3".to_owned());
+        assert_eq!(position::open(&runtime, &world, "0").await.unwrap().position.as_deref(), Some("3"));
+
+        world.0.lock().positions.remove("lines#0");
+        assert_eq!(position::open(&runtime, &world, "0").await.map(drop), Objection::Missing.stop());
+        assert_eq!(position::open(&runtime, &world, "1").await.unwrap().position, None);
+    }
 
     #[test]
     fn stored_layouts_stay_readable() {

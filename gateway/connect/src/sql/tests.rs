@@ -23,15 +23,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(schema: &str) -> Self {
-        // This Berth lets the flow keep nothing.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let client = berth_client::Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
-        let refusal =
-            (http::StatusCode::FORBIDDEN, [("content-type", "application/problem+json")], r#"{"code":"forbidden"}"#);
-        let berth = axum::Router::new().fallback(move || async move { refusal });
-        tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), berth).into_future());
-        let context = Context::new("flow", client);
+        let context = crate::witness::forbidden_context();
         let fixture = Self { folder: tempfile::tempdir().unwrap(), context, rejected: Mutex::default() };
         fixture.connection().execute_batch(schema).unwrap();
         fixture

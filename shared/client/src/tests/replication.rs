@@ -211,7 +211,7 @@ async fn one_of_two_running_copies_is_refused() {
     let original = scene.replicator().audit();
     let (_task, _second) = (start(&original), start(&scene.replicator().audit()));
     wait(12).await;
-    let copy = Scene { target: scene.target.clone(), ..Scene::new(0) };
+    let copy = Scene { target: scene.target.clone(), ..Scene::new(1) };
     copy.source.data().records = scene.source.data().records.clone();
     let _rival = start(&copy.replicator().audit());
     wait(6).await;

@@ -196,7 +196,7 @@ async fn count_parameters(connection: &Connection, statement: &str) -> Result<us
         connection.client.batch_execute("rollback").await?;
         match count {
             Err(error) if error.code() == Some(&SqlState::DUPLICATE_PSTATEMENT) && tried < NAMES_TRIED_MAX => {
-                tried += 1
+                tried += 1;
             }
             count => return count,
         }

@@ -66,7 +66,7 @@ impl ServerCertVerifier for Verifier {
         let plain = Certificate::parse(certificate).filter(|_| !self.is_constrained(intermediates));
         match &plain {
             Some(plain) if self.trusted.iter().any(|trusted| trusted[..] == certificate[..]) => {
-                plain.check_time(now)?
+                plain.check_time(now)?;
             }
             Some(plain) if plain.is_version_1() && self.has_signed(plain) => plain.check_time(now)?,
             Some(plain) if plain.is_version_1() => return Err(CertificateError::UnknownIssuer.into()),
