@@ -161,7 +161,12 @@ impl Binding {
         let (witness, name) = (self.witness(source), position::name(source, MARK_PARTITION));
         let mut witness = witness.lock().await;
         witness.load().await?;
-        let found = Mark::parse(runtime.flow.sink.position(&name).await?);
+        let mut found = Mark::parse(runtime.flow.sink.position(&name).await?);
+        // Another process of this cluster may have marked the sink between the two reads.
+        if found.is_some() && witness.known().owner.is_empty() {
+            witness.load().await?;
+            found = Mark::parse(runtime.flow.sink.position(&name).await?);
+        }
         judge(runtime, &witness, found.as_ref(), lacking).map_or(Ok(()), Objection::stop)?;
         let owner = owner(&mut witness).await?;
         let mut counter = None;
