@@ -153,6 +153,12 @@ impl Feed {
         self
     }
 
+    /// Like [`states`](Self::states), but with `null` for each state, which is cheaper.
+    pub fn keys(mut self) -> Self {
+        self.parameters.view = Some("keys");
+        self
+    }
+
     /// Begins at the time of the first request, instead of the start of the feed. A cursor takes precedence.
     pub fn from_now(self) -> Self {
         self.from_time("now")
