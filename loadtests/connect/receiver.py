@@ -23,7 +23,7 @@ def new_key() -> str:
 
 def webhook(key: str) -> Any:
     """The reference implementation's signer and verifier."""
-    need("standardwebhooks==1.0.0")
+    need("standardwebhooks==1.4.2")
     import standardwebhooks
 
     return standardwebhooks.Webhook(key)

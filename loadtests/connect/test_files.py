@@ -2,10 +2,12 @@
 
 import contextlib
 import csv
+import gzip
 import json
 import os
 import sqlite3
 import unittest
+from pathlib import Path
 
 from connect.cluster import shared_berth
 from connect.connector import Connector
@@ -18,7 +20,7 @@ ADD = """steps = [{ jq = '{kind: "counter", id, command: "add", body: {by: (.by 
 def save(path, text):
     """Makes the file appear whole, and old enough to be read at once."""
     draft = path.with_name(".draft")
-    draft.write_text(text)
+    draft.write_bytes(text if isinstance(text, bytes) else text.encode())
     os.utime(draft, (0, draft.stat().st_mtime - 60))
     draft.rename(path)
 
@@ -87,6 +89,43 @@ class Files(unittest.TestCase):
             save(second, f'{{"id": "{self.name}", "by": 6}}\n')
             until("the changed file stops the flow", lambda: "2.ndjson has changed" in connector.log())
         self.assertEqual(self.added(), [1, 2, 3, 4, 5])
+
+    def test_an_appended_line_does_not_reread_its_file(self):
+        path, line = self.folder / "log.ndjson", f'{{"id": "{self.name}", "by": 1}}\n'
+        save(path, (" " * 9999 + "\n") * 300 + line)
+
+        def bytes_read():
+            return int(Path(f"/proc/{connector.child.pid}/io").read_text().split()[1])
+
+        with self.flow(f'from = [{{ files = "{path}" }}]', ADD, "to = { commands = true }") as connector:
+            until("the file is read", self.added)
+            before = bytes_read()
+            with path.open("a") as file:
+                file.write(line)
+            os.utime(path, (0, 0))
+            until("the new line is read", lambda: self.added() == [1, 1])
+            self.assertLess(bytes_read() - before, 1_000_000)
+
+    def test_gzip_bad_bytes_and_a_removed_file(self):
+        letters = folder("letters")
+        save(self.folder / "a.csv.gz", gzip.compress(f"id;by\nZ\xfcrich;1\n{self.name};2\n".encode("latin-1")))
+        save(self.folder / "b.csv", f"id;by\n{self.name};3")
+        lines = [f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }", f'dead_letters = {{ folder = "{letters}" }}']
+        with self.flow(*lines) as connector:
+            until("the second file waits", lambda: self.added() and "the last line has no end" in connector.log())
+            (self.folder / "b.csv").unlink()
+            until("the loss is counted", lambda: connector.metric("berth_connect_source_losses_total") == 1)
+            self.assertIn("b.csv was removed before it was read", connector.log())
+        values = [json.loads(path.read_text())["value"] for path in letters.rglob("*.json")]
+        self.assertEqual((self.added(), values), ([2], [r"Z\xFCrich;1"]))
+
+    def test_wide_records_get_files_of_their_own(self):
+        records = [{f"{letter}{number}": "=1" for number in range(9000)} for letter in "ab"]
+        save(self.folder / "a.json", json.dumps(records))
+        output = self.folder / "out"
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', f'to = {{ files = "{output}", format = "csv", apostrophes = false }}'):
+            until("there are two files", lambda: len(visible(output)) == 2)
+        self.assertEqual([row for path in visible(output) for row in csv.DictReader(path.read_text().splitlines())], records)
 
     def test_backups_and_half_a_line_have_no_effect(self):
         path, whole = self.folder / "a.csv", f"id;by\n{self.name};1200\n"

@@ -2,13 +2,15 @@
 
 import contextlib
 import json
+import os
+import signal
 import sqlite3
 import threading
 import unittest
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from connect.cluster import ask, shared_berth
+from connect.cluster import Berth, ask, shared_berth
 from connect.connector import Connector
 from connect.harness import HOST, folder, full_only, unique, until
 
@@ -137,6 +139,38 @@ class Flows(unittest.TestCase):
         file.write_text(json.dumps({**letter, "value": 81}))
         self.assertEqual(connector.run("replay", flow.name).returncode, 0)
         self.assertEqual((sorted(flow.results()), file.exists()), ([1, 41, 81, 121], False))
+
+    def test_no_record_ends_the_process(self):
+        flow = Flow()
+        step = '.data.value | if . == "memory" then null | .[1e9] = 1 elif . == "stack" then "[" * 4000000 | fromjson else tonumber end'
+        with flow.connector(step, kinds=("document",), more=f'dead_letters = {{ folder = "{flow.letters}" }}') as connector:
+            for value in ("[" * 20_000, "stack", "memory", "1"):
+                flow.put("a", value)
+            flow.expect([1])
+            # A worker that somebody kills is no record's fault.
+            for task in Path(f"/proc/{connector.child.pid}/task").iterdir():
+                for worker in (task / "children").read_text().split():
+                    os.kill(int(worker), signal.SIGKILL)
+            flow.put("a", "2")
+            flow.expect([1, 2])
+        letters = sorted((json.loads(path.read_text()) for path in flow.letters.rglob("*.json")), key=lambda letter: letter["time"])
+        for letter, cause in zip(letters, ("cannot parse", "nested too deeply", "384 MiB of memory"), strict=True):
+            self.assertIn(cause, letter["cause"])
+
+    def test_many_flows_share_one_long_poll(self):
+        with Berth(gateway_settings={"BERTH_WATCHES_MAX": "2"}) as berth:
+            names = [unique("flow") for _ in range(8)]
+            sources = {name: f'from = [{{ feed = "counter", prefix = "{name}" }}]' for name in names}
+            config = "".join(f'[flows.{name}]\n{sources[name]}\nto = {{ files = "out" }}\n' for name in names)
+            with Connector(berth, config) as connector:
+                until("it has all partitions", lambda: connector.metric(PARTITIONS) == 128)
+                until("they have caught up", lambda: not connector.metric("berth_connect_lag_seconds"))
+                self.assertEqual(ask(berth.port, "GET", "/v1/feed?kind=cart&from=now&wait=1")[0], 200)
+                for number in range(64):
+                    berth.command("counter", f"{names[number % 8]}-{number}", "add", {"by": 1})
+                # A reader that is not woken would ask only after two minutes.
+                until("all events have arrived", lambda: connector.metric("berth_connect_records_written_total") == 64)
+                self.assertEqual(connector.metric("berth_connect_retries_total"), 0)
 
     def test_a_letter_that_is_replayed_before_its_page_has_one_effect(self):
         for letters in ('folder = "{}"', 'table = "letters"'):

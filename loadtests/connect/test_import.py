@@ -1,6 +1,7 @@
 """`berth-connect import` and `export`, as a user runs them."""
 
 import csv
+import gzip
 import json
 import os
 import pty
@@ -84,6 +85,19 @@ class Import(Case):
         self.succeeds(*words)
         self.assertEqual(self.amounts("a"), [1, 2, 2])
 
+    def test_standard_input_and_gzip_have_one_effect(self):
+        packed = gzip.compress(f"id,command,cents\n{self.prefix}a,open,\n{self.prefix}a,deposit,5\n".encode())
+
+        def piped(content, *words):
+            command = [PROGRAM, "import", "-", "--jq", ACCOUNTS, *words]
+            return subprocess.run(command, input=content, env=settings_for(self.berth), capture_output=True, timeout=90).stderr.decode()
+
+        self.assertIn("need a --name", piped(packed))
+        self.assertIn("damaged or incomplete", piped(packed[:-4], "--name", self.prefix))
+        self.assertIn("2 commands imported", piped(packed, "--name", self.prefix))
+        self.assertIn("0 commands imported", piped(gzip.decompress(packed), "--name", self.prefix))
+        self.assertEqual(self.amounts("a"), [5])
+
     def test_mistakes_fail_and_can_be_corrected(self):
         path = self.file('[{"key": "@1"}, {"key": "@2"}]', "a.json")
         self.assertIn("use --jq", self.fails("import", path))
@@ -118,6 +132,14 @@ class Export(Case):
         copy = 'select(.["state.name"] != "") | {kind, id: (.id + "-copy"), command: "put", body: {value: .["state.name"]}}'
         self.succeeds("import", path, "--jq", copy)
         self.assertEqual(self.berth.state("document", self.prefix + "a-copy"), "=1+1")
+
+    def test_apostrophes_can_be_switched_off(self):
+        self.put("a", {"formula": "=1", "age": None, "quoted": "'=1"})
+        words = ("--states", "--prefix", self.prefix, "--jq", ".state | {formula, age, quoted}", "--format", "csv", "--no-apostrophes")
+        text = self.succeeds("export", "document", *words).stdout
+        self.assertEqual(text.splitlines()[1], '"=1",,"\'=1"')
+        printed = self.succeeds("import", self.file(text), "--jq", PUT.replace(".key", ".quoted"), "--dry-run", "--no-apostrophes")
+        self.assertEqual(json.loads(printed.stdout)["id"], "'=1")
 
     def test_events_equal_the_histories(self):
         lines = "".join(f'{{"key": "@{number % 100}", "n": {number}}}\n' for number in range(1200))

@@ -6,6 +6,7 @@ import http.client
 import json
 import shutil
 import ssl
+import subprocess
 import threading
 import time
 import unittest
@@ -16,7 +17,7 @@ from chaos.servers import Certificates
 
 from connect.cluster import ask, shared_berth
 from connect.connector import Connector
-from connect.harness import HOST, folder, free_port, full_only, is_listening, unique, until
+from connect.harness import HOST, folder, free_port, full_only, is_listening, need, unique, until
 from connect.receiver import Receiver, Reply, new_key, webhook
 
 
@@ -93,6 +94,39 @@ class Outgoing(Case):
         self.assertEqual(len({call.headers["webhook-id"] for call in receiver.calls}), 2)
         self.assertGreaterEqual(receiver.calls[3].time - receiver.calls[2].time, 1)
         self.assertEqual((elsewhere.calls, elsewhere.unverified, self.letters()), ([], 0, []))
+
+    def test_a_failing_record_delays_only_its_key(self):
+        odd, is_broken = f"{self.flow}odd", True
+        receiver = Receiver(lambda call: Reply(500 if is_broken and call.body["id"] == odd else 200))
+
+        def versions():
+            return [call.body["version"] for call in receiver.calls if call.body["id"] == odd]
+
+        self.add(1, entity="odd")
+        with self.connector(receiver, "concurrency = 1") as connector:
+            until("the log names the record", lambda: f"counter/{odd} version 1" in connector.log())
+            self.add(2, entity="odd")
+            for number in range(80):
+                self.add(1, entity=str(number))
+            until("all others have arrived", lambda: connector.metric("berth_connect_records_written_total") == 80)
+            until("both records are held", lambda: connector.metric("berth_connect_held_records") == 2)
+            self.assertGreater(connector.metric("berth_connect_lag_seconds"), 0)
+            # The position has not passed them.
+            self.assertEqual((connector.stop(), set(versions())), (0, {1}))
+            is_broken = False
+            connector.start()
+            until("the key goes on", lambda: versions()[-2:] == [1, 2])
+        self.assertEqual(self.letters(), [])
+
+    def test_a_time_limit_makes_a_dead_letter_without_an_answer(self):
+        receiver, total = Receiver(lambda call: Reply(500 if call.body["version"] == 1 else 200)), f"total-{self.flow}"
+        answer = f"""answer = '{{kind: "counter", id: "{total}", command: "add", body: {{by: .record.data.by}}}}'"""
+        self.add(1, 20)
+        with self.connector(receiver, f'give_up_after = "1s"\n{answer}'):
+            self.assertEqual(until("the next record is answered", lambda: self.berth.state("counter", total))["value"], 20)
+        [letter] = self.letters()
+        self.assertRegex(letter["cause"], "given up after .* 500")
+        self.assertGreaterEqual(receiver.calls[-2].time - receiver.calls[0].time, 1)
 
     def test_a_refusal_is_a_dead_letter_and_410_stops_the_partition(self):
         receiver = Receiver(lambda call: Reply(call.body["data"]["by"], f"no: {call.headers['authorization'].split()[1]}"))
@@ -214,13 +248,13 @@ class Outgoing(Case):
 
 class Incoming(Case):
     @contextlib.contextmanager
-    def listening(self, to="commands = true", more="", **variables):
-        self.key, self.port = new_key(), free_port()
+    def listening(self, to="commands = true", more="", key=None, amount=".amount", **variables):
+        self.key, self.port = key or new_key(), free_port()
         self.write_keys(self.key)
         config = f"""
             [flows.{self.flow}]
             from = [{{ webhook = "{HOST}:{self.port}", secret = {{ file = "{self.keys}" }} {more} }}]
-            steps = [{{ jq = '{{kind: "counter", id: "{self.flow}", command: "add", body: {{by: .amount}}}}' }}]
+            steps = [{{ jq = '{{kind: "counter", id: "{self.flow}", command: "add", body: {{by: {amount}}}}}' }}]
             to = {{ {to} }}
             {self.dead_letters}
         """
@@ -251,7 +285,7 @@ class Incoming(Case):
             self.assertEqual([letter["position"] for letter in self.letters()], ["webhook msg_bad"])
 
     def test_what_is_not_signed_now_has_no_effect(self):
-        with self.listening(more=', tolerance = "1min"'):
+        with self.listening(more=', tolerance = "1min"') as connector:
             signed = self.headers("a", '{"amount": 1}')
             statuses = [
                 self.post("a", key=new_key()),
@@ -265,6 +299,53 @@ class Incoming(Case):
             ]
             self.assertEqual((statuses, self.total(), self.letters()), ([401, 401, 401, 401, 401, 405, 400, 413], None, []))
             self.assertEqual(self.post("a", age=30), 204)
+            self.assertEqual(connector.metric("berth_connect_refusals_total", flow=self.flow), 7)
+            self.assertEqual(connector.log().count("401 Unauthorized: no signature matches"), 1)
+
+    def deliver_twice(self, signature, sign, amount=".amount"):
+        """`sign` makes the headers of a key and a body."""
+        body = '{"id": "evt_1", "amount": 3, "name": "Müller"}'
+        with self.listening(more=f', signature = "{signature}"', amount=amount):
+            keys = (new_key(), self.key, self.key)
+            statuses = [ask(self.port, "POST", "/", body.encode(), sign(key, body))[0] for key in keys]
+            self.assertEqual((statuses, self.total()), ([401, 204, 204], 3))
+
+    def test_a_record_from_github_has_its_event(self):
+        # @octokit/webhooks-methods has made this signature.
+        signature = "sha256=4364f926e0273c9bdde352325f4ec235dcae001a69d70d5a0a0c72d9321533b8"
+        headers = {"x-hub-signature-256": signature, "x-github-delivery": "1", "x-github-event": "push"}
+        with self.listening(more=', signature = "github"', key="a secret of the repository", amount="(.event | length) * .body.amount"):
+            self.assertEqual((ask(self.port, "POST", "/", b'{"amount": 3}', headers)[0], self.total()), (204, 12))
+
+    @full_only
+    def test_the_library_of_svix_signs(self):
+        need("svix==2.9.1")
+        import svix
+
+        def sign(key, body):
+            now = datetime.now(UTC)
+            signature = svix.Webhook(key).sign("msg_1", now, body)
+            return {"svix-id": "msg_1", "svix-timestamp": str(int(now.timestamp())), "svix-signature": signature}
+
+        self.deliver_twice("standard", sign)
+
+    @full_only
+    def test_the_library_of_stripe_signs(self):
+        need("stripe==17.2.0")
+        import stripe
+
+        self.deliver_twice("stripe", lambda key, body: {"stripe-signature": stripe.WebhookSignature.generate_signature_header(body, key)})
+
+    @full_only
+    def test_the_library_of_github_signs(self):
+        subprocess.run(["npm", "install", "--silent", "--prefix", self.place, "@octokit/webhooks-methods@6.0.0"], check=True)
+        script = "import { sign } from '@octokit/webhooks-methods'; console.log(await sign(...process.argv.slice(1)))"
+
+        def sign(key, body):
+            signature = subprocess.check_output(["node", "--input-type=module", "-e", script, key, body], cwd=self.place, text=True)
+            return {"x-hub-signature-256": signature.strip(), "x-github-delivery": "1", "x-github-event": "push"}
+
+        self.deliver_twice("github", sign, ".body.amount")
 
     def test_keys_rotate_without_a_restart(self):
         with self.listening():

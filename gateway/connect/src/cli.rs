@@ -16,7 +16,7 @@ use crate::config::{Config, PREFIX};
 use crate::driver::redact;
 use crate::run::{self, Progress, Repair, Runtime};
 use crate::setup::Setup;
-use crate::{export, import, preview, replay, replicate, service};
+use crate::{export, import, jq, preview, replay, replicate, service};
 
 /// Moves records between Berth and databases, brokers, webhooks and files.
 #[derive(Parser)]
@@ -77,7 +77,8 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    match start(Arguments::parse()) {
+    let is_worker = std::env::args_os().nth(1).is_some_and(|argument| argument == jq::WORKER_ARGUMENT);
+    match if is_worker { jq::serve().map_err(Into::into) } else { start(Arguments::parse()) } {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("berth-connect: {}", in_one_line(&*anyhow::anyhow!(redact(&format!("{error:#}")))));

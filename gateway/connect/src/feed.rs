@@ -1,18 +1,26 @@
 //! Berth's feed as a source. Its partitions are named `INDEX/COUNT`. A position is a cursor, or `@` and the time to begin at. The
-//! runner keeps the cursors in a consumer group, so pages need no acknowledgement.
+//! runner keeps the cursors in a consumer group, so pages need no acknowledgement. A reader that has caught up waits for
+//! `changes.rs` instead of a long poll.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use berth_client::{Code, Feed};
+use berth_shared::feed::Hashes;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
-use crate::driver::{BoxFuture, Context, Error, Invalid, Json, Page, Reader, Record, Reply, Source, Unfit};
+use crate::changes::{Changes, Subscription};
+use crate::driver::{BoxFuture, Context, Error, Incidents, Invalid, Json, Page, Reader, Record, Reply, Source, Unfit};
 
 const CHECK_DEADLINE: Duration = Duration::from_secs(3);
 /// Bounds the time until an outage is logged and counted. The runner then tries again.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 const LIMIT_MAX: usize = 1000;
+/// A reader without news returns an empty page after this time.
+const IDLE_WAIT: Duration = Duration::from_secs(20);
+/// After so many of those it asks anyway, which keeps its cursor recent.
+const IDLE_PAGES_MAX: u32 = 5;
 
 /// One kind per source, because a changed filter starts from the beginning: adding a kind to a list would repeat the others.
 #[derive(Deserialize)]
@@ -34,14 +42,27 @@ enum View {
     States,
 }
 
+#[derive(Clone)]
 struct FeedSource {
     name: String,
     feed: Feed,
+    kind: String,
+    prefix: String,
+    view: View,
+    changes: Changes,
+    incidents: Incidents,
 }
 
-struct FeedReader(Feed);
+struct FeedReader {
+    /// Its feed has the reader's partition and cursor.
+    source: FeedSource,
+    subscription: Subscription,
+    /// The cursor of the last page, if that had caught up.
+    caught_up_at: Option<String>,
+    idle_pages: u32,
+}
 
-/// The fields of an event that identify it.
+/// The fields of an event that identify it, and that tell whether earlier ones are missing.
 #[derive(Deserialize)]
 struct Head<'a> {
     kind: Cow<'a, str>,
@@ -49,6 +70,10 @@ struct Head<'a> {
     version: u64,
     time: Cow<'a, str>,
     traceparent: Option<String>,
+    #[serde(rename = "type")]
+    event_type: Cow<'a, str>,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
@@ -65,7 +90,7 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
         (feed, name) = (feed.states(), format!("states:{kind}"));
     }
     if !prefix.is_empty() {
-        (name, feed) = (format!("{name}/{prefix}"), feed.prefix(prefix));
+        (name, feed) = (format!("{name}/{prefix}"), feed.prefix(&prefix));
     }
     match from.as_deref() {
         None | Some("start") => {}
@@ -80,7 +105,8 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
             return Err(Invalid::new("from", allowed));
         }
     }
-    Ok(Box::new(FeedSource { name, feed }))
+    let (changes, incidents) = (context.changes.clone(), context.incidents.clone());
+    Ok(Box::new(FeedSource { name, feed, kind, prefix, view, changes, incidents }))
 }
 
 /// Classifies Berth's answer to a check of the setting `key`.
@@ -99,7 +125,9 @@ impl Source for FeedSource {
 
     fn check(&self) -> BoxFuture<'_, Result<(), Unfit>> {
         let mut probe = self.feed.clone().from_now().limit(1).deadline(CHECK_DEADLINE);
-        Box::pin(async move { probe.next_raw().await.map(drop).map_err(|error| unfit("feed", &error)) })
+        Box::pin(async move {
+            self.changes.in_turn(probe.next_raw()).await.map(drop).map_err(|error| unfit("feed", &error))
+        })
     }
 
     fn partitions(&self) -> Reply<'_, Vec<String>> {
@@ -109,14 +137,17 @@ impl Source for FeedSource {
     fn open<'a>(&'a self, partition: &'a str, position: Option<&'a str>) -> Reply<'a, Box<dyn Reader>> {
         Box::pin(async move {
             let (index, count) = parse_partition(partition)
+                .filter(|(index, count)| index < count)
                 .ok_or_else(|| Error::Fatal(format!("the feed has no partition {partition}")))?;
-            let feed = self.feed.clone().partition(index, count).deadline(READ_DEADLINE);
+            let feed = self.feed.clone().partition(index, count).wait(Duration::ZERO).deadline(READ_DEADLINE);
             let feed = match position.map(|position| position.strip_prefix('@').ok_or(position)) {
                 Some(Ok(time)) => feed.from_time(time),
                 Some(Err(cursor)) => feed.cursor(cursor),
                 None => feed,
             };
-            Ok(Box::new(FeedReader(feed)) as Box<dyn Reader>)
+            let subscription = self.changes.subscribe(&self.kind, &self.prefix, Hashes::part(index, count));
+            let source = Self { feed, ..self.clone() };
+            Ok(Box::new(FeedReader { source, subscription, caught_up_at: None, idle_pages: 0 }) as Box<dyn Reader>)
         })
     }
 
@@ -133,21 +164,43 @@ pub(crate) fn parse_partition(name: &str) -> Option<(u16, u16)> {
 impl Reader for FeedReader {
     fn pull(&mut self, limit: usize) -> Reply<'_, Page> {
         Box::pin(async move {
-            self.0 = self.0.clone().limit(limit.clamp(1, LIMIT_MAX) as u32);
-            let page = self.0.next_raw().await.map_err(|error| classify(&error))?;
-            let records = page.events.into_iter().map(record).collect::<Result<_, _>>()?;
+            if let Some(cursor) = &self.caught_up_at
+                && tokio::time::timeout(IDLE_WAIT, self.subscription.news()).await.is_err()
+                && self.idle_pages < IDLE_PAGES_MAX
+            {
+                self.idle_pages += 1;
+                return Ok(Page { position: Some(cursor.clone()), caught_up: true, ..Page::default() });
+            }
+            let FeedSource { feed, changes, .. } = &mut self.source;
+            *feed = feed.clone().limit(limit.clamp(1, LIMIT_MAX) as u32);
+            let page = changes.in_turn(feed.next_raw()).await.map_err(|error| classify(&error))?;
+            (self.caught_up_at, self.idle_pages) = (page.caught_up.then(|| page.cursor.clone()), 0);
+            let records = page.events.into_iter().map(|event| self.source.record(event)).collect::<Result<_, _>>()?;
             Ok(Page { records, position: Some(page.cursor), caught_up: page.caught_up, ..Page::default() })
         })
     }
 }
 
-fn record(event: Json) -> Result<Record, Error> {
-    let Head { kind, id, version, time, traceparent } = serde_json::from_str(event.get())
-        .map_err(|error| Error::Fatal(format!("the feed has returned something that is not an event: {error}")))?;
-    let key = format!("{kind}/{id}");
-    // The time is needed because versions repeat after a recovery.
-    let position = format!("{key} version {version} at {time}");
-    Ok(Record { traceparent, ..Record::new(event, key, position) })
+impl FeedSource {
+    fn record(&self, event: Json) -> Result<Record, Error> {
+        let Head { kind, id, version, time, traceparent, event_type, data } = serde_json::from_str(event.get())
+            .map_err(|error| Error::Fatal(format!("the feed has returned something that is not an event: {error}")))?;
+        let key = format!("{kind}/{id}");
+        let is_summary = match &*event_type {
+            "berth-summary" => true,
+            "berth-deleted" => data.is_some_and(|data| data.get().contains("earlierEventsRemoved")),
+            _ => false,
+        };
+        if is_summary && self.view == View::Events {
+            let cause = format!(
+                "because of retention, one {event_type} stands for the events of {key} up to version {version}"
+            );
+            self.incidents.lost(1, &cause);
+        }
+        // The time is needed because versions repeat after a recovery.
+        let position = format!("{key} version {version} at {time}");
+        Ok(Record { traceparent, ..Record::new(event, key, position) })
+    }
 }
 
 fn classify(error: &berth_client::Error) -> Error {
@@ -161,4 +214,39 @@ fn classify(error: &berth_client::Error) -> Error {
     let cause = format!("the feed cannot be read: {error}");
     // Roles, kinds and feed settings can be repaired while we wait, but a damaged cursor cannot.
     if error.code() == Some(&Code::InvalidRequest) { Error::Fatal(cause) } else { Error::Outage(cause) }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shared::telemetry::Metrics;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn summaries_of_retention_count_as_losses() {
+        for (view, losses) in [(View::Events, 2), (View::States, 0)] {
+            let Context { client, changes, incidents, .. } =
+                Context::new("f", berth_client::Client::new("http://127.0.0.1:1").unwrap());
+            let metrics = Metrics::new(&[]).unwrap();
+            incidents.observe(&metrics);
+            let [name, kind, prefix] = Default::default();
+            let source = FeedSource { name, feed: client.feed(), kind, prefix, view, changes, incidents };
+            let removed = json!({ "earlierEventsRemoved": true });
+            for (event_type, data) in [
+                ("added", &removed),
+                ("berth-summary", &json!(1)),
+                ("berth-deleted", &json!({})),
+                ("berth-deleted", &removed),
+            ] {
+                let event =
+                    json!({ "kind": "a", "id": "b", "version": 9, "time": "", "type": event_type, "data": data });
+                source.record(serde_json::value::to_raw_value(&event).unwrap()).unwrap();
+            }
+            let (page, ending) = (metrics.render().unwrap(), format!("}} {losses}"));
+            let is_counted =
+                |line: &str| line.starts_with("berth_connect_source_losses_total") && line.ends_with(&ending);
+            assert!(page.lines().any(is_counted), "{page}");
+        }
+    }
 }

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::changes::Changes;
 use crate::driver::{BoxFuture, Context, DeadLetters, Invalid, Source, Unfit};
 use crate::registry::{self, DEAD_LETTERS, SINKS, SOURCES, decode};
 use crate::run::{self, Flow, Guard, presentable};
@@ -51,9 +52,16 @@ impl Definition {
         let context = Context {
             reads_states: settings.from.iter().all(|source| source.get("feed").is_some() && source["view"] == "states"),
             has_dead_letters: settings.dead_letters.is_some(),
+            programs: settings.steps.iter().filter_map(|step| step["jq"].as_str()).collect(),
             ..Context::new(name, client.clone())
         };
         Ok(Self { settings, context })
+    }
+
+    /// Lets the flow wait for the feed together with the others of its process.
+    pub(crate) fn sharing(mut self, changes: &Changes) -> Self {
+        self.context.changes = changes.clone();
+        self
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -67,6 +75,7 @@ impl Definition {
         let reads_files = from.iter().any(|source| source.get("files").is_some());
         Ok(Flow {
             name: self.context.flow.clone(),
+            incidents: self.context.incidents.clone(),
             steps: self.steps()?,
             sources: self.sources().await?,
             sink: sink.await.map_err(|invalid| self.below("to", invalid))?,

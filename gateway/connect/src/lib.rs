@@ -5,6 +5,7 @@
 mod admin;
 #[cfg(any(feature = "kafka", feature = "nats"))]
 mod broker;
+mod changes;
 mod cli;
 mod commands;
 mod config;

@@ -6,6 +6,7 @@ use anyhow::{anyhow, bail};
 use berth_client::Client;
 use berth_shared::config::Environment;
 
+use crate::changes::Changes;
 use crate::config::Config;
 use crate::driver::{Invalid, Secret};
 use crate::flows::{self, Definition};
@@ -14,6 +15,7 @@ use crate::run::Flow;
 pub(crate) struct Setup {
     pub(crate) config: Config,
     pub(crate) client: Client,
+    changes: Changes,
     file: Option<PathBuf>,
     token: Option<Secret>,
 }
@@ -21,7 +23,8 @@ pub(crate) struct Setup {
 impl Setup {
     pub(crate) fn new(config: Config, file: Option<PathBuf>) -> anyhow::Result<Self> {
         let token = config.token(&Environment::of_process())?;
-        Ok(Self { client: config.client(token.as_ref())?, config, file, token })
+        let client = config.client(token.as_ref())?;
+        Ok(Self { changes: Changes::new(&client), client, config, file, token })
     }
 
     /// Returns true if the token has changed, and the client with it.
@@ -31,6 +34,7 @@ impl Setup {
             return Ok(false);
         }
         (self.client, self.token) = (self.config.client(token.as_ref())?, token);
+        self.changes = Changes::new(&self.client);
         Ok(true)
     }
 
@@ -38,7 +42,8 @@ impl Setup {
         let Some(table) = self.config.flows.get(name) else {
             bail!("there is no flow {name:?}; {} has {}", self.origin(), self.names()?.join(", "));
         };
-        Definition::new(name, table, &self.client).map_err(|invalid| self.refusal(&invalid))
+        let definition = Definition::new(name, table, &self.client).map_err(|invalid| self.refusal(&invalid))?;
+        Ok(definition.sharing(&self.changes))
     }
 
     /// Builds and checks the flows with these names, or all that are not paused. Also returns a line for each server that did not answer.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use berth_client::{Client, Code};
 use futures_util::{StreamExt, stream};
@@ -12,20 +13,23 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::driver::{Error, Invalid, Json, OUTPUTS_MAX, Record, Unfit};
-use crate::jq::{Jq, OUTPUT_BYTES_MAX};
+use crate::jq::{Jq, OUTPUT_BYTES_MAX, Outputs, Runs, Unavailable, WORKERS_MAX};
 
 /// Concurrent reads of `enrich`, per partition.
 const READS_MAX: usize = 8;
 
-/// Limits the pages that are in a jq program at once, and with that the memory of their trees.
-static RUNNING: Semaphore = Semaphore::const_new(8);
+/// A page that takes longer in a program is read again in smaller pages, so that its first records need not wait for the last.
+const PAGE_TIME_MAX: Duration = Duration::from_secs(30);
 
-#[derive(Default)]
 pub(crate) struct Steps {
     list: Vec<Step>,
     /// True if the outputs are commands.
     makes_commands: bool,
+    threads: Threads,
 }
+
+/// Limits the threads with which one flow waits for jq's workers, so that its slow records leave threads to other flows.
+struct Threads(Arc<Semaphore>);
 
 enum Step {
     Jq(Arc<Jq>),
@@ -80,11 +84,11 @@ struct Values {
 
 impl Steps {
     pub(crate) fn new(makes_commands: bool) -> Self {
-        Self { list: Vec::new(), makes_commands }
+        Self { list: Vec::new(), makes_commands, threads: Threads(Arc::new(Semaphore::new(WORKERS_MAX))) }
     }
 
     pub(crate) fn jq(code: &str) -> Result<Self, String> {
-        Ok(Self { list: vec![Step::Jq(Arc::new(Jq::compile(code)?))], makes_commands: false })
+        Ok(Self { list: vec![Step::Jq(Arc::new(Jq::compile(code)?))], ..Self::new(false) })
     }
 
     pub(crate) fn push_jq(&mut self, settings: JqSettings) -> Result<(), Invalid> {
@@ -114,7 +118,7 @@ impl Steps {
         Ok(())
     }
 
-    /// Returns `None` if the results exceed `bytes_max`.
+    /// Returns `None` if the results exceed `bytes_max` or take too long. With `usize::MAX`, it never does.
     pub(crate) async fn apply(&self, records: Vec<Record>, bytes_max: usize) -> Result<Option<Applied>, Error> {
         if self.list.is_empty() || records.is_empty() {
             return Ok(Some(Applied { outputs: records, failed: Vec::new() }));
@@ -152,8 +156,8 @@ impl Steps {
         let mut values = Values { values, failed: BTreeMap::new() };
         for step in &self.list {
             let next = match step {
-                Step::Jq(jq) => values.through(jq.clone(), bytes_max).await?,
-                Step::Enrich(enrich) => enrich.apply(values, states, bytes_max).await?,
+                Step::Jq(jq) => values.through(jq.clone(), &self.threads, bytes_max).await?,
+                Step::Enrich(enrich) => enrich.apply(values, states, &self.threads, bytes_max).await?,
             };
             let Some(next) = next else { return Ok(None) };
             values = next;
@@ -177,12 +181,17 @@ impl Values {
         })
     }
 
-    async fn through(self, jq: Arc<Jq>, bytes_max: usize) -> Result<Option<Self>, Error> {
-        blocking(move || {
+    async fn through(self, jq: Arc<Jq>, threads: &Threads, bytes_max: usize) -> Result<Option<Self>, Error> {
+        let work = move || {
+            let inputs: Vec<&RawValue> = self.values.iter().map(|(_, value)| &**value).collect();
+            let (mut runs, began) = (jq.run_each(&inputs), Instant::now());
             let (mut next, mut bytes) = (Self { values: Vec::new(), failed: self.failed }, 0);
             for own in self.values.chunk_by(|a, b| a.0 == b.0) {
+                if bytes_max < usize::MAX && began.elapsed() > PAGE_TIME_MAX {
+                    return Ok(None);
+                }
                 let origin = own[0].0;
-                match run_all(&jq, own) {
+                match gather(&mut runs, own.len())? {
                     Ok(outputs) => {
                         bytes += outputs.iter().map(|output| output.get().len() + size_of::<Record>()).sum::<usize>();
                         next.values.extend(outputs.into_iter().map(|output| (origin, output)));
@@ -190,36 +199,53 @@ impl Values {
                     Err(cause) => drop(next.failed.insert(origin, cause)),
                 }
                 if bytes > bytes_max {
-                    return None;
+                    return Ok(None);
                 }
             }
-            Some(next)
-        })
-        .await
+            Ok(Some(next))
+        };
+        threads.run(work).await
     }
 }
 
-/// Runs a program on the values of one record. The limits of one run also apply to all of them together.
-fn run_all(jq: &Jq, values: &[(usize, Json)]) -> Result<Vec<Json>, String> {
+/// Takes the results for the `count` values of one record. The limits of one run also apply to all of them together.
+fn gather(runs: &mut Runs<'_>, count: usize) -> Result<Outputs, Unavailable> {
     let (mut outputs, mut bytes) = (Vec::new(), 0);
-    for (_, value) in values {
-        let more = jq.run(value)?;
-        bytes += more.iter().map(|output| output.get().len()).sum::<usize>();
-        outputs.extend(more);
-        if outputs.len() > usize::from(OUTPUTS_MAX) || bytes > OUTPUT_BYTES_MAX {
-            return Err(format!("the steps make more than {OUTPUTS_MAX} outputs or 4 MiB of one record"));
+    for left in (0..count).rev() {
+        let added = runs.next()?.and_then(|more| {
+            bytes += more.iter().map(|output| output.get().len()).sum::<usize>();
+            outputs.extend(more);
+            if outputs.len() > usize::from(OUTPUTS_MAX) || bytes > OUTPUT_BYTES_MAX {
+                return Err(format!("the steps make more than {OUTPUTS_MAX} outputs or 4 MiB of one record"));
+            }
+            Ok(())
+        });
+        if let Err(cause) = added {
+            runs.skip(left);
+            return Ok(Err(cause));
         }
     }
-    Ok(outputs)
+    Ok(Ok(outputs))
 }
 
 impl Enrich {
-    async fn apply(&self, values: Values, states: States, bytes_max: usize) -> Result<Option<Values>, Error> {
+    async fn apply(
+        &self,
+        values: Values,
+        states: States,
+        threads: &Threads,
+        bytes_max: usize,
+    ) -> Result<Option<Values>, Error> {
         let (Values { values, mut failed }, program) = (values, self.id.clone());
-        let with_id = move |(origin, value): (usize, Json)| {
-            (origin, id_of(&program, &value).map(|id| id.filter(|_| states == States::Current)), value)
+        let with_ids = move || {
+            let inputs: Vec<&RawValue> = values.iter().map(|(_, value)| &**value).collect();
+            let (mut runs, mut ids) = (program.run_each(&inputs), Vec::new());
+            for input in &inputs {
+                ids.push(id_of(input, runs.next()?).map(|id| id.filter(|_| states == States::Current)));
+            }
+            Ok(values.into_iter().zip(ids).map(|((origin, value), id)| (origin, id, value)).collect())
         };
-        let values: Vec<_> = blocking(move || values.into_iter().map(with_id).collect()).await?;
+        let values: Vec<_> = threads.run(with_ids).await?;
         let ids: BTreeSet<String> = values.iter().filter_map(|(_, id, _)| id.clone().ok().flatten()).collect();
         let mut reads = stream::iter(ids).map(|id| self.read(id)).buffer_unordered(READS_MAX);
         let (mut fields, mut bytes) = (HashMap::from([(None, Ok(self.field_with(&Value::Null)))]), 0);
@@ -243,7 +269,7 @@ impl Enrich {
             }
         }
         pairs.retain(|(origin, _)| !failed.contains_key(origin));
-        Values { values: pairs, failed }.through(self.merge.clone(), bytes_max).await
+        Values { values: pairs, failed }.through(self.merge.clone(), threads, bytes_max).await
     }
 
     /// Returns the id, and an object with the new field or the record's fault.
@@ -266,12 +292,12 @@ impl Enrich {
 }
 
 /// `None` if the record refers to no entity.
-fn id_of(program: &Jq, value: &RawValue) -> Result<Option<String>, String> {
+fn id_of(value: &RawValue, outputs: Outputs) -> Result<Option<String>, String> {
     const ID_BYTES_MAX: usize = 1024;
     if !value.get().starts_with('{') {
         return Err("the record is not an object".to_owned());
     }
-    match program.run(value)?.iter().map(|output| output.get()).collect::<Vec<_>>()[..] {
+    match outputs?.iter().map(|output| output.get()).collect::<Vec<_>>()[..] {
         ["null"] => Ok(None),
         [id] if id.len() > ID_BYTES_MAX || id == "\"\"" => Err("`id` is empty or too long".to_owned()),
         [id] if id.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Some(id.to_owned())),
@@ -280,12 +306,18 @@ fn id_of(program: &Jq, value: &RawValue) -> Result<Option<String>, String> {
     }
 }
 
-/// Keeps long computations away from the threads that renew leases.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    let permit = RUNNING.acquire().await;
-    let work = move || {
-        let _permit = permit;
-        work()
-    };
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Fatal(format!("a step has failed: {error}")))
+impl Threads {
+    /// Keeps the wait away from the threads that renew leases.
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = self.0.clone().acquire_owned().await;
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        let done = tokio::task::spawn_blocking(work).await;
+        Ok(done.map_err(|error| Error::Fatal(format!("a step has failed: {error}")))??)
+    }
 }

@@ -52,6 +52,8 @@ pub(crate) enum Outcome {
         cause: String,
         may_have_applied: bool,
         is_about_credential: bool,
+        /// The kind or command that Berth does not have, if that is the cause.
+        unknown: Option<String>,
     },
 }
 
@@ -109,14 +111,32 @@ impl Order {
             Some(problem) if is_fault_of_record(problem) => Outcome::Failed(cause),
             problem => {
                 let is_about_credential = problem.is_some_and(|problem| matches!(problem.status, 401 | 403));
-                Outcome::Stopped { cause, may_have_applied, is_about_credential }
+                let unknown = match error.code() {
+                    Some(Code::UnknownKind) => Some(kind.to_owned()),
+                    Some(Code::UnknownCommand) => Some(name.to_owned()),
+                    _ => None,
+                };
+                Outcome::Stopped { cause, may_have_applied, is_about_credential, unknown }
             }
         }
     }
 }
 
-/// An unknown kind or command is not among these. It is more likely a mistake in the flow or a missing update of the nodes, and
-/// would turn the whole source into dead letters.
+impl Outcome {
+    /// Blames the record for an unknown kind or command, unless the flow's `programs` spell that name. It is then a mistake in the
+    /// flow or a missing update of the nodes, and would turn the whole source into dead letters.
+    pub(crate) fn blaming_record(self, programs: &str) -> Self {
+        match self {
+            Self::Stopped { cause, may_have_applied: false, unknown: Some(name), .. }
+                if !programs.contains(&format!("\"{name}\"")) =>
+            {
+                Self::Failed(format!("{cause}. If the nodes once had `{name}`, check the entity before a replay"))
+            }
+            other => other,
+        }
+    }
+}
+
 fn is_fault_of_record(problem: &Problem) -> bool {
     match problem.code {
         Code::Rejected => true,

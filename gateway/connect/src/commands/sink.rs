@@ -25,6 +25,8 @@ pub(crate) struct Settings {
 struct Commands {
     flow: String,
     client: Client,
+    /// The text of the flow's jq steps, if it has dead letters.
+    programs: Option<Arc<str>>,
     /// Shared by all partitions.
     in_flight: Arc<Semaphore>,
 }
@@ -34,7 +36,8 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
         return Err(Invalid::new("commands", "must be true; each record names its own kind, id and command"));
     }
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    Ok(Box::new(Commands { flow: context.flow.clone(), client: context.client.clone(), in_flight }))
+    let programs = context.has_dead_letters.then(|| context.programs.as_str().into());
+    Ok(Box::new(Commands { flow: context.flow.clone(), client: context.client.clone(), programs, in_flight }))
 }
 
 impl Sink for Commands {
@@ -94,7 +97,7 @@ impl Commands {
             let permit = self.in_flight.acquire().await;
             let outcome = orders[place].deliver(&self.client, records[place], delivery).await;
             drop(permit);
-            match outcome {
+            match self.programs.as_deref().into_iter().fold(outcome, Outcome::blaming_record) {
                 // The source has written the letter again, which has reset its count of replays. The letter must stay until that
                 // count reaches the latest replay, whose outcome Berth still knows.
                 Outcome::Passed if records[place].is_replay() => {

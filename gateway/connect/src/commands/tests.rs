@@ -146,6 +146,17 @@ async fn overload_and_outages_pause_and_make_no_dead_letter() {
 }
 
 #[tokio::test]
+async fn an_unknown_name_from_the_record_is_a_letter() {
+    for (programs, is_letter) in [("{kind, id, command}", true), (r#"{kind, id, command: "add"}"#, false)] {
+        let (client, log) = serve(1, |_, _| (404, "unknown-command")).await;
+        let context = Context { has_dead_letters: true, programs: programs.to_owned(), ..Context::new("f", client) };
+        let mut writer = sink(Settings { commands: true }, &context).await.unwrap().open("0").await.unwrap().writer;
+        let written = writer.write(Batch { records: &records(&["a"]), position: None, delivery: &log }).await;
+        assert_eq!((written.is_ok(), log.lines("a/letter").len()), (is_letter, usize::from(is_letter)));
+    }
+}
+
+#[tokio::test]
 async fn faults_of_the_flow_make_no_dead_letter() {
     let rules: [(Rule, bool); 5] = [
         (|_, _| (431, "too-large"), true),

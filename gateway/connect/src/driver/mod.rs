@@ -7,6 +7,7 @@
 //! The runner may drop any future of a driver at any time. It then drops the [`Reader`] or [`Writer`] too.
 
 mod dead_letter;
+mod incidents;
 mod record;
 mod secret;
 mod sink;
@@ -18,13 +19,16 @@ use berth_shared::config::Environment;
 use berth_shared::seam::Seams;
 pub use dead_letter::{DeadLetter, DeadLetters, Stage};
 pub use futures_util::future::BoxFuture;
+pub use incidents::Incidents;
 pub(crate) use record::REPLAY_SENDER;
 pub use record::{Json, OUTPUTS_MAX, Record, Sequence};
 pub(crate) use secret::redact;
 pub use secret::{Secret, SecretRef};
-pub use sink::{Batch, Delivery, Opened, Receipts, Sink, Writer};
+pub use sink::{Batch, Delivery, Opened, Receipts, Setback, Sink, Writer};
 pub use source::{PAGE_BYTES, Page, Reader, Sharing, Source, Unreadable};
 pub use tls::Tls;
+
+use crate::changes::Changes;
 
 /// The result of a call to a driver.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
@@ -86,13 +90,21 @@ pub struct Context {
     pub has_dead_letters: bool,
     /// True in `berth-connect try`. No page is acknowledged, and a source should change nothing.
     pub is_preview: bool,
+    pub incidents: Incidents,
+    /// The text of the flow's jq steps. A name that is not in it comes from a record.
+    pub(crate) programs: String,
+    pub(crate) changes: Changes,
 }
 
 impl Context {
     /// The context of a flow without dead letters that does not read states.
     pub fn new(flow: impl Into<String>, client: Client) -> Self {
+        let flow = flow.into();
         Self {
-            flow: flow.into(),
+            incidents: Incidents::new(&flow),
+            programs: String::new(),
+            changes: Changes::new(&client),
+            flow,
             client,
             environment: Environment::of_process(),
             seams: Seams::system(),

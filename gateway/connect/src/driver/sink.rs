@@ -1,6 +1,10 @@
 //! The interface of a system that records go to. A sink that stores the position in the same transaction as the records gives
 //! exactly one effect. Any other sink gets records at least once, and can recognise repetitions by their id or sequence number.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::{BoxFuture, Record, Reply, Unfit};
 
 pub trait Sink: Send + Sync {
@@ -41,7 +45,7 @@ pub struct Opened {
 }
 
 pub trait Writer: Send {
-    /// Returns once every record is durable or rejected. After an error the runner drops the writer and opens the partition again.
+    /// Returns once every record is durable, rejected or held. After an error the runner drops the writer and opens the partition again.
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()>;
 }
 
@@ -69,10 +73,32 @@ pub trait Delivery: Send + Sync {
     /// records for ever, so that the rest of the batch is not sent again.
     fn pause<'a>(&'a self, attempt: u32, cause: &'a str) -> BoxFuture<'a, ()>;
 
+    /// Offers the runner a record whose attempt has failed, and the later ones of its key. If this returns true, the runner writes
+    /// them again one by one, while it goes on with other keys. It is only for sinks that store no positions.
+    fn hold(&self, _records: &[&Record], _setback: &Setback) -> bool {
+        false
+    }
+
+    /// What was given to [`Self::hold`], if this write has only the record that had failed.
+    fn setback(&self) -> Option<Setback> {
+        None
+    }
+
     /// The cause of the dead letter, if this write is its replay.
     fn replayed_cause(&self) -> Option<&str> {
         None
     }
+}
+
+/// The failed attempts to write one record.
+#[derive(Clone, Debug)]
+pub struct Setback {
+    pub failures: u32,
+    pub since: Instant,
+    /// Of the last failure.
+    pub cause: String,
+    /// The pause that the other system has asked for.
+    pub retry_after: Duration,
 }
 
 impl std::fmt::Debug for Opened {

@@ -17,7 +17,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
 use crate::driver::Json;
-use crate::files::{Format, count};
+use crate::files::{Columns, Format, count};
 use crate::jq::Jq;
 
 const PAGE_RECORDS: u32 = 1000;
@@ -50,6 +50,9 @@ pub(crate) struct Arguments {
     /// Begins CSV with a byte-order mark, by which Excel recognises UTF-8.
     #[arg(long)]
     byte_order_mark: bool,
+    /// Writes CSV without an apostrophe before text that a spreadsheet could run as a formula. Use it for databases.
+    #[arg(long)]
+    no_apostrophes: bool,
 }
 
 struct Export {
@@ -73,7 +76,8 @@ pub(crate) async fn run(mut arguments: Arguments, client: Client) -> anyhow::Res
     arguments.kinds.dedup();
     arguments.to.take_if(|to| to.as_os_str() == "-");
     let jq = arguments.jq.as_deref().map(Jq::compile).transpose().map_err(|cause| anyhow!("--jq is wrong: {cause}"))?;
-    let output = Output::create(arguments.to.as_deref(), arguments.format()?, arguments.byte_order_mark)?;
+    let columns = (arguments.format()? == Format::Csv).then(|| Columns::new(!arguments.no_apostrophes));
+    let output = Output::create(arguments.to.as_deref(), columns, arguments.byte_order_mark)?;
     for kind in &arguments.kinds {
         client.kind(kind).await.with_context(|| format!("cannot export the kind {kind:?}"))?;
     }
@@ -105,8 +109,8 @@ impl Arguments {
                 _ => bail!("end the name {} with .ndjson or .csv, or give --format", path.display()),
             },
         };
-        if self.byte_order_mark && format != Format::Csv {
-            bail!("--byte-order-mark is only for CSV");
+        if (self.byte_order_mark || self.no_apostrophes) && format != Format::Csv {
+            bail!("--byte-order-mark and --no-apostrophes are only for CSV");
         }
         Ok(format)
     }
@@ -152,21 +156,18 @@ impl Export {
     }
 
     fn write(&mut self, records: Vec<Json>) -> anyhow::Result<()> {
-        for record in records {
-            self.read += 1;
-            self.write_one(&record).with_context(|| name_of(&record))?;
+        let inputs: Vec<&RawValue> = records.iter().map(|record| &**record).collect();
+        let mut runs = self.jq.as_ref().map(|jq| jq.run_each(&inputs));
+        for record in &records {
+            let outputs = match &mut runs {
+                Some(runs) => runs.next()?.map_err(anyhow::Error::msg).with_context(|| name_of(record))?,
+                None => vec![record.clone()],
+            };
+            outputs.iter().try_for_each(|output| self.output.write(output)).with_context(|| name_of(record))?;
+            (self.read, self.written) = (self.read + 1, self.written + outputs.len() as u64);
         }
         self.bar.set_message(format!("{} written", count(self.written, "record")));
         Ok(())
-    }
-
-    fn write_one(&mut self, record: &RawValue) -> anyhow::Result<()> {
-        let outputs = match &self.jq {
-            Some(jq) => jq.run(record).map_err(anyhow::Error::msg)?,
-            None => vec![record.to_owned()],
-        };
-        self.written += outputs.len() as u64;
-        outputs.iter().try_for_each(|output| self.output.write(output))
     }
 }
 

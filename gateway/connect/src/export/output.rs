@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use serde_json::value::RawValue;
 
-use crate::files::{Columns, Draft, Format, folder_of, write_line};
+use crate::files::{Columns, Draft, folder_of, write_line};
 
 pub(super) struct Output {
     destination: Destination,
@@ -22,8 +22,8 @@ enum Destination {
 }
 
 impl Output {
-    /// Without a path, the records go to standard output.
-    pub(super) fn create(path: Option<&Path>, format: Format, has_mark: bool) -> anyhow::Result<Self> {
+    /// Without a path, the records go to standard output. Without columns, they are NDJSON.
+    pub(super) fn create(path: Option<&Path>, columns: Option<Columns>, has_mark: bool) -> anyhow::Result<Self> {
         let (mut destination, folder) = match path {
             Some(path) => {
                 // A link stays a link, and its target is replaced.
@@ -37,7 +37,7 @@ impl Output {
             destination.writer().write_all("\u{feff}".as_bytes())?;
         }
         let spool = || Draft::private(&folder).with_context(|| format!("cannot write to {}", folder.display()));
-        let table = (format == Format::Csv).then(spool).transpose()?.map(|spool| (Columns::default(), spool));
+        let table = columns.map(|columns| spool().map(|spool| (columns, spool))).transpose()?;
         Ok(Self { destination, table })
     }
 

@@ -6,7 +6,7 @@ use std::io::BufRead;
 
 use csv::{ReaderBuilder, StringRecord, Terminator};
 
-use super::text::Lines;
+use super::text::{Defect, Line, Lines};
 use super::{Error, RECORD_BYTES_MAX};
 
 pub(super) struct Splitter<R> {
@@ -26,6 +26,8 @@ pub(super) struct Found {
     pub(super) spans_lines: bool,
     /// True if a quoted cell goes on after its closing quote.
     pub(super) has_stray_quote: bool,
+    /// The cause, if the row has bytes that are not text.
+    pub(super) not_text: Option<&'static str>,
 }
 
 /// The place within a cell.
@@ -57,8 +59,14 @@ impl<R: BufRead> Splitter<R> {
     pub(super) fn advance(&mut self) -> Result<Option<Found>, Error> {
         self.text.clear();
         let (mut place, mut found) = (Place::Start(0), None::<Found>);
-        while let Some((line, text)) = self.lines.next()? {
-            let found = found.get_or_insert(Found { line, spans_lines: false, has_stray_quote: false });
+        while let Some(Line { number: line, text, defect }) = self.lines.next()? {
+            let found = found.get_or_insert(Found { line, spans_lines: false, has_stray_quote: false, not_text: None });
+            match defect {
+                // Its quotes are unknown, and so is the beginning of the next row.
+                Some(Defect::TooLong) => return Err(Error::too_long(line)),
+                Some(Defect::NotText(cause)) => found.not_text = Some(cause),
+                None => {}
+            }
             let content = text.trim_end_matches(['\r', '\n']);
             for byte in content.bytes() {
                 place = match (place, byte) {

@@ -1,16 +1,18 @@
 //! Reads the records of one file page by page for a flow, and keeps a digest of those that it has passed. All calls block.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::value::to_raw_value;
 
-use super::{Options, Row, Rows};
+use super::growing::Growing;
+use super::{Options, Row, Rows, gzip};
 use crate::driver::{Error, PAGE_BYTES, Page, Record, Sequence, Unreadable};
 
 pub(super) struct Cursor {
+    growing: Growing,
     rows: Rows,
     pub(super) file: String,
     sender: Arc<str>,
@@ -36,9 +38,21 @@ impl Cursor {
         if opened.metadata().is_ok_and(|metadata| metadata.len() != bytes) {
             return Ok(None);
         }
-        let rows = Rows::open(Box::new(opened.take(bytes)), path, options).map_err(|error| fatal(&file, &error))?;
+        let growing = Growing::new(opened, bytes);
+        gzip::verify(growing.reader()).map_err(|error| Error::Fatal(format!("{file}: {error}")))?;
+        let rows = Rows::open(growing.reader(), path, options).map_err(|error| fatal(&file, &error))?;
         rows.notice().inspect(|notice| tracing::info!(file, "{notice}"));
-        Ok(Some(Self { rows, file, sender: sender.into(), hasher: blake3::Hasher::new(), number: 0, held: None }))
+        let hasher = blake3::Hasher::new();
+        Ok(Some(Self { growing, rows, file, sender: sender.into(), hasher, number: 0, held: None }))
+    }
+
+    pub(super) fn can_grow(&self) -> bool {
+        self.rows.has_lines() && self.growing.can_grow()
+    }
+
+    /// Goes on to the lines that were appended. Returns false if the file must be opened again.
+    pub(super) fn grow(&mut self, path: &Path, bytes: u64) -> bool {
+        self.can_grow() && self.growing.grow(path, bytes)
     }
 
     /// Empty if no readable record has been passed.

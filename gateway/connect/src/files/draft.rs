@@ -26,7 +26,7 @@ impl Draft {
 
     fn with_mode(folder: &Path, mode: u32) -> io::Result<Self> {
         let path = folder.join(format!("{PREFIX}{:016x}.tmp", rand::random::<u64>()));
-        let file = File::options().write(true).create_new(true).mode(mode).open(&path)?;
+        let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&path)?;
         Ok(Self { file: BufWriter::with_capacity(64 << 10, file), path })
     }
 
@@ -63,6 +63,11 @@ impl Drop for Draft {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }
+}
+
+/// Creates a private file that vanishes when it is closed.
+pub(crate) fn unnamed(folder: &Path) -> io::Result<File> {
+    Draft::private(folder)?.file.get_ref().try_clone()
 }
 
 pub(crate) fn folder_of(path: &Path) -> &Path {

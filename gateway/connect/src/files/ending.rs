@@ -2,11 +2,11 @@
 //! the content counts. All calls block.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{Options, Rows};
+use super::{Options, Rows, gzip};
 
 /// A record that may be cut.
 pub(super) struct Doubtful {
@@ -17,7 +17,13 @@ pub(super) struct Doubtful {
 
 /// Returns the last record if it may be cut. Only the first `bytes` count. A file that cannot be opened is reported when it is read.
 pub(super) fn doubtful_record(path: &Path, bytes: u64, options: &Options) -> Option<Doubtful> {
-    let (file, mut end) = (File::open(path).ok()?, [0; 2]);
+    let (mut file, mut end) = (File::open(path).ok()?, [0; 2]);
+    match gzip::verify((&file).take(bytes)) {
+        Ok(false) => file.rewind().ok()?,
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Some(Doubtful { number: u64::MAX, line: 1 }),
+        // Gzip shows by itself that it is complete.
+        _ => return None,
+    }
     // Two bytes, because of UTF-16. DOS programs end a file with Ctrl-Z.
     file.read_exact_at(&mut end[2 - bytes.min(2) as usize..], bytes.saturating_sub(2)).ok()?;
     if bytes == 0 || matches!(end, [_, b'\n' | b'\r' | 0x1a] | [b'\n' | b'\r', 0]) {

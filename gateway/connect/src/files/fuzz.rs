@@ -26,7 +26,7 @@ pub fn read(data: &[u8]) {
 pub fn write(data: &[u8]) {
     let text = String::from_utf8_lossy(data).replace(['\0', '\u{1a}', '\u{feff}'], "");
     let record = json!({ "id": "first", "text": text });
-    let (raw, mut columns, mut file) = (to_raw_value(&record).unwrap(), Columns::default(), Vec::new());
+    let (raw, mut columns, mut file) = (to_raw_value(&record).unwrap(), Columns::new(true), Vec::new());
     columns.add(&raw).unwrap();
     columns.write(&mut file, [Ok(raw)].into_iter()).unwrap();
 

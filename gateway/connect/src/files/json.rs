@@ -5,7 +5,7 @@ use std::io::BufRead;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::text::{self, Input, Lines, Text};
+use super::text::{self, Defect, Input, Line, Lines, Text};
 use super::{Error, Flaw, RECORD_BYTES_MAX, Row};
 
 pub(super) enum Reader {
@@ -31,12 +31,15 @@ impl Reader {
     pub(super) fn next(&mut self, first: u64) -> Result<Option<Row>, Error> {
         match self {
             Self::Lines(lines) => {
-                while let Some((line, text)) = lines.next()? {
-                    if line >= first && !text.trim().is_empty() {
-                        let value = serde_json::from_str(text).map_err(|error| Flaw {
-                            cause: format!("this is not JSON: {} at column {}", describe(&error), error.column()),
-                            text: text.trim_end().to_owned(),
-                        });
+                while let Some(Line { number: line, text, defect }) = lines.next()? {
+                    if line >= first && (defect.is_some() || !text.trim().is_empty()) {
+                        let value = match defect {
+                            Some(defect) => Err(defect.flaw(text)),
+                            None => serde_json::from_str(text).map_err(|error| Flaw {
+                                cause: format!("this is not JSON: {} at column {}", describe(&error), error.column()),
+                                text: text.trim_end().to_owned(),
+                            }),
+                        };
                         return Ok(Some(Row { number: line, line, is_item: false, value }));
                     }
                 }
@@ -53,8 +56,8 @@ fn describe(error: &serde_json::Error) -> String {
     message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message).to_owned()
 }
 
-/// Finds the values in text whose line breaks mean nothing. They are numbered, because many may share a line. Any error ends the
-/// file, since the beginning of the next value is then unknown.
+/// Finds the values in text whose line breaks mean nothing. They are numbered, because many may share a line. A syntax error ends
+/// the file, since the beginning of the next value is then unknown.
 pub(super) struct Items {
     input: Input,
     expected: Expected,
@@ -83,7 +86,14 @@ impl Items {
             if self.count < first {
                 continue;
             }
-            let value: Box<RawValue> = serde_json::from_str(text::validate(&bytes, line)?).map_err(|error| {
+            let text = match text::validate(&bytes) {
+                Ok(text) => text,
+                Err(cause) => {
+                    let value = Err(Defect::NotText(cause).flaw(&text::escape(&bytes)));
+                    return Ok(Some(Row { number: self.count, line, is_item: true, value }));
+                }
+            };
+            let value: Box<RawValue> = serde_json::from_str(text).map_err(|error| {
                 let line = line + (error.line() as u64).saturating_sub(1);
                 Error::new(line, format!("item {} is not JSON: {}", self.count, describe(&error)))
             })?;

@@ -8,6 +8,8 @@ mod ending;
 mod formula;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod growing;
+pub(crate) mod gzip;
 mod json;
 mod layout;
 mod reading;
@@ -26,7 +28,7 @@ mod write;
 
 use std::path::Path;
 
-pub(crate) use draft::{Draft, folder_of};
+pub(crate) use draft::{Draft, folder_of, unnamed};
 use rows::{Delimiter, Encoding, Flaw, RECORD_BYTES_MAX};
 pub(crate) use rows::{Error, Options, Place, Row, Rows};
 use serde::Deserialize;
@@ -48,6 +50,7 @@ impl Format {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "ndjson" | "jsonl" | "json" => Some(Self::Ndjson),
             "csv" | "tsv" => Some(Self::Csv),
+            "gz" => Self::of(Path::new(path.file_stem()?)),
             _ => None,
         }
     }

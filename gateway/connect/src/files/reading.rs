@@ -128,8 +128,18 @@ impl Reading {
         Ok(cursor.await?.map(|cursor| Self { book, cursor, generation, pending: Arc::default(), is_after_flaw: false }))
     }
 
-    /// Returns `None` at the end of the file, once its pages are done. Its ledger then has no other writer in this process.
-    pub(super) async fn next_page(mut self, limit: usize) -> Result<Option<(Self, Page)>, Error> {
+    pub(super) fn can_grow(&self) -> bool {
+        self.cursor.can_grow()
+    }
+
+    /// Goes on after the end of a file that has grown to `bytes`. `None` if it must be opened again.
+    pub(super) async fn grow(mut self, path: &Path, bytes: u64) -> Option<Self> {
+        let path = path.to_owned();
+        blocking(move || self.cursor.grow(&path, bytes).then_some(self)).await
+    }
+
+    /// There is no page at the end of the file, once its pages are done. Its ledger then has no other writer in this process.
+    pub(super) async fn next_page(mut self, limit: usize) -> Result<(Self, Option<Page>), Error> {
         // If the flaw stops the flow, nothing after it is claimed, and the file may still be repaired.
         if self.is_after_flaw {
             drop(self.pending.write().await);
@@ -143,7 +153,7 @@ impl Reading {
             Ok(page) if !page.records.is_empty() || !page.unreadable.is_empty() => page,
             end => {
                 drop(this.pending.write().await);
-                return end.map(|_| None);
+                return end.map(|_| (this, None));
             }
         };
         this.is_after_flaw = page.records.is_empty();
@@ -165,7 +175,7 @@ impl Reading {
                 book.save().await
             }));
         }
-        Ok(Some((this, page)))
+        Ok((this, Some(page)))
     }
 }
 

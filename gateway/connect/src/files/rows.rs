@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::Deserialize;
 
-use super::text::Text;
+use super::text::{Defect, Text};
 use super::{Format, json, table};
 use crate::driver::Json;
 
@@ -34,6 +34,9 @@ pub(crate) struct Options {
     /// CSV: the names of the columns, for a file without a header. With --header-line, they replace the header's names.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(crate) columns: Vec<String>,
+    /// CSV: keeps an apostrophe before text that looks like a formula, for a file that was exported with this flag.
+    #[arg(long)]
+    pub(crate) no_apostrophes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
@@ -119,6 +122,11 @@ impl Rows {
         matches!(self.0, Reader::Json(_))
     }
 
+    /// True if reading can go on after the end of the text, once whole lines have been appended.
+    pub(super) fn has_lines(&self) -> bool {
+        !matches!(self.0, Reader::Json(json::Reader::Items(_)))
+    }
+
     /// Tells the user that text above the header is not read.
     pub(crate) fn notice(&self) -> Option<String> {
         let Reader::Table(reader) = &self.0 else { return None };
@@ -134,6 +142,10 @@ impl Options {
 }
 
 impl Row {
+    pub(crate) fn bytes(&self) -> usize {
+        self.value.as_ref().map_or_else(|flaw| flaw.text.len(), |value| value.get().len())
+    }
+
     pub(crate) fn place(&self) -> Place {
         Place { line: self.line, item: self.is_item.then_some(self.number) }
     }
@@ -165,7 +177,7 @@ impl Error {
     }
 
     pub(super) fn too_long(line: u64) -> Self {
-        Self::new(line, "the record is longer than 8 MiB; put each record on a line of its own, or all into one array")
+        Self::new(line, Defect::TooLong.cause())
     }
 }
 

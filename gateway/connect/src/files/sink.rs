@@ -25,21 +25,27 @@ pub(crate) struct Settings {
     files: PathBuf,
     #[serde(default)]
     format: Format,
+    apostrophes: Option<bool>,
 }
 
 #[derive(Clone)]
 struct Folder {
     path: Arc<Path>,
     format: Format,
+    has_apostrophes: bool,
     flow: Arc<str>,
 }
 
 pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
-    let Settings { files, format } = settings;
+    let Settings { files, format, apostrophes } = settings;
+    if apostrophes.is_some() && format != Format::Csv {
+        return Err(Invalid::new("apostrophes", "is only for CSV"));
+    }
     if files.as_os_str().is_empty() || Format::of(&files).is_some() {
         return Err(Invalid::new("files", "name a folder, because a flow writes many files; `export` writes one"));
     }
-    Ok(Box::new(Folder { path: files.into(), format, flow: context.flow.as_str().into() }))
+    let has_apostrophes = apostrophes.unwrap_or(true);
+    Ok(Box::new(Folder { path: files.into(), format, has_apostrophes, flow: context.flow.as_str().into() }))
 }
 
 impl Sink for Folder {
@@ -63,24 +69,34 @@ impl Sink for Folder {
 impl Writer for Folder {
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
         Box::pin(async move {
-            let (mut columns, mut values) = (Columns::default(), Vec::new());
+            let (mut columns, mut values) = (Columns::new(self.has_apostrophes), Vec::new());
             for record in batch.records {
-                match if self.format == Format::Csv { columns.add(&record.value) } else { Ok(()) } {
-                    Ok(()) => values.push(record.value.clone()),
-                    Err(cause) => batch.delivery.reject(record, &cause).await?,
+                if self.format == Format::Csv && columns.add(&record.value).is_err() {
+                    // The record is not to blame if the others have used up the columns.
+                    let mut own = Columns::new(self.has_apostrophes);
+                    if let Err(cause) = own.add(&record.value) {
+                        batch.delivery.reject(record, &cause).await?;
+                        continue;
+                    }
+                    self.write_file(std::mem::replace(&mut columns, own), std::mem::take(&mut values)).await?;
                 }
+                values.push(record.value.clone());
             }
-            if values.is_empty() {
-                return Ok(());
-            }
-            let folder = self.clone();
-            let written = blocking(move || folder.publish(&columns, &values)).await;
-            written.map_err(|error| Error::Outage(self.describe(&error)))
+            self.write_file(columns, values).await
         })
     }
 }
 
 impl Folder {
+    async fn write_file(&self, columns: Columns, values: Vec<Json>) -> Result<(), Error> {
+        if values.is_empty() {
+            return Ok(());
+        }
+        let folder = self.clone();
+        let written = blocking(move || folder.publish(&columns, &values)).await;
+        written.map_err(|error| Error::Outage(self.describe(&error)))
+    }
+
     /// Creates the folder durably, tries to write to it, and removes old drafts.
     fn prepare(&self) -> io::Result<()> {
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();

@@ -1,7 +1,7 @@
 //! The source that reads a file, or the files of a folder in the order of their names. Files may be added and may grow, but what has
 //! been read must not change. The source has one partition, so that an entity's records stay in order across files.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fs;
 use std::io;
 use std::num::NonZeroU64;
@@ -16,7 +16,7 @@ use super::cursor::name_of;
 use super::ending::doubtful_record;
 use super::reading::{Position, Reading, last_read, rewind};
 use super::{Delimiter, Encoding, Format, Options, blocking};
-use crate::driver::{BoxFuture, Context, Error, Invalid, Page, Reader, Reply, Source, Unfit};
+use crate::driver::{BoxFuture, Context, Error, Incidents, Invalid, Page, Reader, Reply, Source, Unfit};
 
 /// A file that has changed more recently may still be being written.
 const QUIET_TIME: Duration = Duration::from_secs(2);
@@ -26,6 +26,8 @@ const IGNORED_ENDINGS: [&str; 11] =
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const FILES_MAX: usize = 100_000;
+/// Limit on the finished files that stay open, because they may grow.
+const OPEN_MAX: usize = 16;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -42,6 +44,7 @@ pub(crate) struct Settings {
     /// Files appear only when they are complete, so a last line needs no end.
     #[serde(default)]
     complete: bool,
+    apostrophes: Option<bool>,
 }
 
 #[derive(Clone)]
@@ -53,6 +56,7 @@ pub(super) struct Files {
     pub(super) ledger_prefix: String,
     pub(super) is_preview: bool,
     are_complete: bool,
+    incidents: Incidents,
 }
 
 /// A file's length, and the time of its last change.
@@ -65,24 +69,30 @@ struct FolderReader {
     current: Option<(Reading, PathBuf, Stamp)>,
     waiting: BTreeMap<PathBuf, Stamp>,
     finished: HashMap<PathBuf, Stamp>,
+    /// The large files that were finished last.
+    open: VecDeque<(PathBuf, Reading)>,
+    /// The files of the last listing that were not finished, each with whether it is known to have grown.
+    unfinished: HashMap<PathBuf, (Stamp, bool)>,
     has_pulled: bool,
     /// The file about whose unfinished line the log has told.
     awaited: Option<(PathBuf, Stamp)>,
 }
 
 pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<dyn Source>, Invalid> {
-    let Settings { files, format, encoding, delimiter, header_line, columns, complete } = settings;
+    let Settings { files, format, encoding, delimiter, header_line, columns, complete, apostrophes } = settings;
+    let no_apostrophes = apostrophes == Some(false);
     // `./in/` and `in` must have the same ledgers.
     let path: PathBuf = files.components().filter(|part| *part != std::path::Component::CurDir).collect();
     let path = if path.as_os_str().is_empty() { files } else { path };
     let folder = blake3::hash(path.as_os_str().as_encoded_bytes()).to_hex();
     Ok(Box::new(Files {
         path: path.into(),
-        options: Arc::new(Options { format, encoding, delimiter, header_line, columns }),
+        options: Arc::new(Options { format, encoding, delimiter, header_line, columns, no_apostrophes }),
         client: context.client.clone(),
         ledger_prefix: format!("{}/{}/", context.flow, &folder[..8]),
         is_preview: context.is_preview,
         are_complete: complete,
+        incidents: context.incidents.clone(),
     }))
 }
 
@@ -109,6 +119,8 @@ impl Source for Files {
                 current: None,
                 waiting,
                 finished,
+                open: VecDeque::new(),
+                unfinished: HashMap::new(),
                 has_pulled: false,
                 awaited: None,
             };
@@ -197,14 +209,20 @@ impl FolderReader {
     async fn next_page(&mut self, limit: usize) -> Result<Option<Page>, Error> {
         loop {
             if let Some((reading, path, stamp)) = self.current.take() {
-                if let Some((reading, page)) = reading.next_page(limit).await? {
+                let (reading, page) = reading.next_page(limit).await?;
+                if page.is_some() {
                     self.current = Some((reading, path, stamp));
-                    return Ok(Some(page));
+                    return Ok(page);
                 }
+                if reading.can_grow() {
+                    self.open.truncate(OPEN_MAX - 1);
+                    self.open.push_front((path.clone(), reading));
+                }
+                self.unfinished.remove(&path);
                 self.finished.insert(path, stamp);
             }
             let Some((path, stamp)) = self.waiting.pop_first() else { return Ok(None) };
-            self.current = Reading::open(&self.files, &path, stamp.0).await?.map(|reading| (reading, path, stamp));
+            self.current = self.begin(&path, stamp.0).await?.map(|reading| (reading, path, stamp));
             if self.current.is_none() {
                 // The folder has changed since it was listed, and later files must not overtake this one.
                 self.waiting.clear();
@@ -212,9 +230,39 @@ impl FolderReader {
         }
     }
 
+    async fn begin(&mut self, path: &Path, bytes: u64) -> Result<Option<Reading>, Error> {
+        let place = self.open.iter().position(|(open, _)| open == path);
+        if let Some((_, reading)) = place.and_then(|place| self.open.remove(place))
+            && let Some(reading) = reading.grow(path, bytes).await
+        {
+            return Ok(Some(reading));
+        }
+        Reading::open(&self.files, path, bytes).await
+    }
+
+    /// Reports the files that have vanished with lines that were not read, and notes those that could do so next.
+    async fn note_losses(&mut self, listed: &BTreeMap<PathBuf, Stamp>) -> Result<(), Error> {
+        let (before, stamps) = (std::mem::take(&mut self.unfinished), listed.values().collect::<HashSet<_>>());
+        for (path, (stamp, has_grown)) in &before {
+            // A file that was renamed is read under its new name.
+            let is_gone = !listed.contains_key(path) && !stamps.contains(stamp) && stamp.0 > 0;
+            if is_gone && (*has_grown || last_read(&self.files, path).await? == 0) {
+                self.files.incidents.lost(1, &format!("{} was removed before it was read to its end", path.display()));
+            }
+        }
+        for (path, stamp) in listed.iter().filter(|(path, stamp)| self.finished.get(*path) != Some(*stamp)) {
+            let has_grown = self.finished.get(path).is_some_and(|finished| finished.0 < stamp.0)
+                || before.get(path).is_some_and(|(_, has_grown)| *has_grown);
+            self.unfinished.insert(path.clone(), (*stamp, has_grown));
+        }
+        Ok(())
+    }
+
     /// Queues the files that are new or have changed, up to the first one that is still being written. Returns false if there is one.
     async fn find_files(&mut self) -> Result<bool, Error> {
         let mut listed = self.files.list().await.map_err(Error::Outage)?;
+        self.note_losses(&listed).await?;
+        self.open.retain(|(path, _)| listed.contains_key(path));
         self.finished.retain(|path, stamp| listed.get(path) == Some(stamp));
         listed.retain(|path, _| !self.finished.contains_key(path));
         for (path, stamp) in listed {
@@ -246,7 +294,7 @@ impl FolderReader {
         tracing::warn!(
             file = name_of(path),
             line = record.line,
-            "the last line has no end, so this file and later ones wait; end the line, or set `complete = true` if files \
+            "the last line has no end, or the gzip stream has none, so this file and later ones wait; end the line, or set `complete = true` if files \
              appear only when they are complete"
         );
         Ok(true)

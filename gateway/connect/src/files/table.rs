@@ -1,6 +1,7 @@
 //! Reads the rows of a CSV file as objects whose fields are named by the header. Every cell stays text, so that leading zeros, long
 //! numbers and dates are never reinterpreted.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use csv::StringRecord;
@@ -34,6 +35,7 @@ struct Header {
     fields: Vec<String>,
     /// True if the header has spaces around its delimiters. Such spaces are then removed from all rows.
     is_padded: bool,
+    keeps_apostrophes: bool,
 }
 
 impl Reader {
@@ -48,9 +50,10 @@ impl Reader {
         let found =
             if options.columns.is_empty() || options.header_line.is_some() { splitter.advance()? } else { None };
         let header = match found {
-            _ if !options.columns.is_empty() => Header::new(&StringRecord::from(&options.columns[..]), 1)?,
+            _ if !options.columns.is_empty() => Header::new(&StringRecord::from(&options.columns[..]), 1, options)?,
+            Some(Found { line, not_text: Some(cause), .. }) => return Err(Error::new(line, cause)),
             Some(found) if found.has_stray_quote => return Err(Error::new(found.line, STRAY_QUOTE)),
-            Some(found) => Header::new(splitter.split(found)?, found.line)?,
+            Some(found) => Header::new(splitter.split(found)?, found.line, options)?,
             None => Header::default(),
         };
         let doubts_totals = options.header_line.is_none() && options.columns.is_empty();
@@ -62,6 +65,10 @@ impl Reader {
         while let Some(found @ Found { line, .. }) = self.splitter.advance()? {
             if line < first {
                 continue;
+            }
+            if let Some(cause) = found.not_text.filter(|_| !found.has_stray_quote) {
+                let value = Err(Flaw { cause: cause.to_owned(), text: self.splitter.text() });
+                return Ok(Some(Row { number: line, line, is_item: false, value }));
             }
             let value = match found.has_stray_quote {
                 true => Err(STRAY_QUOTE.to_owned()),
@@ -87,15 +94,20 @@ impl Reader {
     }
 }
 
+fn plain(cell: &str, keeps_apostrophes: bool) -> Cow<'_, str> {
+    if keeps_apostrophes { Cow::Borrowed(cell) } else { formula::unescape(cell) }
+}
+
 fn is_total(cells: &StringRecord) -> bool {
     let first = cells.iter().map(str::trim).find(|cell| !cell.is_empty()).unwrap_or_default().trim_end_matches(':');
     cells.len() > 1 && TOTALS.iter().any(|word| first.eq_ignore_ascii_case(word))
 }
 
 impl Header {
-    fn new(cells: &StringRecord, line: u64) -> Result<Self, Error> {
+    fn new(cells: &StringRecord, line: u64, options: &Options) -> Result<Self, Error> {
+        let keeps_apostrophes = options.no_apostrophes;
         let cells: Vec<&str> = cells.iter().take(extent(cells)).collect();
-        let names: Vec<String> = cells.iter().map(|cell| formula::unescape(cell.trim()).into_owned()).collect();
+        let names: Vec<String> = cells.iter().map(|cell| plain(cell.trim(), keeps_apostrophes).into_owned()).collect();
         let field = |(index, name): (usize, &String)| match name.is_empty() {
             true => format!("column{}", index + 1),
             false => name.clone(),
@@ -108,7 +120,7 @@ impl Header {
         }
         let is_padded =
             cells.len() > 1 && cells.windows(2).all(|pair| pair[0].ends_with(' ') || pair[1].starts_with(' '));
-        Ok(Self { names, fields, is_padded })
+        Ok(Self { names, fields, is_padded, keeps_apostrophes })
     }
 
     /// Files that were joined repeat their header. With one column, such a row could be data.
@@ -125,7 +137,8 @@ impl Header {
             let remedy = "quote cells that contain the delimiter, name every column, or give the header line";
             return Err(format!("the row has {} cells, but the header names {wanted}; {remedy}", extent(cells)));
         }
-        let values = cells.iter().map(|cell| formula::unescape(if self.is_padded { cell.trim() } else { cell }));
+        let values =
+            cells.iter().map(|cell| plain(if self.is_padded { cell.trim() } else { cell }, self.keeps_apostrophes));
         let mut json = Vec::new();
         let written = serde_json::Serializer::new(&mut json).collect_map(self.fields.iter().zip(values));
         written.and_then(|()| serde_json::from_slice(&json)).map_err(|error| error.to_string())

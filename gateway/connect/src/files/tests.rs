@@ -1,6 +1,6 @@
 //! Files as people save them, and files as we write them.
 
-use std::io::Cursor;
+use std::io::{Cursor, Write};
 use std::path::Path;
 
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::{Columns, Draft, Encoding, Options, Rows, fuzz, write_line};
+use super::{Columns, Draft, Encoding, Options, Rows, fuzz, gzip, write_line};
 
 /// Each record with its number. A flaw is its cause as a JSON string.
 fn read_with(name: &str, bytes: impl AsRef<[u8]>, options: &Options) -> Result<Vec<(u64, Value)>, String> {
@@ -37,7 +37,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 fn csv_of(records: &[&str]) -> String {
     let records: Vec<&RawValue> = records.iter().map(|json| serde_json::from_str(json).unwrap()).collect();
-    let (mut columns, mut file) = (Columns::default(), Vec::new());
+    let (mut columns, mut file) = (Columns::new(true), Vec::new());
     records.iter().for_each(|record| columns.add(record).unwrap());
     columns.write(&mut file, records.into_iter().map(Ok)).unwrap();
     String::from_utf8(file).unwrap()
@@ -125,7 +125,7 @@ fn a_row_of_totals_is_not_a_record() {
 
 #[test]
 fn a_doubtful_file_is_refused_with_line_and_cause() {
-    let refused: [(&[u8], &str); 15] = [
+    let refused: [(&[u8], &str); 14] = [
         (b"id,n,id\na,1,b\n", "line 1: two columns are named \"id\""),
         (b"a,1\nb,2\n", "line 1: it is unclear whether this is the header"),
         (b"Names\n\nname\nx\n", "line 1: it is unclear whether this is the header"),
@@ -133,10 +133,9 @@ fn a_doubtful_file_is_refused_with_line_and_cause() {
         (b"a,b;c\nd,e;f\n", "line 1: both ',' and ';'"),
         (b"id,n\na,1\nb,\"2\nc,3\n", "line 3: a quote that opens in this row is never closed"),
         (b"id,n\na,1\nb,\"2\nc,\"3\"\n", "line 3: a quote in this row seems not to be closed"),
-        (b"id,city\na,Z\xfcrich\n", "line 2: the text is not valid UTF-8"),
-        (b"id,n\na,1\n\0\0\0", "line 3: there is a NUL character"),
+        (b"id,Stra\xdfe\na,b\n", "line 1: the text is not valid UTF-8"),
         (b"PK\x03\x04", "line 1: this is a workbook"),
-        (b"\x1f\x8b\x08\0", "line 1: this is a compressed file"),
+        (b"\x28\xb5\x2f\xfd", "line 1: this is a compressed file"),
         (b"[\n{},\n{}\n{}]", "line 4: a comma is missing after item 2"),
         (b"[\n{},\n{}", "line 3: the file ends before its array is closed"),
         (b"[\n{},\n{\n\"a\":b}]", "line 4: item 2 is not JSON"),
@@ -195,11 +194,85 @@ fn csv_has_fields_that_only_the_last_record_has() {
         [r#"{"id":"a","data":{"n":-18446744073709551617}}"#, r#"{"data":{"late":{"x":1}},"data.n":true}"#, "7"];
     let expected = [
         r#""id","data.n","data.late","data.n (2)","value""#,
-        r#""a",-18446744073709551617,"","","""#,
-        r#""","","{""x"":1}","true","""#,
-        r#""","","","",7"#,
+        r#""a",-18446744073709551617,,,"#,
+        r#",,"{""x"":1}","true","#,
+        ",,,,7",
     ];
     assert_eq!(csv_of(&records).lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn null_differs_from_empty_text() {
+    assert_eq!(csv_of(&[r#"{"a":null,"b":""}"#]), "\"a\",\"b\"\r\n,\"\"\r\n");
+    assert_eq!(csv_of(&[r#"{"a":null}"#]), "\"a\"\r\n\r\n");
+}
+
+#[test]
+fn a_long_first_record_keeps_the_layout() {
+    let cell = "1 2, ".repeat(60_000);
+    let expected = [json!({ "id": "1", "outline": cell }), json!({ "id": "2", "outline": "x" })];
+    assert_eq!(values("a.csv", format!("id;outline\n1;\"{cell}\"\n2;x\n")), expected);
+    let array = json!(["a", cell]);
+    assert_eq!(values("a.ndjson", format!("{array}\n{array}\n")), [array.clone(), array]);
+}
+
+#[test]
+fn bytes_that_are_no_text_fail_their_record() {
+    let long = [&b"1\n"[..], &vec![b'7'; 9 << 20], b"\r\n3\n"].concat();
+    for (name, bytes, cause, last) in [
+        ("a.csv", &b"id,city\nb,Z\xfcrich\nc,Bern\n"[..], "not valid UTF-8", json!({ "id": "c", "city": "Bern" })),
+        ("a.ndjson", b"1\n\"\0\"\n3\n", "NUL", json!(3)),
+        ("a.json", b"[1,\"\xfc\",3]", "not valid UTF-8", json!(3)),
+        ("a.ndjson", &long, "longer than 8 MiB", json!(3)),
+    ] {
+        let [.., (2, flaw), (3, next)] = &read(name, bytes).unwrap()[..] else { panic!("{cause}") };
+        assert!(flaw.as_str().unwrap().contains(cause) && *next == last, "{flaw} {next}");
+    }
+    assert_eq!(super::text::escape(b"Z\xfc\0"), r"Z\xFC\x00");
+}
+
+#[test]
+fn gzip_is_read_and_checked() {
+    let packed = |text: &str| {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+        encoder.write_all(text.as_bytes()).unwrap();
+        encoder.finish().unwrap()
+    };
+    let mut bytes = [packed("[a];n\nx;1\n"), packed("y;2\n")].concat();
+    assert_eq!(values("a.csv.gz", &bytes), [json!({ "[a]": "x", "n": "1" }), json!({ "[a]": "y", "n": "2" })]);
+    assert!(gzip::verify(&bytes[..]).unwrap() && !gzip::verify(&b"id"[..]).unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.csv.gz");
+    std::fs::write(&path, &bytes).unwrap();
+    let waits = |length: usize| super::ending::doubtful_record(&path, length as u64, &Options::default()).is_some();
+    assert_eq!([5, bytes.len() - 10, bytes.len() - 1, bytes.len()].map(waits), [true, true, true, false]);
+    let checksum = bytes.len() - 8;
+    bytes[checksum] ^= 1;
+    assert!(gzip::verify(&bytes[..]).is_err());
+}
+
+#[test]
+fn a_cursor_continues_only_after_appended_lines() {
+    use std::os::unix::fs::FileExt;
+
+    let folder = tempfile::tempdir().unwrap();
+    let (path, text) = (folder.path().join("a.ndjson"), format!("\"{}\"\n", "x".repeat(10_000)).repeat(110));
+    let (end, open) = (text.len() as u64, |bytes| super::cursor::Cursor::open(&path, bytes, &Options::default(), "a"));
+    for (place, continues) in [(None, true), (Some(5), false), (Some(end - 5), false)] {
+        std::fs::write(&path, &text).unwrap();
+        let mut cursor = open(end).unwrap().unwrap();
+        cursor.pass(110);
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        place.inspect(|place| file.write_all_at(b"y", *place).unwrap());
+        file.write_all_at(b"7\n", end).unwrap();
+        assert_eq!(cursor.grow(&path, end + 2), continues);
+        if continues {
+            assert_eq!(cursor.read(10).unwrap().records[0].position, "a.ndjson line 111");
+            let mut fresh = open(end + 2).unwrap().unwrap();
+            fresh.pass(111);
+            assert_eq!(cursor.digest(), fresh.digest());
+        }
+    }
 }
 
 #[test]

@@ -1,12 +1,19 @@
 //! Turns the bytes of a text file into UTF-8 lines, whatever its encoding and line ends. It holds one line at a time, so files may
 //! have any size.
 
+use std::fmt::Write as _;
 use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 
-use super::{Encoding, Error, RECORD_BYTES_MAX};
+use flate2::read::MultiGzDecoder;
 
-/// How much of a file is inspected to recognise its layout.
-const HEAD_BYTES: u64 = 256 << 10;
+use super::{Encoding, Error, Flaw, RECORD_BYTES_MAX, gzip};
+
+/// How much of a file is inspected to recognise its layout. If that has fewer than [`HEAD_ROWS_MIN`] rows, it is extended.
+pub(super) const HEAD_BYTES: u64 = 256 << 10;
+const HEAD_ROWS_MIN: usize = 8;
+const HEAD_BYTES_MAX: usize = RECORD_BYTES_MAX + (1 << 20);
+/// How much of a line that is too long is kept for its dead letter.
+const EXCERPT_BYTES: usize = 1000;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Stands for bytes that cannot be decoded. It never occurs in UTF-8, so the line that contains it is refused.
 const INVALID: u8 = 0xff;
@@ -25,16 +32,18 @@ pub(super) type Input = BufReader<Chain<Cursor<Vec<u8>>, Bytes>>;
 
 impl Text {
     pub(super) fn open(mut bytes: Bytes, encoding: Encoding) -> Result<Self, Error> {
-        let mut start = Vec::new();
-        bytes.by_ref().take(4).read_to_end(&mut start).map_err(|error| Error::reading(1, &error))?;
+        let mut start = read_start(&mut bytes)?;
+        if start.starts_with(&gzip::MAGIC) {
+            bytes = Box::new(MultiGzDecoder::new(Cursor::new(start).chain(bytes)));
+            start = read_start(&mut bytes)?;
+        }
         let (mark, unit) = recognise(&start, encoding).map_err(|cause| Error { line: 1, cause })?;
         let bytes = Cursor::new(start.split_off(mark)).chain(bytes);
         let mut rest: Bytes = match unit {
             None => Box::new(bytes),
             Some(unit) => Box::new(Transcoder { bytes, unit, undecoded: Vec::new(), decoded: Cursor::default() }),
         };
-        let mut head = Vec::new();
-        rest.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(|error| Error::reading(1, &error))?;
+        let head = read_head(&mut rest).map_err(|error| Error::reading(1, &error))?;
         Ok(Self { head, rest })
     }
 
@@ -46,6 +55,30 @@ impl Text {
     pub(super) fn into_input(self) -> Input {
         BufReader::with_capacity(64 << 10, Cursor::new(self.head).chain(self.rest))
     }
+}
+
+fn read_start(bytes: &mut Bytes) -> Result<Vec<u8>, Error> {
+    let mut start = Vec::new();
+    bytes.take(4).read_to_end(&mut start).map_err(|error| Error::reading(1, &error))?;
+    Ok(start)
+}
+
+/// Rows are counted by line ends outside quotes. A stray quote can hide some, which only makes the head longer.
+fn read_head(bytes: &mut Bytes) -> io::Result<Vec<u8>> {
+    let (mut head, mut rows, mut is_quoted, mut has_text) = (Vec::new(), 0, false, false);
+    while rows < HEAD_ROWS_MIN && head.len() < HEAD_BYTES_MAX {
+        let counted = head.len();
+        if (bytes.take(HEAD_BYTES).read_to_end(&mut head)? as u64) < HEAD_BYTES {
+            break;
+        }
+        for byte in &head[counted..] {
+            is_quoted ^= *byte == b'"';
+            let is_end = !is_quoted && matches!(byte, b'\n' | b'\r');
+            rows += usize::from(is_end && has_text);
+            has_text = !is_end;
+        }
+    }
+    Ok(head)
 }
 
 /// The encodings that must be converted.
@@ -131,35 +164,60 @@ pub(super) struct Lines<R> {
     input: R,
     line: Vec<u8>,
     number: u64,
+    /// The current line with escapes, if it is not text.
+    escaped: String,
+}
+
+pub(super) struct Line<'a> {
+    /// Counts from 1.
+    pub(super) number: u64,
+    /// With its end.
+    pub(super) text: &'a str,
+    /// Set if `text` is not what the file has.
+    pub(super) defect: Option<Defect>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    /// Bytes that are not UTF-8, and NUL, are written as `\xFC`.
+    NotText(&'static str),
+    /// Only the beginning of the line is kept.
+    TooLong,
 }
 
 impl<R: BufRead> Lines<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input, line: Vec::new(), number: 0 }
+        Self { input, line: Vec::new(), number: 0, escaped: String::new() }
     }
 
-    /// Returns the next line with its end, and its number, which counts from 1.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, &str)>, Error> {
+    pub(super) fn next(&mut self) -> Result<Option<Line<'_>>, Error> {
         let number = self.number + 1;
         self.read().map_err(|error| Error::reading(number, &error))?;
         if self.line.is_empty() {
             return Ok(None);
         }
-        if self.line.len() > RECORD_BYTES_MAX {
-            return Err(Error::too_long(number));
-        }
         self.number = number;
-        // Files that were joined have marks in the middle, and DOS programs end a file with Ctrl-Z.
-        let line = validate(&self.line, number)?.trim_start_matches(BYTE_ORDER_MARK);
-        Ok(Some((number, line.trim_end_matches('\u{1a}'))))
+        let (bytes, defect) = match validate(&self.line) {
+            _ if self.line.len() > RECORD_BYTES_MAX => (&self.line[..EXCERPT_BYTES], Defect::TooLong),
+            Err(cause) => (&self.line[..], Defect::NotText(cause)),
+            Ok(text) => {
+                // Files that were joined have marks in the middle, and DOS programs end a file with Ctrl-Z.
+                let text = text.trim_start_matches(BYTE_ORDER_MARK).trim_end_matches('\u{1a}');
+                return Ok(Some(Line { number, text, defect: None }));
+            }
+        };
+        self.escaped = escape(bytes);
+        Ok(Some(Line { number, text: &self.escaped, defect: Some(defect) }))
     }
 
+    /// Of a line that is too long, it keeps only a little more than the limit.
     fn read(&mut self) -> io::Result<()> {
         self.line.clear();
-        while self.line.len() <= RECORD_BYTES_MAX {
+        loop {
             let available = self.input.fill_buf()?;
             let end = available.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             let length = end.map_or(available.len(), |end| end + 1);
+            self.line.truncate(RECORD_BYTES_MAX + 1);
             self.line.extend_from_slice(&available[..length]);
             self.input.consume(length);
             if end.is_some() || length == 0 {
@@ -174,13 +232,40 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-pub(super) fn validate(bytes: &[u8], line: u64) -> Result<&str, Error> {
-    let cause = match std::str::from_utf8(bytes) {
-        Ok(text) if !bytes.contains(&0) => return Ok(text),
-        Ok(_) => "there is a NUL character, so the file is damaged or is not text",
-        Err(_) => {
-            "the text is not valid UTF-8; save the file as UTF-8, or give the encoding windows-1252 if it has that"
+impl Defect {
+    pub(super) fn cause(self) -> &'static str {
+        match self {
+            Self::NotText(cause) => cause,
+            Self::TooLong => {
+                "the record is longer than 8 MiB; put each record on a line of its own, or all into one array"
+            }
         }
-    };
-    Err(Error::new(line, cause))
+    }
+
+    pub(super) fn flaw(self, text: &str) -> Flaw {
+        Flaw { cause: self.cause().to_owned(), text: text.trim_end().to_owned() }
+    }
+}
+
+/// The error is the cause.
+pub(super) fn validate(bytes: &[u8]) -> Result<&str, &'static str> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !bytes.contains(&0) => Ok(text),
+        Ok(_) => Err("there is a NUL character, so the file is damaged or is not text"),
+        Err(_) => {
+            Err("the text is not valid UTF-8; save the file as UTF-8, or give the encoding windows-1252 if it has that")
+        }
+    }
+}
+
+/// Makes text of any bytes without losing one. JSON has no such escapes, so a replay takes it only after a repair.
+pub(super) fn escape(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(&chunk.valid().replace('\0', "\\x00"));
+        for byte in chunk.invalid() {
+            let _ = write!(text, "\\x{byte:02X}");
+        }
+    }
+    text
 }

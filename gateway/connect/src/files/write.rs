@@ -7,7 +7,6 @@ use std::fmt;
 use std::io::{self, Write};
 use std::ops::Deref;
 
-use csv::{QuoteStyle, Terminator, WriterBuilder};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
@@ -25,8 +24,9 @@ pub(crate) fn write_line(output: &mut impl Write, value: &RawValue) -> io::Resul
 }
 
 /// The columns of a table, in the order in which their fields first appear.
-#[derive(Default)]
 pub(crate) struct Columns {
+    /// Whether text that a spreadsheet could run as a formula gets an apostrophe.
+    has_apostrophes: bool,
     indexes: HashMap<Vec<String>, usize>,
     names: Vec<String>,
     taken: HashSet<String>,
@@ -34,10 +34,22 @@ pub(crate) struct Columns {
 
 struct Cell<'a> {
     path: Vec<String>,
-    text: Cow<'a, str>,
+    content: Content<'a>,
+}
+
+#[derive(Clone)]
+enum Content<'a> {
+    Null,
+    /// A negative number is not a formula.
+    Number(&'a str),
+    Text(Cow<'a, str>),
 }
 
 impl Columns {
+    pub(crate) fn new(has_apostrophes: bool) -> Self {
+        Self { has_apostrophes, indexes: HashMap::new(), names: Vec::new(), taken: HashSet::new() }
+    }
+
     /// Adds the record's fields. After an error, the columns are unchanged.
     pub(crate) fn add(&mut self, record: &RawValue) -> Result<(), String> {
         let mut cells = cells(record)?;
@@ -64,24 +76,41 @@ impl Columns {
     /// Writes the header and the records, all of which must have been added.
     pub(crate) fn write<R: Deref<Target = RawValue>>(
         &self,
-        output: impl Write,
+        mut output: impl Write,
         records: impl Iterator<Item = io::Result<R>>,
     ) -> io::Result<()> {
-        let mut builder = WriterBuilder::new();
-        let mut table = builder.quote_style(QuoteStyle::NonNumeric).terminator(Terminator::CRLF).from_writer(output);
         if !self.names.is_empty() {
-            table.write_record(self.names.iter().map(|name| formula::escape(name).into_owned()))?;
+            self.write_row(&mut output, self.names.iter().map(|name| Content::Text(name.into())))?;
         }
         for record in records {
             let record = record?;
-            let mut row = vec![Cow::Borrowed(""); self.names.len()];
-            for Cell { path, text } in cells(&record).map_err(io::Error::other)? {
+            let mut row = vec![Content::Null; self.names.len()];
+            for Cell { path, content } in cells(&record).map_err(io::Error::other)? {
                 let index = self.indexes.get(&path).ok_or_else(|| io::Error::other("a field has no column"))?;
-                row[*index] = text;
+                row[*index] = content;
             }
-            table.write_record(row.iter().map(|text| text.as_bytes()))?;
+            self.write_row(&mut output, row.into_iter())?;
         }
-        table.flush()
+        output.flush()
+    }
+
+    /// Databases tell null from an empty text by its missing quotes. The `csv` crate cannot write that difference.
+    fn write_row<'a>(&self, output: &mut impl Write, row: impl Iterator<Item = Content<'a>>) -> io::Result<()> {
+        for (index, content) in row.enumerate() {
+            output.write_all(if index > 0 { b"," } else { b"" })?;
+            match content {
+                Content::Null => {}
+                Content::Number(digits) => output.write_all(digits.as_bytes())?,
+                Content::Text(text) => {
+                    let text = if self.has_apostrophes { formula::escape(&text) } else { Cow::Borrowed(&*text) };
+                    match text.parse::<f64>() {
+                        Ok(_) => output.write_all(text.as_bytes())?,
+                        Err(_) => write!(output, "\"{}\"", text.replace('"', "\"\""))?,
+                    }
+                }
+            }
+        }
+        output.write_all(b"\r\n")
     }
 }
 
@@ -102,14 +131,13 @@ fn flatten<'a>(value: &'a RawValue, path: Vec<String>, cells: &mut Vec<Cell<'a>>
                 .try_for_each(|(name, value)| flatten(value, [&path[..], &[name]].concat(), cells));
         }
     }
-    let text = match json.as_bytes() {
-        b"null" => Cow::Borrowed(""),
-        [b'"', ..] => Cow::Owned(formula::escape(&serde_json::from_str::<String>(json)?).into_owned()),
-        [b'{' | b'[', ..] => formula::escape(json),
-        // A negative number is not a formula.
-        _ => Cow::Borrowed(json),
+    let content = match json.as_bytes() {
+        b"null" => Content::Null,
+        [b'"', ..] => Content::Text(serde_json::from_str::<String>(json)?.into()),
+        [b'-' | b'0'..=b'9', ..] => Content::Number(json),
+        _ => Content::Text(json.into()),
     };
-    cells.push(Cell { path: if path.is_empty() { vec!["value".to_owned()] } else { path }, text });
+    cells.push(Cell { path: if path.is_empty() { vec!["value".to_owned()] } else { path }, content });
     Ok(())
 }
 

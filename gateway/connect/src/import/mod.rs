@@ -29,7 +29,7 @@ const NAME_BYTES_MAX: usize = 160;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// A file of NDJSON, one JSON array, or CSV. The cells of CSV are text; convert them in jq, as with `tonumber`.
+    /// A file of NDJSON, one JSON array, or CSV, plain or in gzip; - is standard input. The cells of CSV are text; convert them in jq, as with `tonumber`.
     file: PathBuf,
     /// Makes commands {kind, id, command, body} of each record. Without it, the records must be commands.
     #[arg(long, value_name = "PROGRAM")]
@@ -48,6 +48,9 @@ pub(crate) struct Arguments {
 
 pub(crate) async fn run(arguments: Arguments, client: Client) -> anyhow::Result<()> {
     let Arguments { file, jq, name, dry_run, policy, options } = arguments;
+    if name.is_none() && !dry_run && scan::is_stream(&file) {
+        bail!("standard input and pipes need a --name, under which Berth remembers what has been imported");
+    }
     let name = name.unwrap_or_else(|| file.file_name().unwrap_or_default().to_string_lossy().into_owned());
     let input = Arc::new(Input::open(file, options, jq)?);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
@@ -60,10 +63,10 @@ pub(crate) async fn run(arguments: Arguments, client: Client) -> anyhow::Result<
 }
 
 async fn import(input: &Arc<Input>, name: &str, policy: Policy, target: &mut impl Target) -> anyhow::Result<()> {
-    let mut report = begin(input)?;
-    let ledger = takeover::take_over(input, name, policy, target, &report).await;
+    let (mut report, mut input) = (begin(input)?, input.clone());
+    let ledger = takeover::take_over(&mut input, name, policy, target, &report).await;
     let ledger = ledger.with_context(|| format!("cannot import {}", input.path.display()))?;
-    let result = Importer { name, policy, ledger, target, report: &mut report }.run(input).await;
+    let result = Importer { name, policy, ledger, target, report: &mut report }.run(&input).await;
     report.finish(result)
 }
 

@@ -5,20 +5,21 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
+use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
 use super::digests::digest;
 use super::ledger::Key;
 use crate::commands::Command;
-use crate::files::{self, Format, Options, Place, Row, Rows};
-use crate::jq::Jq;
+use crate::files::{self, Format, Options, Place, Row, Rows, gzip};
+use crate::jq::{Dialect, Jq, Outputs};
 
 const CHUNK_LINES: usize = 256;
 const CHUNK_BYTES: usize = 1 << 20;
@@ -32,7 +33,7 @@ pub(super) struct Input {
     /// The length and the time of the last change, when the file was opened.
     stamp: (u64, SystemTime),
     options: Options,
-    program: Option<(String, Jq)>,
+    program: Option<Jq>,
 }
 
 /// Single lines, and a range of lines after them.
@@ -59,7 +60,7 @@ pub(super) struct Scan {
 
 enum Chunk {
     Lines(Vec<Line>, u64),
-    End(Result<(), files::Error>),
+    End(anyhow::Result<()>),
 }
 
 /// Reads a file from its beginning, independently of other readers.
@@ -70,15 +71,30 @@ struct Cursor {
 
 impl Input {
     pub(super) fn open(path: PathBuf, options: Options, jq: Option<String>) -> anyhow::Result<Self> {
-        let compile = |code: String| Jq::compile(&code).map(|jq| (code, jq)).map_err(anyhow::Error::msg);
-        let program = jq.map(compile).transpose().context("--jq is wrong")?;
+        let program =
+            jq.as_deref().map(Jq::compile).transpose().map_err(anyhow::Error::msg).context("--jq is wrong")?;
         let cannot_read = || format!("cannot read {}", path.display());
-        if path.as_os_str() == "-" || !path.metadata().with_context(cannot_read)?.is_file() {
-            bail!("{} is not a regular file; an import reads its file more than once", path.display());
-        }
-        let file = Arc::new(File::open(&path).with_context(cannot_read)?);
-        let stamp = stamp(&file).with_context(cannot_read)?;
+        let file = match (path.as_os_str() == "-", is_stream(&path)) {
+            (true, _) => spool(io::stdin())?,
+            (false, true) => spool(File::open(&path).with_context(cannot_read)?)?,
+            _ if path.metadata().with_context(cannot_read)?.is_file() => File::open(&path).with_context(cannot_read)?,
+            _ => bail!("{} is not a regular file or a pipe", path.display()),
+        };
+        let (stamp, file) = (stamp(&file).with_context(cannot_read)?, Arc::new(file));
+        gzip::verify(Cursor { file: file.clone(), offset: Arc::default() }).with_context(cannot_read)?;
         Ok(Self { path, file, stamp, options, program })
+    }
+
+    /// The same input, with the commands that releases up to 0.1.1 made of it. `None` if that is no difference.
+    pub(super) fn in_earlier_dialect(&self) -> Option<Self> {
+        let code = self.program.as_ref().filter(|_| !self.has_earlier_dialect())?.code();
+        let program = Some(Jq::in_dialect(code, Dialect::Jaq).ok()?);
+        let (path, file, options) = (self.path.clone(), self.file.clone(), self.options.clone());
+        Some(Self { path, file, stamp: self.stamp, options, program })
+    }
+
+    pub(super) fn has_earlier_dialect(&self) -> bool {
+        self.program.as_ref().is_some_and(|program| program.dialect() == Dialect::Jaq)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -96,7 +112,7 @@ impl Input {
 
     /// Covers everything that decides the commands. While it stays the same, they need not be calculated to compare them.
     pub(super) fn fingerprint(&self) -> io::Result<String> {
-        let code = self.program.as_ref().map(|(code, _)| code);
+        let code = self.program.as_ref().map(Jq::code);
         let settings = (env!("CARGO_PKG_VERSION"), Format::of(&self.path), &self.options, code);
         let mut hasher = blake3::Hasher::new();
         hasher.update(format!("{settings:?}").as_bytes());
@@ -107,54 +123,58 @@ impl Input {
     pub(super) fn scan(self: &Arc<Self>, selection: Selection) -> Scan {
         let (input, (sender, chunks)) = (self.clone(), mpsc::channel(CHUNKS_AHEAD));
         std::thread::spawn(move || {
-            let (offset, mut lines) = (Arc::default(), Vec::new());
-            let end = input.read(&selection, &offset, &mut lines, &sender);
-            // The lines before an error are good.
-            let _ = sender.blocking_send(Chunk::Lines(lines, offset.load(Ordering::Relaxed)));
+            let end = input.read(&selection, &sender);
             let _ = sender.blocking_send(Chunk::End(end));
         });
         Scan { chunks, chunk: Vec::new().into_iter(), offset: 0 }
     }
 
-    /// Sends full chunks, and leaves the rest in `lines`.
-    fn read(
-        &self,
-        selection: &Selection,
-        offset: &Arc<AtomicU64>,
-        lines: &mut Vec<Line>,
-        sender: &mpsc::Sender<Chunk>,
-    ) -> Result<(), files::Error> {
-        let (mut rows, mut previous, mut bytes) = (self.rows(offset.clone())?, 0, 0);
-        while let Some(first) = selection.first_from(previous + 1)
-            && let Some(row) = rows.next(first)?
-        {
-            previous = row.number;
-            if selection.first_from(row.number) != Some(row.number) {
-                continue;
-            }
-            let line = self.convert(row);
-            bytes += line.bytes;
-            lines.push(line);
-            if lines.len() == CHUNK_LINES || bytes >= CHUNK_BYTES {
-                bytes = 0;
-                if sender.blocking_send(Chunk::Lines(std::mem::take(lines), offset.load(Ordering::Relaxed))).is_err() {
-                    break;
-                }
+    fn read(&self, selection: &Selection, sender: &mpsc::Sender<Chunk>) -> anyhow::Result<()> {
+        let offset = Arc::<AtomicU64>::default();
+        let (mut rows, mut previous) = (self.rows(offset.clone())?, 0);
+        loop {
+            let mut chunk = Vec::new();
+            let has_more = fill(&mut chunk, &mut rows, selection, &mut previous);
+            // The lines before an error are good.
+            let is_wanted = self.convert(&chunk, |lines| {
+                sender.blocking_send(Chunk::Lines(lines, offset.load(Ordering::Relaxed))).is_ok()
+            })?;
+            if !is_wanted || !has_more? {
+                return Ok(());
             }
         }
-        Ok(())
     }
 
     fn rows(&self, offset: Arc<AtomicU64>) -> Result<Rows, files::Error> {
         Rows::open(Box::new(Cursor { file: self.file.clone(), offset }), &self.path, &self.options)
     }
 
-    fn convert(&self, row: Row) -> Line {
+    /// Passes the rows' lines to `send` in parts of limited size, as long as that returns true.
+    fn convert(&self, rows: &[Row], send: impl Fn(Vec<Line>) -> bool) -> anyhow::Result<bool> {
+        let inputs: Vec<&RawValue> = rows.iter().filter_map(|row| row.value.as_deref().ok()).collect();
+        let mut runs = self.program.as_ref().map(|program| program.run_each(&inputs));
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        for row in rows {
+            let outputs = match (&row.value, &mut runs) {
+                (Err(flaw), _) => Err(flaw.cause.clone()),
+                (Ok(_), Some(runs)) => runs.next()?,
+                (Ok(value), None) => Ok(vec![value.clone()]),
+            };
+            let line = self.line(row, outputs);
+            bytes += line.bytes;
+            lines.push(line);
+            if bytes >= CHUNK_BYTES {
+                bytes = 0;
+                if !send(std::mem::take(&mut lines)) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(send(lines))
+    }
+
+    fn line(&self, row: &Row, outputs: Outputs) -> Line {
         let (number, place) = (row.number, row.place());
-        let outputs = row.value.map_err(|flaw| flaw.cause).and_then(|value| match &self.program {
-            Some((_, jq)) => jq.run(&value),
-            None => Ok(vec![value]),
-        });
         let bytes = outputs.iter().flatten().map(|output| output.get().len()).sum();
         let hint = if self.program.is_none() { "; use --jq to make a command of each record" } else { "" };
         let parse = |output: u16, text: &str| {
@@ -165,6 +185,38 @@ impl Input {
         let commands = outputs.and_then(|all| (0..).zip(all).map(|(output, json)| parse(output, json.get())).collect());
         Line { number, place, bytes, commands }
     }
+}
+
+/// Reads the next selected rows. Returns false at their end.
+fn fill(
+    chunk: &mut Vec<Row>,
+    rows: &mut Rows,
+    selection: &Selection,
+    previous: &mut u64,
+) -> Result<bool, files::Error> {
+    let mut bytes = 0;
+    while chunk.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
+        let Some(first) = selection.first_from(*previous + 1) else { return Ok(false) };
+        let Some(row) = rows.next(first)? else { return Ok(false) };
+        *previous = row.number;
+        if selection.first_from(row.number) == Some(row.number) {
+            bytes += row.bytes();
+            chunk.push(row);
+        }
+    }
+    Ok(true)
+}
+
+/// True for standard input and pipes, which have no name of their own and can be read only once.
+pub(super) fn is_stream(path: &Path) -> bool {
+    path.as_os_str() == "-" || path.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo())
+}
+
+/// Copies a stream into a file without a name, because an import reads its input more than once.
+fn spool(mut stream: impl Read) -> anyhow::Result<File> {
+    let folder = std::env::temp_dir();
+    let copied = files::unnamed(&folder).and_then(|mut file| io::copy(&mut stream, &mut file).map(|_| file));
+    copied.with_context(|| format!("cannot copy the input to {}; TMPDIR names another folder", folder.display()))
 }
 
 fn stamp(file: &File) -> io::Result<(u64, SystemTime)> {
@@ -192,7 +244,7 @@ impl Scan {
             }
             match self.chunks.recv().await.context("the reader of the file has crashed")? {
                 Chunk::Lines(lines, offset) => (self.chunk, self.offset) = (lines.into_iter(), offset),
-                Chunk::End(end) => return Ok(end.map(|()| None)?),
+                Chunk::End(end) => return end.map(|()| None),
             }
         }
     }

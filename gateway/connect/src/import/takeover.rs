@@ -16,8 +16,9 @@ use crate::files::{blocking, store};
 /// The last write of an importer that was just killed may still arrive.
 const ATTEMPTS_MAX: u32 = 3;
 
+/// It replaces `input` if the import needs the jq of an earlier release.
 pub(super) async fn take_over(
-    input: &Arc<Input>,
+    input: &mut Arc<Input>,
     name: &str,
     policy: Policy,
     target: &mut impl Target,
@@ -37,12 +38,13 @@ pub(super) async fn take_over(
         if target.version() == Some(0) {
             ledger.sender = sender(name, 1);
         }
-        if ledger.fingerprint != fingerprint {
+        if ledger.fingerprint != fingerprint || input.has_earlier_dialect() {
             match ledger.commands {
                 0 => ledger.forget(),
-                _ => verify(input, name, &ledger, report).await?,
+                _ => verify_in_either_dialect(input, name, &ledger, report).await?,
             }
-            ledger.fingerprint.clone_from(&fingerprint);
+            // The fingerprint does not cover the dialect, so each later run must find that out again.
+            ledger.fingerprint = if input.has_earlier_dialect() { String::new() } else { fingerprint.clone() };
         }
         ledger.enter(lineage.as_deref());
         let caller = match target.save(&ledger).await {
@@ -103,6 +105,22 @@ fn begin_recheck(ledger: &mut Ledger, policy: Policy, report: &Report) -> anyhow
              earlier release; {REMEDY}"
         ),
     }
+    Ok(())
+}
+
+/// An import that a release up to 0.1.1 has begun keeps the results of that release's jq, if they differ.
+async fn verify_in_either_dialect(
+    input: &mut Arc<Input>,
+    name: &str,
+    ledger: &Ledger,
+    report: &Report,
+) -> anyhow::Result<()> {
+    let Err(refusal) = verify(input, name, ledger, report).await else { return Ok(()) };
+    match input.in_earlier_dialect().map(Arc::new) {
+        Some(earlier) if verify(&earlier, name, ledger, report).await.is_ok() => *input = earlier,
+        _ => return Err(refusal),
+    }
+    report.tell("this import began with release 0.1, so --jq gives the results of that release for all its lines");
     Ok(())
 }
 

@@ -167,6 +167,20 @@ fn assert_fails(result: Result<(), String>, text: &str) {
 }
 
 #[tokio::test]
+async fn an_earlier_release_keeps_its_jq_results() {
+    let jq = r#"{kind: "list", id: .id, command: "add", body: ([.text, null] | join("-"))}"#;
+    let (earlier, mut model) = (Arc::new(input("a,1", jq).in_earlier_dialect().unwrap()), Model::default());
+    import(&earlier, "a.csv", STOP, &mut model).await.unwrap();
+    model.steps_left = Some(3);
+    assert_eq!(model.run_with("a,1 a,2 a,3", jq, STOP).await, None);
+    for _ in 0..2 {
+        model.run_with("a,1 a,2 a,3", jq, STOP).await.unwrap().unwrap();
+    }
+    assert_eq!(model.lists(), "a=1-null2-null3-null");
+    assert_fails(model.run_with("a,1 a,7 a,3", jq, STOP).await.unwrap(), "changed");
+}
+
+#[tokio::test]
 async fn a_second_import_sends_only_new_lines() {
     let mut model = Model::default();
     model.run("a,1 b,2 a,3+4", STOP).await.unwrap();

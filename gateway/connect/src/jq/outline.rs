@@ -4,13 +4,14 @@ use jaq_core::load::lex::StrPart;
 use jaq_core::load::parse::BinaryOp::{Alt, And, Cmp, Comma, Math, Or, Pipe};
 use jaq_core::load::parse::Term;
 use jaq_core::path::Part;
+use serde::{Deserialize, Serialize};
 
-use super::guard::children;
+use super::rewrite::children;
 
 /// The members of an object that the program gives, each with its value if that is a constant text.
 pub(crate) type Members = Vec<(String, Option<String>)>;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outline {
     /// Fields that are read from the program's input.
     pub(crate) inputs: Vec<String>,

@@ -3,11 +3,13 @@
 //!
 //! 1. A position advances only after every record before it is in the sink or the dead letters.
 //! 2. If the sink stores positions, only its position counts. Leases then merely keep processes from fencing each other.
-//! 3. A partition has at most one page at the sink and one that is read ahead. A stalled sink therefore stops the source.
-//! 4. Outages are retried for ever, and never make a dead letter.
+//! 3. A partition has at most one page at the sink and one that is read ahead, besides the few records that wait for a retry
+//!    (`held.rs`). A stalled sink therefore stops the source.
+//! 4. Outages are retried for ever, and make no dead letter, unless a sink has a time limit.
 //! 5. A record that has a dead letter, or the receipt of its replay, is not sent again when its page is read again.
 
 mod guard;
+mod held;
 mod leases;
 mod operator;
 mod position;
@@ -23,15 +25,16 @@ mod worker;
 pub(crate) use guard::Guard;
 pub(crate) use leases::check as check_leases;
 pub(crate) use operator::{Repair, repair};
-pub(crate) use runtime::{Runtime, presentable};
+pub(crate) use runtime::{Runtime, is_due, presentable};
 pub(crate) use status::Progress;
 pub(crate) use supervisor::supervise;
 
-use crate::driver::{DeadLetters, Sink, Source};
+use crate::driver::{DeadLetters, Incidents, Sink, Source};
 use crate::steps::Steps;
 
 pub(crate) struct Flow {
     pub(crate) name: String,
+    pub(crate) incidents: Incidents,
     pub(crate) sources: Vec<Box<dyn Source>>,
     pub(crate) steps: Steps,
     pub(crate) sink: Box<dyn Sink>,

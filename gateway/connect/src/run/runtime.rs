@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Flow;
+use super::held::Entry;
 use super::status::{Meters, Progress, Status};
-use crate::driver::{BoxFuture, DeadLetter, Delivery, Error, Receipts, Record, Reply, Stage, redact};
+use crate::driver::{BoxFuture, DeadLetter, Delivery, Error, Receipts, Record, Reply, Setback, Stage, redact};
 use crate::lineage;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
@@ -40,6 +41,9 @@ pub(crate) struct Handle<'a> {
     /// The letter that is being replayed, which a rejection replaces.
     replayed: Option<&'a DeadLetter>,
     rejected: AtomicU64,
+    /// The records that the writer has handed back, if it may do so.
+    held: Option<Mutex<Vec<Entry>>>,
+    setback: Option<Setback>,
 }
 
 impl Runtime {
@@ -50,6 +54,7 @@ impl Runtime {
 
     pub(crate) fn observed(flow: Flow, metrics: &Metrics, tracing: Tracing) -> Self {
         let meters = Meters::new(metrics, &flow.name);
+        flow.incidents.observe(metrics);
         Self::new(flow, meters, tracing)
     }
 
@@ -76,7 +81,7 @@ impl Runtime {
     }
 
     pub(crate) fn handle<'a>(&'a self, replayed: Option<&'a DeadLetter>) -> Handle<'a> {
-        Handle { runtime: self, replayed, rejected: AtomicU64::new(0) }
+        Handle { runtime: self, replayed, rejected: AtomicU64::new(0), held: None, setback: None }
     }
 
     /// Logs and counts an outage.
@@ -213,6 +218,19 @@ impl Runtime {
 }
 
 impl Handle<'_> {
+    /// Lets the writer hand back records that have failed.
+    pub(super) fn holding(self) -> Self {
+        Self { held: Some(Mutex::default()), ..self }
+    }
+
+    pub(super) fn retrying(self, setback: Option<Setback>) -> Self {
+        Self { setback, ..self }
+    }
+
+    pub(super) fn into_held(self) -> Vec<Entry> {
+        self.held.map(Mutex::into_inner).unwrap_or_default()
+    }
+
     pub(crate) fn rejected(&self) -> u64 {
         self.rejected.load(Ordering::Relaxed)
     }
@@ -234,6 +252,20 @@ impl Delivery for Handle<'_> {
         Box::pin(self.runtime.pause(attempt, cause))
     }
 
+    fn hold(&self, records: &[&Record], setback: &Setback) -> bool {
+        // An empty key stands for the order of the whole partition.
+        let Some(held) = self.held.as_ref().filter(|_| records.iter().all(|record| !record.key.is_empty())) else {
+            return false;
+        };
+        let mut setback = Some(setback.clone());
+        held.lock().extend(records.iter().map(|record| ((*record).clone(), setback.take())));
+        true
+    }
+
+    fn setback(&self) -> Option<Setback> {
+        self.setback.clone()
+    }
+
     fn replayed_cause(&self) -> Option<&str> {
         self.replayed.map(|letter| letter.cause.as_str())
     }
@@ -246,7 +278,7 @@ pub(crate) fn presentable(cause: &str) -> String {
     start.replace(char::is_control, " ") + if start.len() < cause.len() { "…" } else { "" }
 }
 
-fn is_due(logged: &Mutex<Option<Instant>>) -> bool {
+pub(crate) fn is_due(logged: &Mutex<Option<Instant>>) -> bool {
     let mut logged = logged.lock();
     let is_due = logged.is_none_or(|time| time.elapsed() >= LOG_INTERVAL);
     if is_due {

@@ -25,6 +25,9 @@ pub(super) struct State {
     pub(super) position: Option<String>,
     /// Since when there may be records that are not done. `None` while the partition waits for records.
     pub(super) behind_since: Option<Timestamp>,
+    /// The records that wait for a retry, and since when the oldest does.
+    pub(super) held: u64,
+    pub(super) held_since: Option<Timestamp>,
     /// Until then, records may have waited for longer than `behind_since` says.
     pub(super) has_caught_up: bool,
     pub(super) is_stopped: bool,
@@ -47,8 +50,13 @@ impl State {
         self.behind_since.get_or_insert_with(Timestamp::now);
     }
 
+    /// Since when there may be records that are not done, including held ones.
+    pub(super) fn waiting_since(&self) -> Option<Timestamp> {
+        self.behind_since.into_iter().chain(self.held_since).min()
+    }
+
     fn lag(&self) -> Duration {
-        let lag = self.behind_since.map(|since| Timestamp::now().duration_since(since));
+        let lag = self.waiting_since().map(|since| Timestamp::now().duration_since(since));
         lag.and_then(|lag| lag.try_into().ok()).unwrap_or_default()
     }
 }
@@ -81,6 +89,9 @@ impl Meters {
         });
         gauge("berth_connect_backlog_records", "Records that wait in Kafka or NATS.", |sum, state| {
             sum + state.backlog as f64
+        });
+        gauge("berth_connect_held_records", "Webhooks that wait for a retry of their key.", |sum, state| {
+            sum + state.held as f64
         });
         meters
     }

@@ -253,8 +253,8 @@ impl Supervisor {
             if let Some((status, _)) = slot.workers.values().next().filter(|_| self.is_feed) {
                 let status = status.lock();
                 report.cursor.clone_from(&status.position);
-                report.caught_up = status.has_caught_up && status.behind_since.is_none();
-                report.up_to = status.behind_since.filter(|_| status.has_caught_up).map(|time| format!("{time:.6}"));
+                report.caught_up = status.has_caught_up && status.waiting_since().is_none();
+                report.up_to = status.waiting_since().filter(|_| status.has_caught_up).map(|time| format!("{time:.6}"));
             }
             report
         };

@@ -10,7 +10,8 @@ use serde_json::value::RawValue;
 
 use super::Flow;
 use crate::driver::{
-    Batch, DeadLetter, DeadLetters, Error, Opened, Page, Reader, Record, Reply, Sink, Source, Stage, Unreadable, Writer,
+    Batch, DeadLetter, DeadLetters, Error, Incidents, Opened, Page, Reader, Record, Reply, Sink, Source, Stage,
+    Unreadable, Writer,
 };
 use crate::steps::Steps;
 
@@ -35,6 +36,8 @@ pub(crate) struct Contents {
     /// The sink rejects values that contain this.
     pub(crate) refused: Option<&'static str>,
     pub(crate) is_sink_down: bool,
+    /// Pulls never end.
+    pub(crate) is_source_frozen: bool,
     pub(crate) time_per_record: std::time::Duration,
     pub(crate) letters: BTreeMap<String, DeadLetter>,
     pub(crate) receipts: Vec<(String, Stage)>,
@@ -60,6 +63,7 @@ impl World {
     pub(crate) fn flow(&self, jq: &str) -> Flow {
         Flow {
             name: "test".to_owned(),
+            incidents: Incidents::default(),
             sources: vec![Box::new(self.clone())],
             steps: Steps::jq(jq).unwrap(),
             sink: Box::new(self.clone()),
@@ -147,7 +151,11 @@ impl Reader for Lines {
             }));
             Ok(page)
         });
+        let is_frozen = self.0.0.lock().is_source_frozen;
         Box::pin(async move {
+            if is_frozen {
+                std::future::pending::<()>().await;
+            }
             if start == end {
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }

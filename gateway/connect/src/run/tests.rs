@@ -93,6 +93,24 @@ async fn an_outage_holds_the_source_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_frozen_source_shows_in_the_lag() {
+    let world = World::of([1]);
+    let (runtime, task) = (Runtime::unobserved(world.flow(".")), Task::default());
+    let status = task.status.clone();
+    let story = async {
+        for is_frozen in [false, true] {
+            world.0.lock().is_source_frozen = is_frozen;
+            tokio::time::sleep(Duration::from_secs(100)).await;
+            assert_eq!(status.lock().waiting_since().is_some(), is_frozen);
+        }
+    };
+    tokio::select! {
+        result = Worker::new(&runtime, &world, task).run() => panic!("the worker has ended: {result:?}"),
+        () = story => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_record_stays_dead_when_read_again() {
     let world = World::of([1, 2, 3]);
     world.0.lock().refused = Some("20");

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
+use super::held::{Ending, Entry, Held};
 use super::status::Status;
 use super::{Runtime, position};
 use crate::driver::{Batch, Error, Opened, PAGE_BYTES, Page, Record, Sharing, Source, Stage, Writer};
@@ -31,8 +32,12 @@ const LIMIT_MAX: usize = 1000;
 const REPEATED_MAX: usize = 2 * LIMIT_MAX;
 /// How often the sink stores a position that has moved without any record.
 const IDLE_STORE_INTERVAL: Duration = Duration::from_secs(60);
+/// A source that takes longer for a page has stopped answering, because an idle one returns an empty page before that.
+const PULL_MAX: Duration = Duration::from_secs(45);
 
 static WORKERS: AtomicUsize = AtomicUsize::new(0);
+/// The workers whose sources have a backlog.
+static BUSY: AtomicUsize = AtomicUsize::new(0);
 
 /// What a worker is started with.
 #[derive(Default)]
@@ -61,6 +66,8 @@ pub(super) struct Worker<'a> {
     /// Whether records that have dead letters may still come, once that is known.
     may_meet_dead: Option<bool>,
     stored_at: Instant,
+    /// Whether this worker counts in [`BUSY`].
+    is_busy: bool,
 }
 
 /// How an attempt ended, if not with an error.
@@ -87,35 +94,67 @@ impl<'a> Worker<'a> {
             read_since_opening: 0,
             may_meet_dead: None,
             stored_at: Instant::now(),
+            is_busy: false,
         }
     }
 
     /// Returns an error only if an operator must act.
     pub(super) async fn run(mut self) -> Result<(), Error> {
+        let (name, is_ordered) =
+            (position::name(self.source, &self.partition), self.source.sharing() == Sharing::Leased);
         loop {
-            let error = match self.attempt().await {
-                Ok(End::Finished) => return Ok(()),
-                Ok(End::PageTooLarge) => continue,
-                Err(error) => error,
+            let held = Held::new(self.runtime, name.clone(), self.status.clone(), is_ordered);
+            let error = tokio::select! {
+                biased;
+                error = held.retry() => error,
+                result = self.attempts(&held) => match result {
+                    Ok(()) => return Ok(()),
+                    Err(error) => error,
+                },
             };
-            self.status.lock().fall_behind();
-            if !matches!(error, Error::Outage(_) | Error::Fenced) {
-                return Err(error);
-            }
-            let cause = format!("{}: {error}", position::name(self.source, &self.partition));
-            if self.finish.run_until_cancelled(self.runtime.pause(self.failures, &cause)).await.is_none() {
+            drop(held);
+            if !self.recover(error).await? {
                 return Ok(());
             }
-            self.failures = self.failures.saturating_add(1);
-            self.limit = self.limit.min(LIMIT_FIRST);
         }
     }
 
-    async fn attempt(&mut self) -> Result<End, Error> {
+    /// Makes attempts as long as the held records can be kept. Only the feed can be opened after pages that are not done; other
+    /// sources would take them for acknowledged.
+    async fn attempts(&mut self, held: &Held<'_>) -> Result<(), Error> {
+        let is_feed = self.source.feed().is_some();
+        loop {
+            let goes_on = match self.attempt(held).await {
+                Ok(End::Finished) => false,
+                Ok(End::PageTooLarge) => is_feed || self.finish.run_until_cancelled(held.emptied()).await.is_some(),
+                Err(error) if is_feed => self.recover(error).await?,
+                Err(error) => return Err(error),
+            };
+            if !goes_on {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Pauses after an outage, and returns any other error. Returns false if the worker is to end.
+    async fn recover(&mut self, error: Error) -> Result<bool, Error> {
+        self.status.lock().fall_behind();
+        self.set_busy(false);
+        if !matches!(error, Error::Outage(_) | Error::Fenced) {
+            return Err(error);
+        }
+        let cause = format!("{}: {error}", position::name(self.source, &self.partition));
+        let paused = self.finish.run_until_cancelled(self.runtime.pause(self.failures, &cause)).await;
+        self.failures = self.failures.saturating_add(1);
+        self.limit = self.limit.min(LIMIT_FIRST);
+        Ok(paused.is_some())
+    }
+
+    async fn attempt(&mut self, held: &Held<'_>) -> Result<End, Error> {
         let (runtime, source, finish) = (self.runtime, self.source, self.finish.clone());
         let opening = async {
             let Opened { writer, position } = position::open(runtime, source, &self.partition).await?;
-            let done = self.status.lock().position.clone();
+            let done = held.position().or_else(|| self.status.lock().position.clone());
             let position = if runtime.flow.sink.stores_positions() { position } else { done };
             let mut reader = source.open(&self.partition, position.as_deref().or(self.origin.as_deref())).await?;
             let page = reader.pull(self.limit).await?;
@@ -125,6 +164,9 @@ impl<'a> Worker<'a> {
         let (mut writer, mut reader, mut page) = opened?;
         (self.read_since_opening, self.may_meet_dead) = (0, None);
         loop {
+            if finish.run_until_cancelled(held.room()).await.is_none() {
+                return Ok(End::Finished);
+            }
             let limit = self.limit;
             let mut next = pin!(maybe_done(async { reader.pull(limit).await }));
             let reading_ahead = async {
@@ -133,13 +175,13 @@ impl<'a> Worker<'a> {
             };
             let fits = tokio::select! {
                 biased;
-                fits = runtime.guarded(Box::pin(self.process(page, &mut *writer))) => fits?,
+                fits = runtime.guarded(Box::pin(self.process(page, &mut *writer, held))) => fits?,
                 fits = reading_ahead => fits,
             };
             if !fits {
                 return Ok(End::PageTooLarge);
             }
-            if finish.is_cancelled() || finish.run_until_cancelled(next.as_mut()).await.is_none() {
+            if finish.is_cancelled() || finish.run_until_cancelled(self.await_page(next.as_mut())).await.is_none() {
                 return Ok(End::Finished);
             }
             let Some(pulled) = next.take_output() else { return Ok(End::Finished) };
@@ -147,8 +189,17 @@ impl<'a> Worker<'a> {
         }
     }
 
+    /// Waits for a pull. One that hangs must not look like a source without records.
+    async fn await_page(&self, mut pull: impl Future<Output = ()> + Unpin) {
+        while tokio::time::timeout(PULL_MAX, &mut pull).await.is_err() {
+            self.status.lock().fall_behind();
+            let name = position::name(self.source, &self.partition);
+            self.runtime.note_outage(&format!("{name}: the source has not answered for {} s", PULL_MAX.as_secs()));
+        }
+    }
+
     /// Returns false if the page must be read again in smaller ones.
-    async fn process(&mut self, page: Page, writer: &mut dyn Writer) -> Result<bool, Error> {
+    async fn process(&mut self, page: Page, writer: &mut dyn Writer, held: &Held<'_>) -> Result<bool, Error> {
         let Page { records, unreadable, position, caught_up, backlog, acknowledge } = page;
         let (runtime, began) = (self.runtime, Instant::now());
         let read = records.len() + unreadable.len();
@@ -176,18 +227,21 @@ impl<'a> Worker<'a> {
         }
         let has_moved = read > 0 || acknowledge.is_some() || self.stored_at.elapsed() >= IDLE_STORE_INTERVAL;
         let must_store = runtime.flow.sink.stores_positions() && position.is_some() && has_moved;
-        let mut written = 0;
+        let (mut written, mut entries) = (0, held.divert(&mut outputs));
         if must_store || !outputs.is_empty() {
-            written = self.write(writer, outputs, position.as_deref()).await?;
-        }
-        if position.is_some() {
-            self.status.lock().position = position;
+            written = self.write(writer, outputs, position.as_deref(), &mut entries).await?;
         }
         runtime.count(read as u64, written);
-        if let Some(acknowledge) = acknowledge {
-            acknowledge.await?;
+        if let Some(Ending { position, acknowledge }) = held.add(entries, Ending { position, acknowledge }) {
+            if position.is_some() {
+                self.status.lock().position = position;
+            }
+            if let Some(acknowledge) = acknowledge {
+                acknowledge.await?;
+            }
         }
         self.failures = 0;
+        self.set_busy(!caught_up && read > 0);
         self.adapt_limit(count, page_bytes, began.elapsed());
         if caught_up {
             self.may_meet_dead = Some(false);
@@ -210,12 +264,13 @@ impl<'a> Worker<'a> {
         Ok(self.may_meet_dead == Some(true))
     }
 
-    /// Returns the number of records that the sink has accepted.
+    /// Returns the number of records that the sink has accepted, and adds those that it has handed back to `held`.
     async fn write(
         &mut self,
         writer: &mut dyn Writer,
         mut records: Vec<Record>,
         position: Option<&str>,
+        held: &mut Vec<Entry>,
     ) -> Result<u64, Error> {
         let runtime = self.runtime;
         let mut span = tracing::Span::none();
@@ -230,16 +285,29 @@ impl<'a> Worker<'a> {
             }
             span = request.span;
         }
-        let (delivery, began) = (runtime.handle(None), Instant::now());
+        let (delivery, began) = (runtime.handle(None).holding(), Instant::now());
         writer.write(Batch { records: &records, position, delivery: &delivery }).instrument(span).await?;
         runtime.meters.write_time.as_ref().inspect(|time| time.record_duration(began.elapsed()));
         self.stored_at = Instant::now();
-        Ok((records.len() as u64).saturating_sub(delivery.rejected()))
+        let (rejected, handed_back) = (delivery.rejected(), delivery.into_held());
+        let accepted = (records.len() as u64).saturating_sub(rejected + handed_back.len() as u64);
+        held.extend(handed_back);
+        Ok(accepted)
     }
 
-    /// Sizes the next pages so that they take this worker's share of the memory, and not too long.
+    fn set_busy(&mut self, is_busy: bool) {
+        match (std::mem::replace(&mut self.is_busy, is_busy), is_busy) {
+            (false, true) => drop(BUSY.fetch_add(1, Ordering::Relaxed)),
+            (true, false) => drop(BUSY.fetch_sub(1, Ordering::Relaxed)),
+            _ => {}
+        }
+    }
+
+    /// Sizes the next pages so that they take this worker's share of the memory, and not too long. Idle flows leave their
+    /// shares to busy ones, but begin with small pages, because all of them may wake at once.
     fn adapt_limit(&mut self, count: usize, bytes: usize, time: Duration) {
-        let share = (PAGES_BYTES / WORKERS.load(Ordering::Relaxed).max(1)).min(PAGE_BYTES);
+        let sharers = if self.is_busy { &BUSY } else { &WORKERS };
+        let share = (PAGES_BYTES / sharers.load(Ordering::Relaxed).max(1)).min(PAGE_BYTES);
         if let Some(record_bytes) = bytes.checked_div(count) {
             let in_time = (count * PAGE_MILLIS / (time.as_millis() as usize + 1)).max(LIMIT_FIRST);
             self.limit = (share / record_bytes).min(in_time).clamp(1, LIMIT_MAX);
@@ -249,6 +317,7 @@ impl<'a> Worker<'a> {
 
 impl Drop for Worker<'_> {
     fn drop(&mut self) {
+        self.set_busy(false);
         WORKERS.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -14,14 +14,13 @@ use super::endpoint::ANSWER_BYTES_MAX;
 use super::typos;
 use crate::commands::{Command, Once, Order, Outcome};
 use crate::driver::{Delivery, Error, Json, Record, Unfit};
-use crate::jq::{Jq, Outline};
+use crate::jq::Jq;
 
 /// Stored letters are recognised by this, so it must never change.
 const REFUSED: &str = "Berth has refused its answer";
 
 pub(super) struct Answer {
     filter: Arc<Jq>,
-    outline: Outline,
     client: Client,
 }
 
@@ -51,13 +50,13 @@ struct Exchange<'a> {
 
 impl Answer {
     pub(super) fn new(code: &str, client: &Client) -> Result<Self, String> {
-        let (filter, outline) = (Arc::new(Jq::compile(code)?), Outline::of(code));
-        typos::check_fields(&outline)?;
-        Ok(Self { filter, outline, client: client.clone() })
+        let filter = Arc::new(Jq::compile(code)?);
+        typos::check_fields(filter.outline())?;
+        Ok(Self { filter, client: client.clone() })
     }
 
     pub(super) async fn check(&self) -> Result<(), Unfit> {
-        typos::check_names(&self.outline, &self.client).await
+        typos::check_names(self.filter.outline(), &self.client).await
     }
 
     /// Returns the cause if the record must become a dead letter.
@@ -71,7 +70,7 @@ impl Answer {
         let Some(body) = body else {
             return unusable(format!("its answer is longer than {ANSWER_BYTES_MAX} bytes"));
         };
-        let commands = match self.commands(about.record, status, &body).await {
+        let commands = match self.commands(about, status, &body).await {
             Ok(commands) => commands,
             Err(cause) => return unusable(format!("`answer` has failed: {cause}")),
         };
@@ -89,14 +88,19 @@ impl Answer {
         Ok(None)
     }
 
-    async fn commands(&self, record: &Record, status: u16, body: &[u8]) -> Result<Vec<Command>, String> {
+    async fn commands(&self, about: About<'_>, status: u16, body: &[u8]) -> Result<Vec<Command>, String> {
         let text = String::from_utf8_lossy(body);
         let body = serde_json::from_str(&text).or_else(|_| to_raw_value(&Some(&text).filter(|text| !text.is_empty())));
-        let input = body.and_then(|body| to_raw_value(&Exchange { record: &record.value, status, body }));
-        let (filter, input) = (self.filter.clone(), input.map_err(|error| error.to_string())?);
-        let outputs =
-            tokio::task::spawn_blocking(move || filter.run(&input)).await.map_err(|error| error.to_string())??;
-        outputs.iter().map(|output| Command::parse(output.get())).collect()
+        let input = body.and_then(|body| to_raw_value(&Exchange { record: &about.record.value, status, body }));
+        let (input, mut failures) = (input.map_err(|error| error.to_string())?, 0_u32);
+        loop {
+            let (filter, input) = (self.filter.clone(), input.clone());
+            match crate::files::blocking(move || filter.run(&input)).await {
+                Ok(outputs) => return outputs?.iter().map(|output| Command::parse(output.get())).collect(),
+                Err(unavailable) => about.delivery.pause(failures, &unavailable.to_string()).await,
+            }
+            failures = failures.saturating_add(1);
+        }
     }
 
     /// A rejection uses a number up, so each replay needs a new one. The earlier ones are tried first, because this command may
@@ -116,7 +120,7 @@ impl Answer {
                 Outcome::Changed => deliver(Once::Inquiry { sender, offset }).await,
                 outcome => outcome,
             };
-            refusal = Some(match outcome {
+            refusal = Some(match outcome.blaming_record(self.filter.code()) {
                 Outcome::Applied | Outcome::Repeated => return Ok(None),
                 Outcome::Passed => "its answer was replayed before; replay it again".to_owned(),
                 Outcome::Failed(cause) => format!("{REFUSED}: {cause}"),

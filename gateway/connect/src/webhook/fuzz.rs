@@ -4,24 +4,31 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue};
 
-use super::signature::{Claim, ID, Keys, SIGNATURE, TIMESTAMP};
+use super::signature::{
+    Claim, GITHUB_EVENT, GITHUB_ID, GITHUB_SIGNATURE, ID, Keys, SIGNATURE, STRIPE_SIGNATURE, Scheme, TIMESTAMP,
+};
 
 /// Takes the lines of the data as id, timestamp, signature and body. Panics if they pass without our signature, or fail with it.
 pub fn headers(data: &[u8]) {
     let keys = Keys::parse("whsec_ZnV6emluZyBmdXp6aW5nIGZ1enppbmcg").expect("the key is well-formed");
     let mut lines = data.splitn(4, |byte| *byte == b'\n');
     let mut headers = HeaderMap::new();
-    for (name, line) in [ID, TIMESTAMP, SIGNATURE].into_iter().zip(&mut lines) {
+    let names: [&[&str]; 3] =
+        [&[ID, GITHUB_ID], &[TIMESTAMP, GITHUB_EVENT], &[SIGNATURE, STRIPE_SIGNATURE, GITHUB_SIGNATURE]];
+    for (names, line) in names.into_iter().zip(&mut lines) {
         if let Ok(value) = HeaderValue::from_bytes(line) {
-            headers.insert(name, value);
+            names.iter().for_each(|name| drop(headers.insert(*name, value.clone())));
         }
     }
     let (body, tolerance) = (lines.next().unwrap_or_default(), Duration::from_secs(300));
-    let Ok(claim) = Claim::parse(&headers, 0, tolerance) else { return };
-    assert!(!keys.verify(&claim, body), "a signature was guessed");
-    let signature = keys.sign(claim.id, headers[TIMESTAMP].to_str().expect("it was parsed"), body);
+    for scheme in [Scheme::Standard, Scheme::Stripe, Scheme::GitHub] {
+        let claim = Claim::parse(scheme, &headers, 0, tolerance);
+        assert!(!claim.is_ok_and(|claim| keys.verify(&claim, body)), "a signature was guessed");
+    }
+    let Ok(Claim { id: Some(id), .. }) = Claim::parse(Scheme::Standard, &headers, 0, tolerance) else { return };
+    let signature = keys.sign(id, headers[TIMESTAMP].to_str().expect("it was parsed"), body);
     headers.insert(SIGNATURE, signature.parse().expect("a signature is a header"));
-    assert!(Claim::parse(&headers, 0, tolerance).is_ok_and(|claim| keys.verify(&claim, body)));
+    assert!(Claim::parse(Scheme::Standard, &headers, 0, tolerance).is_ok_and(|claim| keys.verify(&claim, body)));
 }
 
 #[cfg(test)]
@@ -34,7 +41,7 @@ mod tests {
     #[test]
     fn odd_headers_never_pass() {
         for timestamp in ["0", "-300", "+7", "-9223372036854775808", "99999999999999999999", ""] {
-            for signature in ["v1,", "v1", " v1,AAAA  v1,=", "v1,\u{e9}"] {
+            for signature in ["v1,", "v1", " v1,AAAA  v1,=", "v1,\u{e9}", "t=0,v1=,v1=zz,t", "sha256=0"] {
                 super::headers(format!("a.b\n{timestamp}\n{signature}\n{{}}").as_bytes());
             }
         }

@@ -1,4 +1,5 @@
-//! Webhooks in both directions, signed as [Standard Webhooks](https://www.standardwebhooks.com) with symmetric keys.
+//! Webhooks in both directions, signed as [Standard Webhooks](https://www.standardwebhooks.com) with symmetric keys. Incoming ones
+//! may also be those of Svix, Stripe or GitHub.
 //!
 //! `sink` calls an `endpoint`, and `answer` turns its responses into commands. `port` accepts requests, and `source` hands them to the
 //! flow. `signature` serves both directions.

@@ -16,8 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::rotating::Rotating;
-use super::signature::{Claim, Keys};
-use crate::driver::Record;
+use super::signature::{Claim, Keys, Scheme};
+use crate::driver::{Incidents, Record};
 
 /// Limit on requests that the flow has not taken yet.
 const QUEUE_MAX: usize = 256;
@@ -30,7 +30,9 @@ const EFFECT_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Port {
     keys: Rotating<Keys>,
+    scheme: Scheme,
     tolerance: Duration,
+    incidents: Incidents,
     queue: mpsc::Sender<Arrival>,
     memory: Arc<Semaphore>,
 }
@@ -66,9 +68,17 @@ impl Receipt {
 }
 
 impl Port {
-    pub(super) fn new(keys: Rotating<Keys>, tolerance: Duration) -> (Self, mpsc::Receiver<Arrival>) {
+    pub(super) fn new(
+        keys: Rotating<Keys>,
+        scheme: Scheme,
+        tolerance: Duration,
+        incidents: Incidents,
+    ) -> (Self, mpsc::Receiver<Arrival>) {
         let (queue, arrivals) = mpsc::channel(QUEUE_MAX);
-        (Self { keys, tolerance, queue, memory: Arc::new(Semaphore::new(BODIES_BYTES_MAX)) }, arrivals)
+        (
+            Self { keys, scheme, tolerance, incidents, queue, memory: Arc::new(Semaphore::new(BODIES_BYTES_MAX)) },
+            arrivals,
+        )
     }
 
     pub(super) async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
@@ -83,7 +93,10 @@ impl Port {
             *response.status_mut() = StatusCode::NO_CONTENT;
             return response;
         };
-        tracing::debug!(status = status.as_u16(), "a webhook was refused: {cause}");
+        // Load balancers probe the port with GET.
+        if !matches!(head.method, Method::GET | Method::HEAD) {
+            self.incidents.refused(&format!("{status}: {cause}"));
+        }
         let mut response = Response::new(Full::from(cause + "\n"));
         *response.status_mut() = status;
         let mut set = |name, value| response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -101,20 +114,21 @@ impl Port {
         if head.method != Method::POST {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "webhooks are sent with POST"));
         }
-        let claim = Claim::parse(&head.headers, jiff::Timestamp::now().as_second(), self.tolerance);
+        let claim = Claim::parse(self.scheme, &head.headers, jiff::Timestamp::now().as_second(), self.tolerance);
         let claim = claim.map_err(|cause| Refusal(StatusCode::UNAUTHORIZED, cause))?;
         let slow = |_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body has not arrived in time");
         let (body, memory) = timeout(BODY_TIME_MAX, self.read(body)).await.map_err(slow)??;
         let keys =
             self.keys.get().map_err(|_| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the keys cannot be read"))?;
         if !keys.verify(&claim, &body) {
-            return Err(Refusal::new(StatusCode::UNAUTHORIZED, "no v1 signature matches a key of this endpoint"));
+            return Err(Refusal::new(StatusCode::UNAUTHORIZED, "no signature matches a key of this endpoint"));
         }
         let not_json = |error| Refusal(StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}"));
         let value = serde_json::from_slice(&body).map_err(not_json)?;
         drop(body);
+        let (id, value) = claim.record(value).map_err(|cause| Refusal(StatusCode::BAD_REQUEST, cause))?;
         // Webhooks have no order, so each is its own key.
-        let mut record = Record::new(value, claim.id, format!("webhook {}", claim.id));
+        let mut record = Record::new(value, &id, format!("webhook {id}"));
         let parent = head.headers.get("traceparent").and_then(|parent| parent.to_str().ok());
         record.traceparent = parent.filter(|parent| TraceContext::parse(parent).is_some()).map(str::to_owned);
         self.hand_over(record, memory).await

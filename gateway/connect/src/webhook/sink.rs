@@ -1,5 +1,5 @@
 //! The sink that posts each record to one address, at least once. Records with the same key go one at a time, and different keys in
-//! parallel. A failed record is retried by itself, so the rest of its page is not sent again.
+//! parallel. A record that fails is handed back to the runner, which retries it while other keys go on.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,18 +10,22 @@ use berth_shared::outgoing::{self, Proxies};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
 
 use super::answer::{About, Answer};
 use super::endpoint::{self, Attempt, Endpoint};
 use super::rotating::Rotating;
 use super::signature::Keys;
 use crate::driver::{
-    Batch, BoxFuture, Context, Delivery, Error, Invalid, Opened, Record, Reply, SecretRef, Sink, Tls, Unfit, Writer,
+    Batch, BoxFuture, Context, Delivery, Error, Invalid, Opened, Record, Reply, SecretRef, Setback, Sink, Tls, Unfit,
+    Writer,
 };
 
 const CONCURRENCY_DEFAULT: usize = 16;
 const CONCURRENCY_MAX: usize = 256;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+/// A failed attempt keeps its place for this long, which spares a receiver that is down from the attempts of many keys.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,6 +39,8 @@ pub(crate) struct Settings {
     /// Requests in flight, per process.
     concurrency: Option<usize>,
     timeout: Option<HumanDuration>,
+    /// A record that has failed for this long becomes a dead letter.
+    give_up_after: Option<HumanDuration>,
     #[serde(default)]
     accept: Vec<u16>,
     answer: Option<String>,
@@ -47,8 +53,11 @@ struct Shared {
     flow: String,
     endpoint: Endpoint,
     answer: Option<Answer>,
+    give_up_after: Option<Duration>,
     concurrency: usize,
     in_flight: Semaphore,
+    /// Retries get half of the places, so that those which hang leave room for other records.
+    retries: Semaphore,
 }
 
 pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dyn Sink>, Invalid> {
@@ -62,6 +71,13 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
     }
     if !settings.accept.iter().all(|status| (400..500).contains(status)) {
         return Err(Invalid::new("accept", "takes statuses from 400 to 499; 2xx is always accepted"));
+    }
+    let give_up_after = settings.give_up_after.map(|limit| limit.0);
+    if give_up_after.is_some_and(|limit| limit.as_secs() == 0) {
+        return Err(Invalid::new("give_up_after", "must be at least 1s; leave it out to retry for ever"));
+    }
+    if give_up_after.is_some() && !context.has_dead_letters {
+        return Err(Invalid::new("give_up_after", "needs `dead_letters` in its flow, which take the records"));
     }
     let answer = settings.answer.as_deref().map(|code| Answer::new(code, &context.client));
     let answer = answer.transpose().map_err(|cause| Invalid::new("answer", cause))?;
@@ -79,7 +95,16 @@ pub(crate) async fn sink(settings: Settings, context: &Context) -> Result<Box<dy
         return Err(Invalid::new("tls", "has no effect, because the address does not begin with https://"));
     }
     let (flow, in_flight) = (context.flow.clone(), Semaphore::new(concurrency));
-    Ok(Box::new(WebhookSink(Arc::new(Shared { flow, endpoint, answer, concurrency, in_flight }))))
+    let retries = Semaphore::new(concurrency.div_ceil(2));
+    Ok(Box::new(WebhookSink(Arc::new(Shared {
+        flow,
+        endpoint,
+        answer,
+        give_up_after,
+        concurrency,
+        in_flight,
+        retries,
+    }))))
 }
 
 impl Sink for WebhookSink {
@@ -103,8 +128,14 @@ impl Writer for WebhookSink {
     fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
         let sink = &*self.0;
         let deliver = move |queue: Vec<&'a Record>| async move {
-            for record in queue {
-                sink.deliver(record, batch.delivery).await?;
+            for (place, record) in queue.iter().enumerate() {
+                let mut earlier = batch.delivery.setback();
+                while let Some(setback) = sink.attempt(record, earlier, batch.delivery).await? {
+                    if batch.delivery.hold(&queue[place..], &setback) {
+                        return Ok(());
+                    }
+                    earlier = Some(setback);
+                }
             }
             Ok(())
         };
@@ -113,36 +144,51 @@ impl Writer for WebhookSink {
 }
 
 impl Shared {
-    async fn deliver(&self, record: &Record, delivery: &dyn Delivery) -> Result<(), Error> {
-        let (id, mut failures) = (record.id(&self.flow), 0_u32);
-        let refusal = loop {
-            let place = self.in_flight.acquire().await;
-            let attempt = self.endpoint.send(&id, record).await;
-            match (attempt, &self.answer) {
-                (Attempt::Delivered { status, body }, Some(answer)) => {
-                    break answer.feed_back(About { id: &id, record, delivery }, status, body).await?;
+    /// Pauses if there was an earlier attempt, and makes one. Returns `None` once the record is delivered or a dead letter.
+    async fn attempt(
+        &self,
+        record: &Record,
+        earlier: Option<Setback>,
+        delivery: &dyn Delivery,
+    ) -> Result<Option<Setback>, Error> {
+        let mut retry_place = None;
+        if let Some(Setback { failures, cause, retry_after, .. }) = &earlier {
+            let cause = format!("{}: {cause}", record.position);
+            tokio::join!(delivery.pause(failures - 1, &cause), sleep(*retry_after));
+            retry_place = Some(self.retries.acquire().await);
+        }
+        let (id, place) = (record.id(&self.flow), self.in_flight.acquire().await);
+        let refusal = match (self.endpoint.send(&id, record).await, &self.answer) {
+            (Attempt::Delivered { status, body }, Some(answer)) => {
+                answer.feed_back(About { id: &id, record, delivery }, status, body).await?
+            }
+            (Attempt::Delivered { .. }, None) => None,
+            (Attempt::Refused(cause), _) if earlier.is_some() => {
+                Some(format!("an earlier attempt with this id may have been delivered, and then {cause}"))
+            }
+            (Attempt::Refused(cause), _) => Some(cause),
+            (Attempt::Gone, _) => {
+                let cause =
+                    "the webhook has answered 410 Gone, so its receiver wants no more; correct or remove the flow";
+                return Err(Error::Fatal(cause.to_owned()));
+            }
+            (Attempt::Failed { cause, retry_after }, _) => {
+                let (failures, since) = earlier.map_or((0, Instant::now()), |it| (it.failures, it.since));
+                let failures = failures.saturating_add(1);
+                if self.give_up_after.is_none_or(|limit| since.elapsed() < limit) {
+                    sleep(FAILURE_PAUSE).await;
+                    return Ok(Some(Setback { failures, since, cause, retry_after }));
                 }
-                (Attempt::Delivered { .. }, None) => break None,
-                (Attempt::Refused(cause), _) if failures > 0 => {
-                    break Some(format!("an earlier attempt with this id may have been delivered, and then {cause}"));
-                }
-                (Attempt::Refused(cause), _) => break Some(cause),
-                (Attempt::Gone, _) => {
-                    let cause =
-                        "the webhook has answered 410 Gone, so its receiver wants no more; correct or remove the flow";
-                    return Err(Error::Fatal(cause.to_owned()));
-                }
-                (Attempt::Failed { cause, retry_after }, _) => {
-                    drop(place);
-                    tokio::join!(delivery.pause(failures, &cause), tokio::time::sleep(retry_after));
-                    failures = failures.saturating_add(1);
-                }
+                Some(format!(
+                    "given up after {failures} attempts, any of which may have been delivered; at last {cause}"
+                ))
             }
         };
-        match refusal {
-            Some(cause) => delivery.reject(record, &cause).await,
-            None => Ok(()),
+        drop((retry_place, place));
+        if let Some(cause) = refusal {
+            delivery.reject(record, &cause).await?;
         }
+        Ok(None)
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::port::{Arrival, Port, Receipt};
 use super::rotating::Rotating;
-use super::signature::Keys;
+use super::signature::Scheme;
 use crate::driver::{
     BoxFuture, Context, Error, Invalid, PAGE_BYTES, Page, Reader, Reply, SecretRef, Sharing, Source, Unfit,
 };
@@ -33,6 +33,8 @@ pub(crate) struct Settings {
     /// `HOST:PORT` to listen at.
     webhook: String,
     secret: SecretRef,
+    #[serde(default)]
+    signature: Scheme,
     /// How far a request's timestamp may be from our clock.
     tolerance: Option<HumanDuration>,
     #[serde(default)]
@@ -68,6 +70,9 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
             "needs `dead_letters` in its flow, or one bad request would stop all others",
         ));
     }
+    if settings.signature == Scheme::GitHub && settings.tolerance.is_some() {
+        return Err(Invalid::new("tolerance", "has no effect, because GitHub signs no time"));
+    }
     let tolerance = settings.tolerance.map_or(TOLERANCE_DEFAULT, |tolerance| tolerance.0);
     // A recorded request could otherwise be sent again after Berth has forgotten its idempotency key.
     if !(1..=3600).contains(&tolerance.as_secs()) {
@@ -76,7 +81,8 @@ pub(crate) async fn source(settings: Settings, context: &Context) -> Result<Box<
     let unpaired = |_| Invalid::new("tls", "certificate_file and key_file must be given together");
     settings.tls.validate().map_err(unpaired)?;
     let tls = PortTls::start(&settings.tls, &context.seams).await.map_err(|error| Invalid::new("tls", error))?;
-    let (port, arrivals) = Port::new(Rotating::new("secret", settings.secret, Keys::parse, context)?, tolerance);
+    let keys = Rotating::new("secret", settings.secret, settings.signature.key_parser(), context)?;
+    let (port, arrivals) = Port::new(keys, settings.signature, tolerance, context.incidents.clone());
     Ok(Box::new(WebhookSource {
         address: settings.webhook,
         tls,
