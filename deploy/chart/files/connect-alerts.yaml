@@ -50,3 +50,30 @@ groups:
           runbook: >-
             Each dead letter has the record, its position and the cause. Remove the cause, and run
             `kubectl exec deploy/berth-connect -- berth-connect replay FLOW`. The alert ends by itself, also while letters remain.
+      - alert: BerthFlowLosesRecords
+        expr: |
+          sum by (flow) (
+            increase(berth_connect_source_losses_total{namespace="default", service="berth-connect"}[15m]) > 0
+            or (
+              berth_connect_source_losses_total{namespace="default", service="berth-connect"}
+              unless berth_connect_source_losses_total{namespace="default", service="berth-connect"} offset 15m
+            )
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A source has removed records before its flow read them.
+          description: "The flow {{ $labels.flow }} has missed records in the last 15 minutes."
+          runbook: >-
+            The log of berth-connect names the entity, file or stream. Check the sink's data, and let the source keep records for longer.
+      - alert: BerthFlowRefusesWebhooks
+        expr: |
+          sum by (flow) (increase(berth_connect_refusals_total{namespace="default", service="berth-connect"}[15m]))
+          > sum by (flow) (increase(berth_connect_records_read_total{namespace="default", service="berth-connect"}[15m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A flow refuses most of its incoming webhooks.
+          description: "The flow {{ $labels.flow }} has refused more requests than it has taken in the last 15 minutes."
+          runbook: >-
+            The log of berth-connect has the status and the cause. With 401, compare the sender's key and clock with the flow's `secret` and
+            `signature`. Afterwards, ask the sender to deliver the failed webhooks again.

@@ -43,6 +43,23 @@ tests:
           - {labels: '{alertname="BerthFlowHasDeadLetters", flow="new"}', value: 1}
       - {expr: count(ALERTS), eval_time: 45m}
 
+  - name: losses are reported, and refusals once they are the majority
+    interval: 1m
+    input_series:
+      - {series: 'up{namespace="default", service="berth-connect", pod="a"}', values: 1x40}
+      - {series: 'berth_connect_source_losses_total{namespace="default", service="berth-connect", pod="a", flow="loses"}', values: 0x20 1x20}
+      - {series: 'berth_connect_source_losses_total{namespace="default", service="berth-connect", pod="a", flow="works"}', values: 0x40}
+      - {series: 'berth_connect_refusals_total{namespace="default", service="berth-connect", pod="a", flow="refuses"}', values: 0+1x40}
+      - {series: 'berth_connect_records_read_total{namespace="default", service="berth-connect", pod="a", flow="refuses"}', values: 0x40}
+      - {series: 'berth_connect_refusals_total{namespace="default", service="berth-connect", pod="a", flow="works"}', values: 0+1x40}
+      - {series: 'berth_connect_records_read_total{namespace="default", service="berth-connect", pod="a", flow="works"}', values: 0+9x40}
+    promql_expr_test:
+      - expr: count by (alertname, flow) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="BerthFlowLosesRecords", flow="loses"}', value: 1}
+          - {labels: '{alertname="BerthFlowRefusesWebhooks", flow="refuses"}', value: 1}
+
   - name: pods that are all gone are reported
     interval: 1m
     input_series:
