@@ -33,6 +33,7 @@ mod setup;
 mod sql;
 mod steps;
 mod webhook;
+mod witness;
 
 pub use cli::main;
 #[cfg(fuzzing)]
