@@ -230,6 +230,8 @@ impl<'a> Worker<'a> {
         let (mut written, mut entries) = (0, held.divert(&mut outputs));
         if must_store || !outputs.is_empty() {
             written = self.write(writer, outputs, position.as_deref(), &mut entries).await?;
+        } else {
+            writer.idle().await?;
         }
         runtime.count(read as u64, written);
         if let Some(Ending { position, acknowledge }) = held.add(entries, Ending { position, acknowledge }) {
