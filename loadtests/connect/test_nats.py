@@ -44,6 +44,7 @@ class Streams(broker_cases.Cases):
         with self.reader_of(stream) as connector:
             self.await_added(1, 3, 4)
             until("the log tells of the loss", lambda: "deleted before they were read" in connector.log())
+            self.assertGreater(connector.metric("berth_connect_source_losses_total"), 0)
 
     def test_a_work_queue_is_refused(self):
         self.assertIn("retention limits", self.reader_of(self.broker.create(unique("queue"), retention="workqueue")).refusal())

@@ -5,6 +5,7 @@ import contextlib
 import http.client
 import json
 import shutil
+import sqlite3
 import ssl
 import subprocess
 import threading
@@ -117,6 +118,25 @@ class Outgoing(Case):
             connector.start()
             until("the key goes on", lambda: versions()[-2:] == [1, 2])
         self.assertEqual(self.letters(), [])
+
+    def test_an_outbox_keeps_the_rows_behind_a_failing_one(self):
+        path, is_broken = self.place / "shop.db", True
+        receiver = Receiver(lambda call: Reply(500 if is_broken and call.body == 1 else 200))
+        config = f"""
+            [flows.{self.flow}]
+            from = [{{ sqlite = "{path}", outbox = "outbox" }}]
+            to = {{ webhook = "ADDRESS", secret = "KEY" }}
+        """
+        with contextlib.closing(sqlite3.connect(path, timeout=60, isolation_level=None)) as database:
+            database.execute("create table outbox (id integer primary key, key text, payload text, berth_number bigint unique)")
+            with Connector(self.berth, config, {"ADDRESS": receiver.url, "KEY": receiver.key}):
+                for number in (1, 2, 3):
+                    database.execute("insert into outbox (key, payload) values (?, ?)", (number, number))
+                    until("the row is sent", lambda number=number: number in [call.body for call in receiver.calls])
+                self.assertEqual(database.execute("select count(*) from outbox").fetchall(), [(3,)])
+                is_broken = False
+                until("the outbox is empty", lambda: not database.execute("select 1 from outbox").fetchall())
+        self.assertEqual([call.body for call in receiver.calls if call.body != 1], [2, 3])
 
     def test_a_time_limit_makes_a_dead_letter_without_an_answer(self):
         receiver, total = Receiver(lambda call: Reply(500 if call.body["version"] == 1 else 200)), f"total-{self.flow}"

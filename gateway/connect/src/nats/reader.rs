@@ -246,8 +246,8 @@ impl StreamReader {
         }
         // A stream with one message per subject is meant to give only the latest.
         if deleted > 0 && info.config.max_msgs_per_subject != 1 {
-            let (flow, stream) = (self.stream.server.flow(), self.stream.name.as_str());
-            tracing::warn!(flow, stream, deleted, after = start, "single messages were deleted before they were read");
+            let cause = format!("messages after {start} in {} were deleted before they were read", self.stream.name);
+            self.stream.server.incidents().lost(deleted, &cause);
         }
         Ok(page)
     }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use url::Url;
 
 use crate::broker::Addresses;
-use crate::driver::{Context, Error, Invalid, Secret, SecretRef, Tls};
+use crate::driver::{Context, Error, Incidents, Invalid, Secret, SecretRef, Tls};
 
 /// Time limit of a request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,6 +112,10 @@ impl Server {
 
     pub(super) fn flow(&self) -> &str {
         &self.context.flow
+    }
+
+    pub(super) fn incidents(&self) -> &Incidents {
+        &self.context.incidents
     }
 
     pub(super) async fn connection(&self) -> Result<Arc<Connection>, Error> {
