@@ -76,7 +76,8 @@ class Load(unittest.TestCase):
             timeout = "{timeout}"
         """
         with Connector(berth, config, {"DATABASE": database.url}) as connector:
-            until("all partitions are open", lambda: database.value("select count(*) from berth_positions") == 16)
+            opened = "select count(*) from berth_positions where partition <> 'flow'"
+            until("all partitions are open", lambda: database.value(opened) == 16)
             before, began = connector.memory_mib(), time.monotonic()
             with database.connect() as blocker, blocker.transaction(), ThreadPoolExecutor(8) as pool:
                 blocker.execute("lock table documents")
