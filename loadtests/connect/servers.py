@@ -11,9 +11,10 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from connect.harness import HOST, Program, folder, free_port, is_listening, need, unique, until
+from connect.harness import FULL, HOST, TARGET, Program, folder, free_port, is_listening, need, unique, until
 
 PSYCOPG = "psycopg[binary]==3.2.9"
+NATS_VERSION = "v2.15.3"
 
 
 def find(program: str, package: str, *places: str) -> str:
@@ -120,19 +121,50 @@ class Database:
         return self.rows(statement, *parameters)[0][0]
 
 
+class PgBouncer(Program):
+    """Gives each transaction the next of two sessions. `database` leads through it."""
+
+    def __init__(self, database: Database) -> None:
+        place, port = folder("pgbouncer"), free_port()
+        self.database = Database(database.server, database.name)
+        self.database.url = database.url.replace(f":{database.server.port}/", f":{port}/")
+        (place / "pgbouncer.ini").write_text(
+            f"[databases]\n* = host={HOST} port={database.server.port} user=postgres\n[pgbouncer]\nlisten_addr = {HOST}\n"
+            f"listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n"
+            "server_round_robin = 1\n"
+        )
+        # It refuses to run as root.
+        as_user = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--pdeathsig=KILL"] if os.geteuid() == 0 else []
+        super().__init__("pgbouncer", [*as_user, find("pgbouncer", "pgbouncer", "/usr/sbin"), str(place / "pgbouncer.ini")], place=place)
+        self.start()
+        until("PgBouncer listens", lambda: is_listening(port))
+
+
 class Nats(Program):
     """A server with JetStream. `arguments` are added to its command line, as for TLS or users."""
 
-    def __init__(self, *arguments: str) -> None:
+    def __init__(self, *arguments: str, has_streams: bool = True) -> None:
         place, self.port = folder("nats"), free_port()
         self.url = f"nats://{HOST}:{self.port}"
-        words = [find("nats-server", "nats-server", "/usr/sbin"), "-a", HOST, "-p", str(self.port), "-js", "-sd", str(place), *arguments]
+        words = [nats_program(), "-a", HOST, "-p", str(self.port), *(["-js", "-sd", str(place)] if has_streams else []), *arguments]
         super().__init__("nats", words, place=place)
         self.start()
 
     def start(self) -> None:
         super().start()
         until("NATS listens", lambda: is_listening(self.port))
+
+
+@functools.cache
+def nats_program() -> str:
+    """The system's server, or with --full a current one, which Go builds into target/."""
+    if not FULL:
+        return find("nats-server", "nats-server", "/usr/sbin")
+    place = TARGET / f"nats-{NATS_VERSION}"
+    if not (place / "nats-server").exists():
+        words = [find("go", "golang"), "install", f"github.com/nats-io/nats-server/v2@{NATS_VERSION}"]
+        subprocess.run(words, env={**os.environ, "GOBIN": str(place)}, check=True)
+    return str(place / "nats-server")
 
 
 @functools.cache

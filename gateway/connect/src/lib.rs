@@ -5,6 +5,7 @@
 mod admin;
 #[cfg(any(feature = "kafka", feature = "nats"))]
 mod broker;
+mod changes;
 mod cli;
 mod commands;
 mod config;
@@ -32,9 +33,12 @@ mod setup;
 mod sql;
 mod steps;
 mod webhook;
+mod witness;
 
 pub use cli::main;
 #[cfg(fuzzing)]
 pub use files::fuzz::{read as fuzz_file_read, write as fuzz_file_write};
+#[cfg(all(fuzzing, feature = "nats"))]
+pub use nats::fuzz as fuzz_nats_headers;
 #[cfg(any(test, fuzzing))]
 pub use webhook::fuzz as webhook_fuzz;

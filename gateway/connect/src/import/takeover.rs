@@ -9,15 +9,16 @@ use super::digests::Digests;
 use super::importer::{BEHIND, Policy, sender};
 use super::ledger::{Ledger, Standing};
 use super::report::Report;
-use super::scan::Input;
+use super::scan::{Input, Selection};
 use super::target::Target;
 use crate::files::{blocking, store};
 
 /// The last write of an importer that was just killed may still arrive.
 const ATTEMPTS_MAX: u32 = 3;
 
+/// It replaces `input` if the import needs the jq of an earlier release.
 pub(super) async fn take_over(
-    input: &Arc<Input>,
+    input: &mut Arc<Input>,
     name: &str,
     policy: Policy,
     target: &mut impl Target,
@@ -37,12 +38,13 @@ pub(super) async fn take_over(
         if target.version() == Some(0) {
             ledger.sender = sender(name, 1);
         }
-        if ledger.fingerprint != fingerprint {
+        if ledger.fingerprint != fingerprint || input.has_earlier_dialect() {
             match ledger.commands {
                 0 => ledger.forget(),
-                _ => verify(input, name, &ledger, report).await?,
+                _ => verify_in_either_dialect(input, name, &ledger, report).await?,
             }
-            ledger.fingerprint.clone_from(&fingerprint);
+            // The fingerprint does not cover the dialect, so each later run must find that out again.
+            ledger.fingerprint = if input.has_earlier_dialect() { String::new() } else { fingerprint.clone() };
         }
         ledger.enter(lineage.as_deref());
         let caller = match target.save(&ledger).await {
@@ -56,6 +58,9 @@ pub(super) async fn take_over(
             );
         }
         ledger.caller = caller;
+        if ledger.may_be_behind {
+            check_replicated(input, &mut ledger, policy, target, report).await?;
+        }
         if std::mem::take(&mut ledger.may_be_behind)
             && !policy.trusts_progress()
             && has_unsettled_lines(input, &ledger, policy).await?
@@ -68,6 +73,43 @@ pub(super) async fn take_over(
         return Ok(ledger);
     }
     bail!("another process is importing under the name {name:?}")
+}
+
+/// Fails if the run would send a command whose effect another region may return, unless the user has said up to which line.
+async fn check_replicated(
+    input: &Arc<Input>,
+    ledger: &mut Ledger,
+    policy: Policy,
+    target: &mut impl Target,
+    report: &Report,
+) -> anyhow::Result<()> {
+    if let Some(line) = policy.replicated_through {
+        report.tell(format_args!("commands to replicated kinds up to line {line} are not sent, and count as imported"));
+        ledger.replicated_through = Some(line);
+        return Ok(());
+    }
+    let mut scan = input.scan(Selection::all());
+    while let Some(line) = scan.next().await? {
+        for (key, command) in line.commands.iter().flatten() {
+            let is_sent = match ledger.standing(*key) {
+                Standing::Unsent | Standing::InFlight => true,
+                Standing::Doubted => !policy.accept_loss,
+                Standing::Failed(_) => policy.retry,
+                Standing::Done => false,
+            };
+            let (kind, _) = command.entity();
+            if is_sent && target.is_replicated(kind).await? {
+                bail!(
+                    "Berth was recovered or restored, and {} goes to the replicated kind {kind}. Another region returns lost \
+                     writes without their sequence numbers, so sending the lines again could count them twice. Wait for its \
+                     full pass, and give --replicated-through with the last line that it had received, or with 0 if there is \
+                     no other region",
+                    line.place
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether the run would send a command that the ledger does not know to have taken effect.
@@ -103,6 +145,22 @@ fn begin_recheck(ledger: &mut Ledger, policy: Policy, report: &Report) -> anyhow
              earlier release; {REMEDY}"
         ),
     }
+    Ok(())
+}
+
+/// An import that a release up to 0.1.1 has begun keeps the results of that release's jq, if they differ.
+async fn verify_in_either_dialect(
+    input: &mut Arc<Input>,
+    name: &str,
+    ledger: &Ledger,
+    report: &Report,
+) -> anyhow::Result<()> {
+    let Err(refusal) = verify(input, name, ledger, report).await else { return Ok(()) };
+    match input.in_earlier_dialect().map(Arc::new) {
+        Some(earlier) if verify(&earlier, name, ledger, report).await.is_ok() => *input = earlier,
+        _ => return Err(refusal),
+    }
+    report.tell("this import began with release 0.1, so --jq gives the results of that release for all its lines");
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use berth_client::{Assignment, Client, Code, Group, ManualMember, Report};
 use tokio::time::{Instant, sleep};
 
+use super::binding::Objection;
 use super::{Flow, Runtime, leases, position};
 use crate::driver::{Error, Receipts, Sharing, Source};
 
@@ -65,6 +66,7 @@ pub(crate) async fn repair(
             if assignment.held.len() < usize::from(assignment.partitions) {
                 return Err(still_running());
             }
+            accept_losses(runtime, source, partitions(source, &assignment).await?, repair, say).await?;
             match repair {
                 Repair::Resume => {
                     let assignment = super::rewind::partitions(runtime, source, &assignment, &mut reports, say).await?;
@@ -80,6 +82,10 @@ pub(crate) async fn repair(
         let left = member.leave(reports).await.map_err(|error| refused(&error));
         result.and(left)?;
     }
+    for source in &others {
+        accept_losses(runtime, &***source, source.partitions().await?, repair, say).await?;
+    }
+    sink.accept_loss(crate::replay::PARTITION, repair == Repair::Reset).await?;
     if let (Repair::Reset, Receipts::UntilReset, Some(letters)) = (repair, sink.receipts(), dead_letters) {
         letters.remove_receipts().await?;
     }
@@ -118,6 +124,22 @@ async fn check_replayed(
         )));
     }
     say(&format!("{SKIPPED}; the flow's log names each of them"));
+    Ok(())
+}
+
+async fn accept_losses(
+    runtime: &Runtime,
+    source: &dyn Source,
+    partitions: Vec<String>,
+    repair: Repair,
+    say: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    for partition in partitions {
+        let name = position::name(source, &partition);
+        if let Some(cause) = runtime.flow.sink.accept_loss(&name, repair == Repair::Reset).await? {
+            say(&format!("{name} continues after: {cause}"));
+        }
+    }
     Ok(())
 }
 
@@ -164,6 +186,9 @@ async fn reset(
             position::replace(runtime, source, &partition, position::RESET).await?;
         }
     }
+    if let Some(binding) = &runtime.flow.binding {
+        binding.accept(runtime, source).await?;
+    }
     say(&format!("{} begins again", source.name()));
     Ok(())
 }
@@ -176,13 +201,27 @@ async fn resume(
     say: &(dyn Fn(&str) + Sync),
 ) -> Result<(), Error> {
     let stores_positions = runtime.flow.sink.stores_positions();
-    let mut has_gaps = false;
+    let (mut has_gaps, mut objection) = (false, None);
+    if let Some(cause) = source.accept_server().await? {
+        has_gaps = true;
+        say(&format!("{} continues after: {cause}", source.name()));
+    }
     for (index, partition) in partitions(source, assignment).await?.iter().enumerate() {
         let held = source.feed().map(|_| &assignment.held[index]);
-        let stored = match stores_positions {
-            true => position::open(runtime, source, partition).await?.position,
-            false => held.and_then(|held| held.cursor.clone()),
+        let reported = held.and_then(|held| held.cursor.clone());
+        let mut stored = match stores_positions {
+            true => position::find(runtime, source, partition).await?,
+            false => reported.clone(),
         };
+        if let Some(binding) = &runtime.flow.binding {
+            let found = binding.objection(runtime, source, stored.is_none().then_some(partition.as_str())).await?;
+            // Other sources keep their own positions, and begin there.
+            if let (Some(Objection::Missing), None, Some(cursor)) = (found, &stored, reported) {
+                position::replace(runtime, source, partition, &cursor).await?;
+                stored = Some(cursor);
+            }
+            objection = objection.or(found);
+        }
         let Some((cause, resumed)) = after_gaps(source, partition, stored).await? else { continue };
         match held {
             Some(held) => {
@@ -197,7 +236,11 @@ async fn resume(
         has_gaps = true;
         say(&format!("{} continues after: {cause}", position::name(source, partition)));
     }
-    if !has_gaps {
+    // This comes last, so that a repair that fails or is killed leaves the flow stopped.
+    if let (Some(binding), Some(objection)) = (&runtime.flow.binding, objection) {
+        binding.accept(runtime, source).await?;
+        say(&format!("{} continues after: {objection}", source.name()));
+    } else if !has_gaps {
         say(&format!("{} has no gap, and continues where it was", source.name()));
     }
     Ok(())

@@ -24,7 +24,7 @@ pub(super) async fn partitions(
     for held in &mut assignment.held {
         let name = format!("{}/{count}", held.partition);
         let stored = match sink.stores_positions() {
-            true => position::open(runtime, source, &name).await?.position,
+            true => position::find(runtime, source, &name).await?,
             false => held.cursor.clone(),
         };
         let Some(cursor) = stored.filter(|position| !position.starts_with('@')) else { continue };
