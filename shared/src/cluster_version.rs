@@ -14,7 +14,7 @@
 //! | 11 | 0.1.1 | splits of shards. Nothing is stored in a new format before the first split |
 //! | 12 | 0.1.1 | commands with sequence numbers, and the rows that keep those numbers |
 //! | 13 | 0.1.1 | replicated kinds, with their events, tombstones and requests, and the messages of a cluster in several regions |
-//! | 14 | 0.2.0 | the formats and rules of release 0.2.0 |
+//! | 14 | 0.2.0 | marks for deferred removals and renewed timers, index ranges of split shards, groups of keys, and requests for upcast events |
 
 use std::fmt;
 use std::sync::Arc;
@@ -60,12 +60,6 @@ impl ClusterVersion {
     pub const KEYS_ON_DISK: Self = Self(9);
     /// Nodes answer requests for the feed and for queries, and accept snapshots with derived rows.
     pub const FEED_AND_QUERIES: Self = Self(10);
-    /// A store may mark erased replies and old events, and remove them later.
-    pub const DEFERRED_REMOVALS: Self = Self(14);
-    /// A consumer group may have the view `keys`.
-    pub const GROUPS_OF_KEYS: Self = Self(14);
-    /// The schemas of nodes tell a `Timestamp` from other times.
-    pub const TIME_PATTERNS: Self = Self(14);
     /// Shards may split.
     pub const SPLITS: Self = Self(11);
     /// Commands may have sequence numbers.
@@ -76,6 +70,12 @@ impl ClusterVersion {
     pub const REPLICATED_KINDS: Self = Self(13);
     /// Nodes and gateways tell each other about regions and round trips.
     pub const REGIONS: Self = Self(13);
+    /// A store may mark erased replies and old events, and remove them later.
+    pub const DEFERRED_REMOVALS: Self = Self(14);
+    /// A consumer group may have the view `keys`.
+    pub const GROUPS_OF_KEYS: Self = Self(14);
+    /// The schemas of nodes tell a `Timestamp` from other times.
+    pub const TIME_PATTERNS: Self = Self(14);
     /// Nodes answer requests for events in their upcast form.
     pub const UPCAST_READS: Self = Self(14);
     /// Shards may store for which state version of a kind their timers are set.
