@@ -1,7 +1,8 @@
 //! Data stored by earlier releases opens completely, with the responses that each release gave. `tests/released` has a folder
 //! per release, named for its commit, with archives of a data directory (`data`) and of the responses (`expected.json`): one
 //! from a cluster that was stopped, one from a cluster that was killed during writes. Its settings files are beside them.
-//! The folder `split` has a cluster that was founded with two shards, took writes between two doublings, and was killed.
+//! The folder `split` has a cluster that was founded with two shards, took writes between two doublings, and was killed. The one in
+//! `0.2.0` also has an erased entity, and an index whose rows had moved to the ranges of the halves.
 #![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
 
 use std::fmt::Write;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
+use berth_node::config::IndexConfig;
 use berth_node::disk::DirectoryDisk;
 use berth_node::entity::Registry;
 use berth_shared::config::{self, Validate};
@@ -67,16 +69,20 @@ async fn check(gateway: &mut Connection, expected: &Value) {
         assert_eq!(&gateway.get(&format!("/v1/entities/{kind}?limit=1000")).await.json(), listing, "{kind}");
     }
     assert_eq!(gateway.get("/v1/entities/counter/long?version=300").await.json(), expected["past"]);
+    for (path, answer) in expected["queries"].as_object().into_iter().flatten() {
+        assert_eq!(&gateway.get(path).await.json(), answer, "{path}");
+    }
 }
 
 /// Starts the cluster of `berth --data` in this process, with a gateway at `gateway:80`.
-async fn start(data: &Path, seams: &Seams) -> (Vec<app::Handle>, berth_gateway::Handle) {
+async fn start(data: &Path, indexes: &[IndexConfig], seams: &Seams) -> (Vec<app::Handle>, berth_gateway::Handle) {
     let name = |number: u16| format!("node-{number}:7400");
     let mut nodes = Vec::new();
     for number in 1..=NODES {
         let mut config = berth_node::config::Config {
             listen: name(number),
             admin_listen: format!("node-{number}:7490"),
+            indexes: indexes.to_vec(),
             ..berth_node::config::Config::default()
         };
         config.cluster.seeds = (1..=NODES).map(name).collect();
@@ -106,17 +112,23 @@ async fn start(data: &Path, seams: &Seams) -> (Vec<app::Handle>, berth_gateway::
 #[tokio::test(start_paused = true)]
 async fn data_of_earlier_programs_opens_whole() {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let samples =
-        [("2963196/stopped.tar.zst", None), ("2963196/killed.tar.zst", None), ("split/killed.tar.zst", Some(8))];
+    let samples = [
+        ("2963196/stopped.tar.zst", None),
+        ("2963196/killed.tar.zst", None),
+        ("split/killed.tar.zst", Some(8)),
+        ("0.2.0/killed.tar.zst", Some(8)),
+    ];
     for (archive, count) in samples {
         let folder = tempfile::tempdir().unwrap();
         unpack(&released.join(archive), folder.path());
         let expected = fs::read(folder.path().join("expected.json")).unwrap();
         let expected: Value = serde_json::from_slice(&expected).unwrap();
+        let index = IndexConfig { kind: "counter".to_owned(), on: vec!["value".to_owned()], with: Vec::new() };
+        let indexes = Vec::from_iter(expected.get("queries").map(|_| index));
         // The second round opens what the first has rewritten.
         for seed in 0..2 {
             let seams = Seams::simulated(seed);
-            let (nodes, gateway) = start(&folder.path().join("data"), &seams).await;
+            let (nodes, gateway) = start(&folder.path().join("data"), &indexes, &seams).await;
             check(&mut Connection::open(&seams, "http://gateway:80").await, &expected).await;
             let counts = nodes.iter().flat_map(app::Handle::parts).map(berth_shared::part::Part::count);
             assert!(count.is_none_or(|count| counts.eq([count; 8 * NODES as usize])), "{archive}");
