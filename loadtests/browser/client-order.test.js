@@ -63,3 +63,9 @@ test("an entity and its shortcuts stay the same objects", () => {
   assert.ok(cart === berth.entity("cart", "7") && cart.addItem === berth.cart("7").addItem && cart !== berth.cart("8"));
   assert.throws(() => berth.cart(7), TypeError);
 });
+
+test("a wrong signal does not block the entity", async () => {
+  const { berth } = scripted([done()]);
+  await assert.rejects(berth.counter("x").add({}, { signal: new AbortController() }), /must be an AbortSignal/);
+  assert.ok((await berth.counter("x").add()).ok);
+});

@@ -113,3 +113,27 @@ test("queries are polled in turn at a gateway that cannot watch them", async (co
   await until("all results", () => heard.length === 4);
   assert.deepEqual(heard, ["one", "two", "three", 0]);
 });
+
+test("a followed history notices lost events", async () => {
+  const page = (...events) => () => Response.json({ events: events.map(([version, time]) => ({ version, time })) });
+  const loss = ["history-changed", "thrown history-changed"];
+  for (const [found, expected] of [
+    [page([2, "b"], [3, "c"]), [true, 3]],
+    [page([5, "e"]), [true, 5]],
+    [page(), loss],
+    [page([2, "x"], [3, "y"]), loss],
+  ]) {
+    const [{ berth, sent }, heard] = [scripted([page([1, "a"], [2, "b"]), proxy(502), found]), []];
+    const onStatus = (connected, cause) => heard.push(connected || (cause.code ?? cause.status));
+    try {
+      for await (const { version } of berth.seat("a").follow({ onStatus })) {
+        heard.push(version);
+        if (version > 2) break;
+      }
+    } catch (error) {
+      heard.push(`thrown ${error.code}`);
+    }
+    assert.deepEqual(heard, [true, 1, 2, 502, ...expected]);
+    assert.deepEqual(sent.map(({ url }) => new URL(url).searchParams.get("after")), ["0", "2", "1"]);
+  }
+});

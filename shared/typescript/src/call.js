@@ -78,6 +78,7 @@ export class Transport {
    * @param {(closure: BerthError) => void} [onClose] Called if it is the client that ends the work.
    */
   scope(signal, onClose) {
+    if (signal && typeof signal.addEventListener !== "function") throw new TypeError("signal must be an AbortSignal");
     const closing = this.#closing.signal;
     const scope = controllerUnder([signal, closing]);
     if (onClose === undefined) return scope;
@@ -104,8 +105,10 @@ export class Transport {
     const attemptMs = positive("attemptMs", options.attemptMs ?? this.attemptMs);
     const deadline = performance.now() + deadlineMs + (call.waitMs ?? 0);
     const retry = this.newRetry(this.attemptsMax);
-    const turn = call.entity && boolean("ordered", options.ordered ?? this.ordered) ? this.#order.enter(call.entity) : undefined;
+    const isOrdered = boolean("ordered", options.ordered ?? this.ordered);
     const scope = this.scope(options.signal);
+    // Nothing may throw between this and the `try`, or the place would be held for ever.
+    const turn = call.entity && isOrdered ? this.#order.enter(call.entity) : undefined;
     /** @type {Error | undefined} */
     let doubt;
     try {

@@ -118,16 +118,40 @@ async function* follow(transport, path, options) {
   checkOptions(options, [...FOLLOW_OPTIONS, "after", "upcast"]);
   const upcast = upcastOf(options);
   let after = options.after ?? 0;
+  /** @type {string | undefined} The time of the event `after`, if it was yielded here. */
+  let time;
+  // A failure may have been a recovery or restore, so the request after one, which does not wait, reads the last event again.
+  let rereads = false;
   /** @type {(wait: number) => Call} */
-  const next = (wait) => ({ method: "GET", path: [...path, "events"], query: Object.entries({ after, wait, upcast }) });
-  // An entity that had events and has none now was lost in a recovery, which the caller must hear of.
-  for await (const page of poll(transport, next, "events", options, (problem) => after === 0 && hasNoEvents(problem))) {
+  const next = (wait) => {
+    rereads = wait === 0 && time !== undefined;
+    return { method: "GET", path: [...path, "events"], query: Object.entries({ after: rereads ? after - 1 : after, wait, upcast }) };
+  };
+  const pages = poll(transport, next, "events", options, {
+    // An entity that had events and has none now was lost in a recovery, which the caller must hear of.
+    isEmpty: (problem) => after === 0 && hasNoEvents(problem),
+    objection: ({ events }) => (rereads ? lossOf(after, time, events[0]) : undefined),
+  });
+  for await (const page of pages) {
     for (const event of page.events) {
       if (options.signal?.aborted) return;
-      after = event.version;
+      if (event.version <= after) continue;
+      [after, time] = [event.version, event.time];
       yield event;
     }
   }
+}
+
+/**
+ * Returns the problem if an event is no longer part of its history. Its time tells it from another with the same version.
+ * @param {number} version
+ * @param {string | undefined} time
+ * @param {import("./index.js").HistoryEvent | undefined} found The first event from that version on. It is later after a removal.
+ */
+function lossOf(version, time, found) {
+  if (found && (found.version > version || found.time === time)) return undefined;
+  const detail = `a recovery or restore has lost version ${version} of this entity; read its history again from the start`;
+  return { status: 410, code: "history-changed", detail };
 }
 
 /** @param {{ upcast?: boolean }} options */

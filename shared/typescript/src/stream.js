@@ -8,6 +8,7 @@ import { Failure } from "./retry.js";
 /** @typedef {import("./call.js").Call} Call */
 /** @typedef {import("./call.js").Transport} Transport */
 /** @typedef {import("./index.js").FollowOptions} FollowOptions */
+/** @typedef {import("./index.js").Problem} Problem */
 
 export const FOLLOW_OPTIONS = ["signal", "onStatus"];
 const POLL_SECONDS = 20;
@@ -53,19 +54,25 @@ export class Recovery {
  * @param {(waitSeconds: number) => Call} next Builds the next request.
  * @param {string} member A member that each answer has.
  * @param {FollowOptions} options
- * @param {(problem: import("./index.js").Problem) => boolean} [isEmpty] Selects refusals that only mean "nothing yet".
+ * @param {object} [rules]
+ * @param {(problem: Problem) => boolean} [rules.isEmpty] Selects refusals that only mean "nothing yet".
+ * @param {(answer: any) => Problem | undefined} [rules.objection] Turns an answer into a refusal.
  */
-export async function* poll(transport, next, member, { signal, onStatus }, isEmpty = () => false) {
+export async function* poll(transport, next, member, { signal, onStatus }, { isEmpty = () => false, objection } = {}) {
   const report = changesTo(onStatus);
   const scope = transport.scope(signal, (closure) => report(false, closure));
   const limits = { signal: scope.signal, attemptMs: transport.attemptMs, remainingMs: Infinity };
   const read = async (/** @type {Response} */ response) => {
     const { status, text } = await readAnswer(response);
+    let answer;
     try {
-      return objectOf(text, member);
+      answer = objectOf(text, member);
     } catch (error) {
       throw Failure.refused({ status, detail: /** @type {Error} */ (error).message });
     }
+    const problem = objection?.(answer);
+    if (problem) throw Failure.refused(problem);
+    return answer;
   };
   let recovery = new Recovery(transport);
   // The first request, and the first after a failure, does not wait, so that the caller soon learns that it is connected.
