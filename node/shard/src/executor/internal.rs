@@ -20,6 +20,8 @@ use crate::messaging::internal::InternalCommand;
 
 /// Interval at which a timer is retried that its entity cannot handle.
 const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;
+/// Limit on the unknown kinds that the log names for one shard.
+const UNKNOWN_KINDS_MAX: usize = 64;
 pub(super) const OUT_OF_ORDER: &str = "the message does not follow the last one";
 
 impl Executor {
@@ -48,6 +50,7 @@ impl Executor {
             None if self.seams.clock.now() > command.deadline => return refuse_expired(command.answer),
             _ => {}
         }
+        self.report_unknown_kind(&command.internal);
         let undecided = self.check_row(&command.internal, loaded).err().unwrap_or_else(|| match &command.internal {
             InternalCommand::Postpone { envelope, received, at_micros } => {
                 Undecided::Rows(vec![agenda::postpone(envelope, *at_micros, received.number)])
@@ -63,6 +66,27 @@ impl Executor {
             }
         });
         self.conclude(batch, Queued::Agenda(command), undecided, draft);
+    }
+
+    /// Logs a kind that this program lacks, such as a misspelt one. It does so once, because a removed kind may have left millions
+    /// of timers.
+    fn report_unknown_kind(&mut self, internal: &InternalCommand) {
+        let entity = match internal {
+            InternalCommand::Receive { envelope, .. } | InternalCommand::Retry { envelope, .. } => envelope.receiver(),
+            InternalCommand::Timer { entity, .. } => Some(entity.clone()),
+            _ => None,
+        };
+        if let Some(entity) = entity
+            && self.shard.registry().get(entity.kind()).is_none()
+            && self.unknown_kinds.len() < UNKNOWN_KINDS_MAX
+            && self.unknown_kinds.insert(entity.kind().to_owned())
+        {
+            tracing::warn!(
+                kind = entity.kind(),
+                shard = %self.shard.id(),
+                "this program has no such kind, so messages to it are parked, and its timers are put off"
+            );
+        }
     }
 
     /// Deals with a command that got no decision of an entity.

@@ -23,7 +23,7 @@ mod sequences;
 pub mod speculation;
 mod timing;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,6 +149,8 @@ pub struct Executor {
     in_flight: VecDeque<(BatchNumber, Abandon)>,
     last_batch: BatchNumber,
     time: ShardTime,
+    /// Kinds that messages or timers were for, that this program lacks, and that the log has named.
+    unknown_kinds: BTreeSet<String>,
 }
 
 struct Waiting {
@@ -195,6 +197,7 @@ impl Executor {
             in_flight: VecDeque::new(),
             last_batch: BatchNumber::default(),
             time: ShardTime::new(seams.clock.now(), 0),
+            unknown_kinds: BTreeSet::new(),
         };
         seams.spawner.spawn(executor.run());
         Handle { mailbox: mailbox_sender, internal: internal_sender, pause }

@@ -106,7 +106,7 @@ impl InternalMailbox {
         let key = envelope.receiver()?;
         let kind = self.kind(&key)?;
         let decoded = kind.decode(&envelope.command, envelope.body.get().as_bytes()).inspect_err(|error| {
-            tracing::warn!(message = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
+            tracing::warn!(id = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
         });
         Some(Handler { key, kind, action: Action::Run(decoded.ok()?) })
     }

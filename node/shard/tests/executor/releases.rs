@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_entity::kinds::{Counter, counter, reminder};
+use berth_node_entity::kinds::{Counter, Reminder, counter, reminder};
 use berth_node_entity::{Context, Decision, Due, Entity, Happened, Message, Registry, Retention, Timestamp};
 use berth_node_shard::executor;
 use berth_node_shard::messaging::agenda::{Rows, TimerMark};
@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use crate::messages::{receive, sent};
 use crate::scripted::{Answered, Ask, Options, Stage, TERM};
 use crate::timers::{Nowhere, pass};
+use crate::warnings::Warnings;
 
 /// Defines a release of the kind `counter`, which has the commands and the events of the built-in one.
 macro_rules! counter {
@@ -346,6 +347,22 @@ async fn what_a_limit_stops_is_counted() {
     receive(&stage, 0, 1, &addition(1, ""));
     stage.apply_all().await;
     assert_eq!(stopped(), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unknown_kinds_are_logged_once() {
+    let warnings = Warnings::of("executor::internal");
+    let stage = Stage::leading_with(running(Swelling)).await;
+    stage.run(Ask::increment("a")).await;
+    let stage = restarted(stage, running(Reminder)).await;
+    start_relay(&stage);
+    pass(&stage, Duration::from_secs(1)).await;
+    assert_eq!(warnings.take().len(), 1, "a timer of a removed kind");
+    let misspelt = String::from_utf8(addition(1, "")).unwrap().replace("counter/a", "countr/a");
+    receive(&stage, 0, 1, misspelt.as_bytes());
+    receive(&stage, 1, 2, misspelt.as_bytes());
+    stage.apply_all().await;
+    assert_eq!((stage.shard.machine().agenda.parked(), warnings.take().len()), (2, 1));
 }
 
 #[test]
