@@ -4,7 +4,8 @@
 //! - A caller may move a group's cursors only if it may read everything that the filter selects. The feed leaves out what a caller
 //!   may not read, so its cursors would pass events that the group never gets. This also stops a member whose roles are reduced.
 //! - A reported cursor must be one of the feed with that filter and partition. Any other would replace the position for good.
-//! - No group is created for a filter that the feed refuses.
+//! - No group is created for a filter that the feed refuses, unless it selects only the groups' own kind. Such a group hands out
+//!   leases without reading the feed, as `berth-connect` needs for its other sources.
 
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl<N: Nodes> Operations<N> {
 
     /// Asks the feed for its present position, which owners answer from memory.
     async fn probe_feed(&self, command: &Command<'_>, body: &Value) -> Result<(), Problem> {
-        let Some((kinds, prefix)) = filter(body) else { return Ok(()) };
+        let Some((kinds, prefix)) = filter(body).filter(|(kinds, _)| *kinds != [KIND]) else { return Ok(()) };
         let mut selection = Selection::default();
         for kind in kinds {
             match kind {

@@ -28,6 +28,8 @@ async fn no_group_is_made_for_an_unreadable_filter() {
         assert_eq!(sync(&cluster, "g", &json!({ "kinds": kinds }), json!([])).await["code"], code, "{kinds:?}");
     }
     assert_eq!(run(&cluster, "g", "status", json!({})).await["reason"], "no-group");
+    let leases = sync(&cluster, "g", &json!({ "kinds": ["berth-consumer"], "prefix": "g" }), json!([])).await;
+    assert!(leases["reply"]["held"].is_array(), "{leases}");
 }
 
 #[tokio::test(start_paused = true)]
