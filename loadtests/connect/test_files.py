@@ -119,6 +119,16 @@ class Files(unittest.TestCase):
         values = [json.loads(path.read_text())["value"] for path in letters.rglob("*.json")]
         self.assertEqual((self.added(), values), ([2], [r"Z\xFCrich;1"]))
 
+    def test_a_compressed_file_is_not_read_again(self):
+        first = f"id;by\n{self.name};1\n"
+        save(self.folder / "a.csv", first)
+        with self.flow(f'from = [{{ files = "{self.folder}" }}]', ADD, "to = { commands = true }"):
+            until("the file is read", self.added)
+            save(self.folder / "a.csv.gz", gzip.compress(f"{first}{self.name};2\n".encode()))
+            (self.folder / "a.csv").unlink()
+            until("the new line is read", lambda: 2 in self.added())
+        self.assertEqual(self.added(), [1, 2])
+
     def test_wide_records_get_files_of_their_own(self):
         records = [{f"{letter}{number}": "=1" for number in range(9000)} for letter in "ab"]
         save(self.folder / "a.json", json.dumps(records))

@@ -27,6 +27,12 @@ pub(super) fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
+/// The name under which a flow knows a file. It stays when the file is compressed, so that its records are not read again.
+pub(super) fn known_name(path: &Path) -> String {
+    let name = name_of(path);
+    name.strip_suffix(".gz").unwrap_or(&name).to_owned()
+}
+
 impl Cursor {
     /// Reads only `bytes`, because what is appended meanwhile may be incomplete. `None` if the file is gone or has another length.
     pub(super) fn open(path: &Path, bytes: u64, options: &Options, sender: &str) -> Result<Option<Self>, Error> {
@@ -43,7 +49,7 @@ impl Cursor {
         let rows = Rows::open(growing.reader(), path, options).map_err(|error| fatal(&file, &error))?;
         rows.notice().inspect(|notice| tracing::info!(file, "{notice}"));
         let hasher = blake3::Hasher::new();
-        Ok(Some(Self { growing, rows, file, sender: sender.into(), hasher, number: 0, held: None }))
+        Ok(Some(Self { growing, rows, file: known_name(path), sender: sender.into(), hasher, number: 0, held: None }))
     }
 
     pub(super) fn can_grow(&self) -> bool {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, RwLock};
 
 use super::blocking;
-use super::cursor::{Cursor, name_of};
+use super::cursor::{Cursor, known_name, name_of};
 use super::source::Files;
 use super::store::{self, KIND, Store};
 use crate::driver::{Error, Page};
@@ -97,7 +97,7 @@ fn classify(error: store::Error) -> Error {
 impl Reading {
     /// `None` if the file is gone, or no longer has so many `bytes`.
     pub(super) async fn open(files: &Files, path: &Path, bytes: u64) -> Result<Option<Self>, Error> {
-        let file = name_of(path);
+        let file = known_name(path);
         let mut book = Book::load(files, &file).await?;
         if book.ledger.generation == 0 || files.is_preview {
             book.ledger = Ledger::default();
@@ -106,6 +106,7 @@ impl Reading {
         }
         let Ledger { generation, done, claimed, .. } = book.ledger;
         let name = format!("{}{file}", files.ledger_prefix);
+        let file = name_of(path);
         let (path, options, digest) = (path.to_owned(), files.options.clone(), book.ledger.digest.clone());
         let cursor = blocking(move || {
             let open = || Cursor::open(&path, bytes, &options, &format!("{name}#{generation}"));
@@ -181,13 +182,13 @@ impl Reading {
 
 /// The number of the last record of a file that the flow has handed out.
 pub(super) async fn last_read(files: &Files, path: &Path) -> Result<u64, Error> {
-    let Ledger { done, claimed, .. } = Book::load(files, &name_of(path)).await?.ledger;
+    let Ledger { done, claimed, .. } = Book::load(files, &known_name(path)).await?.ledger;
     Ok(done.max(claimed))
 }
 
 /// Makes the flow read a file again. Its records keep their sequence numbers, so commands have no second effect.
 pub(super) async fn rewind(files: &Files, path: &Path) -> Result<(), Error> {
-    let mut book = Book::load(files, &name_of(path)).await?;
+    let mut book = Book::load(files, &known_name(path)).await?;
     if book.ledger.done > 0 {
         book.ledger.done = 0;
         book.save().await?;

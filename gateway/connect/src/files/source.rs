@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use berth_client::Client;
 use serde::Deserialize;
 
-use super::cursor::name_of;
+use super::cursor::{known_name, name_of};
 use super::ending::doubtful_record;
 use super::reading::{Position, Reading, last_read, rewind};
 use super::{Delimiter, Encoding, Format, Options, blocking};
@@ -248,8 +248,10 @@ impl FolderReader {
     async fn note_losses(&mut self, listed: &BTreeMap<PathBuf, Stamp>) -> Result<(), Error> {
         let (before, stamps) = (std::mem::take(&mut self.unfinished), listed.values().collect::<HashSet<_>>());
         for (path, (stamp, has_grown)) in &before {
-            // A file that was renamed is read under its new name.
-            let is_gone = !listed.contains_key(path) && !stamps.contains(stamp) && stamp.0 > 0;
+            // A file that was renamed or compressed is read under its new name.
+            let names = [known_name(path), format!("{}.gz", name_of(path)), name_of(path)];
+            let is_listed = names.iter().any(|name| listed.contains_key(&path.with_file_name(name)));
+            let is_gone = !is_listed && !stamps.contains(stamp) && stamp.0 > 0;
             if is_gone && (*has_grown || last_read(&self.files, path).await? == 0) {
                 self.files.incidents.lost(1, &format!("{} was removed before it was read to its end", path.display()));
             }
@@ -298,8 +300,8 @@ impl FolderReader {
         tracing::warn!(
             file = name_of(path),
             line = record.line,
-            "the last line has no end, or the gzip stream has none, so this file and later ones wait; end the line, or set `complete = true` if files \
-             appear only when they are complete"
+            "the last line has no end, or the gzip file is cut, so this file and later ones wait; complete it, or set \
+             `complete = true` if files appear only when they are complete"
         );
         Ok(true)
     }
