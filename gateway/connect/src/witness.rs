@@ -46,7 +46,7 @@ impl<T: Default + PartialEq + Serialize + DeserializeOwned> Witness<T> {
     pub(crate) async fn save(&mut self, known: T) -> Result<(), Error> {
         if self.is_durable
             && known != self.known
-            && let Err(error) = self.store.save(&known).await
+            && let Err(error) = self.store.save_numbered(&known).await
         {
             self.tolerate(error)?;
         }
@@ -89,4 +89,33 @@ pub(crate) fn forbidden_context() -> Context {
     let berth = axum::Router::new().fallback(move || async move { refusal });
     tokio::spawn(axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), berth).into_future());
     Context::new("flow", client)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use http::HeaderMap;
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_first_save_leaves_a_key() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = berth_client::Client::new(format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let seen = requests.clone();
+        let berth = axum::Router::new().fallback(move |headers: HeaderMap| {
+            let mut seen = seen.lock();
+            seen.push((headers.contains_key("idempotency-key"), headers.contains_key("if-match")));
+            std::future::ready(([("content-type", "application/json")], format!(r#"{{"version":{}}}"#, seen.len())))
+        });
+        tokio::spawn(axum::serve(listener, berth).into_future());
+        let mut witness = Witness::<u64>::new(&Context::new("flow", client), "outbox", "outbox");
+        for number in 1..=3 {
+            witness.save(number).await.unwrap();
+        }
+        assert_eq!(*requests.lock(), [(true, false), (false, true), (false, true)]);
+    }
 }

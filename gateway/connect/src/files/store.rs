@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use berth_client::{Client, Code, Entity};
+use berth_client::{Client, Code, Entity, Execute};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -66,14 +66,26 @@ impl Store {
 
     /// Returns the name under which the cluster knows the caller.
     pub(crate) async fn save(&mut self, ledger: &impl Serialize) -> Result<String, Error> {
-        let command = self.entity.execute("store", json!({ "ledger": ledger })).without_state().deadline(DEADLINE);
-        let command = match self.version {
-            Some(version) => command.if_version(version),
-            None => command.if_absent(),
-        };
-        let outcome = command.await.map_err(|error| self.classify(error))?;
+        let outcome = self.command(ledger).await.map_err(|error| self.classify(error))?;
         self.version = Some(outcome.version);
         Ok(outcome.reply["caller"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Like [`Self::save`], for a ledger that changes many times a second. It sends a sequence number, because Berth would store
+    /// each idempotency key for a day. The random part keeps another process's write from passing as a repetition of this one.
+    pub(crate) async fn save_numbered(&mut self, ledger: &impl Serialize) -> Result<(), Error> {
+        if let Some(version) = self.version {
+            match self.command(ledger).sequence("store", version, rand::random()).await {
+                Ok(outcome) => {
+                    self.version = Some(outcome.version);
+                    return Ok(());
+                }
+                // Another process has used a higher number, but only the version tells whether it has written.
+                Err(error) if error.code() == Some(&Code::Repeated) => {}
+                Err(error) => return Err(self.classify(error)),
+            }
+        }
+        self.save(ledger).await.map(drop)
     }
 
     /// The entity's version, which keeps rising even if the ledger is deleted. It is 0 before the first write.
@@ -83,6 +95,14 @@ impl Store {
 
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    fn command(&self, ledger: &impl Serialize) -> Execute {
+        let command = self.entity.execute("store", json!({ "ledger": ledger })).without_state().deadline(DEADLINE);
+        match self.version {
+            Some(version) => command.if_version(version),
+            None => command.if_absent(),
+        }
     }
 
     fn classify(&self, error: berth_client::Error) -> Error {
