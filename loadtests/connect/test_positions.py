@@ -115,7 +115,8 @@ class Sinks(Restores, Case):
             own, self.berth = self.berth, other_berth()
             self.add(50, entity="b")
             with self.connector() as second:
-                self.expect_stop(second, "another Berth cluster")
+                until("the log advises a reset", lambda: f"berth-connect reset {self.flow}" in second.log())
+                self.assertIn("another Berth cluster", second.log())
             self.berth = own
             self.add(2, entity="b")
             self.expect_amounts(1, 2)

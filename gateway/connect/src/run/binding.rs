@@ -29,7 +29,8 @@ pub(crate) struct Binding {
 pub(super) enum Objection {
     #[error(
         "the sink's positions belong to a flow of this name in another Berth cluster, or in one that this cluster has \
-         replaced. If that flow still runs, give this one another name or database; `resume` takes the positions over"
+         replaced. If that flow still runs, give this one another name or database. Otherwise take the positions over: \
+         with `reset` if the source is the feed and this cluster was not restored from that one, or else with `resume`"
     )]
     Foreign,
     #[error(
@@ -40,7 +41,8 @@ pub(super) enum Objection {
     Missing,
     #[error(
         "the sink is older than what the flow has written, as after a restore, and the source does not go back by itself. \
-         `resume` goes on without the lost records. For files, remove the flow's rows and run `reset` instead"
+         `resume` goes on without the lost records. If the source is files, and all that were read are still there, you can \
+         instead remove the flow's rows and run `reset`"
     )]
     Older,
 }
@@ -104,10 +106,13 @@ impl Binding {
             // A restore of Berth may have lost the witness. The feed can then say which events it has lost too.
             Err(gap @ Error::Gap { .. }) if source.feed().is_some() && position.is_some() => {
                 let pulled = async { source.open(partition, position.as_deref()).await?.pull(1).await }.await;
-                return Err(pulled
-                    .err()
-                    .filter(|own| matches!(own, Error::Gap { resume: Some(_), .. }))
-                    .unwrap_or(gap));
+                return Err(match (pulled, gap) {
+                    (Err(own @ Error::Gap { resume: Some(_), .. }), _) => own,
+                    (Err(Error::Gap { resume: None, .. }), Error::Gap { cause, .. }) => {
+                        Error::Gap { cause, resume: None }
+                    }
+                    (_, gap) => gap,
+                });
             }
             confirmed => confirmed?,
         };
@@ -243,6 +248,10 @@ impl Writer for WitnessedWriter {
                 None => Ok(()),
             }
         })
+    }
+
+    fn idle(&mut self) -> Reply<'_, ()> {
+        self.writer.idle()
     }
 }
 

@@ -5,9 +5,11 @@
 //! position. So a former holder commits nothing, and neither does anyone after the database has lost commits in a failover.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Deserialize;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::database::{Applied, Database, Failure, Input, Step, Work};
 use super::states::{Sample, States, Verdict};
@@ -25,6 +27,8 @@ const TAKE_OVER: &str = "insert into berth_positions (flow, partition, holder, p
 const ADVANCE: &str =
     "update berth_positions set position = $5 where flow = $1 and partition = $2 and holder = $3 and position = $4";
 const LOOK_UP: &str = "select position from berth_positions where flow = $1 and partition = $2";
+/// How often an idle partition looks whether the database still has its position.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The setting `sql`.
 #[derive(Debug, Deserialize)]
@@ -57,6 +61,8 @@ struct PartitionWriter {
     /// Empty before the first commit.
     position: String,
     sample: Option<Sample>,
+    /// When the database was last seen with that position.
+    checked_at: Instant,
 }
 
 pub(super) fn build(
@@ -133,7 +139,8 @@ impl Sink for SqlSink {
             let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, &partition, &holder])]).await.map_err(explain)?;
             let position = rows.into_iter().flatten().next().unwrap_or_default();
             let stored = (!position.is_empty()).then(|| position.clone());
-            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position, sample };
+            let checked_at = Instant::now();
+            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position, sample, checked_at };
             Ok(Opened { writer: Box::new(writer), position: stored })
         })
     }
@@ -228,11 +235,27 @@ impl Writer for PartitionWriter {
             }
             if let Some(position) = batch.position {
                 position.clone_into(&mut self.position);
+                self.checked_at = Instant::now();
             }
             if let (Some(sample), Some(states)) = (&mut self.sample, &sink.states) {
                 sample.choose(&*sink.database, &states.table, &records).await?;
             }
             Ok(())
+        })
+    }
+
+    fn idle(&mut self) -> Reply<'_, ()> {
+        Box::pin(async {
+            if self.position.is_empty() || self.checked_at.elapsed() < CHECK_INTERVAL {
+                return Ok(());
+            }
+            let sink = &*self.sink;
+            let rows = sink.database.run(&[Step(LOOK_UP, &[&sink.flow, &self.partition])]).await.map_err(explain)?;
+            self.checked_at = Instant::now();
+            if rows.concat().first() == Some(&self.position) {
+                return Ok(());
+            }
+            Err(Error::Outage("the sink's position has changed, as after a restore".to_owned()))
         })
     }
 }

@@ -122,6 +122,20 @@ async fn a_replaced_file_takes_no_write() {
 }
 
 #[tokio::test]
+async fn an_idle_writer_notices_a_restore() {
+    let fixture = Fixture::new(NUMBERS);
+    let mut writer = fixture.sink(json!("insert into numbers values ($1)")).await.open("0").await.unwrap().writer;
+    fixture.write(&mut *writer, &["1"], Some("two")).await.unwrap();
+    for (position, is_kept) in [("two", true), ("one", false)] {
+        fixture.connection().execute("update berth_positions set position = ?1", [position]).unwrap();
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(60)).await;
+        tokio::time::resume();
+        assert_eq!(writer.idle().await.is_ok(), is_kept);
+    }
+}
+
+#[tokio::test]
 async fn a_running_outbox_notices_a_restore_without_a_role() {
     let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values (1)"));
     let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();
