@@ -246,12 +246,13 @@ class Fencing(Case):
     def test_a_frozen_holder_with_an_open_transaction_is_evicted(self):
         self.prepare()
         # With the same name, the successor need not wait for the lease.
-        frozen, successor = (self.connector(BERTH_CONNECT_MEMBER="same") for _ in range(2))
+        frozen, successor = (self.connector(f'sql = "{INSERT}", connections = 1', BERTH_CONNECT_MEMBER="same") for _ in range(2))
         with frozen:
             self.add(1)
             self.expect_amounts(1)
             with self.database.connect() as blocker, blocker.transaction():
-                blocker.execute("lock table events")
+                # In this mode, the page waits only after it has locked its position.
+                blocker.execute("lock table events in share mode")
                 self.add(2)
                 is_writing = "backend_xid is not null and application_name like 'berth-connect%'"
                 [(pid,)] = until("the page waits", lambda: self.sessions(f"wait_event = 'relation' and {is_writing}"))

@@ -76,7 +76,7 @@ class Load(unittest.TestCase):
             timeout = "{timeout}"
         """
         with Connector(berth, config, {"DATABASE": database.url}) as connector:
-            opened = "select count(*) from berth_positions where right(partition, 5) <> '#flow'"
+            opened = "select count(*) from berth_positions where right(partition, 3) = '/16'"
             until("all partitions are open", lambda: database.value(opened) == 16)
             before, began = connector.memory_mib(), time.monotonic()
             with database.connect() as blocker, blocker.transaction(), ThreadPoolExecutor(8) as pool:

@@ -1,4 +1,4 @@
-//! Lets a source report records that never reach its flow. They fail no page, so the flow would otherwise look healthy.
+//! Lets a flow report records that never reach it, or that its sink has lost. They fail no page, so the flow would otherwise look healthy.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,6 +17,7 @@ struct Shared {
     flow: String,
     losses: Sort,
     refusals: Sort,
+    sink_losses: Sort,
 }
 
 #[derive(Debug, Default)]
@@ -37,6 +38,12 @@ impl Incidents {
         }
     }
 
+    /// Reports that records have vanished from the sink, although the flow goes on. Each such loss is reported once, and logged.
+    pub(crate) fn lost_in_sink(&self, cause: &str) {
+        self.0.sink_losses.note(1);
+        tracing::warn!(flow = self.0.flow, "the sink has lost records: {}", presentable(cause));
+    }
+
     /// Reports a request that the source has not accepted.
     pub fn refused(&self, cause: &str) {
         if self.0.refusals.note(1) {
@@ -45,12 +52,14 @@ impl Incidents {
     }
 
     pub(crate) fn observe(&self, metrics: &Metrics) {
-        let Shared { flow, losses, refusals } = &*self.0;
+        let Shared { flow, losses, refusals, sink_losses } = &*self.0;
         let counter = |name, help| metrics.counter(name, help, &[("flow", flow)]);
         let help = "Records or files that a source has removed before they were read.";
         losses.counter.get_or_init(|| counter("berth_connect_source_losses_total", help));
         let help = "Incoming webhooks that were answered with an error.";
         refusals.counter.get_or_init(|| counter("berth_connect_refusals_total", help));
+        let help = "Times that records have vanished from the sink while the flow went on.";
+        sink_losses.counter.get_or_init(|| counter("berth_connect_sink_losses_total", help));
     }
 }
 

@@ -36,6 +36,9 @@ pub(super) struct Dialect {
     pub object: &'static str,
     /// Selects a text that is the same for all names of a table. `$1` is a name as SQL, and `$2` its last part.
     pub identity: &'static str,
+    /// An expression that changes when the table named by the text `$1` is truncated or created again, but not by `delete`. It may
+    /// change for other causes too, and is null if that cannot be told.
+    pub storage: &'static str,
     /// Selects the type of that table's column `$3`, unless it holds numbers.
     pub type_unless_number: &'static str,
     /// What to do about an outbox whose ids have no order.

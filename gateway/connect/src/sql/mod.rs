@@ -11,6 +11,7 @@ mod sink;
 mod sqlite;
 mod states;
 mod table;
+mod targets;
 #[cfg(all(test, feature = "sqlite"))]
 mod tests;
 

@@ -14,7 +14,10 @@ use tokio::time::Instant;
 use super::database::{Applied, Database, Failure, Input, Step, Work};
 use super::states::{Sample, States, Verdict};
 use super::table::{Layout, Table};
-use crate::driver::{Batch, BoxFuture, Context, Error, Invalid, Opened, Receipts, Record, Reply, Sink, Unfit, Writer};
+use super::targets::Targets;
+use crate::driver::{
+    Batch, BoxFuture, Context, Error, Incidents, Invalid, Opened, Receipts, Record, Reply, Sink, Unfit, Writer,
+};
 use crate::witness::random_name;
 
 const POSITIONS: Layout<'_> = Layout {
@@ -47,8 +50,8 @@ struct Shared {
     statements: Vec<String>,
     uses_id: bool,
     states: Option<States>,
-    /// The statement that begins a page's transaction.
-    advance: String,
+    incidents: Incidents,
+    targets: OnceCell<Targets>,
     is_checked: OnceCell<()>,
     /// A process creates the table only once. If it vanishes later, a restore may be under way, which a new table would spoil.
     has_positions: OnceCell<()>,
@@ -58,11 +61,15 @@ struct PartitionWriter {
     sink: Arc<Shared>,
     partition: String,
     holder: String,
+    /// The statement that begins a page's transaction.
+    advance: String,
     /// Empty before the first commit.
     position: String,
     sample: Option<Sample>,
     /// When the database was last seen with that position.
     checked_at: Instant,
+    /// When the tables of the statements were last looked at.
+    watched_at: Instant,
 }
 
 pub(super) fn build(
@@ -86,12 +93,9 @@ pub(super) fn build(
         return Err(Invalid::new("sql", "must use $1, which is the record as JSON"));
     }
     let uses_id = states.is_none() && statements.iter().any(|statement| statement.contains("$2"));
-    let advance = match &states {
-        Some(states) => format!("{ADVANCE} and not exists ({})", states.lost_sample()),
-        None => ADVANCE.to_owned(),
-    };
+    let (incidents, targets) = (context.incidents.clone(), OnceCell::new());
     let (flow, is_checked, has_positions) = (context.flow.clone(), OnceCell::new(), OnceCell::new());
-    let shared = Shared { database, flow, statements, uses_id, states, advance, is_checked, has_positions };
+    let shared = Shared { database, flow, statements, uses_id, states, incidents, targets, is_checked, has_positions };
     Ok(Box::new(SqlSink(Arc::new(shared))))
 }
 
@@ -117,6 +121,15 @@ impl Sink for SqlSink {
         })
     }
 
+    fn accept_loss<'a>(&'a self, _partition: &'a str, is_reset: bool) -> Reply<'a, Option<String>> {
+        Box::pin(async move {
+            let sink = &self.0;
+            sink.is_checked.get_or_try_init(|| sink.check_statements()).await?;
+            sink.ensure_positions().await?;
+            Ok(sink.targets().await?.accept(&*sink.database, is_reset).await.map_err(explain)?)
+        })
+    }
+
     fn open<'a>(&'a self, partition: &'a str) -> Reply<'a, Opened> {
         Box::pin(async move {
             let (sink, holder) = (&self.0, random_name());
@@ -139,8 +152,15 @@ impl Sink for SqlSink {
             let rows = database.run(&[Step(TAKE_OVER, &[&sink.flow, &partition, &holder])]).await.map_err(explain)?;
             let position = rows.into_iter().flatten().next().unwrap_or_default();
             let stored = (!position.is_empty()).then(|| position.clone());
-            let checked_at = Instant::now();
-            let writer = PartitionWriter { sink: sink.clone(), partition, holder, position, sample, checked_at };
+            // This comes after the take-over, which needs the primary key that pg_restore adds only after all rows.
+            let targets = sink.targets().await?;
+            targets.watch(database, stored.is_some()).await?;
+            let advance = match &sink.states {
+                Some(states) => format!("{ADVANCE} and not exists ({})", states.lost_sample()),
+                None => targets.guard(ADVANCE),
+            };
+            let (sink, checked_at, watched_at) = (sink.clone(), Instant::now(), Instant::now());
+            let writer = PartitionWriter { sink, partition, holder, advance, position, sample, checked_at, watched_at };
             Ok(Opened { writer: Box::new(writer), position: stored })
         })
     }
@@ -173,6 +193,12 @@ impl Shared {
 
     async fn ensure_positions(&self) -> Result<(), Failure> {
         self.has_positions.get_or_try_init(|| POSITIONS.ensure(&*self.database)).await.copied()
+    }
+
+    /// A table of states is filled again, and needs no watch.
+    async fn targets(&self) -> Result<&Targets, Failure> {
+        let statements = if self.states.is_some() { &[] } else { &self.statements[..] };
+        self.targets.get_or_try_init(|| Targets::find(&*self.database, statements, &self.flow, &self.incidents)).await
     }
 
     async fn check_statements(&self) -> Result<(), Failure> {
@@ -212,7 +238,7 @@ impl Writer for PartitionWriter {
             let mut records = sink.admit(batch).await?;
             let next = batch.position.unwrap_or_default();
             let parameters = [&*sink.flow, &self.partition, &self.holder, &self.position, next];
-            let fence = batch.position.map(|_| Step(&sink.advance, &parameters));
+            let fence = batch.position.map(|_| Step(&self.advance, &parameters));
             if let Some(sample) = &mut self.sample {
                 sample.prepare(&*sink.database, &records).await?;
             }
@@ -240,7 +266,7 @@ impl Writer for PartitionWriter {
             if let (Some(sample), Some(states)) = (&mut self.sample, &sink.states) {
                 sample.choose(&*sink.database, &states.table, &records).await?;
             }
-            Ok(())
+            self.watch(!records.is_empty()).await
         })
     }
 
@@ -253,9 +279,26 @@ impl Writer for PartitionWriter {
             let rows = sink.database.run(&[Step(LOOK_UP, &[&sink.flow, &self.partition])]).await.map_err(explain)?;
             self.checked_at = Instant::now();
             if rows.concat().first() == Some(&self.position) {
-                return Ok(());
+                return self.watch(false).await;
             }
             Err(Error::Outage("the sink's position has changed, as after a restore".to_owned()))
         })
+    }
+}
+
+impl PartitionWriter {
+    /// Looks at the tables from time to time, and after each page until they have rows.
+    async fn watch(&mut self, has_written: bool) -> Result<(), Error> {
+        let targets = self.sink.targets().await?;
+        let is_due = self.watched_at.elapsed() >= CHECK_INTERVAL || (has_written && targets.awaits_rows());
+        if self.position.is_empty() || !is_due {
+            return Ok(());
+        }
+        self.watched_at = Instant::now();
+        match targets.watch(&*self.sink.database, true).await {
+            // A restore may be under way. Opening the partition again tells that.
+            Err(Error::Gap { cause, .. }) => Err(Error::Outage(cause)),
+            result => result,
+        }
     }
 }

@@ -57,6 +57,11 @@ impl fmt::Display for Table {
     }
 }
 
+/// A text as SQL, for names that are needed within a larger statement.
+pub(super) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
 /// The columns that a table must have.
 pub(super) struct Layout<'a> {
     /// The table's name as SQL.

@@ -136,6 +136,22 @@ async fn an_idle_writer_notices_a_restore() {
 }
 
 #[tokio::test]
+async fn a_table_that_is_created_again_takes_no_write() {
+    let again = "drop table numbers; create table numbers (n)";
+    for (change, is_lost) in [(again, true), ("vacuum", false), ("delete from numbers", false)] {
+        let fixture = Fixture::new(NUMBERS);
+        let sink = fixture.sink(json!("insert into numbers values ($1)")).await;
+        let mut writer = sink.open("0").await.unwrap().writer;
+        fixture.write(&mut *writer, &["1"], Some("one")).await.unwrap();
+        fixture.connection().execute_batch(change).unwrap();
+        assert_eq!(fixture.write(&mut *writer, &["2"], Some("two")).await.is_err(), is_lost, "{change}");
+        assert_eq!(matches!(sink.open("0").await, Err(Error::Gap { .. })), is_lost, "{change}");
+        assert_eq!(sink.accept_loss("0", false).await.unwrap().is_some(), is_lost, "{change}");
+        sink.open("0").await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_running_outbox_notices_a_restore_without_a_role() {
     let fixture = Fixture::new(&format!("{OUTBOX}; insert into outbox (payload) values (1)"));
     let source = sqlite_source(fixture.settings(json!({ "outbox": "outbox" })), &fixture.context).await.unwrap();

@@ -43,6 +43,10 @@ const DIALECT: Dialect = Dialect {
     ),
     object: "json_build_object",
     identity: "select cast(cast(to_regclass($1) as oid) as text)",
+    // A partitioned table has no file of its own.
+    storage: "(select concat(oid, '/', case when relkind = 'r' then pg_relation_filenode(oid) else \
+              (select max(pg_relation_filenode(relid)) from pg_partition_tree(oid)) end) \
+              from pg_class where oid = to_regclass($1) and relkind in ('r', 'p'))",
     type_unless_number: "select format_type(atttypid, null) from pg_attribute join pg_type on pg_type.oid = atttypid \
                          where attrelid = to_regclass($1) and cast(attname as text) = $3 and typcategory <> 'N'",
     order_remedy: "add the column `berth_order bigint generated always as identity` and set columns.order = \"berth_order\"",
