@@ -22,7 +22,7 @@ use crate::driver::{
     BoxFuture, Context, Error, PAGE_BYTES, Page, Reader, Record, Reply, Sequence, Source, Unfit, Unreadable,
 };
 pub(super) use columns::Columns;
-use registration::{IS_TRUSTED, Registration};
+use registration::Registration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -141,16 +141,17 @@ impl Outbox {
         }
         let clear = format!("update {table} set berth_number = null where {is_foreign}");
         let (id, order) = (&self.columns.id, self.columns.order());
+        let is_trusted = self.registration.is_trusted(self.database.dialect());
         let number = format!(
             "update {table} as outbox \
              set berth_number = (select last_number from berth_outboxes where name = $1) - cast($3 as bigint) + fresh.place \
              from (select id, row_number() over (order by turn) as place from \
              (select {id} as id, {order} as turn from {table} as outbox where berth_number is null order by {order} \
              limit cast($3 as bigint)) as oldest) as fresh \
-             where {id} = fresh.id and {IS_TRUSTED}"
+             where {id} = fresh.id and {is_trusted}"
         );
         // A restored database must keep its old number, by which it is recognised.
-        let reserve = format!("{RESERVE} and {IS_TRUSTED}");
+        let reserve = format!("{RESERVE} and {is_trusted}");
         let [claimed, owner_row, owner] = self.registration.conditions().await;
         let (cleared, all) = ([name, &now], [name, &floor, &limit, &now, &claimed, &owner_row, &owner]);
         // The first step only takes the lock, so that numbers which another process has just given do not look foreign.

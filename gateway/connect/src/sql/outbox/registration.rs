@@ -3,14 +3,15 @@
 //! The outbox's row in `berth_outboxes` names its flow, and has the highest number that was given. A witness in Berth learns each
 //! number before its row is sent. A database with a lower one has been restored, and its rows may have been sent under numbers
 //! that it has forgotten. Neither ids nor payloads tell which, because new rows may repeat both, so the flow stops. A second row,
-//! `OUTBOX..FLOW`, has a name that only this Berth cluster knows.
+//! `OUTBOX..FLOW`, has a name that only this Berth cluster knows. A third has the identity of the outbox's table, under a name
+//! with that of `berth_outboxes`, so it only disagrees if the outbox was created again alone.
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::driver::{Context, Error};
-use crate::sql::database::{Database, Failure, Step};
-use crate::sql::table::{Layout, Table};
+use crate::sql::database::{Database, Dialect, Failure, Step};
+use crate::sql::table::{Layout, Table, literal};
 use crate::witness::{Witness, random_name};
 
 const OUTBOXES: Layout<'_> = Layout {
@@ -26,8 +27,7 @@ const OUTBOXES: Layout<'_> = Layout {
 const INSERT: &str =
     "insert into berth_outboxes (name, flow, sender, last_number) values ($1, $2, $3, 0) on conflict do nothing";
 const LOOK_UP: &str = "select flow, sender, cast(last_number as text) from berth_outboxes where name = $1";
-/// True if the outbox `$1` may give numbers. `$5` to `$7` are the [`Registration::conditions`].
-pub(super) const IS_TRUSTED: &str = "exists (select 1 from berth_outboxes as own where own.name = $1 \
+const IS_TRUSTED: &str = "exists (select 1 from berth_outboxes as own where own.name = $1 \
                                      and own.last_number >= cast($5 as bigint)) \
                                      and ($7 = '' or exists (select 1 from berth_outboxes as owned where owned.name = $6 \
                                      and owned.sender = $7))";
@@ -93,6 +93,16 @@ impl Registration {
             return Err(gap(cause));
         }
         let sender = self.register(database).await?;
+        let (row, table) = self.identities(database.dialect());
+        let note = format!(
+            "insert into berth_outboxes (name, flow, sender, last_number) values ({row}, $2, {table}, 0) on conflict do nothing"
+        );
+        let other = format!("select sender from berth_outboxes where name = {row} and sender <> {table}");
+        let values = [self.table.name(), &self.flow];
+        if !database.run(&[Step(&note, &values), Step(&other, &values)]).await?.is_empty() {
+            let cause = "the outbox was created again without berth_outboxes, as by a restore of that table alone";
+            return Err(gap(advise(cause, witness.known())));
+        }
         if witness.known().owner.is_empty() {
             let known = Known { owner: random_name(), ..witness.known().clone() };
             witness.save(known).await?;
@@ -122,6 +132,9 @@ impl Registration {
         let raise = "update berth_outboxes set last_number = cast($2 as bigint) \
                      where name = $1 and last_number < cast($2 as bigint)";
         database.run(&[Step(raise, &[self.table.name(), &known.number.to_string()])]).await?;
+        let (row, table) = self.identities(database.dialect());
+        let adopt = format!("update berth_outboxes set sender = {table} where name = {row}");
+        database.run(&[Step(&adopt, &[self.table.name()])]).await?;
         if witness.is_durable() {
             let (row, rename) = (self.owner_row(), "update berth_outboxes set sender = $3 where name = $1");
             let values = [&*row, &self.flow, &known.owner];
@@ -140,7 +153,25 @@ impl Registration {
         witness.save(known).await
     }
 
-    /// The last parameters of [`IS_TRUSTED`].
+    /// SQL that is true if the outbox `$1` may give numbers. `$5` to `$7` are the [`Self::conditions`].
+    pub(super) fn is_trusted(&self, dialect: &Dialect) -> String {
+        let (row, table) = self.identities(dialect);
+        format!(
+            "{IS_TRUSTED} and exists (select 1 from berth_outboxes as noted where noted.name = {row} and noted.sender = {table})"
+        )
+    }
+
+    /// SQL for the name of the third row of the outbox `$1`, and for the identity of its table.
+    fn identities(&self, dialect: &Dialect) -> (String, String) {
+        let identity = |name: &str, bare_name: &str| match dialect.identity.contains("$1") {
+            true => format!("({})", dialect.identity.replace("$1", &literal(name))),
+            false => format!("({})", dialect.identity.replace("$2", &literal(bare_name))),
+        };
+        let row = format!("$1 || '..table.' || {}", identity(OUTBOXES.table, OUTBOXES.table));
+        (row, identity(&self.table.to_string(), self.table.bare_name()))
+    }
+
+    /// The last parameters of [`Self::is_trusted`].
     pub(super) async fn conditions(&self) -> [String; 3] {
         let witness = self.witness.lock().await;
         let owner = if witness.is_durable() { witness.known().owner.clone() } else { String::new() };
@@ -158,14 +189,8 @@ impl Registration {
             rows => rows?.concat(),
         };
         let number: u64 = row.get(2).and_then(|number| number.parse().ok()).unwrap_or(0);
-        Ok((number < known.number).then(|| {
-            format!(
-                "the outbox's database is older than what the flow has sent, as after a restore or a failover, so its rows \
-                 may have taken effect already. The last row that was sent had the id {}, but new rows may have got used ids. \
-                 Delete the rows that were sent; `resume` sends all that remain",
-                known.id
-            )
-        }))
+        let cause = "the outbox's database is older than what the flow has sent, as after a restore or a failover";
+        Ok((number < known.number).then(|| advise(cause, known)))
     }
 
     async fn check_spellings(&self, database: &dyn Database) -> Result<(), Failure> {
@@ -186,6 +211,17 @@ impl Registration {
         }
         Ok(())
     }
+}
+
+fn advise(cause: &str, known: &Known) -> String {
+    let last = match known.id.as_str() {
+        "" => String::new(),
+        id => format!(" The last row that was sent had the id {id}, but new rows may have got used ids."),
+    };
+    format!(
+        "{cause}, so its rows may have taken effect already.{last} Delete the rows that were sent; `resume` sends all that \
+         remain"
+    )
 }
 
 #[cfg(test)]
