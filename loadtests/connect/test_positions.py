@@ -14,6 +14,8 @@ from connect.test_flows import STOPPED
 from connect.test_postgres import EVENTS, OUTBOX, Case, OutboxCase
 
 STATES = 'feed = "counter", view = "states"'
+SINK_LOSSES = "berth_connect_sink_losses_total"
+WATCHED = "select count(*) from berth_positions where partition = 'events#table'"
 # A folder with berth-connect of an earlier release.
 EARLIER = os.environ.get("CONNECT_TEST_EARLIER")
 
@@ -85,6 +87,103 @@ class Sinks(Restores, Case):
             self.repair(connector, "resume")
             connector.start()
             self.expect_amounts(1, 2)
+
+    def test_one_deleted_position_stops_its_partition(self):
+        self.prepare()
+        self.add(1)
+        with self.connector() as connector:
+            self.expect_amounts(1)
+            connector.stop()
+            self.database.rows("delete from berth_positions where partition like '%%/16'")
+            self.add(2)
+            connector.start()
+            self.expect_stop(connector, "has lost the flow's positions")
+            self.expect_amounts(1)
+            self.repair(connector, "resume")
+            connector.start()
+            self.expect_amounts(1, 2)
+
+    def test_a_truncated_table_stops_the_flow(self):
+        self.prepare()
+        self.add(1)
+        with self.connector() as connector:
+            self.expect(WATCHED, [(1,)])
+            self.database.rows("truncate events")
+            self.add(2)
+            self.expect_stop(connector, "events was truncated or created again")
+            self.expect_amounts()
+            self.repair(connector, "reset")
+            connector.start()
+            self.expect_amounts(1, 2)
+            connector.stop()
+            self.database.rows(f"drop table events; {EVENTS}")
+            connector.start()
+            until("all partitions have stopped", lambda: connector.metric(STOPPED) == 16)
+            connector.stop()
+            self.repair(connector, "resume")
+            self.add(3)
+            connector.start()
+            self.expect_amounts(3)
+            self.database.rows("truncate events")
+            self.add(4)
+            self.expect_amounts(4)
+
+    def test_a_truncated_partitioned_table_stops_the_flow(self):
+        self.prepare(f"{EVENTS} partition by range (amount); create table small partition of events default")
+        self.add(1)
+        with self.connector() as connector:
+            self.expect(WATCHED, [(1,)])
+            self.database.rows("truncate events")
+            self.add(2)
+            self.expect_stop(connector, "events was truncated or created again")
+
+    def test_rewrites_and_queues_stop_nothing(self):
+        self.prepare()
+        self.add(1)
+        with self.connector() as connector:
+            self.expect(WATCHED, [(1,)])
+            self.database.rows("vacuum full events")
+            self.add(2)
+            self.expect_amounts(1, 2)
+            connector.stop()
+            self.dump()
+            self.empty()
+            self.restore()
+            self.add(3)
+            connector.start()
+            self.expect_amounts(1, 2, 3)
+            connector.stop()
+            self.database.rows("delete from events")
+            connector.start()
+            until("the loss is counted", lambda: connector.metric(SINK_LOSSES) == 1 and "for a queue" in connector.log())
+            self.database.rows("vacuum full events")
+            self.add(4)
+            self.expect_amounts(4)
+            self.assertEqual(connector.metric(STOPPED), 0)
+
+    def test_a_restore_reports_lost_replays(self):
+        self.prepare()
+        self.add(1, 500)
+        with self.connector(more='dead_letters = { folder = "letters" }') as connector:
+            self.expect_amounts(1)
+            connector.stop()
+            self.database.rows("alter table events drop constraint is_small")
+            self.dump()
+            self.repair(connector, "replay")
+            self.add(2)
+            connector.start()
+            self.expect_amounts(1, 500, 2)
+            self.assertEqual((connector.metric(SINK_LOSSES), connector.stop()), (0, 0))
+            self.empty()
+            self.restore()
+            connector.start()
+            self.expect_amounts(1, 2)
+            self.assertIn("before 1 dead letters were replayed", connector.log())
+            self.assertEqual((connector.metric(SINK_LOSSES), connector.stop()), (1, 0))
+            self.database.rows("truncate events")
+            self.repair(connector, "reset")
+            connector.start()
+            self.expect_amounts(1, 500, 2)
 
     def test_a_restored_sink_of_files_stops_until_it_is_reset(self):
         self.prepare()
@@ -161,6 +260,31 @@ class Outboxes(Restores, OutboxCase):
             self.repair(connector, "resume")
             connector.start()
             self.expect_added(1, 2, 3)
+
+    def test_an_outbox_restored_alone_sends_nothing(self):
+        self.prepare(OUTBOX)
+        self.insert(1, 2)
+        self.dump()
+        with self.reader() as connector:
+            self.expect_added(1, 2)
+            self.database.rows("drop table outbox")
+            self.restore()
+            self.insert(3)
+            self.expect_stop(connector, "was sent had the id 2")
+            self.database.rows("delete from outbox where id <= 2")
+            self.repair(connector, "resume")
+            connector.start()
+            self.expect_added(1, 2, 3)
+            self.database.rows("vacuum full outbox")
+            self.insert(4)
+            self.expect_added(1, 2, 3, 4)
+            connector.stop()
+            self.insert(5)
+            self.dump()
+            self.empty()
+            self.restore()
+            connector.start()
+            self.expect_added(1, 2, 3, 4, 5)
 
     def test_numbers_are_durable_without_synchronous_commit(self):
         self.prepare(

@@ -54,7 +54,7 @@ impl Replay<'_> {
         let time = position.split(' ').next().unwrap_or_default();
         let found = self.letters.list(Some((time, "")), LETTERS_AT_ONCE).await?;
         match found.iter().find(|letter| mark(letter) == position) {
-            Some(letter) => self.close(letter).await,
+            Some(letter) => self.close_written(letter).await,
             None => Ok(()),
         }
     }
@@ -146,10 +146,17 @@ impl Replay<'_> {
         let delivery = self.runtime.handle(Some(letter));
         self.writer.write(Batch { records: &records, position: Some(&mark(letter)), delivery: &delivery }).await?;
         if delivery.rejected() == 0 {
-            self.close(letter).await?;
+            self.close_written(letter).await?;
             self.runtime.count(0, 1);
         }
         Ok(())
+    }
+
+    async fn close_written(&self, letter: &DeadLetter) -> Result<(), Error> {
+        if let Some(binding) = &self.runtime.flow().binding {
+            binding.replays.count(self.runtime).await?;
+        }
+        self.close(letter).await
     }
 
     async fn close(&self, letter: &DeadLetter) -> Result<(), Error> {

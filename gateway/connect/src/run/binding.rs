@@ -4,6 +4,8 @@
 //! 1. The owner's name is in Berth before it is in the sink, so another name in the sink is another cluster's.
 //! 2. Everything else is in the sink before it is in Berth, so a sink that has less has lost it.
 //! 3. An older position needs no repair if the source reads again from it. For other sources, the mark counts the pages.
+//! 4. A partition of the feed stores `PARTITION#used` after its first position. No backup has that without the position, so the
+//!    position was deleted, and reading again from the start would repeat records.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -11,11 +13,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::replays::Replays;
 use super::{Runtime, position};
 use crate::driver::{Batch, Context, Delivery, Error, Opened, Receipts, Reply, Sharing, Source, Writer};
 use crate::witness::{Witness, random_name};
 
 const MARK_PARTITION: &str = "flow";
+const USED: &str = "!used";
 
 type Shared = Arc<Mutex<Witness<Known>>>;
 
@@ -23,6 +27,7 @@ pub(crate) struct Binding {
     context: Context,
     /// By the name of the source.
     witnesses: parking_lot::Mutex<HashMap<String, Shared>>,
+    pub(crate) replays: Replays,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,9 +89,15 @@ struct WitnessedWriter {
     counter: Option<(Mark, Box<dyn Writer>)>,
 }
 
+/// Notes that a partition of the feed is used, once it has a position.
+struct FirstWriter {
+    writer: Box<dyn Writer>,
+    used: Option<Box<dyn Writer>>,
+}
+
 impl Binding {
     pub(crate) fn new(context: &Context) -> Self {
-        Self { context: context.clone(), witnesses: parking_lot::Mutex::default() }
+        Self { context: context.clone(), witnesses: parking_lot::Mutex::default(), replays: Replays::new(context) }
     }
 
     /// Passes a partition on if its position can be trusted. It must be open already, so that a later restore fences its writer.
@@ -116,8 +127,17 @@ impl Binding {
             }
             confirmed => confirmed?,
         };
+        let lost = self.replays.take_lost(runtime).await?;
+        if lost > 0 {
+            runtime.flow.incidents.lost_in_sink(&format!(
+                "it has gone back to before {lost} dead letters were replayed. If the letters were restored with it, run \
+                 `berth-connect replay {0}` again. Otherwise their records stay missing, unless you stop the flow, remove \
+                 its rows, and run `berth-connect reset {0}`",
+                runtime.flow.name
+            ));
+        }
         if source.feed().is_some() {
-            return Ok(Opened { writer, position });
+            return admit_feed(runtime, source, partition, Opened { writer, position }).await;
         }
         let mut writer =
             WitnessedWriter { writer, witness: self.witness(source), partition: partition.to_owned(), counter };
@@ -199,6 +219,33 @@ impl Binding {
     }
 }
 
+async fn admit_feed(runtime: &Runtime, source: &dyn Source, partition: &str, opened: Opened) -> Result<Opened, Error> {
+    let Opened { writer, position } = opened;
+    if runtime.flow.sink.receipts() == Receipts::Needless {
+        return Ok(Opened { writer, position });
+    }
+    let used = runtime.flow.sink.open(&used_name(source, partition)).await?;
+    if position.is_none() && used.position.is_some() && is_deleted(runtime, source, partition).await? {
+        Objection::Missing.stop()?;
+    }
+    let mut writer = FirstWriter { writer, used: used.position.is_none().then_some(used.writer) };
+    if position.is_some() {
+        writer.note(&runtime.handle(None)).await?;
+    }
+    Ok(Opened { writer: Box::new(writer), position })
+}
+
+/// True if the sink has lost the position of this partition of the feed, but not by going back in time.
+pub(super) async fn is_deleted(runtime: &Runtime, source: &dyn Source, partition: &str) -> Result<bool, Error> {
+    let sink = &runtime.flow.sink;
+    Ok(sink.position(&used_name(source, partition)).await?.is_some()
+        && sink.position(&position::name(source, partition)).await?.is_none())
+}
+
+fn used_name(source: &dyn Source, partition: &str) -> String {
+    position::name(source, partition) + "#used"
+}
+
 /// The name of this cluster's flow, which is drawn at its first start.
 async fn owner(witness: &mut Witness<Known>) -> Result<String, Error> {
     if witness.known().owner.is_empty() {
@@ -236,6 +283,26 @@ impl Mark {
     async fn store(&self, writer: &mut dyn Writer, delivery: &dyn Delivery) -> Result<(), Error> {
         let text = format!("!{}", serde_json::json!(self));
         writer.write(Batch { records: &[], position: Some(&text), delivery }).await
+    }
+}
+
+impl Writer for FirstWriter {
+    fn write<'a>(&'a mut self, batch: Batch<'a>) -> Reply<'a, ()> {
+        Box::pin(async move {
+            self.writer.write(batch).await?;
+            if batch.position.is_some() { self.note(batch.delivery).await } else { Ok(()) }
+        })
+    }
+
+    fn idle(&mut self) -> Reply<'_, ()> {
+        self.writer.idle()
+    }
+}
+
+impl FirstWriter {
+    async fn note(&mut self, delivery: &dyn Delivery) -> Result<(), Error> {
+        let Some(mut used) = self.used.take() else { return Ok(()) };
+        used.write(Batch { records: &[], position: Some(USED), delivery }).await
     }
 }
 

@@ -14,6 +14,7 @@ mod held;
 mod leases;
 mod operator;
 mod position;
+mod replays;
 mod rewind;
 mod runtime;
 mod status;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use berth_client::{Assignment, Client, Code, Group, ManualMember, Report};
 use tokio::time::{Instant, sleep};
 
-use super::binding::Objection;
+use super::binding::{self, Objection};
 use super::{Flow, Runtime, leases, position};
 use crate::driver::{Error, Receipts, Sharing, Source};
 
@@ -188,6 +188,8 @@ async fn reset(
     }
     if let Some(binding) = &runtime.flow.binding {
         binding.accept(runtime, source).await?;
+        // The records of replayed letters come again.
+        binding.replays.take_lost(runtime).await?;
     }
     say(&format!("{} begins again", source.name()));
     Ok(())
@@ -209,6 +211,11 @@ async fn resume(
     for (index, partition) in partitions(source, assignment).await?.iter().enumerate() {
         let held = source.feed().map(|_| &assignment.held[index]);
         let reported = held.and_then(|held| held.cursor.clone());
+        if runtime.flow.binding.is_some() && binding::is_deleted(runtime, source, partition).await? {
+            position::replace(runtime, source, partition, reported.as_deref().unwrap_or(position::RESET)).await?;
+            has_gaps = true;
+            say(&format!("{} continues after: {}", position::name(source, partition), Objection::Missing));
+        }
         let mut stored = match stores_positions {
             true => position::find(runtime, source, partition).await?,
             false => reported.clone(),
