@@ -94,6 +94,7 @@ class Import(Case):
 
         self.assertIn("need a --name", piped(packed))
         self.assertIn("damaged or incomplete", piped(packed[:-4], "--name", self.prefix))
+        self.assertIn("ends within line 3", piped(gzip.decompress(packed).rstrip(), "--name", self.prefix))
         self.assertIn("2 commands imported", piped(packed, "--name", self.prefix))
         self.assertIn("0 commands imported", piped(gzip.decompress(packed), "--name", self.prefix))
         self.assertEqual(self.amounts("a"), [5])

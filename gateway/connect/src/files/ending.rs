@@ -2,7 +2,7 @@
 //! the content counts. All calls block.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read, Seek};
+use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -17,7 +17,18 @@ pub(super) struct Doubtful {
 
 /// Returns the last record if it may be cut. Only the first `bytes` count. A file that cannot be opened is reported when it is read.
 pub(super) fn doubtful_record(path: &Path, bytes: u64, options: &Options) -> Option<Doubtful> {
-    let (mut file, mut end) = (File::open(path).ok()?, [0; 2]);
+    doubtful_in(File::open(path).ok()?, path, bytes, options)
+}
+
+/// The line of the last record, if that may be cut and a reader would not notice. It moves the file's offset.
+pub(crate) fn doubtful_line(file: &File, path: &Path, options: &Options) -> io::Result<Option<u64>> {
+    let (mut file, bytes) = (file.try_clone()?, file.metadata()?.len());
+    file.rewind()?;
+    Ok(doubtful_in(file, path, bytes, options).filter(|record| record.number != u64::MAX).map(|record| record.line))
+}
+
+fn doubtful_in(mut file: File, path: &Path, bytes: u64, options: &Options) -> Option<Doubtful> {
+    let mut end = [0; 2];
     match gzip::verify((&file).take(bytes)) {
         Ok(false) => file.rewind().ok()?,
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Some(Doubtful { number: u64::MAX, line: 1 }),

@@ -29,6 +29,7 @@ mod write;
 use std::path::Path;
 
 pub(crate) use draft::{Draft, folder_of, unnamed};
+pub(crate) use ending::doubtful_line;
 use rows::{Delimiter, Encoding, Flaw, RECORD_BYTES_MAX};
 pub(crate) use rows::{Error, Options, Place, Row, Rows};
 use serde::Deserialize;

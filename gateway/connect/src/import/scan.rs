@@ -82,6 +82,14 @@ impl Input {
         };
         let (stamp, file) = (stamp(&file).with_context(cannot_read)?, Arc::new(file));
         gzip::verify(Cursor { file: file.clone(), offset: Arc::default() }).with_context(cannot_read)?;
+        if is_stream(&path)
+            && let Some(line) = files::doubtful_line(&file, &path, &options).with_context(cannot_read)?
+        {
+            bail!(
+                "the input ends within line {line}, so the program that writes it may have failed; nothing was imported. If \
+                 the line is complete, end it with a line break"
+            );
+        }
         Ok(Self { path, file, stamp, options, program })
     }
 
