@@ -50,6 +50,20 @@ groups:
           runbook: >-
             Each dead letter has the record, its position and the cause. Remove the cause, and run
             `kubectl exec deploy/berth-connect -- berth-connect replay FLOW`. The alert ends by itself, also while letters remain.
+      - alert: BerthSinkLosesRecords
+        expr: |
+          sum by (flow) (
+            increase(berth_connect_sink_losses_total{namespace="default", service="berth-connect"}[15m]) > 0
+            or (
+              berth_connect_sink_losses_total{namespace="default", service="berth-connect"}
+              unless berth_connect_sink_losses_total{namespace="default", service="berth-connect"} offset 15m
+            )
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Records that a flow had written have vanished from its database.
+          description: "The flow {{ $labels.flow }} has found records missing in the last 15 minutes."
+          runbook: The log of berth-connect says what is missing, and what to run.
       - alert: BerthFlowLosesRecords
         expr: |
           sum by (flow) (

@@ -49,6 +49,7 @@ tests:
       - {series: 'up{namespace="default", service="berth-connect", pod="a"}', values: 1x40}
       - {series: 'berth_connect_source_losses_total{namespace="default", service="berth-connect", pod="a", flow="loses"}', values: 0x20 1x20}
       - {series: 'berth_connect_source_losses_total{namespace="default", service="berth-connect", pod="a", flow="works"}', values: 0x40}
+      - {series: 'berth_connect_sink_losses_total{namespace="default", service="berth-connect", pod="a", flow="emptied"}', values: 0x20 1x20}
       - {series: 'berth_connect_refusals_total{namespace="default", service="berth-connect", pod="a", flow="refuses"}', values: 0+1x40}
       - {series: 'berth_connect_records_read_total{namespace="default", service="berth-connect", pod="a", flow="refuses"}', values: 0x40}
       - {series: 'berth_connect_refusals_total{namespace="default", service="berth-connect", pod="a", flow="works"}', values: 0+1x40}
@@ -59,6 +60,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="BerthFlowLosesRecords", flow="loses"}', value: 1}
           - {labels: '{alertname="BerthFlowRefusesWebhooks", flow="refuses"}', value: 1}
+          - {labels: '{alertname="BerthSinkLosesRecords", flow="emptied"}', value: 1}
 
   - name: pods that are all gone are reported
     interval: 1m
