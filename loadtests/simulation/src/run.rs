@@ -106,6 +106,8 @@ pub fn run(plan: &Plan, keeps_trace: bool) -> Report {
     // A recovery may undo a doubling, whose plans the former members still show.
     let most = history.observed.shards.max(plan.shards * (1 + u16::from(plan.early_split.is_some())));
     history.observed.changes.doubled = (most / plan.shards).ilog2().into();
+    history.observed.changes.has_preferences =
+        plan.stretch.iter().flat_map(|stretch| &stretch.sites).any(|site| !site.preferred.is_empty());
     let (faults, situations) = (run.faults, run.situations.take());
     // Dropped before the world, which the destructors of its processes use.
     drop(run.sim);

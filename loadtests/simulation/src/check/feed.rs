@@ -31,7 +31,8 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     changes.extend(logged(history));
     // The first violation only, because it puts all later pages of its reader in doubt.
     let first = |reading: &Reading| {
-        let Violation { promise, what } = Follower::new(reading, &changes).follow().err()?;
+        let Violation { promise, what } =
+            Follower::new(reading, &changes, history.derived.has_doubtful_entries).follow().err()?;
         Some(Violation::new(promise, format!("{what}; {:?}", reading.reader)))
     };
     readings.iter().filter_map(first).collect()
@@ -78,6 +79,7 @@ pub(super) fn possible_at(changes: &[Change], time: u64) -> u64 {
 struct Follower<'a> {
     reading: &'a Reading,
     changes: &'a Changes,
+    has_doubtful_entries: bool,
     /// The partition in which each entity first appears.
     partitions: BTreeMap<&'a str, usize>,
     /// The events that the reader holds of each entity, without lost ones.
@@ -87,12 +89,12 @@ struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    fn new(reading: &'a Reading, changes: &'a Changes) -> Self {
+    fn new(reading: &'a Reading, changes: &'a Changes, has_doubtful_entries: bool) -> Self {
         let mut partitions = BTreeMap::new();
         for page in reading.pages.iter().rev() {
             partitions.extend(page.items.iter().map(|item| (item.key.as_str(), page.partition)));
         }
-        Self { reading, changes, partitions, held: BTreeMap::new(), misled: BTreeMap::new() }
+        Self { reading, changes, has_doubtful_entries, partitions, held: BTreeMap::new(), misled: BTreeMap::new() }
     }
 
     fn follow(mut self) -> Result<(), Violation> {
@@ -114,7 +116,7 @@ impl<'a> Follower<'a> {
     fn take(&mut self, page: &'a Page) -> Result<(), Violation> {
         if let Some(survived) = page.changed_after {
             // A cursor can have passed lost time without a lost event, but only one that was read during that time.
-            if !self.reading.pages.iter().any(|page| page.precedes_loss) {
+            if !self.has_doubtful_entries && !self.reading.pages.iter().any(|page| page.precedes_loss) {
                 return Err(Violation::new(LOSS_IS_TOLD, "history-changed, although the cursor has passed no loss"));
             }
             let is_elsewhere = |key: &str| self.partitions[key] != page.partition;

@@ -32,7 +32,8 @@ fn explained(changes: &Changes) -> u64 {
     let given_up: u64 = by_host.into_values().map(|absences| long(absences, changes.replace_after)).sum();
     // Two plans each: a silent node is replaced and may return; a node that loses its disk is replaced and joins as another.
     // A doubling also doubles the differences between the nodes, which a second plan evens out.
-    1 + 2 * changes.doubled + changes.joined + changes.left + 2 * changes.replaced + 2 * given_up
+    let founding = 1 + u64::from(changes.has_preferences);
+    founding + 2 * changes.doubled + changes.joined + changes.left + 2 * changes.replaced + 2 * given_up
 }
 
 /// Counts the absences after which the cluster may have replaced the host. Short returns do not end an absence.

@@ -40,6 +40,8 @@ impl Client {
         for lost in offered.unwrap_or_default() {
             tracing::info!("{} offers {lost}", self.connections[self.current].address());
             let (Some(shard), Some(confirm)) = (lost["shard"].as_str(), lost["confirm"].as_str()) else { continue };
+            let is_doubtful = shard != "system" && lost["appliedIndex"].as_u64() < lost["last"]["index"].as_u64();
+            self.history.lock().derived.has_doubtful_entries |= is_doubtful;
             let body = json!({ "confirm": confirm }).to_string();
             let answer = self.send("POST", &format!("/v1/recovery/{shard}"), &[], &body).await;
             tracing::info!(

@@ -41,14 +41,22 @@ impl Client {
         self.seams.spawner.sleep(until.saturating_sub(self.host.elapsed())).await;
     }
 
-    /// Asks these admin addresses in turn for `to` shards until one accepts, or fails after `patience`.
-    pub async fn split(&mut self, to: u16, admins: &[String], patience: Duration) -> Result<(), Violation> {
+    /// Asks these admin addresses in turn for `to` shards until one accepts, or fails after `patience`. After a recovery, only
+    /// the answer of the `survivor` binds the cluster, because former members may still make plans of their own.
+    pub async fn split(
+        &mut self,
+        to: u16,
+        admins: &[String],
+        survivor: Option<&str>,
+        patience: Duration,
+    ) -> Result<(), Violation> {
         let (until, before) = (self.host.elapsed() + patience, self.current);
         self.history.lock().splits.ask(to);
         let body = json!({ "to": to, "confirm": true }).to_string();
         let mut admins = admins.iter().cycle();
         loop {
-            self.connect(admins.next().expect("a cluster has nodes").clone());
+            let admin = admins.next().expect("a cluster has nodes");
+            self.connect(admin.clone());
             let patience = Duration::from_secs(1);
             let connection = &mut self.connections[self.current];
             let headers = [("content-type", "application/json")];
@@ -60,7 +68,9 @@ impl Client {
             if said.as_ref().is_ok_and(|(status, _)| (200..300).contains(status))
                 || self.history.lock().splits.accepted >= to
             {
-                self.history.lock().splits.accept(to);
+                if survivor.is_none_or(|survivor| survivor == admin) {
+                    self.history.lock().splits.accept(to);
+                }
                 return Ok(());
             }
             if self.host.elapsed() > until {

@@ -27,6 +27,8 @@ pub struct Derived {
     pub was_off: bool,
     /// True if a recovery has lost tickets' events, which former members may still have.
     pub has_lost_events: bool,
+    /// True if a recovery has kept entries that were not known to be committed. Their readers are told of a change too.
+    pub has_doubtful_entries: bool,
     /// When all writes had ended and the event logs had been read.
     pub finished: u64,
 }

@@ -164,7 +164,7 @@ impl Director {
     async fn split(&mut self, region: usize) -> Result<(), Violation> {
         let to = 2 * self.await_rest(region).await?;
         let admins: Vec<String> = self.stage.nodes(region).map(|name| format!("{name}:{ADMIN_PORT}")).collect();
-        self.stage.client(admins[0].clone()).split(to, &admins, WAIT_MAX).await?;
+        self.stage.client(admins[0].clone()).split(to, &admins, None, WAIT_MAX).await?;
         self.await_shards(region, &[to]).await.map(drop)
     }
 

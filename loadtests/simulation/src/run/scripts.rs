@@ -46,8 +46,10 @@ impl Run<'_> {
         // If a founder is lost before the cluster has a version, the wait for that begins only when it has been replaced.
         let until = self.heal_at + ending.settling + ending.timeout + SETTLE_TIME;
         let patience = until.saturating_sub(self.sim.elapsed());
+        let loss = self.plan.loss.as_ref().filter(|_| self.has_lost_history);
+        let survivor = loss.map(|loss| cluster::admin_address(loss.survivor));
         self.start_script(Box::new(move |mut client| {
-            Box::pin(async move { client.split(to, &admins, patience).await })
+            Box::pin(async move { client.split(to, &admins, survivor.as_deref(), patience).await })
         }));
     }
 
