@@ -79,12 +79,25 @@ enum Command {
 pub fn main() -> ExitCode {
     let is_worker = std::env::args_os().nth(1).is_some_and(|argument| argument == jq::WORKER_ARGUMENT);
     match if is_worker { jq::serve().map_err(Into::into) } else { start(Arguments::parse()) } {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => exit(0),
         Err(error) => {
             eprintln!("berth-connect: {}", in_one_line(&*anyhow::anyhow!(redact(&format!("{error:#}")))));
-            ExitCode::FAILURE
+            exit(1)
         }
     }
+}
+
+#[cfg(not(feature = "kafka"))]
+fn exit(status: u8) -> ExitCode {
+    status.into()
+}
+
+/// Kafka's clients are closed on threads that may still run. OpenSSL's exit handler would free memory that they use.
+#[cfg(feature = "kafka")]
+fn exit(status: u8) -> ExitCode {
+    // Output ends with a line break, so it is written already, and its errors were reported.
+    let _ = std::io::Write::flush(&mut std::io::stdout());
+    signal_hook::low_level::exit(status.into())
 }
 
 /// Checks every option that is a path, also in subcommands.
