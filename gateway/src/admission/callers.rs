@@ -3,6 +3,7 @@
 //! for itself.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +13,11 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// Limit on the callers whose rates are remembered, at about 100 bytes each. Beyond it, the one that has been idle longest gets
+/// Limit on the callers whose rates are remembered, at about 160 bytes each. Beyond it, the one that has been idle longest gets
 /// full quotas again. A quota shared by the rest would let some callers lock out others.
 const REMEMBERED_MAX: usize = 100_000;
+/// Number of a caller's latest idempotency keys whose retries cost nothing.
+const LATEST_KEYS: usize = 8;
 /// Lifetime of the idempotency keys that gateways make.
 const MADE_KEY_LIFETIME: Duration = Duration::from_mins(2);
 
@@ -50,7 +53,8 @@ pub(crate) enum Held {
 /// A resource that a caller spends, and that is restored at a steady rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Spent {
-    OwnKey,
+    /// With a hash of the key and its entity, unless the command has a sequence number.
+    OwnKey(Option<NonZeroU64>),
     MadeKey,
     Creation,
 }
@@ -73,8 +77,16 @@ pub(crate) struct Callers {
     config: Config,
     /// Has no zeros, so there are at most two entries per stream of the gateway.
     held: Arc<Counts>,
-    /// For each [`Spent`], the time at which the whole quota is restored. By a hash, because names may be long.
-    spent: Mutex<LruCache<[u8; 16], [BootInstant; 3]>>,
+    /// By a hash, because names may be long.
+    spent: Mutex<LruCache<[u8; 16], Account>>,
+}
+
+#[derive(Debug)]
+struct Account {
+    /// For each [`Spent`], the time at which the whole quota is restored.
+    restored_at: [BootInstant; 3],
+    /// Hashes of the keys that were charged last, the newest first.
+    latest_keys: [u64; LATEST_KEYS],
 }
 
 type Counts = Mutex<BTreeMap<(Arc<str>, Held), u32>>;
@@ -130,14 +142,18 @@ impl Callers {
     pub(crate) fn spend(&self, caller: &Principal, spent: Spent, now: BootInstant) -> Result<(), Exceeded> {
         const KEYS: &str = "caller-idempotency-keys";
         let Limits { idempotency_keys_per_day: keys, creations_per_minute: creations, .. } = *self.limits(caller);
-        let (limit, window, reason, unit) = match spent {
-            Spent::OwnKey => {
-                (keys, Duration::from_hours(24), KEYS, "idempotency keys a day (idempotency_keys_per_day)")
+        let (quota, limit, window, reason, unit) = match spent {
+            Spent::OwnKey(_) => {
+                (0, keys, Duration::from_hours(24), KEYS, "idempotency keys a day (idempotency_keys_per_day)")
             }
-            Spent::MadeKey => (keys, MADE_KEY_LIFETIME, KEYS, "commands in two minutes (idempotency_keys_per_day)"),
-            Spent::Creation => {
-                (creations, Duration::from_mins(1), "caller-creations", "new entities a minute (creations_per_minute)")
-            }
+            Spent::MadeKey => (1, keys, MADE_KEY_LIFETIME, KEYS, "commands in two minutes (idempotency_keys_per_day)"),
+            Spent::Creation => (
+                2,
+                creations,
+                Duration::from_mins(1),
+                "caller-creations",
+                "new entities a minute (creations_per_minute)",
+            ),
         };
         if limit == 0 {
             return Ok(());
@@ -148,12 +164,23 @@ impl Callers {
         if callers.len() >= REMEMBERED_MAX && !callers.contains(&name) {
             callers.pop_lru();
         }
-        let restored_at = &mut callers.get_or_insert_mut(name, || [now; 3])[spent as usize];
+        let account =
+            callers.get_or_insert_mut(name, || Account { restored_at: [now; 3], latest_keys: [0; LATEST_KEYS] });
+        let key = if let Spent::OwnKey(key) = spent { key.map(NonZeroU64::get) } else { None };
+        // A retry stores no new key, and its caller must be able to learn the outcome of the first attempt.
+        if key.is_some_and(|key| account.latest_keys.contains(&key)) {
+            return Ok(());
+        }
+        let restored_at = &mut account.restored_at[quota];
         let debt = (*restored_at).max(now).since(now) + window / limit;
         if debt > window {
             return Err(Exceeded { reason, unit, limit, retry_in: debt.checked_sub(window) });
         }
         *restored_at = now + debt;
+        if let Some(key) = key {
+            account.latest_keys.rotate_right(1);
+            account.latest_keys[0] = key;
+        }
         Ok(())
     }
 }
@@ -199,7 +226,7 @@ mod tests {
     fn quotas_are_restored_steadily() {
         let (callers, alice) = (Callers::new(Config::default()), caller("jwt:alice", "use"));
         for (spent, burst, interval) in
-            [(Spent::Creation, 60, 1000), (Spent::OwnKey, 20_000, 4320), (Spent::MadeKey, 20_000, 6)]
+            [(Spent::Creation, 60, 1000), (Spent::OwnKey(None), 20_000, 4320), (Spent::MadeKey, 20_000, 6)]
         {
             let interval = Duration::from_millis(interval);
             assert!((0..burst).all(|_| callers.spend(&alice, spent, START).is_ok()), "{spent:?}");

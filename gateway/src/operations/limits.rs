@@ -1,6 +1,9 @@
 //! Applies the limits per caller to commands. Streams and watches are counted where their permits are made.
 
+use std::num::NonZeroU64;
+
 use berth_shared::auth::Principal;
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::protocol::message::{KeyOrigin, Response};
@@ -21,7 +24,9 @@ impl<N: Nodes> Operations<N> {
         }
         let is_own = |key: &HeaderValue| idempotency_key::origin(key.to_str().unwrap_or_default()) == KeyOrigin::Client;
         let is_lasting = command.sequence.is_some() || command.idempotency_key.as_ref().is_some_and(is_own);
-        self.charge(command.principal, if is_lasting { Spent::OwnKey } else { Spent::MadeKey })
+        let key = command.idempotency_key.as_ref().filter(|_| command.sequence.is_none());
+        let spent = if is_lasting { Spent::OwnKey(key.and_then(|key| hash(command.key, key))) } else { Spent::MadeKey };
+        self.charge(command.principal, spent)
     }
 
     /// Forwards a command, and charges its caller if it creates an entity. Only the owner can tell that, so it is first asked to
@@ -52,6 +57,11 @@ impl<N: Nodes> Operations<N> {
     fn charge(&self, principal: &Principal, spent: Spent) -> Result<(), Problem> {
         self.callers.spend(principal, spent, self.seams.clock.now()).map_err(|exceeded| self.refuse_caller(exceeded))
     }
+}
+
+fn hash(entity: &EntityKey, key: &HeaderValue) -> Option<NonZeroU64> {
+    let hash = blake3::Hasher::new().update(key.as_bytes()).update(&[0]).update(entity.as_str().as_bytes()).finalize();
+    NonZeroU64::new(u64::from_le_bytes(*hash.as_bytes().first_chunk()?))
 }
 
 /// The forwarder delivers this refusal only if no earlier attempt may still run (rule G2).

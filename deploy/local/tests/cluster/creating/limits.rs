@@ -75,6 +75,10 @@ async fn idempotency_keys_are_limited_per_caller() {
         assert_limited(&look("alice", headers).await, "caller-idempotency-keys");
         expect(&look("bob", headers).await, 200);
     }
+    let retried = look("alice", &[("idempotency-key", "3")]).await;
+    assert_eq!((retried.status, retried.header("idempotency-replayed")), (200, "true"));
+    let elsewhere = ask(&cluster, "alice", "POST note/b/look", &[("idempotency-key", "3")], "").await;
+    assert_limited(&elsewhere, "caller-idempotency-keys");
     cluster.pass(41).await;
     expect(&look("alice", &[]).await, 200);
     assert_limited(&look("alice", &[("idempotency-key", "4")]).await, "caller-idempotency-keys");
