@@ -103,6 +103,7 @@ pub(crate) async fn restore(
     ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);
     let mut settings = Settings::default();
     settings.node.archive = config;
+    let has_calls = kinds.iter().any(|kind| !kind.endpoints().is_empty());
     let options = cluster::Options { nodes: *nodes, gateway_port: 0, admin_port: 0, node_port: 0, kinds, settings };
     let staging = Staging::begin(data)?;
     let restored = async {
@@ -119,8 +120,12 @@ pub(crate) async fn restore(
     // A program with its own kinds has another name, and `berth` could not serve its data.
     let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let program = program.file_name().unwrap_or("berth".as_ref()).display();
-    output::line(&format!("Restored. Run it with: {program} --data {} --nodes {nodes}", data.display()))
-        .context("the cluster is restored")?;
+    let mut text = format!("Restored. Run it with: {program} --data {} --nodes {nodes}", data.display());
+    if has_calls {
+        text +=
+            "\nAdd your --config with its endpoints. The cluster sends no call until `berth calls release --confirm`.";
+    }
+    output::line(&text).context("the cluster is restored")?;
     Ok(())
 }
 

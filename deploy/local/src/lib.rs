@@ -212,8 +212,9 @@ async fn serve(
 }
 
 async fn read_archive(command: &Command, kinds: Registry, has_own_kinds: bool) -> anyhow::Result<()> {
-    let (seams, config) =
-        (Seams::system(), telemetry::Config { filter: LOG_FILTER.to_owned(), ..telemetry::Config::default() });
+    // These commands read no configuration, so every endpoint would be reported as missing.
+    let filter = format!("{LOG_FILTER},berth_node::calls=error");
+    let (seams, config) = (Seams::system(), telemetry::Config { filter, ..telemetry::Config::default() });
     let telemetry = telemetry::init(&config, "berth", "archive", &seams).await?;
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -48,6 +48,7 @@ pub struct Endpoints {
     known: Mutex<BTreeMap<String, Arc<Endpoint>>>,
     /// The hashes of the shards that this node owns, as a part of [`WHOLE`].
     share: Arc<AtomicU64>,
+    has_told_hold: AtomicBool,
     page: Metrics,
     seams: Seams,
 }
@@ -78,6 +79,8 @@ struct State {
     /// The wall time and the cause.
     last_failure: Option<(u64, String)>,
     logged: Option<BootInstant>,
+    /// True once a response had a status below 300, which proves the endpoint's URL and credential.
+    has_succeeded: bool,
 }
 
 /// The right to run one attempt.
@@ -90,8 +93,13 @@ pub(super) struct Share<'a>(&'a AtomicU64, u64);
 
 impl Endpoints {
     pub fn new(configured: impl IntoIterator<Item = (String, Settings)>, page: &Metrics, seams: &Seams) -> Self {
-        let endpoints =
-            Self { known: Mutex::default(), share: Arc::default(), page: page.clone(), seams: seams.clone() };
+        let endpoints = Self {
+            known: Mutex::default(),
+            share: Arc::default(),
+            has_told_hold: AtomicBool::new(false),
+            page: page.clone(),
+            seams: seams.clone(),
+        };
         for (name, settings) in configured {
             let endpoint = endpoints.create(&name, Some(settings));
             endpoints.known.lock().insert(name, endpoint);
@@ -107,6 +115,14 @@ impl Endpoints {
     /// All endpoints, by name.
     pub fn all(&self) -> Vec<Arc<Endpoint>> {
         self.known.lock().values().cloned().collect()
+    }
+
+    /// Says once that a restore holds the calls, if this node could send any.
+    pub(super) fn tell_hold(&self) {
+        let can_send = self.known.lock().values().any(|endpoint| endpoint.settings.is_some());
+        if can_send && !self.has_told_hold.swap(true, Ordering::Relaxed) {
+            tracing::warn!("this cluster was restored, and sends no call until `berth calls release --confirm`");
+        }
     }
 
     pub(super) fn own(&self, part: Part) -> Share<'_> {
@@ -197,17 +213,42 @@ impl Endpoint {
         self.seconds.record_duration(took);
         let Some(cause) = failure else { return self.answered.increment() };
         self.failed.increment();
-        let (mut state, now) = (self.state.lock(), self.seams.clock.now());
-        state.last_failure = Some((self.seams.clock.wall_micros(), cause.to_owned()));
-        if state.logged.is_none_or(|logged| now.since(logged) >= LOG_INTERVAL) {
-            state.logged = Some(now);
-            drop(state);
+        if self.note_failure(cause) {
             tracing::warn!(
                 endpoint = self.name,
                 cause,
                 "an attempt of a call has failed, and is repeated until its deadline"
             );
         }
+    }
+
+    /// Notes a status that goes to the entity. Until a call has succeeded, some of these rather mean that a setting is wrong.
+    pub(super) fn note_status(&self, status: u16) {
+        let has_succeeded = {
+            let mut state = self.state.lock();
+            state.has_succeeded |= status < 300;
+            state.has_succeeded
+        };
+        let setting = match status {
+            403 if !has_succeeded => "headers",
+            404 | 405 if !has_succeeded => "url",
+            _ => return,
+        };
+        let cause = format!("status {status}, and no call has succeeded yet; check endpoints.{}.{setting}", self.name);
+        if self.note_failure(&cause) {
+            tracing::warn!(endpoint = self.name, cause, "an endpoint may be configured wrongly");
+        }
+    }
+
+    /// Returns true if it is time for a log line.
+    fn note_failure(&self, cause: &str) -> bool {
+        let (mut state, now) = (self.state.lock(), self.seams.clock.now());
+        state.last_failure = Some((self.seams.clock.wall_micros(), cause.to_owned()));
+        let is_due = state.logged.is_none_or(|logged| now.since(logged) >= LOG_INTERVAL);
+        if is_due {
+            state.logged = Some(now);
+        }
+        is_due
     }
 
     pub(super) fn note_result(&self, result: &CallResult) {

@@ -107,6 +107,9 @@ impl Run<'_> {
             self.is_held.send_replace(calls.is_held());
             (calls.watch(), calls.under(&[CALL_LANE]).cloned().collect::<Vec<_>>())
         };
+        if *self.is_held.borrow() {
+            self.relay.endpoints.tell_hold();
+        }
         stored.sort_by_cached_key(|key| CallKey::read(key).map(|call| call.deadline_micros));
         let (mut calls, mut handles) = (FuturesUnordered::new(), HashMap::<Bytes, AbortHandle>::new());
         let start = |key: Bytes, is_unsent| {
@@ -197,6 +200,7 @@ impl Run<'_> {
         let asked = match sent {
             Ok(Response { status, body, .. }) if !settings.retries(status) => {
                 drop(slot);
+                endpoint.note_status(status);
                 let result = CallResult::of_response(status, body.as_deref());
                 self.conclude(key, endpoint, (&envelope, &request), &result, Some(running)).await;
                 return None;
