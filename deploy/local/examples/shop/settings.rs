@@ -3,18 +3,25 @@
 use std::collections::BTreeMap;
 
 use berth_node::entity::{Cron, Registry, registry};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error};
 
 use super::kinds::{cart::Cart, customer::Customer, delivery::Delivery, order::Order, product::Product, room::Room};
+
+const YEAR: u64 = 365 * 24 * 3600;
+/// Berth's limit on the time of a call.
+const CALL_MAX: u64 = 23 * 3600;
 
 #[derive(Clone, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
     /// A cart expires this long after its last change.
+    #[serde(deserialize_with = "seconds::<_, YEAR>")]
     pub(crate) cart_seconds: u64,
     /// Time for which a charge is tried before its order expires. Inquiries and refunds get the same time.
+    #[serde(deserialize_with = "seconds::<_, CALL_MAX>")]
     pub(crate) payment_seconds: u64,
     /// Pause before a failed refund is tried again.
+    #[serde(deserialize_with = "seconds::<_, YEAR>")]
     pub(crate) retry_seconds: u64,
     /// The products that arrive regularly, with their quantities.
     pub(crate) delivery: BTreeMap<String, u8>,
@@ -50,4 +57,9 @@ impl Default for Settings {
             provider_listen: None,
         }
     }
+}
+
+fn seconds<'de, D: Deserializer<'de>, const MAX: u64>(from: D) -> Result<u64, D::Error> {
+    let seconds = u64::deserialize(from)?;
+    if (1..=MAX).contains(&seconds) { Ok(seconds) } else { Err(D::Error::custom(format!("use 1 to {MAX} seconds"))) }
 }

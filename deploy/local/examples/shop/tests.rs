@@ -99,6 +99,19 @@ fn staff_read_a_room_after_joining() {
         .then_sees_events(["joined", "said", "joined"]);
 }
 
+#[test]
+fn a_room_needs_a_plain_id_and_a_customer() {
+    let room = || Scenario::new(Room(Settings::default())).as_user("sam").claim("roles", ["staff"]);
+    room().when("join", json!({})).then_rejected("no-room");
+    room().id("see www.example.com").when("open", json!({})).then_rejected("bad-room");
+}
+
+#[test]
+fn times_that_calls_cannot_have_are_refused() {
+    let read = |seconds| serde_json::from_value::<Settings>(json!({ "payment_seconds": seconds }));
+    assert!(read(0).is_err() && read(1).is_ok() && read(82_800).is_ok() && read(82_801).is_err());
+}
+
 fn restock(product: &str, quantity: u8) -> Message {
     Message::new("product", product, "restock", json!({ "quantity": quantity }))
 }

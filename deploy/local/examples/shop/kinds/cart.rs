@@ -38,12 +38,11 @@ impl Entity for Cart {
     fn decide(&self, cart: &State, command: &Command, context: &Context<'_>) -> Decided<Event, Self::Reply> {
         let fits = |product: &str| cart.items.len() < 20 || cart.items.contains_key(product);
         let expires = context.now + Duration::from_secs(self.0.cart_seconds);
+        let set = |product, quantity| Decision::event(Event::Set { product, quantity, expires });
         match command.clone() {
             Command::Set { product, .. } if !is_plain(&product) => Err(Refusal("bad-product", "this is no product id")),
             Command::Set { product, quantity: 1.. } if !fits(&product) => Err(Refusal("full", "use up to 20 products")),
-            Command::Set { product, quantity } => {
-                Ok(Decision::event(Event::Set { product, quantity, expires }).reply(None))
-            }
+            Command::Set { product, quantity } => Ok(set(product, quantity).reply(None)),
             Command::List if cart.items.is_empty() => Err(Refusal("empty-cart", "the cart is empty")),
             Command::List => Ok(Decision::no_change().reply(Some(cart.items.clone()))),
             Command::Expire => Ok(Decision::no_change().delete().reply(None)),

@@ -10,10 +10,9 @@ pub(crate) mod room;
 
 use super::settings::Settings;
 use berth_node::entity::{CallResult::Response, Outcome::*, Who::*, *};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::{collections::BTreeMap, time::Duration};
+use {schemars::JsonSchema, serde_json::json};
 
 const STAFF: Who = Claim("roles", "staff");
 type Items = BTreeMap<String, u8>;

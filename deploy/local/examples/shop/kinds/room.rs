@@ -39,9 +39,11 @@ impl Entity for Room {
     type Reply = ();
     type Rejection = Refusal;
 
-    fn decide(&self, _: &State, command: &Command, context: &Context<'_>) -> Decided<Event> {
+    fn decide(&self, room: &State, command: &Command, context: &Context<'_>) -> Decided<Event> {
         let (user, notice) = (context.principal.to_owned(), mail(&self.0.staff_email, "New room", context.key.id()));
         Ok(match command {
+            Command::Open if !is_plain(context.key.id()) => return Err(Refusal("bad-room", "let Berth choose the id")),
+            Command::Join if room.members.is_empty() => return Err(Refusal("no-room", "nobody has opened this room")),
             Command::Open => Decision::event(Event::Joined { user }).call(notice),
             Command::Join => Decision::event(Event::Joined { user }),
             Command::Say { text } if text.len() > 4000 => return Err(Refusal("too-long", "use up to 4,000 bytes")),
