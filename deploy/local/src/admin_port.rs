@@ -24,6 +24,8 @@ use serde::de::DeserializeOwned;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// Bounds the body of a response. The largest cluster, with 16,384 shards, needs a few MiB.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// The only path that is asked of the public port.
+const KINDS_PATH: &str = "/v1/kinds";
 /// Stands for standard input in place of a file.
 pub(crate) const STANDARD_INPUT: &str = "-";
 /// Bounds a credential on standard input.
@@ -268,6 +270,9 @@ impl Asking<'_> {
         if status == StatusCode::OK {
             return serde_json::from_slice(&body).map_err(|error| garbled(error.to_string()));
         }
+        if status == StatusCode::UNAUTHORIZED && path != KINDS_PATH && !self.is_admin_port().await {
+            return Err(Error::Refused { address: address.clone(), path: path.to_owned(), status });
+        }
         // Any other port of Berth answers an unknown path with a 404 problem document too, which then means "no admin port".
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) if status == StatusCode::SERVICE_UNAVAILABLE => Err(Error::Unavailable(problem.detail)),
@@ -276,6 +281,16 @@ impl Asking<'_> {
             }
             _ => Err(Error::Refused { address: address.clone(), path: path.to_owned(), status }),
         }
+    }
+
+    /// Admin ports answer this probe without a credential. A proxy may hide it, so only a 401 counts against them.
+    async fn is_admin_port(&self) -> bool {
+        let Ok(probe) = Request::get(format!("{}/livez", self.address)).body(Bytes::new()) else { return true };
+        !self
+            .client
+            .send_once(probe, ANSWER_BYTES_MAX)
+            .await
+            .is_ok_and(|answer| answer.status() == StatusCode::UNAUTHORIZED)
     }
 }
 
