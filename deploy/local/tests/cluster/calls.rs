@@ -166,3 +166,23 @@ async fn an_admin_ends_and_releases_restored_calls() {
     chats.calls(&["release", "--confirm"], 0, &["0 pending", "Nothing is held."]).await;
     chats.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_guarded_public_port_is_named_as_the_wrong_one() {
+    let mut config = berth_gateway::Config::default();
+    (config.listen, config.admin_listen) = (FREE_PORT.into(), FREE_PORT.into());
+    let (hash, roles) = (format!("blake3:{}", blake3::hash(b"key").to_hex()), vec!["admin".to_owned()]);
+    config.auth.keys = vec![ApiKey { name: "key".to_owned(), hash, roles, claims: serde_json::Map::new() }];
+    config.admin_auth.keys = config.auth.keys.clone();
+    let (seams, metrics) = (Seams::system(), Metrics::new(&[("role", "gateway")]).unwrap());
+    // A port of this test, at which no node answers.
+    let silent = seams.network.listen(FREE_PORT).await.unwrap();
+    config.nodes = vec![silent.local_address().unwrap()];
+    let gateway = Box::pin(berth_gateway::start(config, seams.clone(), Tracing::OFF, metrics)).await.unwrap();
+    for (address, is_wrong) in [(gateway.public_address(), true), (gateway.admin_address(), false)] {
+        let mut process = berth(&["calls", "--url", address], &[]);
+        assert_eq!(process.ended().await.code(), Some(1));
+        assert_eq!(process.errors().contains("is it an admin port"), is_wrong, "{}", process.errors());
+    }
+    gateway.shutdown().await;
+}
