@@ -120,6 +120,15 @@ adminAuth:
   # narrows who reaches them.
   metricsOpen: true
 
+# Kinds in TypeScript, which `berth deploy` sends to the running cluster: see shared/manual/operate/deploy-kinds.md.
+scripts:
+  # Lets the nodes run deployed kinds. Each processor of a node may then take 64 MiB more memory.
+  enabled: false
+  # Time limit for one call of a script. Without a value, 500ms.
+  timeMax: ""
+  # The example kinds that stay after a deployment, such as [counter]. Those that have entities always stay.
+  examples: []
+
 # The change feed: see shared/manual/build/feed.md.
 feed:
   # The kinds in the feed, such as [cart, account], or ["*"] for all. Without any, the feed is off, and so are consumer groups and imports.

@@ -16,6 +16,7 @@ use berth_shared::protocol::peer::{self, security};
 use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Tracing};
+use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal, Upload};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::Either;
@@ -29,6 +30,7 @@ use crate::api::openapi::OpenApi;
 use crate::api::{self, Api};
 use crate::config::Config;
 use crate::console::{self, Access, Console, Overview};
+use crate::deployments::Deployments;
 use crate::edge::{self, Edge};
 use crate::forward::Forward;
 use crate::grpc::{self, Grpc};
@@ -78,6 +80,7 @@ pub struct Handle {
     docs: String,
     readiness: Readiness,
     streams: Streams,
+    deployments: Arc<Deployments>,
     seams: Seams,
     leave_delay: Duration,
 }
@@ -146,7 +149,8 @@ async fn begin(
     };
     let both_guards = [guards.public.clone(), guards.admin.clone()];
     let overview = Overview::new(connections.clone(), both_guards, metrics.clone(), seams.clone());
-    let console = Arc::new(Console { api: api.clone(), access, overview });
+    let deployments = Arc::new(Deployments::new(operations.forward.clone(), seams.clone()));
+    let console = Arc::new(Console { api: api.clone(), access, overview, deployments: deployments.clone() });
     let (edge, grpc) = (Arc::new(Edge::new(&config.origins())), Arc::new(Grpc::new(operations, readiness.clone())?));
     let answer = move |request| answer_public(edge.clone(), api.clone(), grpc.clone(), request);
     let router = admin::router(Admin {
@@ -157,6 +161,8 @@ async fn begin(
         public_guard: guards.public,
         hosts: Hosts::new(&config.allowed_hosts),
         metrics_open: config.admin_metrics_open,
+        is_exposed: !is_loopback(&config.admin_listen),
+        deployments: deployments.clone(),
         seams: seams.clone(),
     });
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
@@ -170,7 +176,17 @@ async fn begin(
         .map_err(listen_error(config.admin_listen))?;
     let (console, docs) = (url(admin.address(), has_admin_tls, console::PATH), url(public.address(), has_tls, "/docs"));
     tracing::info!(public = public.address(), admin = admin.address(), console, docs, "gateway ready for requests");
-    Ok(Handle { public, admin, console, docs, readiness, streams, seams, leave_delay: config.leave_delay.0 })
+    Ok(Handle {
+        public,
+        admin,
+        console,
+        docs,
+        readiness,
+        streams,
+        deployments,
+        seams,
+        leave_delay: config.leave_delay.0,
+    })
 }
 
 fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Connections>> {
@@ -255,6 +271,23 @@ impl Handle {
     pub async fn ready(&self) {
         // It returns early only when the gateway ends, and this handle keeps the gateway running.
         self.readiness.routable().await;
+    }
+
+    /// Deploys scripted kinds like `PUT /v1/deployment`, without a credential.
+    pub fn deploy(&self, upload: Upload) -> BoxFuture<'static, Result<DeploymentView, Refusal>> {
+        let deployments = self.deployments.clone();
+        Box::pin(async move { deployments.deploy(upload).await })
+    }
+
+    /// The answer of `GET /v1/deployment` for the role `admin`.
+    pub fn deployment(&self) -> BoxFuture<'static, DeploymentView> {
+        let deployments = self.deployments.clone();
+        Box::pin(async move { deployments.view().await })
+    }
+
+    /// Shows a mistake that was found before an upload, until the next deployment.
+    pub fn set_refusal(&self, mistake: Option<Mistake>) {
+        self.deployments.set_refusal(mistake);
     }
 
     /// Reports not ready, and keeps serving for `leave_delay`, until load balancers have noticed.

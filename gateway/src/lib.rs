@@ -14,6 +14,7 @@ mod app;
 mod calls;
 mod config;
 mod console;
+mod deployments;
 mod edge;
 mod forward;
 pub mod grpc;

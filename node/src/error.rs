@@ -93,6 +93,10 @@ pub enum Error {
     ShardsUnknown,
     #[error("the kinds of the system shard: {0}")]
     Kinds(#[from] registry::Error),
+    #[error("scripts.enabled is set, but this program was built without the feature `scripts` of berth-node")]
+    NoEngine,
+    #[error("scripts.examples names {kind:?}, which is no example kind of this program; it has these: [{examples}]")]
+    NoExample { kind: String, examples: String },
     #[error("indexes: {0}")]
     Index(#[from] crate::entity::indexes::Error),
     #[error(transparent)]

@@ -12,6 +12,8 @@ mod backup;
 mod calls;
 #[doc(hidden)]
 pub mod config;
+#[doc(hidden)]
+pub mod deployments;
 mod error;
 mod health;
 mod lifecycle;
@@ -39,6 +41,9 @@ pub use berth_node_cluster as cluster;
 pub use berth_node_entity as entity;
 #[doc(hidden)]
 pub use berth_node_raft as raft;
+#[cfg(feature = "scripts")]
+#[doc(hidden)]
+pub use berth_node_script as script;
 #[doc(hidden)]
 pub use berth_node_shard as shard;
 #[doc(hidden)]
@@ -46,3 +51,13 @@ pub use berth_node_storage::{disk, fatal, journal, record, replica_files, store}
 #[doc(hidden)]
 pub use berth_node_transport as transport;
 pub use program::{main_with, main_with_settings};
+
+/// The engine for script kinds; `None` in a program without the feature `scripts`.
+#[doc(hidden)]
+pub fn scripts_host(options: entity::script::Options) -> Option<std::sync::Arc<entity::script::Host>> {
+    #[cfg(feature = "scripts")]
+    let host: Option<fn(_) -> _> = Some(script::host);
+    #[cfg(not(feature = "scripts"))]
+    let host: Option<fn(_) -> _> = None;
+    host.map(|host| host(options))
+}

@@ -16,6 +16,7 @@
 //! | 13 | 0.1.1 | replicated kinds, with their events, tombstones and requests, and the messages of a cluster in several regions |
 //! | 14 | 0.2.0 | marks for deferred removals and renewed timers, index ranges of split shards, groups of keys, and requests for upcast events |
 //! | 15 | 0.2.0 | requests of end users, creation, message tags, self-deletion, unique values, array indexes, and calls |
+//! | 16 | 0.2.0 | deployments of scripted kinds, and events with deltas. Nothing is stored in a new format before the first deployment |
 
 use std::fmt;
 use std::sync::Arc;
@@ -97,15 +98,17 @@ impl ClusterVersion {
     pub const CREATION: Self = Self(15);
     /// Kinds may tag messages, delete their own entities, start entities, and claim unique values.
     pub const LIFECYCLE: Self = Self(15);
+    /// Shards may store a deployment, and nodes answer requests about deployments.
+    pub const SCRIPTS: Self = Self(16);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(15);
+    pub const NEWEST: Self = Self(16);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
             8..=13 => "release 0.1.1 or later".to_owned(),
-            14..=15 => "release 0.2.0 or later".to_owned(),
+            14..=16 => "release 0.2.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -86,6 +86,9 @@
             {{- with include "berth.derivedVariables" . | trim }}
             {{- . | nindent 12 }}
             {{- end }}
+            {{- with include "berth.scriptVariables" . | trim }}
+            {{- . | nindent 12 }}
+            {{- end }}
             {{- with include "berth.variables" (dict "where" "nodes.settings" "prefix" "BERTH_" "settings" $settings) | trim }}
             {{- . | nindent 12 }}
             {{- end }}

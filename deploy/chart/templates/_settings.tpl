@@ -265,3 +265,19 @@ printf %s "$TOKEN" | {{ $kubectl }} exec -i deploy/{{ $full }}-gateways --
   value: {{ printf "[%s]" (join ", " .) | replace "$" "$$" | quote }}
 {{- end }}
 {{- end -}}
+
+{{/* Scripts. There are no variables while they are off, because earlier releases refuse unknown ones. */}}
+{{- define "berth.scriptVariables" -}}
+{{- if .Values.scripts.enabled }}
+- name: BERTH_SCRIPTS__ENABLED
+  value: "true"
+{{- with .Values.scripts.timeMax }}
+- name: BERTH_SCRIPTS__TIME_MAX
+  value: {{ quote . }}
+{{- end }}
+{{- with .Values.scripts.examples }}
+- name: BERTH_SCRIPTS__EXAMPLES
+  value: {{ join "," . | quote }}
+{{- end }}
+{{- end }}
+{{- end -}}

@@ -376,7 +376,15 @@ def feed_and_indexes_reach_the_nodes(helm: str) -> None:
     refused(helm, "nodes: {settings: {feed: {kinds: [cart]}}}", "use feed")
 
 
+def scripts_reach_the_nodes(helm: str) -> None:
+    assert not [name for name in Rendered(helm, "scripts: {timeMax: 1s}").variables("nodes") if name.startswith("BERTH_SCRIPTS")]
+    variables = Rendered(helm, "scripts: {enabled: true, timeMax: 1s, examples: [cart, counter]}").variables("nodes")
+    assert [variables[f"BERTH_SCRIPTS__{name}"] for name in ("ENABLED", "TIME_MAX", "EXAMPLES")] == ["true", "1s", "cart,counter"]
+    refused(helm, "nodes: {settings: {scripts: {enabled: true}}}", "use scripts.enabled")
+
+
 CHECKS = [
+    scripts_reach_the_nodes,
     feed_and_indexes_reach_the_nodes,
     the_archive_gets_its_authority_and_old_keys,
     grpc_has_routes_of_its_own,

@@ -16,8 +16,24 @@ use crate::operations::staleness::Lag;
 impl Problem {
     /// Builds the problem document for the request to `instance` in the trace `trace_id`.
     pub(crate) fn into_response(self, instance: &str, trace_id: u128) -> Response<Body> {
+        self.into_response_with(instance, trace_id, &[])
+    }
+
+    /// The same with further members, of which null ones are left out.
+    pub(crate) fn into_response_with(
+        self,
+        instance: &str,
+        trace_id: u128,
+        members: &[(&str, serde_json::Value)],
+    ) -> Response<Body> {
         let content = self.into_content();
-        let mut response = Response::new(Body::new(Bytes::from(document(&content, instance, trace_id))));
+        let mut json = document(&content, instance, trace_id);
+        for (name, value) in members.iter().filter(|(_, value)| !value.is_null()) {
+            // In place of the closing brace.
+            json.pop();
+            json.extend(format!(r#","{name}":{value}}}"#).bytes());
+        }
+        let mut response = Response::new(Body::new(Bytes::from(json)));
         *response.status_mut() = status_and_title(content.code).0;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));

@@ -43,7 +43,7 @@ pub(crate) struct Access {
 pub(super) enum Right {
     /// Nodes, shards, rates, and the numbers of messages.
     Cluster,
-    /// Parked messages, which name entities, with retry and drop.
+    /// Parked messages, which name entities, with retry and drop. Also the errors of scripts.
     Messages,
     /// The API of the public port.
     Entities,
@@ -207,7 +207,7 @@ pub(super) fn use_second_credential(headers: &mut HeaderMap) {
 }
 
 /// Returns whether the request names a host, and only loopback hosts.
-fn has_loopback_host(parts: &Parts) -> bool {
+pub(crate) fn has_loopback_host(parts: &Parts) -> bool {
     let header = parts.headers.get(HOST).map(|host| Authority::try_from(host.as_bytes()).ok());
     let named: Vec<Option<Authority>> = header.into_iter().chain(parts.uri.authority().cloned().map(Some)).collect();
     let is_local = |authority: &Authority| is_loopback(&format!("{}:0", authority.host().to_ascii_lowercase()));

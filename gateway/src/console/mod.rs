@@ -22,11 +22,12 @@ use hyper::body::Incoming;
 use serde::Serialize;
 use serde_json::json;
 
-pub(crate) use self::access::Access;
+pub(crate) use self::access::{Access, has_loopback_host};
 pub(crate) use self::overview::Overview;
 
 use self::access::Right;
 use crate::api::{Api, Body, json_response, redirect};
+use crate::deployments::Deployments;
 use crate::forward::catalog::{Asked, Subject};
 use crate::nodes::Connections;
 use crate::operations::credential::Credential;
@@ -47,6 +48,7 @@ pub(crate) struct Console {
     pub(crate) api: Arc<Api<Connections>>,
     pub(crate) access: Access,
     pub(crate) overview: Overview,
+    pub(crate) deployments: Arc<Deployments>,
 }
 
 /// Returns whether a path of the admin port belongs to the console.
@@ -109,6 +111,11 @@ impl Console {
                 Ok(json(
                     &crate::calls::ask(self.connections(), &self.api.operations.seams, calls_view::Ask::Survey).await,
                 ))
+            }
+            "/deployment" => {
+                let operator = self.access.require(Right::Cluster, &parts).await?;
+                let view = self.deployments.view().await;
+                Ok(json(&if self.access.allows(Right::Messages, &operator) { view } else { view.without_errors() }))
             }
             "/messages" => {
                 let operator = self.access.require(Right::Cluster, &parts).await?;

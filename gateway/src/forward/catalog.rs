@@ -120,6 +120,11 @@ impl<N: Nodes> Forward<N> {
         self.catalogs.0.lock().remove(&kind.key());
     }
 
+    /// Drops all catalogs, after a deployment.
+    pub(crate) fn forget_catalogs(&self) {
+        self.catalogs.0.lock().clear();
+    }
+
     /// Asks the nodes for their catalogs of a kind, until at least one has answered.
     pub(crate) async fn fetch_catalog(
         &self,

@@ -83,6 +83,24 @@ impl Sources {
     }
 }
 
+/// The state versions in which nodes have answered. They differ while a deployment has not reached all of them.
+#[derive(Default)]
+struct Shapes(BTreeSet<u32>);
+
+impl Shapes {
+    fn note(&mut self, response: Response<'_>) -> Option<query::Answer> {
+        let Response::Query(answer) = response else { return None };
+        let (state_version, answer) = answer.without_version();
+        self.0.insert(state_version);
+        Some(answer)
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let detail = "the kind's entities are being migrated; try again later";
+        if self.0.len() > 1 { Err(Failure::Refused(Code::Building, detail.to_owned())) } else { Ok(()) }
+    }
+}
+
 impl<N: Nodes> Forward<N> {
     /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`.
     pub(crate) async fn query(&self, rows: Rows<'_>, paging: &Paging) -> Result<(Page, Sources), Failure> {
@@ -92,9 +110,9 @@ impl<N: Nodes> Forward<N> {
         };
         let mut pauses = 0;
         loop {
-            let (mut pages, mut sources) = (Vec::new(), Sources::new());
+            let (mut pages, mut sources, mut shapes) = (Vec::new(), Sources::new(), Shapes::default());
             let mut gather = |response: Response<'_>, _: &Bytes| {
-                let Response::Query(query::Answer::Page(page)) = response else { return None };
+                let query::Answer::Page(page) = shapes.note(response)? else { return None };
                 let query::Page { entities, more_after, coverage } = page;
                 let page = Page { entities, more_after };
                 is_sound(&page, rows.index, paging).then(|| {
@@ -103,6 +121,7 @@ impl<N: Nodes> Forward<N> {
                 })
             };
             self.scatter(scatter(rows, &encode, false), &mut gather).await?;
+            shapes.check()?;
             if pages.iter().all(|page| page.more_after.as_ref() != Some(&paging.after)) {
                 return Ok((together(pages, paging), sources));
             }
@@ -150,9 +169,9 @@ impl<N: Nodes> Forward<N> {
             let request = query::Request::Totals { selection: rows.selection(parts), aggregates: aggregates.clone() };
             rows.acting.encode(&Request::Query(request))
         };
-        let (mut groups, mut sources) = (BTreeMap::new(), Sources::new());
+        let (mut groups, mut sources, mut shapes) = (BTreeMap::new(), Sources::new(), Shapes::default());
         let mut gather = |response: Response<'_>, _: &Bytes| {
-            let Response::Query(query::Answer::Totals(totals)) = response else { return None };
+            let query::Answer::Totals(totals) = shapes.note(response)? else { return None };
             if !totals.groups.iter().all(|group| has_shape(group, aggregates)) {
                 return None;
             }
@@ -167,6 +186,7 @@ impl<N: Nodes> Forward<N> {
             Some(sources.add(totals.coverage))
         };
         self.scatter(scatter(rows, &encode, true), &mut gather).await?;
+        shapes.check()?;
         if groups.len() > GROUPS_MAX {
             let detail =
                 format!("the totals have more than {GROUPS_MAX} groups; add conditions, or group by fewer fields");

@@ -8,6 +8,7 @@ use berth_node::cluster::membership::Simulated;
 use berth_node::config::{FeedConfig, IndexConfig};
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::Registry;
+use berth_shared::auth::{self, ApiKey};
 use berth_shared::process::config::{ByteSize, HumanDuration};
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
@@ -27,6 +28,9 @@ pub const SHARDS: u16 = 4;
 pub const PEER_PORT: u16 = 7400;
 /// Host of all clients.
 pub const CLIENTS: &str = "clients";
+/// The credential with which gateways take deployments, and its SHA-256.
+pub const ADMIN_KEY: &str = "admin-key";
+const ADMIN_KEY_HASH: &str = "69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7ee22cd6154953e";
 
 /// Host name of a node. `number` starts at 0.
 pub fn node_name(number: usize) -> String {
@@ -41,6 +45,11 @@ pub fn gateway_name(number: usize) -> String {
 /// Address of a gateway for clients.
 pub fn gateway_address(number: usize) -> String {
     format!("{}:{HTTP_PORT}", gateway_name(number))
+}
+
+/// Address of a gateway for operators.
+pub fn gateway_admin_address(number: usize) -> String {
+    format!("{}:{ADMIN_PORT}", gateway_name(number))
 }
 
 /// Address of a node for gateways and other nodes.
@@ -69,6 +78,8 @@ pub struct Settings {
     pub has_lifecycle: bool,
     /// True if it has payers, and the endpoint that they call.
     pub has_calls: bool,
+    /// True if it runs scripts.
+    pub has_scripts: bool,
     /// True if it keeps the feed of all kinds, and the indexes of the kinds of [`ticket`].
     pub declares: bool,
     /// Set in a stretched cluster.
@@ -118,6 +129,10 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
     if settings.has_calls {
         config.endpoints.insert(provider::ENDPOINT.to_owned(), provider::endpoint());
     }
+    if settings.has_scripts {
+        config.scripts.enabled = true;
+        config.scripts.examples = Registry::all_examples().iter().map(|kind| kind.name().to_owned()).collect();
+    }
     if let Some(site) = settings.site {
         config.region = Some(site.region.to_owned());
         config.cluster.round_trip = HumanDuration(site.round_trip);
@@ -151,10 +166,25 @@ pub async fn start_node(
 }
 
 /// Starts a gateway, which is configured with the seed nodes.
-pub async fn start_gateway(number: usize, region: Option<&str>, seams: Seams) -> anyhow::Result<berth_gateway::Handle> {
+pub async fn start_gateway(
+    number: usize,
+    region: Option<&str>,
+    takes_deployments: bool,
+    seams: Seams,
+) -> anyhow::Result<berth_gateway::Handle> {
+    let operator = ApiKey {
+        name: "operator".to_owned(),
+        hash: format!("sha256:{ADMIN_KEY_HASH}"),
+        roles: vec!["admin".to_owned()],
+        ..ApiKey::default()
+    };
     let config = berth_gateway::Config {
         listen: gateway_address(number),
-        admin_listen: format!("{}:{ADMIN_PORT}", gateway_name(number)),
+        admin_listen: gateway_admin_address(number),
+        admin_auth: auth::Config {
+            keys: Vec::from_iter(takes_deployments.then_some(operator)),
+            ..auth::Config::default()
+        },
         nodes: (0..NODES).map(peer_address).collect(),
         region: region.map(str::to_owned),
         ..berth_gateway::Config::default()

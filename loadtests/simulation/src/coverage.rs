@@ -20,6 +20,14 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
         ("names seen held", seen.holdings.len()),
         ("members erased", seen.erasures),
         ("payers erased", erased_payers),
+        ("deployments", history.deployments.releases.len()),
+        (
+            "deployments that left a shard or node behind",
+            history.deployments.releases.iter().filter(|it| !it.is_complete).count(),
+        ),
+        ("commands of scripts", history.deployments.commands.len()),
+        ("queries of scripted kinds", history.deployments.queries.len()),
+        ("entities migrated", history.deployments.tallies.values().map(|tally| tally.migration_events).sum()),
     ];
     counts.extend(of_calls(&history.calls));
     counts.retain(|(_, count)| *count > 0);

@@ -2,6 +2,7 @@
 //! final event logs. Plain values, so that tests can make bad histories.
 
 pub mod calls;
+pub mod deployments;
 pub mod derived;
 pub mod lifecycle;
 
@@ -169,6 +170,7 @@ pub struct History {
     pub agenda: Agenda,
     pub lifecycle: lifecycle::Lifecycle,
     pub calls: calls::Calls,
+    pub deployments: deployments::Deployments,
     /// Spans after steps of wall clocks, since the start.
     pub resumed: Vec<Resumed>,
     /// Timers that were set one after the other, in runs with such spans.

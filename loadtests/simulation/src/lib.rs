@@ -39,6 +39,9 @@
 //! **Calls.** In the same plans, [`payer`]s call an unreliable [`provider`]. Only committed calls arrive, each under one key and
 //! before its deadline, and each gets one result that agrees with what the provider did.
 //!
+//! **Deployments.** With `--deployments`, a scripted kind is deployed and migrated throughout the faults. No command is lost or runs
+//! on code that a finished deployment has replaced, no query mixes state versions, and all replicas end with one deployment.
+//!
 //! **Feeds and indexes.** Most plans switch them on, from the start or by restarts ([`plan::derived`]). Users write and query
 //! [`ticket`]s, readers follow the feed with stored cursors, and members share it in a consumer group. All of them must see
 //! exactly what was written, and at the end every replica's indexes equal the states.

@@ -74,6 +74,8 @@ pub struct Plan {
     pub lifecycle_pause: Option<Duration>,
     /// Mean pause between two commands of a payer; `None` for a cluster without calls.
     pub call_pause: Option<Duration>,
+    /// Mean pause between two deployments; `None` for a cluster without scripts.
+    pub deployment_pause: Option<Duration>,
     /// The feed, the indexes and their users; `None` for a cluster without them.
     pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
@@ -184,6 +186,12 @@ impl Plan {
         Self { call_pause: Some(Duration::from_millis(500)), replication: None, ..self }
     }
 
+    /// Adds a scripted kind that is deployed again and again, also in one cluster.
+    #[must_use]
+    pub fn with_deployments(self) -> Self {
+        Self { deployment_pause: Some(Duration::from_millis(700)), replication: None, ..self }
+    }
+
     /// The plan of a seed with one cluster in one region.
     pub fn without_regions(seed: u64) -> Self {
         let mut plan = Self::without_splits(seed);
@@ -246,6 +254,7 @@ impl Plan {
             agenda_pause: Some(Duration::from_millis(350)),
             lifecycle_pause: None,
             call_pause: None,
+            deployment_pause: None,
             derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,

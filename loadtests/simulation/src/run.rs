@@ -297,7 +297,8 @@ impl<'a> Run<'a> {
 
     /// Starts the clients. They work until the quiet phase after the healing is over, and then read the event logs.
     fn add_clients(&mut self, begun: Duration) {
-        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, ending, .. } = *self.plan;
+        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, deployment_pause, ending, .. } =
+            *self.plan;
         let Ending { settling, quiet, timeout } = ending;
         let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
         let end = healed + quiet.as_nanos() as u64;
@@ -337,6 +338,9 @@ impl<'a> Run<'a> {
             let paying = call_pause.map(|pause| (client(count + 8), pause));
             let paying =
                 paying.map(|(it, pause)| seams.spawner.spawn(async move { it.pay_until(end, pause, timeout).await }));
+            let deploying = deployment_pause.map(|pause| (client(count + 9), pause));
+            let deploying =
+                deploying.map(|(it, pause)| seams.spawner.spawn(it.deploy_until(last, end, pause, timeout)));
             let working: Vec<_> = working.collect();
             let using = derived.clone().map(|derived| {
                 let client = client(count + 5);
@@ -360,6 +364,9 @@ impl<'a> Run<'a> {
             }
             if let Some(paying) = paying {
                 history.lock().calls.lives = paying.await?;
+            }
+            if let Some(deploying) = deploying {
+                history.lock().deployments = deploying.await?;
             }
             client(count + 1).read_logs().await?;
             if let Some(derived) = &derived {

@@ -90,10 +90,11 @@ pub async fn divide(
             }
         }
     }
+    let deployment = highest_deployment(from, shards)?;
     let mut divided = Vec::with_capacity(filling.len());
     for (shard, mut filling) in filling {
         let part = part::Part::new(count, count, shard).ok_or(Failed::NoSuchShard(shard))?;
-        filling.agenda.extend(filling.breaks.values().map(Break::row));
+        filling.agenda.extend(filling.breaks.values().map(Break::row).chain(deployment.clone()));
         let mut outcomes = in_order_of_expiry(std::mem::take(&mut filling.outcomes));
         outcomes.iter_mut().zip(1..).for_each(|(outcome, row)| outcome.row = row);
         // Later rows are numbered after the log's entries, and must follow these.
@@ -195,6 +196,16 @@ fn in_order_of_expiry(mut outcomes: Vec<OutcomeRow>) -> Vec<OutcomeRow> {
     outcomes.retain(|outcome| scopes.insert(outcome.scope));
     outcomes.reverse();
     outcomes
+}
+
+/// The shards may have been restored to different deployments. Migration passes are not copied, so they begin again.
+fn highest_deployment(from: &Store, shards: &[Restored]) -> Result<Option<AgendaChange>, Failed> {
+    let mut highest: Option<Bytes> = None;
+    for restored in shards {
+        let rows = from.agenda(restored.shard, agenda::DEPLOYMENT_KEY, &[], 1)?.into_iter().map(|(_, row)| row);
+        highest = rows.chain(highest).max_by_key(|row| agenda::deployment_id(row));
+    }
+    Ok(highest.map(agenda::deployment_row))
 }
 
 fn received_by(from: &Store, shard: ShardId) -> Result<ReceivedNumbers, Failed> {

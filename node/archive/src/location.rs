@@ -150,9 +150,12 @@ impl Location {
         Self { layout_version, ..self.clone() }
     }
 
-    /// The same place, for the description of a cluster. Earlier programs would restore its calls and never send them.
-    pub(super) fn for_cluster(&self, count: u16, has_calls: bool) -> Self {
-        if has_calls {
+    /// The same place, for the description of a cluster. Earlier programs would restore its calls and never send them, and would
+    /// show the deltas of its scripted kinds to clients.
+    pub(super) fn for_cluster(&self, count: u16, has_calls: bool, has_scripts: bool) -> Self {
+        if has_scripts {
+            Self { layout_version: pack::LAYOUT_VERSION_OF_SCRIPTS, ..self.clone() }
+        } else if has_calls {
             Self { layout_version: pack::LAYOUT_VERSION_OF_CALLS, ..self.clone() }
         } else {
             self.for_count(count)

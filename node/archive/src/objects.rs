@@ -41,6 +41,9 @@ pub(super) struct Cluster {
     /// True once any shard has made a call.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_calls: bool,
+    /// True once any shard has a deployment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_scripts: bool,
 }
 
 /// Entries of one shard in a log object, whose body has their rows in the order of these headers.

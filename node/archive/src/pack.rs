@@ -3,7 +3,7 @@
 //! | bytes | field |
 //! | --- | --- |
 //! | 8 | `BERTHARC` |
-//! | 1 | layout version: 1; or for objects that describe a cluster, 2 if it has split and 3 if it has made calls. Nothing else differs |
+//! | 1 | layout version: 1; or for objects that describe a cluster, 2 if it has split, 3 if it has made calls, and 4 if it has a deployment. Nothing else differs |
 //! | 1 | 1 if the content is encrypted, else 0 |
 //! | 16 | salt, random; zeros if the content is not encrypted |
 //! | 32 | BLAKE3 of the content |
@@ -25,6 +25,7 @@ const MAGIC: &[u8; 8] = b"BERTHARC";
 pub(super) const LAYOUT_VERSION: u8 = 1;
 pub(super) const LAYOUT_VERSION_OF_SPLITS: u8 = 2;
 pub(super) const LAYOUT_VERSION_OF_CALLS: u8 = 3;
+pub(super) const LAYOUT_VERSION_OF_SCRIPTS: u8 = 4;
 const SALT_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 const PREFIX_BYTES: usize = 8 + 1 + 1 + SALT_BYTES + HASH_BYTES;
@@ -39,7 +40,7 @@ const COMPRESSION_LEVEL: i32 = 3;
 pub enum Error {
     #[error("it is no object of an archive, or it is cut off")]
     Foreign,
-    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_CALLS}")]
+    #[error("it has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_SCRIPTS}")]
     LayoutVersion(u8),
     #[error("it is damaged: its checksum is wrong")]
     Checksum,
@@ -129,7 +130,7 @@ pub(super) fn unpack<H: DeserializeOwned>(name: &str, object: &[u8], key: Option
         return Err(Error::Foreign);
     }
     let (version, is_encrypted) = (rest.get_u8(), rest.get_u8() == 1);
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_CALLS).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_SCRIPTS).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let (salt, hash) = rest.split_at(SALT_BYTES);

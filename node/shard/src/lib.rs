@@ -5,6 +5,7 @@ pub mod derived;
 pub mod executor;
 pub mod group;
 mod key_range;
+pub mod kinds;
 pub mod maintenance;
 pub mod messaging;
 pub mod metrics;
@@ -19,6 +20,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use hashbrown::{HashMap, HashSet};
@@ -33,8 +35,9 @@ use berth_shared::ids::{LogId, ShardId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::message::ReadPosition;
 use berth_shared::seam::Seams;
-use derived::{Definitions, Maintained};
+use derived::Maintained;
 use key_range::Holding;
+use kinds::{Kinds, Program};
 use messaging::agenda;
 use messaging::attempts::Attempts;
 use reads::waiting::Waiting;
@@ -55,8 +58,9 @@ const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;
 #[derive(Debug)]
 pub struct Shard {
     id: ShardId,
-    registry: Arc<Registry>,
-    definitions: Arc<Definitions>,
+    program: Arc<Program>,
+    /// Replaced under the machine's lock.
+    kinds: ArcSwap<Kinds>,
     store: Store,
     seams: Seams,
     machine: Mutex<Machine>,
@@ -99,7 +103,7 @@ impl Shard {
         residency: Arc<Residency>,
         seams: Seams,
     ) -> Result<Arc<Self>, store::Error> {
-        Self::open_with(id, founded, registry, Arc::default(), store, residency, seams)
+        Self::open_with(id, founded, Arc::new(Program::without_derived(registry)), store, residency, seams)
     }
 
     /// Opens the shard as the store has it, in a cluster that was founded with `founded` shards. Blocks while it reads the index and
@@ -107,8 +111,7 @@ impl Shard {
     pub fn open_with(
         id: ShardId,
         founded: u16,
-        registry: Arc<Registry>,
-        definitions: Arc<Definitions>,
+        program: Arc<Program>,
         store: Store,
         residency: Arc<Residency>,
         seams: Seams,
@@ -129,14 +132,17 @@ impl Shard {
             }
         }
         agenda.calls = agenda::CallIndex::load(|scan| store.rows(id, scan))?;
+        let kinds = program.kinds_of(agenda.take_deployment());
+        program.learn(&kinds);
         let mut window: Window = rows.into_iter().collect();
         let loading = residency.loading_filters.lock();
         window.segments = Segments::load(|scan| store.rows(id, scan), residency.keys_bytes_max())?;
-        let mut machine = Machine::new(id, founded, registry, head, window, agenda);
-        machine.derived = Maintained::load(definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
+        let mut machine = Machine::new(id, founded, kinds.registry.clone(), head, window, agenda);
+        machine.derived =
+            Maintained::load(kinds.definitions.clone(), machine.head().applied, |scan| store.rows(id, scan))?;
         let part = machine.head().part;
         machine.derived.follow(part);
-        let shard = Self::of_machine(machine, definitions, store, residency.clone(), seams);
+        let shard = Self::of_machine(machine, program, kinds, store, residency.clone(), seams);
         residency.fit_filters();
         drop(loading);
         Ok(shard)
@@ -145,15 +151,16 @@ impl Shard {
     /// The caller must not hold a shard's lock.
     fn of_machine(
         machine: Machine,
-        definitions: Arc<Definitions>,
+        program: Arc<Program>,
+        kinds: Arc<Kinds>,
         store: Store,
         residency: Arc<Residency>,
         seams: Seams,
     ) -> Arc<Self> {
         let shard = Arc::new(Self {
             id: machine.shard,
-            registry: machine.registry.clone(),
-            definitions,
+            program,
+            kinds: ArcSwap::new(kinds),
             store,
             seams,
             holding: Holding::new(machine.part()),
@@ -180,15 +187,6 @@ impl Shard {
 
     pub fn id(&self) -> ShardId {
         self.id
-    }
-
-    pub fn registry(&self) -> &Arc<Registry> {
-        &self.registry
-    }
-
-    /// The feeds and indexes that this node declares.
-    pub fn definitions(&self) -> &Arc<Definitions> {
-        &self.definitions
     }
 
     /// Locks the machine. Hold the lock only briefly, and never across an await.
@@ -254,10 +252,9 @@ impl Shard {
         while !missing.is_empty() {
             let announced = Announced::new(self, missing);
             let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
-            let (store, registry, id) = (self.store.clone(), self.registry.clone(), self.id);
-            let definitions = self.definitions.clone();
-            let read =
-                self.read_all(&keys, move |keys| refold::read(&store, &registry, &definitions, id, keys)).await?;
+            let (store, kinds, id) = (self.store.clone(), self.kinds(), self.id);
+            let read = move |keys: &[EntityKey]| refold::read(&store, &kinds.registry, &kinds.definitions, id, keys);
+            let read = self.read_all(&keys, read).await?;
             if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
                 drop(announced);
                 refolding = Some(self.refolding.lock().await);
@@ -336,6 +333,7 @@ impl Shard {
 
     async fn apply_records(&self, log_id: LogId, batch: &Arc<Batch>) -> io::Result<Applied> {
         self.store.room().await.map_err(io::Error::other)?;
+        let _kinds = self.prepare_deployment(batch).await;
         let _turn = self.prepare_derived(batch).await.map_err(io::Error::other)?;
         // Only this task applies, so a loaded entity stays current even if it is passivated again meanwhile. A resident entity
         // may be passivated during a load, and is then loaded in the next turn. There are few turns, because loaded entities
@@ -356,6 +354,7 @@ impl Shard {
                     }
                     let (applied, changes) = machine.apply(log_id, batch, on_disk, self.residency.tick());
                     self.hand_over(changes)?;
+                    self.follow_deployment(&mut machine)?;
                     self.report(&machine);
                     break (applied, machine.window.segments.take_has_grown());
                 }

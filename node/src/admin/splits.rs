@@ -109,7 +109,7 @@ impl Splits {
         }
         if let Some(doubled) = doubled.filter(|_| view.outcome == Outcome::Started) {
             let reason = "an operator or a gateway asked for them";
-            let adopted = system::adopt(&doubled, reason, &system.mailbox, system.shard.registry(), &self.seams).await;
+            let adopted = system::adopt(&doubled, reason, &system.mailbox, &system.shard.registry(), &self.seams).await;
             adopted.map_err(|error| unknown_outcome(&error))?;
             tracing::info!(epoch = doubled.epoch, from = view.from, to = view.to, "the plan has more shards: {reason}");
             // The operator's next look at this node must show the new plan.

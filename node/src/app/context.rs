@@ -23,6 +23,7 @@ use crate::cluster::regions::KnownRegions;
 use crate::cluster::system;
 use crate::cluster::version::NodeVersions;
 use crate::config::Config;
+use crate::deployments::Deployments;
 use crate::error::Error;
 use crate::health::gather::Gatherer;
 use crate::health::{clocks, observe};
@@ -56,6 +57,7 @@ pub(super) struct NodeContext {
     pub(super) moves: Arc<Moves>,
     pub(super) splits: Arc<Splits>,
     pub(super) calls: Operations,
+    pub(super) deployments: Arc<Deployments>,
     pub(super) clock: Arc<NodeClock>,
     pub(super) versions: Arc<NodeVersions>,
     pub(super) incarnations: Arc<Incarnations>,
@@ -107,7 +109,7 @@ impl NodeContext {
     ) -> Result<Self, Error> {
         let (config, seams) = (&node.config, &node.seams);
         let is_restoring = config.archive.restore.is_some() && identity.record().is_some() && !identity.founded;
-        let readings = Readings { archive: Arc::new(Mutex::new(node.archive_facts(&identity))), ..Readings::default() };
+        let readings = readings(node, &identity);
         let stored_identity = Arc::new(StoredIdentity::new(&node.disk, identity.clone()));
         let standing = standing(node, identity, links.clone());
         let residency = Residency::with_keys(config.shard.resident_bytes_max.as_usize(), config.shard.keys_bytes());
@@ -126,8 +128,7 @@ impl NodeContext {
         let parts = Parts {
             node: links.node,
             executor: executor_config(config, cluster, links.shard_table.founded(), &versions, &clock),
-            registry: node.registry.clone(),
-            definitions: node.definitions.clone(),
+            program: node.program.clone(),
             system_registry: Arc::new(system::registry()?),
             journal: journal.clone(),
             store: store.clone(),
@@ -147,6 +148,7 @@ impl NodeContext {
         let replicas = Arc::new(Replicas::new(parts, is_restoring));
         Ok(Self {
             cluster,
+            deployments: deployments(node, &links, &versions),
             calls: Operations::new(links.clone(), node.endpoints.clone(), seams.clone()),
             links,
             standing,
@@ -184,7 +186,8 @@ impl NodeContext {
         observe::shards(metrics, &self.standing.owners, shard_table);
         observe::agendas(metrics, shard_table, &node.seams);
         self.calls.survey.observe(&metrics.page);
-        observe::derived(metrics, &node.definitions, shard_table);
+        observe::derived(metrics, &node.program.own().definitions, shard_table);
+        self.deployments.observe(&metrics.page);
         observe::residency(metrics, &self.residency);
         observe::conflicts(metrics, &self.standing.conflicts);
         observe::moves(metrics, &self.moves);
@@ -200,6 +203,8 @@ impl NodeContext {
         notices.of_messages(shard_table, &config.shard, &node.seams);
         let survey = self.calls.survey.clone();
         notices.of_calls(move || survey.notice());
+        let deployments = self.deployments.clone();
+        notices.of_deployments(move || Some(deployments.notices().join("; ")).filter(|text| !text.is_empty()));
         notices.of_clock(&self.clock, shard_table);
         notices.of_idempotency_keys(shard_table, &config.shard, &self.versions.committed);
         notices.of_key_filters(&self.residency);
@@ -210,6 +215,11 @@ impl NodeContext {
         notices.of_lost_quorums(shard_table, &node.admin_url);
         notices.of_installation(config.bootstrap().installation, self.cluster);
     }
+}
+
+fn readings(node: &Node, identity: &Identity) -> Readings {
+    let (archive, deployment) = (Arc::new(Mutex::new(node.archive_facts(identity))), Some(node.program.watch_newest()));
+    Readings { archive, deployment, ..Readings::default() }
 }
 
 fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
@@ -235,6 +245,17 @@ fn standing(node: &Node, identity: Identity, links: Links) -> Arc<Standing> {
         facts_changed: Arc::default(),
         identity,
         links,
+    })
+}
+
+fn deployments(node: &Node, links: &Links, versions: &NodeVersions) -> Arc<Deployments> {
+    Arc::new(Deployments {
+        program: node.program.clone(),
+        config: node.config.clone(),
+        links: links.clone(),
+        committed: versions.committed.clone(),
+        turn: tokio::sync::Mutex::default(),
+        seams: node.seams.clone(),
     })
 }
 

@@ -90,7 +90,8 @@ async fn begin(
     tracing: Tracing,
 ) -> Result<Handle, Error> {
     let seams = seams.with_round_trip(config.cluster.round_trip());
-    let (registry, definitions) = definitions::declare(&config, registry)?;
+    let program = Arc::new(definitions::declare(&config, registry)?);
+    let registry = program.own().registry.clone();
     // These seams secure connections between pods. The admin port uses the plain ones and TLS of its own.
     let (peer, peer_seams) = std::mem::take(&mut config.peer).start(&seams).await?;
     config.peer = peer;
@@ -110,8 +111,8 @@ async fn begin(
     let admin_url = notices::admin_url(&admin_address, config.address(), is_encrypted);
     let running = Node {
         config,
-        registry: Arc::new(registry),
-        definitions,
+        registry,
+        program,
         endpoints,
         disk: disk.clone(),
         membership,

@@ -20,15 +20,16 @@ use crate::entity::Registry;
 use crate::health::disk_space;
 use crate::lifecycle::stage::Stage;
 use crate::metrics::Metrics;
-use crate::shard::derived::Definitions;
+use crate::shard::kinds::Program;
 use crate::shard::messaging::calls::Endpoints;
 use crate::transport::peers::Peers;
 
 /// Dependencies of a node in every stage.
 pub(crate) struct Node {
     pub(crate) config: Config,
+    /// The program's own kinds.
     pub(crate) registry: Arc<Registry>,
-    pub(crate) definitions: Arc<Definitions>,
+    pub(crate) program: Arc<Program>,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) membership: Arc<dyn membership::Engine>,
@@ -109,7 +110,8 @@ impl Node {
             agenda_is_full: false,
             is_stopping: false,
             // Until the replicas are open and tell otherwise.
-            is_building: !self.definitions.is_empty(),
+            is_building: !self.program.own().definitions.is_empty(),
+            deployment: None,
             splits: membership::SplitGossip::default(),
             led: Vec::new(),
             system: None,

@@ -33,6 +33,7 @@ use crate::service::backlog::Backlog;
 pub(super) fn as_member(node: &Node, context: &NodeContext) {
     announce(node, context);
     measure_links(node, context);
+    node.while_running(context.deployments.clone().pull());
     let (standing, deadline) = (context.standing.clone(), node.config.cluster.drain_deadline.0);
     node.while_running(drain::when_asked(node.drain.clone(), standing, deadline, &node.metrics, node.seams.clone()));
     node.while_running(system_shard::run(
@@ -50,7 +51,7 @@ pub(super) fn as_host(node: &Node, context: &NodeContext, archives: &Archives) -
     compact(node, context);
     renew_states(node, context);
     let (trust, interval) = (context.clock.trust.clone(), node.config.store.forced_trim_interval);
-    node.while_running(retention::run(node.registry.clone(), shard_table.clone(), trust, interval, seams.clone()));
+    node.while_running(retention::run(node.program.clone(), shard_table.clone(), trust, interval, seams.clone()));
     node.while_running(recounting::run(shard_table.clone(), seams.clone()));
     maintain_derived(node, context);
     let archiving = archive(node, context, archives);
@@ -141,7 +142,8 @@ pub(super) fn serve(
         cluster: context.cluster,
         seams: node.seams.clone(),
         tracing: node.tracing,
-        registry: node.registry.clone(),
+        program: node.program.clone(),
+        deployments: context.deployments.clone(),
         shard_table: context.links.shard_table.clone(),
         owners: context.standing.owners.clone(),
         metrics: node.metrics.clone(),
@@ -249,7 +251,7 @@ fn maintain_derived(node: &Node, context: &NodeContext) {
         let (registry, page) = (node.registry.clone(), node.metrics.page.clone());
         node.while_running(consumers::run(registry, context.links.shard_table.clone(), page, node.seams.clone()));
     }
-    let (definitions, committed) = (node.definitions.clone(), context.versions.committed.clone());
+    let (definitions, committed) = (node.program.own().definitions.clone(), context.versions.committed.clone());
     if committed.allows(ClusterVersion::INDEX_RANGES) {
         definitions.separate_halves();
     } else {
@@ -260,7 +262,7 @@ fn maintain_derived(node: &Node, context: &NodeContext) {
     }
     let facts_changed = context.standing.facts_changed.clone();
     let backfill = Backfill {
-        definitions: node.definitions.clone(),
+        definitions: node.program.own().definitions.clone(),
         shard_table: context.links.shard_table.clone(),
         disk_is_low: context.standing.disk_is_low.clone(),
         announce: Box::new(move || facts_changed.notify_one()),
@@ -268,9 +270,7 @@ fn maintain_derived(node: &Node, context: &NodeContext) {
         forced_pause: node.config.store.forced_backfill_pause,
         seams: node.seams.clone(),
     };
-    if backfill.is_needed() {
-        node.while_running(backfill.run());
-    }
+    node.while_running(backfill.run());
 }
 
 /// Starts to archive the shards that this node owns.

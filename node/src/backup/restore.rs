@@ -194,13 +194,14 @@ impl Restore<'_> {
             && self.config.bootstrap().installation.zip(archived).is_some_and(|(own, archived)| own.fits(archived))
     }
 
-    /// Raises the cluster version at once if the restored shards have keys on disk, sequence numbers or calls. Otherwise a rollback would
+    /// Raises the cluster version at once if the restored shards have keys on disk, sequence numbers, calls or a deployment. Otherwise a rollback would
     /// be allowed while an older program holds the version back, and that program would not see them and would run retries again.
     async fn require_version_of_rows(&self, shards: &[ShardId]) -> Result<(), Error> {
-        let formats: [(store::Table, &'static [u8], ClusterVersion); 3] = [
+        let formats: [(store::Table, &'static [u8], ClusterVersion); 4] = [
             (store::Table::Segment, &store::keys::Segment::PREFIX, ClusterVersion::KEYS_ON_DISK),
             (store::Table::Agenda, &[crate::record::SEQUENCE_LANE], ClusterVersion::SEQUENCES),
             (store::Table::Agenda, &[crate::record::CALL_LANE], ClusterVersion::CALLS),
+            (store::Table::Agenda, agenda::DEPLOYMENT_KEY, ClusterVersion::SCRIPTS),
         ];
         for (table, prefix, version) in formats {
             let (store, shards) = (self.store.clone(), shards.to_vec());

@@ -4,6 +4,7 @@ mod archive;
 mod cluster;
 mod derived;
 mod endpoints;
+mod scripts;
 mod shard;
 mod storage;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use archive::{ArchiveConfig, Restore};
 pub use cluster::{ClusterConfig, SplitMode};
 pub use derived::{FeedConfig, IndexConfig, QueryConfig};
 pub use endpoints::{EndpointConfig, HeaderConfig};
+pub use scripts::ScriptsConfig;
 pub use shard::ShardConfig;
 pub use storage::{JournalConfig, StoreConfig};
 
@@ -73,6 +75,7 @@ pub struct Config {
     pub query: QueryConfig,
     /// The HTTP servers that kinds may call, by name.
     pub endpoints: BTreeMap<String, EndpointConfig>,
+    pub scripts: ScriptsConfig,
     pub journal: JournalConfig,
     pub store: StoreConfig,
     pub archive: ArchiveConfig,
@@ -103,6 +106,7 @@ impl Default for Config {
             indexes: Vec::new(),
             query: QueryConfig::default(),
             endpoints: BTreeMap::new(),
+            scripts: ScriptsConfig::default(),
             journal: JournalConfig::default(),
             store: StoreConfig::default(),
             archive: ArchiveConfig::default(),
@@ -209,6 +213,7 @@ impl Validate for Config {
         nested("feed", &self.feed)?;
         nested("query", &self.query)?;
         endpoints::validate(&self.endpoints)?;
+        nested("scripts", &self.scripts)?;
         nested("journal", &self.journal)?;
         nested("store", &self.store)?;
         nested("archive", &self.archive)?;

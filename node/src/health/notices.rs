@@ -67,6 +67,10 @@ impl Notices {
         self.0.lock().push(Box::new(move || found.notice()));
     }
 
+    pub(crate) fn of_deployments(&self, notice: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        self.0.lock().push(Box::new(notice));
+    }
+
     pub(crate) fn of_keys(&self, guard: &Arc<Guard>) {
         let guard = guard.clone();
         self.0.lock().push(Box::new(move || guard.faults().first().map(ToString::to_string)));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::seam::{BootInstant, Seams};
+use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::report::{Load, Member, NodeState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -40,6 +41,8 @@ pub(crate) struct Readings {
     pub(crate) disk_takes_removals: Arc<AtomicBool>,
     pub(crate) stored_size: StoredSize,
     pub(crate) archive: Arc<Mutex<ArchiveGossip>>,
+    /// The highest deployment that the node knows.
+    pub(crate) deployment: Option<watch::Receiver<DeploymentId>>,
 }
 
 /// Publishes this node's facts until dropped.
@@ -112,6 +115,7 @@ pub(crate) fn facts(
         agenda_is_full: messages::is_full(&standing.links.shard_table, &config.shard),
         is_stopping: standing.stops.load(Ordering::Relaxed) && state != NodeState::Leaving,
         is_building: backfill::building(&standing.links.shard_table) > 0,
+        deployment: readings.deployment.as_ref().map(|newest| *newest.borrow()).filter(|id| id.number > 0),
         splits: SplitGossip {
             counts: standing.links.split_parts().into_iter().map(|part| (part.shard(), part.count())).collect(),
             planned: standing.links.plans.newest().filter(|plan| plan.is_doubled()).map(|plan| plan.shards()),

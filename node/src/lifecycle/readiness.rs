@@ -224,6 +224,7 @@ mod tests {
                 agenda_is_full: false,
                 is_stopping: false,
                 is_building: false,
+                deployment: None,
                 splits: crate::cluster::membership::SplitGossip::default(),
                 led: led.collect(),
                 system: None,

@@ -20,6 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const STEPS_PER_TURN: usize = 64;
 
 pub(crate) struct Backfill {
+    /// The program's own. Those of deployments share their activity.
     pub(crate) definitions: Arc<Definitions>,
     pub(crate) shard_table: Arc<ShardTable>,
     /// While it is set, nothing is built, because a node ends when its disk is full.
@@ -37,13 +38,8 @@ pub(crate) fn building(shard_table: &ShardTable) -> usize {
 }
 
 impl Backfill {
-    /// False if the node has neither definitions nor rows of former ones. No work can come up later then.
-    pub(crate) fn is_needed(&self) -> bool {
-        !self.definitions.is_empty() || !self.due().is_empty()
-    }
-
     pub(crate) async fn run(self) {
-        let mut was_building = false;
+        let (mut was_building, mut has_worked) = (false, false);
         loop {
             let replicas = building(&self.shard_table);
             if std::mem::replace(&mut was_building, replicas > 0) != was_building {
@@ -55,11 +51,14 @@ impl Backfill {
             }
             let due = self.due();
             if due.is_empty() {
-                if self.definitions.is_empty() {
-                    return tracing::info!("the rows of the former feed and indexes are removed");
+                let is_bare = || self.shard_table.all().iter().all(|hosted| hosted.shard.definitions().is_empty());
+                if std::mem::take(&mut has_worked) && is_bare() {
+                    tracing::info!("the rows of the former feed and indexes are removed");
                 }
                 self.definitions.activity.work.notified().await;
-            } else if !self.advance_one(due).await {
+            } else if self.advance_one(due).await {
+                has_worked = true;
+            } else {
                 self.seams.spawner.sleep(RETRY_PAUSE).await;
             }
         }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use berth_shared::seam::Seams;
 
-use crate::entity::{Registry, Retention};
+use crate::entity::Retention;
+use crate::shard::kinds::Program;
 use crate::shard::state::time::{SharedTrust, Trust};
 use crate::shard::table::ShardTable;
 
@@ -15,17 +16,12 @@ const INTERVAL: Duration = Duration::from_secs(900);
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) async fn run(
-    registry: Arc<Registry>,
+    program: Arc<Program>,
     shard_table: Arc<ShardTable>,
     trust: Arc<SharedTrust>,
     forced_interval: Option<Duration>,
     seams: Seams,
 ) {
-    let kinds = registry.iter().map(|kind| (kind.name(), kind.retention()));
-    let kinds: Vec<_> = kinds.filter(|(_, retention)| *retention != Retention::Forever).collect();
-    if kinds.is_empty() {
-        return;
-    }
     loop {
         seams.spawner.sleep(forced_interval.unwrap_or(INTERVAL)).await;
         // By a clock that is far ahead, events would be removed early.
@@ -33,10 +29,11 @@ pub(crate) async fn run(
             continue;
         }
         for hosted in shard_table.all() {
-            for (kind, retention) in &kinds {
+            for kind in hosted.shard.registry().iter().map(|kind| kind.name()) {
                 let mut after = Some(String::new());
-                while let Some(last) = after {
-                    after = match hosted.shard.trim_histories(kind, *retention, last).await {
+                // Looked up for each step, because a deployment may have lengthened it.
+                while let Some((last, retention)) = after.zip(retention_of(&program, kind)) {
+                    after = match hosted.shard.trim_histories(kind, retention, last).await {
                         Ok(after) => after,
                         Err(error) => {
                             // Such as while a snapshot is installed.
@@ -49,4 +46,9 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// `None` if the kind keeps its events for ever.
+fn retention_of(program: &Program, kind: &str) -> Option<Retention> {
+    Some(program.newest().registry.get(kind)?.retention()).filter(|retention| *retention != Retention::Forever)
 }

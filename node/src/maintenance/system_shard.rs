@@ -50,7 +50,7 @@ fn begin(
     until: &CancellationToken,
 ) {
     system::follow(hosted.shard.clone(), links.plans.clone(), seams, until.clone());
-    let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry().clone());
+    let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry());
     if let Some(record) = identity.record().filter(|_| !identity.founded).cloned() {
         let plan = links.plans.watch();
         let (group, mailbox, registry) = (group.clone(), mailbox.clone(), registry.clone());

@@ -48,7 +48,7 @@ pub(crate) async fn run(
         // A node that does not lead has not asked everybody, so its wait begins when it leads.
         let settled = settling.observe(if leader.is_some() { &reports } else { &[] }, seams.clock.now(), settle_time);
         if let Some((version, leader)) = settled.filter(|version| !versions.committed.allows(*version)).zip(leader)
-            && let Err(error) = system::raise_version(version, &leader.mailbox, leader.shard.registry(), &seams).await
+            && let Err(error) = system::raise_version(version, &leader.mailbox, &leader.shard.registry(), &seams).await
         {
             tracing::info!(%version, "the cluster version is not committed yet: {error}");
         }

@@ -33,9 +33,9 @@ use crate::recovery::survey::Holding;
 use crate::recovery::{self, Recovered};
 use crate::replicas::claims::{Claim, Claims};
 use crate::service::owners::Owners;
-use crate::shard::derived::Definitions;
 use crate::shard::executor::{self, Executor};
 use crate::shard::group::Group;
+use crate::shard::kinds::Program;
 use crate::shard::messaging::calls::{CallRelay, Endpoints};
 use crate::shard::messaging::mailbox::InternalMailbox;
 use crate::shard::messaging::relay::{MessageTransport, OutboxRelay};
@@ -52,8 +52,7 @@ pub(crate) struct Parts {
     pub(crate) node: NodeId,
     pub(crate) executor: executor::Config,
     /// Kinds of the user's entities.
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) definitions: Arc<Definitions>,
+    pub(crate) program: Arc<Program>,
     pub(crate) system_registry: Arc<Registry>,
     pub(crate) journal: Journal,
     pub(crate) store: Store,
@@ -140,13 +139,13 @@ impl Replicas {
             // An earlier deletion of this replica has failed halfway.
             crate::replica_files::delete_replica(journal, store, id).await?;
         }
-        let (registry, definitions) = match id {
-            SYSTEM_SHARD => (self.parts.system_registry.clone(), Arc::default()),
-            _ => (self.parts.registry.clone(), self.parts.definitions.clone()),
+        let program = match id {
+            SYSTEM_SHARD => Arc::new(Program::without_derived(self.parts.system_registry.clone())),
+            _ => self.parts.program.clone(),
         };
-        let (of, store, residency, kinds) = (registry, store.clone(), residency.clone(), seams.clone());
+        let (store, residency, of_shard) = (store.clone(), residency.clone(), seams.clone());
         let founded = self.parts.shard_table.founded();
-        let open = move || Shard::open_with(id, founded, of, definitions, store, residency, kinds);
+        let open = move || Shard::open_with(id, founded, program, store, residency, of_shard);
         let shard = seams.spawner.blocking(open).await?;
         let voters: Vec<(NodeId, String)> = voters.iter().map(|m| (m.node, m.address.clone())).collect();
         let group = groups.start(shard.clone(), journal.clone(), &voters, is_first).await?;
@@ -157,18 +156,18 @@ impl Replicas {
     /// Starts the tasks of a replica whose group runs, and lets requests reach it.
     fn host(&self, shard: Arc<Shard>, group: Arc<dyn Group>) {
         let Parts { seams, executor, .. } = &self.parts;
-        let (id, registry) = (shard.id(), shard.registry().clone());
+        let id = shard.id();
         let batches = self.parts.batches.clone();
         let executor::Handle { mailbox, internal, pause } =
             Executor::start(executor.clone(), shard.clone(), group.clone(), batches, seams.clone());
         let internal = InternalMailbox {
-            registry: registry.clone(),
+            shard: shard.clone(),
             sender: internal,
             seams: seams.clone(),
             runs_kinds: self.parts.runs_agenda,
             version: executor.version.clone(),
         };
-        let reader = Reader { shard: shard.clone(), group: group.clone(), registry };
+        let reader = Reader { shard: shard.clone(), group: group.clone() };
         if id != SYSTEM_SHARD {
             self.parts.owners.follow(shard.clone(), &group, seams);
             if self.parts.runs_agenda {
@@ -180,7 +179,7 @@ impl Replicas {
         }
         self.opened.lock().insert(id, seams.clock.now());
         self.parts.shard_table.add(Replica { shard, group, reader, mailbox, internal, pause });
-        self.parts.definitions.activity.work.notify_one();
+        self.parts.program.own().definitions.activity.work.notify_one();
     }
 
     fn hosted(&self, shard: ShardId) -> Option<Arc<Replica>> {

@@ -10,6 +10,7 @@ use berth_shared::seam::{BootInstant, Clock};
 
 use super::owners::Owners;
 use super::{refuse, send};
+use crate::entity::script::shown_slice;
 use crate::record::metadata;
 use crate::shard::reads::polling::Polled;
 use crate::shard::reads::reader::{EntityState, Error, Reader};
@@ -60,7 +61,7 @@ impl Answering {
                     version: event.version,
                     event_type: std::str::from_utf8(&event.event_type).unwrap_or_default(),
                     time_micros: event.time_micros,
-                    data: &event.data,
+                    data: shown_slice(&event.data),
                     principal: &causes.principal,
                     causation: &causes.cause,
                     traceparent: &causes.traceparent,

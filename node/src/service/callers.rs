@@ -106,7 +106,11 @@ impl Service {
 
     fn access(&self, kind: &str) -> Result<Arc<Access>, Refused> {
         self.check_cluster()?;
-        let known = self.registry.get(kind).ok_or_else(|| (Code::UnknownKind, "there is no such kind".to_owned()))?;
+        let known = self
+            .registry()
+            .get(kind)
+            .cloned()
+            .ok_or_else(|| (Code::UnknownKind, "there is no such kind".to_owned()))?;
         let closed = || forbidden(format!("the kind {kind} has no ACCESS rules, so the role use allows nothing there"));
         known.access().cloned().ok_or_else(closed)
     }
@@ -119,7 +123,8 @@ impl Service {
 
     /// The descriptions of the kinds that have rules, as their users see them.
     pub(super) fn shown_kinds(&self) -> Vec<u8> {
-        let shown: Vec<&[u8]> = self.registry.iter().filter_map(|kind| Some(&**kind.access()?.description())).collect();
+        let registry = self.registry();
+        let shown: Vec<&[u8]> = registry.iter().filter_map(|kind| Some(&**kind.access()?.description())).collect();
         [b"[", &*shown.join(&b','), b"]"].concat()
     }
 

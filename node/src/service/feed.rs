@@ -11,6 +11,7 @@ use berth_shared::seam::BootInstant;
 
 use super::owners::Owners;
 use super::{OTHER_SHARDS, Service, refuse, send};
+use crate::entity::script::shown_slice;
 use crate::record::metadata::{self, Fields};
 use crate::shard::derived::Definitions;
 use crate::shard::reads::feed::{Entry, FeedFilter, RangeScan, Request, Status};
@@ -23,9 +24,9 @@ impl Service {
         }
         let readers: Vec<_> =
             ranges.iter().map(|range| self.shard_table.get(range.shard).map(|hosted| hosted.reader.clone())).collect();
-        // All replicas of a node have the same definitions. Without any, the gateway is sent to the owners.
-        if let Some(reader) = readers.iter().flatten().next()
-            && let Err((code, detail)) = self.check_selection(&selection, reader.shard.definitions())
+        // Without any replica, the gateway is sent to the owners.
+        if readers.iter().any(Option::is_some)
+            && let Err((code, detail)) = self.check_selection(&selection, &self.program.newest().definitions)
         {
             return refuse(reply, code, &detail);
         }
@@ -41,7 +42,7 @@ impl Service {
         let wanted = FeedFilter { cluster, selection, view, limit, bytes_max };
         let mut request = Request::new(wanted, parts.collect(), horizons, self.seams.clone());
         let (owners, given_up) = (self.owners.clone(), reply.given_up());
-        let upcasting = upcasts.then(|| self.registry.clone());
+        let upcasting = upcasts.then(|| self.registry());
         self.spawn_until(deadline, async move {
             let _place = place;
             match given_up.run_until_cancelled(Box::pin(request.read(wait))).await {
@@ -75,7 +76,7 @@ impl Service {
             return Err((Code::NoFeed, detail.to_owned()));
         }
         for kind in selection.kinds.keys() {
-            if self.registry.get(kind).is_none() {
+            if self.registry().get(kind).is_none() {
                 return Err((Code::UnknownKind, format!("there is no kind {kind}")));
             }
             if !definitions.is_in_feed(kind) {
@@ -143,7 +144,7 @@ fn convert_entry<'a>(entry: &'a Entry, causes: &'a Fields<'_>) -> feed::Entry<'a
     let events = entry.events.iter().map(|event| Body {
         version: event.version,
         event_type: std::str::from_utf8(&event.event_type).unwrap_or_default(),
-        data: &event.data,
+        data: shown_slice(&event.data),
     });
     feed::Entry {
         kind: entry.key.kind(),

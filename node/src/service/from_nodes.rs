@@ -80,6 +80,14 @@ impl Service {
                 let answer = (self.agendas)(ask);
                 self.seams.spawner.spawn(async move { send(reply, &answer.await) });
             }
+            Ok(NodeRequest::Deployment) => send(reply, &&self.program.newest().stored[..]),
+            Ok(NodeRequest::Deployed(row)) => {
+                let (deployments, row) = (self.deployments.clone(), payload.slice_ref(row));
+                self.seams.spawner.spawn(async move {
+                    deployments.take(row).await;
+                    send(reply, &());
+                });
+            }
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }

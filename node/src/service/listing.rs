@@ -45,7 +45,7 @@ impl Service {
         if let Err(error) = key::check_prefix(list.prefix).and_then(|()| key::check_prefix(list.after)) {
             return refuse(reply, Code::InvalidRequest, &error.to_string());
         }
-        if self.registry.get(list.kind).is_none() {
+        if self.registry().get(list.kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();

@@ -45,6 +45,7 @@ use crate::cluster::plan::Plan;
 use crate::cluster::plans::Plans;
 use crate::cluster::reconcile::Admission;
 use crate::cluster::version::NodeVersions;
+use crate::deployments::Deployments;
 use crate::entity::Registry;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
@@ -52,6 +53,7 @@ use crate::raft::Groups;
 use crate::record::KeyOrigin;
 use crate::recovery::survey::Holding;
 use crate::report::Reporter;
+use crate::shard::kinds::Program;
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::polling::Poll;
 use crate::shard::reads::reader::Reader;
@@ -76,7 +78,8 @@ pub struct Service {
     pub cluster: ClusterId,
     pub seams: Seams,
     pub tracing: Tracing,
-    pub registry: Arc<Registry>,
+    pub program: Arc<Program>,
+    pub deployments: Arc<Deployments>,
     pub shard_table: Arc<ShardTable>,
     pub owners: Arc<Owners>,
     pub metrics: Metrics,
@@ -230,7 +233,11 @@ impl Service {
                 let answer = (self.agendas)(ask);
                 self.seams.spawner.spawn(async move { send(reply, &Response::Agenda(answer.await)) });
             }
-            Request::Kinds => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
+            Request::Deployment(ask) => {
+                let answer = self.deployments.clone().answer(ask);
+                self.seams.spawner.spawn(async move { send(reply, &Response::Deployment(answer.await)) });
+            }
+            Request::Kinds => send(reply, &Response::Kinds { json: &self.registry().descriptions() }),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
             Request::Notices => send(reply, &Response::Notices((self.notices)())),
@@ -243,6 +250,11 @@ impl Service {
                 refuse(reply, Code::InvalidRequest, "the request does not decode");
             }
         }
+    }
+
+    /// The kinds of the highest deployment that the node knows. A shard may have an earlier one for a moment.
+    fn registry(&self) -> Arc<Registry> {
+        self.program.newest().registry.clone()
     }
 
     /// Span of a request; disabled if traces are not exported.
@@ -266,7 +278,7 @@ impl Service {
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
-        if self.registry.get(kind).is_none() {
+        if self.registry().get(kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
@@ -312,7 +324,7 @@ impl Service {
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
-        if self.registry.get(kind).is_none() {
+        if self.registry().get(kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
@@ -343,7 +355,7 @@ impl Service {
             };
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
             let polled = match upcasts {
-                true => polled.and_then(|polled| upcast::page(&answering.reader.registry, &key, polled)),
+                true => polled.and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled)),
                 false => polled,
             };
             let polled = match user {

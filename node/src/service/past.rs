@@ -50,7 +50,7 @@ impl Service {
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
             return self.refuse_unlocated(shard, kind, id, reply);
         };
-        if self.registry.get(kind).is_none() {
+        if self.registry().get(kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         self.metrics.reads.increment();
@@ -91,7 +91,7 @@ impl Service {
         time_micros: u64,
         deadline: BootInstant,
     ) -> Result<Passed, Box<Response<'static>>> {
-        let kind = self.registry.get(key.kind()).ok_or(Response::WrongOwner { owner: None })?.clone();
+        let kind = self.registry().get(key.kind()).ok_or(Response::WrongOwner { owner: None })?.clone();
         if self.journal.is_full() {
             return Err(refusal(Code::Overloaded, "the node's journal is full").into());
         }

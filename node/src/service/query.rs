@@ -22,7 +22,8 @@ impl Service {
         let (Request::Catalog { kind }
         | Request::Page { selection: Selection { kind, .. }, .. }
         | Request::Totals { selection: Selection { kind, .. }, .. }) = &request;
-        let Some(schema) = self.registry.get(kind).map(|kind| kind.state_schema()) else {
+        let registry = self.registry();
+        let Some(schema) = registry.get(kind).map(|kind| kind.state_schema()) else {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         };
         let now = self.seams.clock.now();
@@ -38,12 +39,13 @@ impl Service {
                 let prepared = self.prepare(&selection, &[], now + time / 2, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
+                    let state_version = query.plan.deployed_version();
                     let mut page = query.page(paging).await?;
                     complete(&mut page.coverage, not_hosted, &owners, user.as_ref());
                     if let Some(user) = user {
                         page.entities.iter_mut().for_each(|entity| user.reduce(&mut entity.state));
                     }
-                    Ok(Answer::Page(page))
+                    Ok(Answer::Page(page).at(state_version))
                 };
                 let span = self.span("query", &selection.traceparent);
                 self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
@@ -53,11 +55,12 @@ impl Service {
                 let prepared = self.prepare(&selection, &aggregates.group, now + time * 9 / 10, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
+                    let state_version = query.plan.deployed_version();
                     let first = query.shards.first();
                     let rows_max = first.map_or(0, |(reader, ..)| reader.shard.definitions().query_rows_max());
                     let mut totals = query.totals(aggregates, rows_max).await?;
                     complete(&mut totals.coverage, not_hosted, &owners, user.as_ref());
-                    Ok(Answer::Totals(totals))
+                    Ok(Answer::Totals(totals).at(state_version))
                 };
                 let span = self.span("totals", &selection.traceparent);
                 self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
@@ -66,7 +69,7 @@ impl Service {
     }
 
     fn catalog(&self, kind: &str, schema: String, user: Option<EndUser>, deadline: BootInstant, reply: Reply) {
-        let Some(indexes) = self.registry.indexes(kind).cloned() else {
+        let Some(indexes) = self.registry().indexes(kind).cloned() else {
             return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })));
         };
         let readers = self.shard_table.all().iter().map(|hosted| hosted.reader.clone()).collect();
@@ -90,7 +93,7 @@ impl Service {
         let parts = self.parts(selection.parts.iter().map(|(part, _)| *part));
         let parts = parts.ok_or_else(|| Error::Invalid(OTHER_SHARDS.to_owned()))?;
         key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
-        let plan = Plan::new(&self.registry, selection)?;
+        let plan = Plan::new(&self.registry(), selection)?;
         plan.check_distinct(group)?;
         if plan.has_array_or_in() && !self.versions.committed.allows(ClusterVersion::ARRAYS_AND_IN) {
             return Err(Error::NeedsUpdate);
@@ -132,7 +135,7 @@ fn answer(reply: Reply, result: Result<Answer, Error>) {
         Error::Invalid(_) => Code::InvalidRequest,
         Error::NoIndex(_) | Error::OpenArray(_) => Code::NoIndex,
         Error::NeedsUpdate => Code::NeedsUpdate,
-        Error::Building { .. } => Code::Building,
+        Error::Building { .. } | Error::Migrating { .. } => Code::Building,
         Error::TooManyGroups | Error::TooManyBytes(_) | Error::TooManyRows(_) | Error::TooSlow(_) => Code::TooBroad,
         Error::Late => Code::Overloaded,
         Error::Store(error) => {

@@ -23,7 +23,7 @@ impl Service {
         gateway: ClusterVersion,
     ) -> Option<Response<'static>> {
         let is_early = || !self.versions.committed.allows(ClusterVersion::REPLICATED_KINDS);
-        let is_replicated = |kind| self.registry.get(kind).map(|kind| kind.is_replicated());
+        let is_replicated = |kind| self.registry().get(kind).map(|kind| kind.is_replicated());
         let is_refused = match request {
             Request::Replica { kind, .. }
             | Request::Merge(Execute { kind, .. })
@@ -93,7 +93,7 @@ impl Service {
     }
 
     pub(super) fn replicated_kinds(&self) -> Vec<String> {
-        self.registry.iter().filter(|kind| kind.is_replicated()).map(|kind| kind.name().to_owned()).collect()
+        self.registry().iter().filter(|kind| kind.is_replicated()).map(|kind| kind.name().to_owned()).collect()
     }
 }
 

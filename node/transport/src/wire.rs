@@ -77,6 +77,11 @@ pub enum NodeRequest<'a> {
     LacksEvents(EventCheck),
     /// Answered with [`berth_shared::views::agenda_view::Answer`]. Since version 15.
     Agenda(berth_shared::views::agenda_view::Ask),
+    /// Return the stored form of the highest deployment that the node knows, or no bytes. Since version 16, like the
+    /// next one.
+    Deployment,
+    /// Take this committed deployment, in its stored form. Answered with nothing.
+    Deployed(&'a [u8]),
 }
 
 /// The newest events of a replica.

@@ -25,6 +25,7 @@ use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
 use crate::round_trip::RoundTrip;
 use crate::views::agenda_view;
+use crate::views::deployment_view;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
 use crate::views::split_view;
@@ -115,6 +116,8 @@ pub enum Request<'a> {
     /// Reads an entity for the watches of end users, inside a [`Request::As`]; answered with [`Response::Followed`]. With `only`,
     /// the answer lists no other principal.
     Follow { shard: ShardId, kind: &'a str, id: &'a str, only: Option<&'a str> },
+    /// Answered with [`Response::Deployment`]. Since version 16.
+    Deployment(deployment_view::Ask),
 }
 
 impl Request<'_> {
@@ -290,6 +293,7 @@ pub enum Response<'a> {
     Origins(replicas::Origins),
     Regions(RegionReport),
     Followed(access::Followed<'a>),
+    Deployment(deployment_view::Answer),
 }
 
 /// Response to [`List`].

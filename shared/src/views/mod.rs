@@ -3,6 +3,7 @@
 pub mod agenda_view;
 pub mod calls_view;
 pub mod cluster_view;
+pub mod deployment_view;
 pub mod recovery_view;
 pub mod region_view;
 pub mod report;

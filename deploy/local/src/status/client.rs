@@ -1,6 +1,8 @@
 //! Fetches all that `status` shows from an admin port.
 
+use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::seam::Seams;
+use berth_shared::views::deployment_view::DeploymentView;
 use berth_shared::views::recovery_view::RecoveryView;
 
 use super::{Seen, quorum};
@@ -12,13 +14,19 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
     let mut seen = ask(seams, address, access, HINT, async |asking| {
         let cluster = asking.get("/v1/cluster").await?;
         let shards = asking.get("/v1/cluster/shards").await?;
-        Ok(Seen { cluster, shards, at_micros: seams.clock.wall_micros(), asked_node: None })
+        Ok(Seen { cluster, shards, at_micros: seams.clock.wall_micros(), asked_node: None, deployment: None })
     })
     .await?;
     if seen.groups().any(|(_, group)| quorum::is_lost(&seen, group)) {
         // Only nodes have this page, so an error means that the address is of no use for a recovery.
         let view = ask(seams, address, access, HINT, async |asking| asking.get::<RecoveryView>("/v1/recovery").await);
         seen.asked_node = view.await.ok().map(|view| view.node);
+    }
+    if seen.cluster.version.as_ref().is_some_and(|version| version.committed >= ClusterVersion::SCRIPTS) {
+        // Only gateways have this page.
+        let view =
+            ask(seams, address, access, HINT, async |asking| asking.get::<DeploymentView>("/v1/deployment").await);
+        seen.deployment = view.await.ok().filter(|view| view.deployment.is_some());
     }
     Ok(seen)
 }

@@ -2,6 +2,7 @@
 //! has no other source. Pure functions write the output.
 
 mod client;
+mod deployment;
 mod quorum;
 mod show;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use std::time::Duration;
 use berth_shared::ids::NodeId;
 use berth_shared::seam::Seams;
 use berth_shared::views::cluster_view::{ClusterView, GroupView, ShardsView};
+use berth_shared::views::deployment_view::DeploymentView;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -63,6 +65,8 @@ struct Seen {
     at_micros: u64,
     /// The node whose admin port was asked. Found out only after a quorum is lost.
     asked_node: Option<NodeId>,
+    /// Set if kinds are deployed, and a gateway was asked.
+    deployment: Option<DeploymentView>,
 }
 
 impl Seen {
@@ -122,6 +126,9 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn json(seen: &Seen) -> serde_json::Result<String> {
     let mut all = serde_json::to_value(&seen.cluster)?;
     all["shards"] = serde_json::to_value(&seen.shards.shards)?;
+    if let Some(deployment) = &seen.deployment {
+        all["deployment"] = serde_json::to_value(deployment)?;
+    }
     Ok(format!("{all:#}\n"))
 }
 

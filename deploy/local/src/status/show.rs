@@ -67,7 +67,9 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
     regions(&mut out, seen, style);
     splits(&mut out, seen, style);
     moves(&mut out, seen, style);
-    let waited_for = waiting(seen);
+    seen.deployment.iter().flat_map(super::deployment::summary).for_each(|text| line(&mut out, &text));
+    let mut waited_for = waiting(seen);
+    waited_for.extend(seen.deployment.iter().flat_map(super::deployment::waiting));
     if waited_for.is_empty() {
         line(&mut out, &style.paint(Colour::Green, "The cluster waits for nothing."));
     } else {

@@ -53,7 +53,7 @@ fn settled() -> Seen {
         system: Some(group(&replicas[0])),
         notices: vec![],
     };
-    Seen { cluster, shards: ShardsView { shards }, at_micros: NOW, asked_node: None }
+    Seen { cluster, shards: ShardsView { shards }, at_micros: NOW, asked_node: None, deployment: None }
 }
 
 fn moving(step: &str, target: u64, matched_index: u64) -> MoveView {
@@ -326,6 +326,7 @@ fn before_there_is_a_cluster_it_is_said_so() {
         shards: ShardsView { shards: vec![] },
         at_micros: NOW,
         asked_node: None,
+        deployment: None,
     };
     let text = show(&nothing, PLAIN);
     assert!(text.starts_with("No cluster yet: 0 members, 0 shards, plan 0\n"), "{text}");

@@ -7,6 +7,7 @@ pub(crate) mod calls;
 mod complete;
 pub(crate) mod consumed;
 mod departed;
+mod deployments;
 mod durable;
 mod exactly_once;
 pub(crate) mod feed;
@@ -60,6 +61,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         agenda::check,
         lifecycle::check,
         calls::check,
+        deployments::check,
         money::check,
         answered::check,
         feed::check,

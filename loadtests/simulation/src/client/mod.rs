@@ -4,6 +4,7 @@
 mod agenda;
 mod answer;
 mod calls;
+mod deployments;
 mod derived;
 mod http;
 mod lifecycle;

@@ -36,6 +36,7 @@ impl Plan {
             agenda_pause: None,
             lifecycle_pause: None,
             call_pause: None,
+            deployment_pause: None,
             derived: None,
             latency_max: millis(4),
             machines: vec![MACHINE; NODES],

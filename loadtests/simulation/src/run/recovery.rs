@@ -30,6 +30,7 @@ impl Run<'_> {
         let (survivor, how, transfers) = (node_name(loss.survivor), loss.how, loss.transfers);
         let derived = self.plan.derived.clone();
         let (has_feed, has_calls) = (derived.is_some(), self.plan.call_pause.is_some());
+        let deploys = self.plan.deployment_pause.is_some();
         self.run_client(opener, gateway.clone(), async move |mut client| {
             client.open_transfer_accounts().await;
             if let Some(derived) = &derived {
@@ -37,6 +38,9 @@ impl Run<'_> {
             }
             if has_calls {
                 client.pay_before_recovery(Fate::Answered).await;
+            }
+            if deploys {
+                client.deploy_what_survives().await;
             }
         })?;
         self.come_to_rest(RESTING_MAX)?;
@@ -62,6 +66,9 @@ impl Run<'_> {
             }
             if has_calls {
                 client.pay_before_recovery(Fate::Lost).await;
+            }
+            if deploys {
+                client.deploy_what_is_lost().await;
             }
             client.send_what_is_lost(transfers).await;
         })?;

@@ -89,8 +89,11 @@ impl Writer {
         let hosted = shard_table.all().into_iter().map(|hosted| stored_count(Some(hosted.shard.part())));
         let count = hosted.chain([stored.count, self.described_count.load(Ordering::Relaxed)]).fold(count, u16::max);
         let has_calls = stored.has_calls || self.has_described_calls.load(Ordering::Relaxed) || self.has_had_calls();
+        let has_scripts =
+            stored.has_scripts || self.has_described_scripts.load(Ordering::Relaxed) || self.has_deployment();
         let mut cluster = Cluster {
             has_calls,
+            has_scripts,
             shards: shard_table.founded(),
             count,
             key_micros: stored.key_micros.clone(),
@@ -99,15 +102,20 @@ impl Writer {
         };
         cluster.key_micros.insert(key_lifetime.as_micros() as u64);
         if !is_current || cluster != stored {
-            self.location.for_cluster(count, has_calls).put(names::CLUSTER, cluster, Vec::new()).await?;
+            self.location.for_cluster(count, has_calls, has_scripts).put(names::CLUSTER, cluster, Vec::new()).await?;
         }
         self.described_count.fetch_max(count, Ordering::Relaxed);
         self.has_described_calls.fetch_or(has_calls, Ordering::Relaxed);
+        self.has_described_scripts.fetch_or(has_scripts, Ordering::Relaxed);
         Ok(())
     }
 
     pub(super) fn has_had_calls(&self) -> bool {
         self.parts.shard_table.all().iter().any(|hosted| hosted.shard.machine().agenda.calls.has_had_calls())
+    }
+
+    pub(super) fn has_deployment(&self) -> bool {
+        self.parts.shard_table.all().iter().any(|hosted| hosted.shard.deployment_id().number > 0)
     }
 
     async fn check_owners(&self, audits: &mut Audits) -> Result<(), Failed> {

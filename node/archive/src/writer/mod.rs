@@ -72,6 +72,7 @@ pub struct Writer {
     /// The count that the object `cluster` had when this node last looked.
     described_count: AtomicU16,
     has_described_calls: AtomicBool,
+    has_described_scripts: AtomicBool,
 }
 
 /// The last round has failed.
@@ -105,6 +106,7 @@ impl Writer {
             unindexed: Mutex::default(),
             described_count: AtomicU16::new(0),
             has_described_calls: AtomicBool::new(false),
+            has_described_scripts: AtomicBool::new(false),
         }
     }
 

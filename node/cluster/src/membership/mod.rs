@@ -25,6 +25,7 @@ use berth_shared::ids::{ClusterId, NodeId, ShardId, Term};
 use berth_shared::part::{self, Part};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Clock, Seams};
+use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::report::{self, Edition, Load, NodeState, Sighting};
 use berth_shared::views::split_view::Existing;
 use bytes::Bytes;
@@ -80,6 +81,8 @@ pub struct GossipState {
     pub is_stopping: bool,
     /// True while a replica on the node lacks rows of a feed or an index.
     pub is_building: bool,
+    /// The highest deployment that the node knows.
+    pub deployment: Option<DeploymentId>,
     /// The shards that the node owns, each with its term; ascending.
     pub led: Vec<(ShardId, Term)>,
     /// The term in which the node leads the system shard, if it does.

@@ -17,6 +17,7 @@
 //! | `agenda` | `full` if too many messages wait there, else empty; missing in facts of earlier releases |
 //! | `stopping` | `yes` if the process is about to end, else empty; missing in facts of earlier releases |
 //! | `building` | `yes` while a feed or an index is being built there, else empty; missing in facts of earlier releases |
+//! | `deployment` | number and time of the highest deployment known to the node, separated by a space; missing if there is none |
 //! | `system` | the term in which the node leads the system shard, or empty |
 //! | `archive.writes`, `archive.whole`, `archive.beginning` | `yes`, a time and a text, or empty: see [`ArchiveGossip`]; missing in release 0.1.0 |
 //! | `planned` | number of shards in its newest plan if that is a doubled one, else empty; missing in facts of earlier releases |
@@ -35,6 +36,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use berth_shared::ids::{ShardId, Term};
+use berth_shared::views::deployment_view::DeploymentId;
 use berth_shared::views::report::{Load, NodeState};
 
 use super::{ArchiveGossip, GossipState, PREFERRED_REGIONS_MAX, SplitGossip, Thresholds};
@@ -49,7 +51,7 @@ const PART_SHARDS: u16 = 1024;
 /// Number of parts, for 16,384 shards.
 const PARTS: u16 = 16;
 
-/// Encodes facts. The names stay the same while a node runs.
+/// Encodes facts. No name goes away while a node runs.
 pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
     let Load { cpu_percent, resident_bytes, requests_per_second } = facts.load;
     let ArchiveGossip { writes, whole_micros, beginning } = &facts.archive;
@@ -78,6 +80,7 @@ pub(super) fn write(facts: &GossipState) -> Vec<(String, String)> {
         ("stored".to_owned(), stored_bytes.map(|bytes| bytes.to_string()).unwrap_or_default()),
     ];
     texts.extend(facts.region.clone().map(|region| ("region".to_owned(), region)));
+    texts.extend(facts.deployment.map(|id| ("deployment".to_owned(), format!("{} {}", id.number, id.time_micros))));
     if !facts.preferred_regions.is_empty() {
         texts.push(("preferred".to_owned(), facts.preferred_regions.join(",")));
     }
@@ -109,6 +112,7 @@ pub(super) fn read<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Optio
         agenda_is_full: word("agenda") == Some("full"),
         is_stopping: word("stopping") == Some("yes"),
         is_building: word("building") == Some("yes"),
+        deployment: word("deployment").and_then(read_deployment),
         led: read_parts("led", &texts)?,
         system: Some(word("system")?).filter(|term| !term.is_empty()).map(str::parse).transpose().ok()?,
         archive: ArchiveGossip {
@@ -147,6 +151,11 @@ fn read_load(text: &str) -> Option<Load> {
     let mut number = || numbers.next()?.parse::<u64>().ok();
     let (cpu_percent, resident_bytes, requests_per_second) = (u32::try_from(number()?).ok()?, number()?, number()?);
     numbers.next().is_none().then_some(Load { cpu_percent, resident_bytes, requests_per_second })
+}
+
+fn read_deployment(text: &str) -> Option<DeploymentId> {
+    let (number, time_micros) = text.split_once(' ')?;
+    Some(DeploymentId { number: number.parse().ok()?, time_micros: time_micros.parse().ok()? })
 }
 
 fn read_thresholds(text: &str) -> Option<Thresholds> {
@@ -249,6 +258,7 @@ mod tests {
             agenda_is_full: true,
             is_stopping: true,
             is_building: true,
+            deployment: Some(DeploymentId { number: 3, time_micros: 17 }),
             splits: SplitGossip {
                 counts: vec![(ShardId(7), 12)],
                 planned: Some(24),

@@ -58,7 +58,7 @@ pub(super) async fn applied_state(shard: &Shard, key: EntityKey) -> Result<Optio
     let Some(resident) = resident.filter(|resident| resident.version > 0) else { return Ok(None) };
     let unreadable = |why: &str| Error::Unreadable(why.to_owned());
     let state = resident.state.ok_or_else(|| unreadable("this program cannot fold its events"))?;
-    let kind = shard.registry().get(key.kind()).ok_or_else(|| unreadable("the shard has other kinds"))?;
+    let kind = shard.registry().get(key.kind()).cloned().ok_or_else(|| unreadable("the shard has other kinds"))?;
     kind.state_json(&state).map(Some).map_err(|error| Error::Unreadable(error.to_string()))
 }
 

@@ -20,7 +20,17 @@ use super::maintained::{Maintained, Since};
 use super::separation;
 use crate::Shard;
 use crate::state::entities::Entities;
-use crate::state::machine::rehydrate;
+use crate::state::machine::{Machine, rehydrate};
+
+/// Identifies a shard's content and definitions. A step that began with other ones writes nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Generation(u32, u32);
+
+impl Generation {
+    fn of(machine: &Machine) -> Self {
+        Self(machine.head().generation, machine.derived.redeclarations)
+    }
+}
 
 enum Step {
     Sweep {
@@ -74,7 +84,7 @@ struct Computed {
 impl Shard {
     /// True if this replica lacks rows of a declared feed or index.
     pub fn is_building(&self) -> bool {
-        !self.definitions.is_empty() && self.machine().derived.is_building()
+        !self.definitions().is_empty() && self.machine().derived.is_building()
     }
 
     /// True if [`Self::backfill`] has something to do.
@@ -92,7 +102,7 @@ impl Shard {
     pub async fn backfill(&self, entities_max: usize) -> Result<bool, store::Error> {
         let (generation, step) = {
             let machine = self.machine();
-            (machine.head().generation, machine.derived.next_step())
+            (Generation::of(&machine), machine.derived.next_step())
         };
         match step {
             None => return Ok(false),
@@ -135,13 +145,13 @@ impl Shard {
     /// Writes the rows that `change` adds, unless the shard's content is no longer that of `generation`.
     pub(super) async fn write_derived(
         &self,
-        generation: u32,
+        generation: Generation,
         change: impl FnOnce(&mut Maintained, &mut Entities),
     ) -> Result<(), store::Error> {
         self.store.room().await?;
         let _turn = self.deriving.lock().await;
         let machine = &mut *self.machine();
-        if machine.head().generation != generation || machine.derived.is_closed {
+        if Generation::of(machine) != generation || machine.derived.is_closed {
             return Ok(());
         }
         change(&mut machine.derived, &mut machine.entities);
@@ -169,7 +179,7 @@ impl Shard {
 
     async fn backfill_feed(
         &self,
-        generation: u32,
+        generation: Generation,
         kind: &str,
         mut status: Status,
         entities_max: usize,
@@ -194,7 +204,7 @@ impl Shard {
 
     async fn move_rows(
         &self,
-        generation: u32,
+        generation: Generation,
         kind: &str,
         declared: Arc<Indexes>,
         from: Bytes,
@@ -216,7 +226,7 @@ impl Shard {
     /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
     async fn backfill_indexes(
         &self,
-        generation: u32,
+        generation: Generation,
         declared: Arc<Indexes>,
         keys: &[EntityKey],
         advance: impl FnOnce(&mut Maintained),
@@ -244,7 +254,7 @@ impl Shard {
 
     /// Folds entities and computes their index rows. They do not become resident, which would evict those that are in use.
     async fn compute(&self, declared: Arc<Indexes>, keys: Vec<EntityKey>) -> Result<Vec<Computed>, store::Error> {
-        let (store, registry, id, of) = (self.store.clone(), self.registry.clone(), self.id, declared.clone());
+        let (store, registry, id, of) = (self.store.clone(), self.registry(), self.id, declared.clone());
         let read = move || {
             let (mut computed, mut outdated) = (Vec::with_capacity(keys.len()), Vec::new());
             // One at a time, because each may have a large state and many events.

@@ -1,4 +1,4 @@
-//! The definitions that a node declares, and the activity around them, shared by all its replicas.
+//! The definitions that a node declares, and the activity around them, shared by all its replicas with the same deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,8 +55,9 @@ pub struct Definitions {
     replicated_kinds: BTreeSet<String>,
     /// Only kinds with at least one index.
     indexes: BTreeMap<String, Arc<Indexes>>,
-    separates_halves: AtomicBool,
-    pub activity: Activity,
+    /// Shared with the definitions of deployments, like `activity`.
+    separates_halves: Arc<AtomicBool>,
+    pub activity: Arc<Activity>,
 }
 
 /// The work on derived rows on one node, since its start.
@@ -77,15 +78,35 @@ impl Default for Settings {
 
 impl Definitions {
     pub fn new(registry: &Registry, settings: &Settings) -> Result<Arc<Self>, Error> {
-        let kinds = || registry.iter().map(|kind| kind.name()).filter(|kind| !UNLISTED_KINDS.contains(kind));
-        for kind in settings.feed_kinds.iter().filter(|kind| *kind != ALL_KINDS) {
-            if kind == CONSUMER_KIND {
-                return Err(Error::Consumers);
-            }
-            if !kinds().any(|known| known == kind) {
-                return Err(Error::UnknownKind { kind: kind.clone(), known: kinds().collect::<Vec<_>>().join(", ") });
-            }
+        let definitions = Self::awaiting(registry, settings)?;
+        if let Some(kind) = definitions.awaited(registry).next() {
+            let known = listed(registry).collect::<Vec<_>>().join(", ");
+            return Err(Error::UnknownKind { kind: kind.to_owned(), known });
         }
+        Ok(definitions)
+    }
+
+    /// Like [`Self::new`], and the settings may name kinds that a deployment is to bring.
+    pub fn awaiting(registry: &Registry, settings: &Settings) -> Result<Arc<Self>, Error> {
+        if settings.feed_kinds.iter().any(|kind| kind == CONSUMER_KIND) {
+            return Err(Error::Consumers);
+        }
+        Ok(Arc::new(Self::of(registry, settings)))
+    }
+
+    /// The definitions of the same node for the kinds of a deployment.
+    pub(crate) fn of_deployed(&self, registry: &Registry) -> Arc<Self> {
+        let (separates_halves, activity) = (self.separates_halves.clone(), self.activity.clone());
+        Arc::new(Self { separates_halves, activity, ..Self::of(registry, &self.settings) })
+    }
+
+    /// The kinds that the settings name for the feed, and that `registry` lacks.
+    pub fn awaited<'a>(&'a self, registry: &'a Registry) -> impl Iterator<Item = &'a str> {
+        let named = self.settings.feed_kinds.iter().map(String::as_str).filter(|kind| *kind != ALL_KINDS);
+        named.filter(|kind| !listed(registry).any(|known| known == *kind))
+    }
+
+    fn of(registry: &Registry, settings: &Settings) -> Self {
         let is_named = |kind: &str| settings.feed_kinds.iter().any(|named| named == kind);
         let has_whole_feed = is_named(ALL_KINDS);
         let is_listed = |kind: &str| is_named(kind) || (has_whole_feed && kind != UNIQUE_KIND);
@@ -93,19 +114,19 @@ impl Definitions {
             let indexes = registry.indexes(kind.name()).filter(|indexes| indexes.iter().next().is_some())?;
             Some((kind.name().to_owned(), indexes.clone()))
         });
-        Ok(Arc::new(Self {
+        Self {
             settings: settings.clone(),
             has_whole_feed,
-            feed_kinds: kinds().filter(|kind| is_listed(kind)).map(str::to_owned).collect(),
+            feed_kinds: listed(registry).filter(|kind| is_listed(kind)).map(str::to_owned).collect(),
             replicated_kinds: registry
                 .iter()
                 .filter(|kind| kind.is_replicated())
                 .map(|kind| kind.name().to_owned())
                 .collect(),
             indexes: indexes.collect(),
-            separates_halves: AtomicBool::new(false),
-            activity: Activity::default(),
-        }))
+            separates_halves: Arc::default(),
+            activity: Arc::default(),
+        }
     }
 
     /// True if the node declares neither a feed nor an index.
@@ -176,4 +197,9 @@ impl Definitions {
     pub(super) fn indexes(&self) -> impl Iterator<Item = (&str, &Arc<Indexes>)> {
         self.indexes.iter().map(|(kind, indexes)| (kind.as_str(), indexes))
     }
+}
+
+/// The kinds that may be in the feed.
+fn listed(registry: &Registry) -> impl Iterator<Item = &'static str> {
+    registry.iter().map(|kind| kind.name()).filter(|kind| !UNLISTED_KINDS.contains(kind))
 }

@@ -36,13 +36,16 @@ impl Shard {
     /// Keeps the background work from writing until the result is dropped, and reads the histories that `batch` may erase. Their
     /// times are the keys of the feed rows that must go.
     pub(crate) async fn prepare_derived(&self, batch: &Batch) -> Result<Option<MutexGuard<'_, ()>>, store::Error> {
-        if self.definitions.is_empty() {
+        if self.definitions().is_empty() {
             return Ok(None);
         }
         let turn = self.deriving.lock().await;
         let erasing = batch.records().iter().filter(|record| record.erases());
-        let keys: Vec<EntityKey> =
-            erasing.map(|record| &record.key).filter(|key| self.definitions.is_in_feed(key.kind())).cloned().collect();
+        let keys: Vec<EntityKey> = erasing
+            .map(|record| &record.key)
+            .filter(|key| self.definitions().is_in_feed(key.kind()))
+            .cloned()
+            .collect();
         if !keys.is_empty() {
             let (store, id) = (self.store.clone(), self.id);
             let read = move |keys: &[EntityKey]| keys.iter().map(|key| Commands::read(&store, id, key, 0)).collect();

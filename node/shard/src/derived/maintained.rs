@@ -45,6 +45,8 @@ pub(crate) struct Maintained {
     pub(super) erasable: HashMap<EntityKey, Commands>,
     /// Set when the replica is closed. Another one may then use the same rows.
     pub(crate) is_closed: bool,
+    /// Counts the changes of `definitions`.
+    pub(super) redeclarations: u32,
 }
 
 /// The maintained definitions of one kind.
@@ -109,6 +111,34 @@ impl Maintained {
     /// Continues with the rows of an installed snapshot.
     pub(crate) fn replace_by(&mut self, installed: Self) {
         *self = Self { is_closed: self.is_closed, ..installed };
+        self.definitions.activity.work.notify_one();
+    }
+
+    /// Continues with the definitions of a deployment, as a restart with them would. Unchanged ones keep their rows.
+    pub(crate) fn redeclare(&mut self, definitions: Arc<Definitions>) {
+        let (had_any, mut statuses) = (!self.kinds.is_empty(), Vec::new());
+        for (kind, KindStatus { feed, indexes }) in std::mem::take(&mut self.kinds) {
+            statuses.extend(feed.map(|status| (layout::feed_prefix(&kind), status)));
+            for (hash, status) in indexes.into_iter().flat_map(|indexes| indexes.each) {
+                statuses.extend(status.map(|status| (Bytes::copy_from_slice(&layout::index_prefix(hash)), status)));
+            }
+        }
+        self.new_kinds.retain(|kind| definitions.is_discovered(kind));
+        self.definitions = definitions;
+        self.redeclarations = self.redeclarations.wrapping_add(1);
+        let mut has_garbage = false;
+        for (prefix, status) in statuses {
+            if !self.resume(&prefix, status) {
+                self.unwritten.push(layout::remove(layout::status_key(&prefix)));
+                has_garbage = true;
+            }
+        }
+        if had_any && self.kinds.is_empty() {
+            self.unwritten.push(layout::remove(layout::MARK_KEY.into()));
+        }
+        if has_garbage || self.is_building() {
+            self.sweep_from = Some(Bytes::new());
+        }
         self.definitions.activity.work.notify_one();
     }
 

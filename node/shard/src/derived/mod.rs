@@ -18,7 +18,7 @@
 //!    entities. A step that began before the split writes nothing, because the shard has a new generation. Index rows then move
 //!    to a range of their own for each half; see [`separation`].
 //!
-//! Without definitions, no row is written and no task runs.
+//! A deployment changes the definitions as a restart would. Without definitions, no row is written.
 
 mod backfill;
 mod definitions;

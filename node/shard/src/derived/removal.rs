@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use berth_node_storage::store::{self, Direction, RowChange, ShardView, Visit};
 
+use super::backfill::Generation;
 use super::layout::{self, FeedRow, IndexKeys, Status};
 use super::maintained::Maintained;
 use super::view::damaged;
@@ -20,8 +21,13 @@ const READ_MAX: usize = 16_384;
 
 impl Shard {
     /// Removes some rows outside the `kept` prefixes. If none is left, begins to maintain the declared definitions.
-    pub(super) async fn sweep(&self, generation: u32, from: Bytes, kept: Vec<Bytes>) -> Result<(), store::Error> {
-        let (store, id, discovers_kinds) = (self.store.clone(), self.id, self.definitions.discovers_kinds());
+    pub(super) async fn sweep(
+        &self,
+        generation: Generation,
+        from: Bytes,
+        kept: Vec<Bytes>,
+    ) -> Result<(), store::Error> {
+        let (store, id, discovers_kinds) = (self.store.clone(), self.id, self.definitions().discovers_kinds());
         let read = move || {
             let view = store.shard_view(id)?;
             let kinds = if discovers_kinds { view.kinds()? } else { BTreeSet::new() };
@@ -40,7 +46,7 @@ impl Shard {
     }
 
     /// Continues the first purge. `due` is [`Maintained::purges_due`] before this step.
-    pub(super) async fn purge(&self, generation: u32, due: u64) -> Result<(), store::Error> {
+    pub(super) async fn purge(&self, generation: Generation, due: u64) -> Result<(), store::Error> {
         let (store, id) = (self.store.clone(), self.id);
         let changes = self.blocking(move || purge_some(&store.shard_view(id)?)).await?;
         self.write_derived(generation, |derived, _| {

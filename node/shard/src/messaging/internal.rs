@@ -2,12 +2,13 @@
 
 use berth_node_storage::record::{AgendaChange, MessageNumber, Received};
 use berth_shared::key::EntityKey;
+use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
 use crate::messaging::agenda::{self, Envelope};
 
 /// `key` is that of the agenda's row which the command settles.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum InternalCommand {
     /// Runs a message that arrives from another shard.
     Receive { envelope: Envelope, received: Received },
@@ -23,6 +24,8 @@ pub enum InternalCommand {
     Start,
     /// Writes and removes rows, in a record that is later than `after_micros`.
     ChangeRows { rows: Vec<AgendaChange>, after_micros: u64 },
+    /// Writes an encoded deployment, unless the shard has one above `replaces_max`.
+    Deploy { row: Bytes, replaces_max: DeploymentId },
 }
 
 impl InternalCommand {
@@ -32,7 +35,7 @@ impl InternalCommand {
             | Self::Postpone { envelope, .. }
             | Self::Retry { envelope, .. }
             | Self::Discard { envelope, .. } => Some(envelope),
-            Self::Timer { .. } | Self::Start | Self::ChangeRows { .. } => None,
+            Self::Timer { .. } | Self::Start | Self::ChangeRows { .. } | Self::Deploy { .. } => None,
         }
     }
 
@@ -63,7 +66,9 @@ impl InternalCommand {
         match self {
             Self::Receive { received, .. } | Self::Postpone { received, .. } => received.number,
             Self::Retry { key, .. } | Self::Discard { key, .. } => agenda::number_of(key).unwrap_or_default(),
-            Self::Timer { .. } | Self::Start | Self::ChangeRows { .. } => MessageNumber::default(),
+            Self::Timer { .. } | Self::Start | Self::ChangeRows { .. } | Self::Deploy { .. } => {
+                MessageNumber::default()
+            }
         }
     }
 

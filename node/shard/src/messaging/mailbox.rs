@@ -2,21 +2,24 @@
 
 use std::sync::Arc;
 
+use berth_node_entity::Start;
 use berth_node_entity::erased::Kind;
 use berth_node_entity::uniqueness::Notice;
-use berth_node_entity::{Registry, Start};
 use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
 use berth_shared::cluster_version::Committed;
 use berth_shared::ids::RequestId;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Precondition, Response};
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Role, Traceparent, Tracing};
+use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::Shard;
 use crate::executor::command::{Action, Answer, Command};
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::messaging::agenda::{self, Envelope};
@@ -28,7 +31,7 @@ const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
 /// The executor's queue for internal commands. Methods return `None` if it is full, or a row cannot be read.
 #[derive(Clone, Debug)]
 pub struct InternalMailbox {
-    pub registry: Arc<Registry>,
+    pub shard: Arc<Shard>,
     pub sender: mpsc::Sender<Queued>,
     pub seams: Seams,
     /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
@@ -117,8 +120,33 @@ impl InternalMailbox {
         self.submit(None, InternalCommand::ChangeRows { rows, after_micros })
     }
 
+    /// Writes an encoded deployment, unless the shard has one above `replaces_max`. Returns true if it was applied.
+    pub async fn deploy(&self, row: Bytes, replaces_max: DeploymentId) -> bool {
+        let Some(done) = self.submit_when_free(None, InternalCommand::Deploy { row, replaces_max }).await else {
+            return false;
+        };
+        done.await == Ok(true)
+    }
+
+    /// Brings an entity to the state version of its kind. Returns false if the kind's `migrate` fails, and `None` if the entity is
+    /// to be tried again.
+    pub(crate) async fn migrate(&self, key: &EntityKey) -> Option<bool> {
+        let (sender, done) = oneshot::channel();
+        let answer = Answer::new(move |response| {
+            // The caller may have stopped waiting.
+            let _ = sender.send(match response {
+                Response::Executed(_) => Some(true),
+                Response::Refused(refusal) if refusal.code == Code::Internal => Some(false),
+                _ => None,
+            });
+        });
+        let deadline = self.seams.clock.now() + self.seams.time(TIMEOUT);
+        self.sender.send(Command::migration(key.clone(), self.kind(key)?, deadline, answer).into()).await.ok()?;
+        done.await.ok()?
+    }
+
     fn kind(&self, entity: &EntityKey) -> Option<Arc<dyn Kind>> {
-        self.registry.get(entity.kind()).filter(|_| self.runs_kinds).cloned()
+        self.shard.registry().get(entity.kind()).filter(|_| self.runs_kinds).cloned()
     }
 
     /// Returns `None` if this program does not know the message's kind or command.

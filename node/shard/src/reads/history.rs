@@ -78,7 +78,7 @@ impl Shard {
     ///
     /// Only a few of these run at the same time, and more wait. Gives up at `deadline`.
     pub async fn past(&self, key: &EntityKey, moment: Moment, deadline: BootInstant) -> Result<Past, store::Error> {
-        let Some(kind) = self.registry.get(key.kind()).cloned() else { return Ok(Past::Unreadable) };
+        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(Past::Unreadable) };
         let clock = &self.seams.clock;
         let turn = self.seams.spawner.timeout(deadline.since(clock.now()), self.residency.folds.acquire());
         let Some(_turn) = turn.await else { return Ok(Past::Late) };
@@ -109,7 +109,7 @@ impl Shard {
 
     /// Returns the state at `version` as JSON: the initial one if the entity was deleted then, `None` if it cannot be read.
     pub async fn state_at(&self, key: &EntityKey, version: Version) -> Result<Option<Bytes>, store::Error> {
-        let Some(kind) = self.registry.get(key.kind()).cloned() else { return Ok(None) };
+        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
         if let Some(resident) = self.resident(key).filter(|resident| resident.version == version) {
             return Ok(resident.json.or_else(|| kind.state_json(&resident.state?).ok()));
         }
@@ -124,7 +124,7 @@ impl Shard {
 
     /// Folds all events up to `version`. `None` if one cannot be read.
     pub(crate) async fn fold_all(&self, key: &EntityKey, version: Version) -> Result<Option<State>, store::Error> {
-        let Some(kind) = self.registry.get(key.kind()) else { return Ok(None) };
+        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
         let mut folding = Some(Folding { state: kind.initial(), folded: 0, until: version });
         while folding.as_ref().is_some_and(|folding| folding.folded < folding.until) {
             folding = self.fold_on(key, folding).await?;
@@ -150,7 +150,7 @@ impl Shard {
     }
 
     fn history(&self, key: &EntityKey) -> History<(Store, ShardId)> {
-        History { source: (self.store.clone(), self.id), registry: self.registry.clone(), key: key.clone() }
+        History { source: (self.store.clone(), self.id), registry: self.registry(), key: key.clone() }
     }
 }
 

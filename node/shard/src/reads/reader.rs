@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use berth_node_entity::{Registry, Timestamp};
+use berth_node_entity::Timestamp;
 use berth_node_storage::store::{self, EventsPage};
 use berth_shared::ids::{Term, Version};
 use berth_shared::key::EntityKey;
@@ -32,7 +32,6 @@ const SPLIT_WAIT_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 pub struct Reader {
     pub shard: Arc<Shard>,
     pub group: Arc<dyn Group>,
-    pub registry: Arc<Registry>,
 }
 
 /// The state of an entity at a version.
@@ -209,10 +208,10 @@ impl Reader {
         let state = match resident.json {
             Some(json) => json,
             None => {
-                let kind = self.registry.get(key.kind()).ok_or(Error::Unreadable)?;
+                let kind = self.shard.registry().get(key.kind()).cloned().ok_or(Error::Unreadable)?;
                 let state = resident.state.ok_or(Error::Unreadable)?;
                 let failure = if kind.is_replicated() { Error::NoView } else { Error::Unreadable };
-                let json = super::history::json_for_reader(&**kind, &state).ok_or(failure)?;
+                let json = super::history::json_for_reader(&*kind, &state).ok_or(failure)?;
                 if json.len() >= JSON_BYTES_MIN {
                     self.shard.keep_json(key, resident.version, &json);
                 }

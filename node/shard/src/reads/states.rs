@@ -72,7 +72,9 @@ impl PageEntity<'_> {
             reader.shard.machine().entities.peek(key).filter(|resident| resident.version == *version).cloned();
         let past = match resident {
             Some(resident) => {
-                let json = resident.json.or_else(|| reader.registry.get(key.kind())?.state_json(&resident.state?).ok());
+                let json = resident
+                    .json
+                    .or_else(|| reader.shard.registry().get(key.kind())?.state_json(&resident.state?).ok());
                 json.map_or(Past::Unreadable, |json| Past::State { version: *version, json })
             }
             None => self.read_stored(until).await?,
@@ -86,7 +88,7 @@ impl PageEntity<'_> {
         let (clock, presence) = (shard.seams.clock.clone(), Presence::default());
         let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.folds.acquire());
         let Some(_turn) = turn.await else { return Ok(Past::Late) };
-        let (registry, key, caller) = (self.reader.registry.clone(), self.key.clone(), presence.caller());
+        let (registry, key, caller) = (self.reader.shard.registry(), self.key.clone(), presence.caller());
         let newest = move |view: &View| match view.store().version(&key)? {
             Some((version, false)) => {
                 state_in(view.store(), &registry, &key, version, || caller.has_left() || clock.now() >= until)

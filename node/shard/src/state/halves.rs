@@ -104,8 +104,9 @@ impl Shard {
     }
 
     fn open_half(&self, machine: Machine) -> Arc<Self> {
-        let Self { definitions, store, residency, seams, .. } = self;
-        let half = Self::of_machine(machine, definitions.clone(), store.clone(), residency.clone(), seams.clone());
+        let Self { program, store, residency, seams, .. } = self;
+        let half =
+            Self::of_machine(machine, program.clone(), self.kinds(), store.clone(), residency.clone(), seams.clone());
         half.set_lacks_room(self.lacks_room());
         half.set_full(self.is_full());
         *half.outdated_kinds.lock() = self.outdated_kinds();

@@ -27,7 +27,7 @@ impl Shard {
     /// Starts receiving a snapshot from another replica; see [`Self::install`].
     pub async fn stage(&self) -> Result<Staging, store::Error> {
         let staging = self.store.stage(self.id).await?;
-        Ok(if self.definitions.is_empty() { staging.without_derived() } else { staging })
+        Ok(if self.program.may_derive() { staging } else { staging.without_derived() })
     }
 
     /// Replaces all data of the shard by a snapshot that was received completely. Nothing changes until the store has it on
@@ -35,15 +35,18 @@ impl Shard {
     /// mixture. Nothing may be applied until this has returned.
     pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
         let (states, part) = (staging.states().clone(), staging.head().and_then(|head| head.part));
-        let (installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
-        let definitions = self.definitions.clone();
+        let (mut installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
+        let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
+        let (program, deployment) = (self.program.clone(), agenda.take_deployment());
         let load = move || {
+            let kinds = program.kinds_of(deployment);
             let segments = Segments::load(|scan| installed.rows(scan), bytes_max)?;
-            let derived = Maintained::load(definitions, installed.applied(), |scan| installed.rows(scan))?;
+            let derived =
+                Maintained::load(kinds.definitions.clone(), installed.applied(), |scan| installed.rows(scan))?;
             let calls = agenda::CallIndex::load(|scan| installed.rows(scan))?;
-            Ok::<_, store::Error>((installed, segments, derived, calls))
+            Ok::<_, store::Error>((installed, segments, derived, calls, kinds))
         };
-        let (mut installed, segments, derived, calls) = self.blocking(load).await?;
+        let (mut installed, segments, derived, calls, kinds) = self.blocking(load).await?;
         let mut window: Window = installed.take_outcomes().into_iter().collect();
         window.segments = segments;
         if planted::is(Bug::ForgetKeysInSnapshots) {
@@ -51,13 +54,13 @@ impl Shard {
         }
         {
             let mut machine = self.machine();
-            let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
             agenda.calls = calls;
             if planted::is(Bug::ForgetAgendaInSnapshots) {
                 agenda = agenda::Agenda::default();
             }
             self.holding.set_part(part.unwrap_or(machine.part()));
             machine.reset(installed.publish(), window, agenda);
+            self.set_kinds(&mut machine, kinds);
             machine.derived.replace_by(derived);
             machine.derived.follow(part);
             self.agenda_changed.notify_waiters();

@@ -84,7 +84,7 @@ async fn states_of_a_busy_entity_need_no_long_replay() {
     let until = stage.seams.clock.now() + Duration::from_secs(3600);
     let state_at = |version: u64| Some(format!(r#"{{"value":{version}}}"#));
     for _ in 0..4 {
-        let plan = Plan::new(&stage.reader.registry, &selection).unwrap();
+        let plan = Plan::new(&stage.shard.registry(), &selection).unwrap();
         let shards = vec![(stage.reader.clone(), part, Consistency::Linearizable)];
         let paging = Paging { limit: 1, wants_state: true, ..Paging::default() };
         let query = Query { plan, shards, patience: Duration::ZERO, until };

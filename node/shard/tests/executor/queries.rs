@@ -77,7 +77,7 @@ fn selection(conditions: &[Condition]) -> Selection {
 }
 
 fn select_at(stages: &[Stage], selection: &Selection, consistency: Consistency) -> Query {
-    let plan = Plan::new(&stages[0].reader.registry, selection).unwrap();
+    let plan = Plan::new(&stages[0].shard.registry(), selection).unwrap();
     let shards = stages.iter().map(|stage| (stage.reader.clone(), stage.shard.part().id(), consistency)).collect();
     Query { plan, shards, patience: TIME / 4, until: stages[0].seams.clock.now() + TIME }
 }
@@ -244,11 +244,11 @@ async fn an_index_answers_only_once_it_is_complete() {
     let narrow = Definition { with: vec!["price".to_owned()], ..index() };
     let stage = shard(0, std::slice::from_ref(&narrow)).await;
     put(&stage, (0..5).map(document)).await;
-    assert!(matches!(Plan::new(&stage.reader.registry, &selection(&[])), Err(Error::NoIndex(_))));
+    assert!(matches!(Plan::new(&stage.shard.registry(), &selection(&[])), Err(Error::NoIndex(_))));
     let stages = [restarted(stage, declaring(Registry::built_in(), &[index(), narrow.clone()])).await];
     let (stage, by_narrow) = (&stages[0], Selection { index: narrow, ..selection(&[]) });
     let catalog = async || {
-        let indexes = stage.reader.registry.indexes("document").unwrap().clone();
+        let indexes = stage.shard.registry().indexes("document").unwrap().clone();
         let catalog = query::catalog(indexes, vec![stage.reader.clone()]).await.unwrap();
         catalog.iter().map(|index| index.is_complete).collect::<Vec<_>>()
     };

@@ -17,6 +17,7 @@ use berth_node_shard::executor::{self, Executor, Mailbox};
 use berth_node_shard::group::{
     Change, ChangeError, ConfirmedMembership, Done, Group, Observed, Proposed, Staleness, Status,
 };
+use berth_node_shard::kinds::Program;
 use berth_node_shard::messaging::chains::Chains;
 use berth_node_shard::messaging::mailbox::InternalMailbox;
 use berth_node_shard::metrics::Batches;
@@ -296,8 +297,7 @@ impl Stage {
         let shard = Shard::open_with(
             options.shard,
             options.founded,
-            registry.clone(),
-            definitions,
+            Arc::new(Program::new(registry, definitions)),
             store.clone(),
             residency.clone(),
             Seams { spawner: options.spawner, ..seams.clone() },
@@ -312,14 +312,14 @@ impl Stage {
         residency: Arc<Residency>,
         seams: Seams,
     ) -> Self {
-        let registry = shard.registry().clone();
+        let registry = shard.registry();
         let group = ScriptedGroup::new();
         let metrics = Metrics::new(&[]).unwrap();
         let batches = Batches::new(&metrics);
         let (chains, version) = (config.chains.clone(), config.version.clone());
         let executor = Executor::start(config, shard.clone(), group.clone(), batches.clone(), seams.clone());
         let executor::Handle { mailbox, internal, pause } = executor;
-        let reader = Reader { shard: shard.clone(), group: group.clone(), registry: registry.clone() };
+        let reader = Reader { shard: shard.clone(), group: group.clone() };
         let (last_index, last_request) = (AtomicU64::new(shard.seen().index), AtomicU64::new(0));
         Self {
             seams,
@@ -437,14 +437,8 @@ impl Stage {
     }
 
     pub(crate) fn internal(&self) -> InternalMailbox {
-        let (registry, seams) = (self.registry.clone(), self.seams.clone());
-        InternalMailbox {
-            registry,
-            sender: self.internal.clone(),
-            seams,
-            runs_kinds: true,
-            version: self.version.clone(),
-        }
+        let (shard, seams) = (self.shard.clone(), self.seams.clone());
+        InternalMailbox { shard, sender: self.internal.clone(), seams, runs_kinds: true, version: self.version.clone() }
     }
 
     pub(crate) fn mailbox(&self) -> &Mailbox {

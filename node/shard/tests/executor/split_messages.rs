@@ -225,7 +225,7 @@ async fn timers_and_held_messages_stay_with_their_entities() {
 async fn an_erasure_is_finished_by_the_half_with_the_entity() {
     let (mut cluster, id) = (Cluster::found().await, mailer_in(3, 4));
     // Without a relay, so that the erasure is still open at the split.
-    let registry = (**cluster.stage(1).shard.registry()).clone();
+    let registry = (*cluster.stage(1).shard.registry()).clone();
     let options = Options { registry, shard: ShardId(1), founded: FOUNDED, ..Options::default() };
     let lower = Stage::leading_with(options).await;
     let later = Some(lower.seams.clock.wall_micros() + 60_000_000);

@@ -50,7 +50,7 @@ async fn list(stage: &Stage, part: Part, after: String) -> listing::ListPage {
 fn query(stage: &Stage, part: Part, consistency: Consistency) -> Query {
     let (kind, index) = ("counter".to_owned(), Definition::new(&["value"], &[]));
     let (parts, conditions, prefix, traceparent) = Default::default();
-    let plan = Plan::new(&stage.reader.registry, &Selection { parts, kind, index, conditions, prefix, traceparent });
+    let plan = Plan::new(&stage.shard.registry(), &Selection { parts, kind, index, conditions, prefix, traceparent });
     let shards = vec![(stage.reader.clone(), part.id(), consistency)];
     Query { plan: plan.unwrap(), shards, patience: TIME / 4, until: stage.seams.clock.now() + TIME }
 }

@@ -215,7 +215,7 @@ impl Cluster {
         let config = executor::Config::standalone(4096, 100_000);
         let executor::Handle { mailbox, pause, .. } =
             Executor::start(config, shard.clone(), group.clone(), records, seams.clone());
-        let reader = Reader { shard: shard.clone(), group: group.clone(), registry };
+        let reader = Reader { shard: shard.clone(), group: group.clone() };
         let address = address.to_owned();
         Process { address, shard, group, reader, peers, journal, mailbox, pause, store, groups, shutdown }
     }
@@ -324,7 +324,7 @@ impl Cluster {
     pub(crate) fn send(&self, place: usize, ask: &Ask<'_>) -> Pending {
         let number = self.last_request.fetch_add(1, Ordering::Relaxed);
         let process = self.node(place);
-        let (command, answer) = command(&self.seams, process.shard.registry(), number, ask);
+        let (command, answer) = command(&self.seams, &process.shard.registry(), number, ask);
         assert!(process.mailbox.try_send(command).is_ok(), "the mailbox takes it");
         answer
     }

@@ -61,6 +61,30 @@ pub enum Answer {
     Catalog(Catalog),
     Page(Page),
     Totals(Totals),
+    /// Sent for a deployed kind whose state version is above 0, with that version. Since version 16, like the next one.
+    PageAt(u32, Page),
+    TotalsAt(u32, Totals),
+}
+
+impl Answer {
+    /// Adds the state version of a deployed kind.
+    #[must_use]
+    pub fn at(self, state_version: u32) -> Self {
+        match self {
+            Self::Page(page) if state_version > 0 => Self::PageAt(state_version, page),
+            Self::Totals(totals) if state_version > 0 => Self::TotalsAt(state_version, totals),
+            answer => answer,
+        }
+    }
+
+    /// Reverses [`Self::at`].
+    pub fn without_version(self) -> (u32, Self) {
+        match self {
+            Self::PageAt(state_version, page) => (state_version, Self::Page(page)),
+            Self::TotalsAt(state_version, totals) => (state_version, Self::Totals(totals)),
+            answer => (0, answer),
+        }
+    }
 }
 
 /// The indexes that one node has for a kind.

@@ -1,4 +1,4 @@
-//! Fuzz entry point for the rows of calls, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
+//! Fuzz entry point for the rows of calls and migrations, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
 //! invariant is violated.
 
 use bytes::Bytes;
@@ -7,13 +7,16 @@ use berth_node_entity::CallResult;
 use berth_node_entity::call::check_target;
 use berth_node_storage::record::AgendaChange;
 
-use super::{Agenda, CallKey, Removal, Request};
+use super::{Agenda, CallKey, MigrationMark, Removal, Request};
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {
     let Some((length, rest)) = data.split_first() else { return };
     let (key, row) = rest.split_at(usize::from(*length).min(rest.len()));
     assert!(CallKey::read(key).is_none() || Removal::read(key).is_none());
+    if let Some((kind, mark)) = MigrationMark::read(b"\x01migration/a", row) {
+        assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
+    }
     let (mut agenda, key) = (Agenda::default(), Bytes::copy_from_slice(key));
     agenda.apply(&AgendaChange { key: key.clone(), row: Some(Bytes::copy_from_slice(row)) });
     agenda.apply(&AgendaChange { key, row: None });

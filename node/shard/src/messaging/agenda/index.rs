@@ -12,6 +12,7 @@ use berth_shared::part::{Part, PartId};
 
 use super::call_index::CallIndex;
 use super::call_rows::is_of_call;
+use super::deployment::{MigrationMark, is_deployment};
 use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
 use super::received::ReceivedNumbers;
 use super::tally::Tally;
@@ -33,6 +34,10 @@ pub struct Agenda {
     pub(crate) extensions: Extensions,
     /// By kind.
     timer_marks: BTreeMap<String, TimerMark>,
+    /// By kind.
+    migrations: BTreeMap<String, MigrationMark>,
+    /// The row of a deployment, until the shard has taken it.
+    deployment: Option<Bytes>,
     parked_keys: BTreeSet<Bytes>,
     parked: Tally,
     /// Messages that wait for their time. `None` unless this node is the owner, because a new owner must read them all.
@@ -62,11 +67,13 @@ impl Agenda {
         }
         match (key.first(), row) {
             (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
+            (_, Some(row)) if is_deployment(key) => self.deployment = Some(row.clone()),
             (Some(&RECEIVED_LANE), Some(row)) => {
                 if let Some((from, number)) = read_received(key, row) {
                     self.received.insert(from, number);
                 }
                 self.timer_marks.extend(TimerMark::read(key, row));
+                self.migrations.extend(MigrationMark::read(key, row));
             }
             (Some(&PARKED), Some(row)) => {
                 // A copy, because the key may share the memory of a whole batch.
@@ -103,6 +110,7 @@ impl Agenda {
             received: self.received.clone(),
             extensions: self.extensions.clone(),
             timer_marks: self.timer_marks.clone(),
+            migrations: self.migrations.clone(),
             parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
             parked_keys,
             is_congested: self.is_congested,
@@ -124,6 +132,20 @@ impl Agenda {
     pub fn timer_mark(&self, kind: &str) -> &TimerMark {
         static ABSENT: TimerMark = TimerMark { state_version: 0, after: None };
         self.timer_marks.get(kind).unwrap_or(&ABSENT)
+    }
+
+    /// How far the entities of a deployed kind are on their way to `state_version`. No entity is older than version 0.
+    pub fn migration(&self, kind: &str, state_version: u32) -> MigrationMark {
+        match self.migrations.get(kind).filter(|mark| mark.state_version == state_version) {
+            Some(mark) => mark.clone(),
+            None if state_version == 0 => MigrationMark::default(),
+            None => MigrationMark::first(state_version),
+        }
+    }
+
+    /// The deployment that was applied or loaded since the last call.
+    pub(crate) fn take_deployment(&mut self) -> Option<Bytes> {
+        self.deployment.take()
     }
 
     /// Keys of parked messages that begin with `prefix`, in order.

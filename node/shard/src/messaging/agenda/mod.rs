@@ -2,6 +2,7 @@
 
 mod call_index;
 mod call_rows;
+mod deployment;
 mod envelope;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -14,6 +15,7 @@ mod timer_mark;
 
 pub use call_index::{Backlog, CallChange, CallIndex};
 pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call};
+pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
 pub use envelope::Envelope;
 pub use index::Agenda;
 pub use keys::{

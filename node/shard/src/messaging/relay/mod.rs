@@ -1,8 +1,9 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, drops those to erased entities, and sets timers anew after a release.
+//! parked messages, drops those to erased entities, sets timers anew after a release, and migrates entities after a deployment.
 
 mod bugs;
 mod delivering;
+mod deploying;
 mod due;
 mod erasing;
 mod outbox;
@@ -15,7 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_node_storage::record::{Delivery, MessageNumber};
+use berth_node_storage::record::{AgendaChange, Delivery, MessageNumber};
 use berth_shared::ids::{ShardId, Term};
 use berth_shared::part::Part;
 use berth_shared::seam::Seams;
@@ -33,6 +34,8 @@ const CALLS_MAX: usize = 64;
 /// The shortest and the longest pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Pause after a record that was not applied, and while the disks are full.
+const COMMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How far a shard has come with the messages of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +95,8 @@ impl OutboxRelay {
                     self.retry_all(),
                     self.erase_all(),
                     self.count_postponed(),
-                    self.start_all(part),
+                    self.adopt_deployments(),
+                    self.follow_deployments(part),
                     self.renew_timers()
                 )
             };
@@ -118,6 +122,19 @@ impl OutboxRelay {
                 return;
             }
             changed.await;
+        }
+    }
+
+    /// Commits rows of the agenda, however long that takes.
+    async fn commit_rows(&self, rows: Vec<AgendaChange>) {
+        loop {
+            if !self.shard.lacks_room()
+                && let Some(done) = self.internal.change(rows.clone(), 0)
+                && done.await == Ok(true)
+            {
+                return;
+            }
+            self.seams().spawner.sleep(COMMIT_PAUSE).await;
         }
     }
 

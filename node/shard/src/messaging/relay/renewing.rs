@@ -18,8 +18,6 @@ use crate::messaging::agenda::{self, TimerMark};
 
 /// Each step is followed by a pause of its own duration, and at least this long.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Pause after a record that was not applied, and while the disks are full.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of visiting some entities.
 struct Step {
@@ -32,7 +30,9 @@ struct Step {
 
 impl OutboxRelay {
     pub(super) async fn renew_timers(&self) {
-        let kinds = self.internal.registry.iter().filter(|kind| self.internal.runs_kinds && !kind.is_replicated());
+        let registry = self.shard.registry();
+        let kinds =
+            registry.iter().filter(|kind| self.internal.runs_kinds && !kind.is_replicated() && kind.script().is_none());
         let renewals: Vec<_> = kinds.map(|kind| self.renew_kind(&**kind)).collect();
         join_all(renewals).await;
     }
@@ -104,17 +104,8 @@ impl OutboxRelay {
     /// Commits the rows and the mark, however long that takes.
     async fn commit_timers(&self, mut rows: Vec<AgendaChange>, kind: &str, mark: &TimerMark) {
         rows.extend(self.internal.version.allows(ClusterVersion::TIMER_MARKS).then(|| mark.row(kind)));
-        if rows.is_empty() {
-            return;
-        }
-        loop {
-            if !self.shard.lacks_room()
-                && let Some(done) = self.internal.change(rows.clone(), 0)
-                && done.await == Ok(true)
-            {
-                return;
-            }
-            self.seams().spawner.sleep(RETRY_PAUSE).await;
+        if !rows.is_empty() {
+            self.commit_rows(rows).await;
         }
     }
 }

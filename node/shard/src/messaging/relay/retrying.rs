@@ -24,7 +24,7 @@ impl OutboxRelay {
     }
 
     /// Tries the parked messages once, and returns whether any was handled. The executor keeps their order.
-    async fn retry_each(&self) -> bool {
+    pub(super) async fn retry_each(&self) -> bool {
         let (mut after, mut has_moved) = (Vec::new(), false);
         loop {
             let rows = self.rows(Rows::parked(&after), CALLS_MAX).await;

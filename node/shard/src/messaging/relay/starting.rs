@@ -17,7 +17,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 impl OutboxRelay {
     pub(super) async fn start_all(&self, part: Part) {
         let mut starts = Vec::new();
-        for kind in self.internal.registry.iter().filter(|_| self.internal.runs_kinds) {
+        for kind in self.shard.registry().iter().filter(|_| self.internal.runs_kinds) {
             let keyed =
                 kind.start().iter().filter_map(|start| Some((EntityKey::new(kind.name(), start.id).ok()?, *start)));
             starts.extend(keyed.filter(|(key, _)| part.holds(key)));

@@ -113,7 +113,7 @@ impl Scan {
     }
 
     pub(super) fn run(mut self, view: &View, timer: &Timer) -> Result<Self, store::Error> {
-        let mut kinds = Vec::from_iter(view.feed_kinds(self.shard.definitions())?);
+        let mut kinds = Vec::from_iter(view.feed_kinds(&self.shard.definitions())?);
         kinds.retain(|kind| !self.wanted.selection.prefixes(kind).is_empty());
         // After a split, the view also has the kinds that only the other half uses.
         kinds.retain(|kind| !self.shard.machine().derived.is_unused(kind));
@@ -308,7 +308,7 @@ impl Scan {
             self.spent.rows += STATE_COST;
             // A merge is never refused because the kind's view fails on the result, so that must not stop the feed.
             let is_replicated = || self.shard.registry().get(row.key.kind()).is_some_and(|kind| kind.is_replicated());
-            match state_in(view.store(), self.shard.registry(), &row.key, row.last, || caller.has_left())? {
+            match state_in(view.store(), &self.shard.registry(), &row.key, row.last, || caller.has_left())? {
                 Past::State { json, .. } => json,
                 Past::Unreadable if is_replicated() => NO_STATE,
                 _ => return Ok(Yield::Unreadable),

@@ -24,6 +24,7 @@ use berth_shared::protocol::query::{
 use berth_shared::seam::{BootInstant, Clock};
 
 use crate::derived::{Progress, View};
+use crate::messaging::agenda::MigrationMark;
 use crate::reads::reader::{Reader, Warrant};
 use scan::Scan;
 
@@ -57,6 +58,8 @@ pub enum Error {
     NeedsUpdate,
     #[error("the index is being built, and has {entities_done} entities of shard {shard} so far; try again later")]
     Building { shard: u16, entities_done: u64 },
+    #[error("the kind's entities are being migrated, and {migrated} of shard {shard} are done; try again later")]
+    Migrating { shard: u16, migrated: u64 },
     #[error("the totals have more than {GROUPS_MAX} groups; add conditions, or group by other fields")]
     TooManyGroups,
     #[error("the totals are larger than {0} bytes on one node; add conditions, or use fields with shorter values")]
@@ -104,7 +107,10 @@ impl Query {
                 }
             };
             let freshness = fresh_at.map_or(Freshness::NotAsked, Freshness::from);
-            Some(Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness })
+            // Before any view is taken, so that the view has all that the pass has done.
+            let pass = self.plan.migrated_to.map(|to| reader.shard.machine().agenda.migration(&self.plan.kind, to));
+            let migrating = pass.filter(MigrationMark::blocks_queries).map(|pass| pass.migrated);
+            Some(Source { reader: reader.clone(), part: *part, warrant: warrant?, freshness, migrating })
                 .filter(Source::is_same_part)
         });
         let mut sources = Vec::with_capacity(self.shards.len());
@@ -147,6 +153,8 @@ struct Source {
     part: PartId,
     warrant: Warrant,
     freshness: Freshness,
+    /// The number of migrated entities, while others are still in an earlier state version.
+    migrating: Option<u64>,
 }
 
 impl Source {
@@ -189,11 +197,16 @@ impl Covered {
         read: impl FnOnce(&View, &'p Scan) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let shard = source.reader.shard.id;
-        let found = complete_scan(plan, view, shard.0)
-            .and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
+        let scan = match source.migrating {
+            Some(migrated) => Err(Error::Migrating { shard: shard.0, migrated }),
+            None => complete_scan(plan, view, shard.0),
+        };
+        let found = scan.and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
         // A replica that is still building leaves the shard to its owner.
-        let is_left_to_owner = matches!((&found, source.warrant), (Err(Error::Building { .. }), Warrant::Replica))
-            && source.reader.owned_in().is_none();
+        let is_left_to_owner = matches!(
+            (&found, source.warrant),
+            (Err(Error::Building { .. } | Error::Migrating { .. }), Warrant::Replica)
+        ) && source.reader.owned_in().is_none();
         if is_left_to_owner || source.reader.check(source.warrant).is_err() || !source.is_same_part() {
             self.coverage.not_owned.push(source.part);
             return Ok(None);

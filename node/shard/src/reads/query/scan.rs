@@ -26,6 +26,8 @@ pub struct Plan {
     /// The index's array field, unless `eq` fixes it. An entity may then have several matching rows.
     open_array: Option<String>,
     has_array_or_in: bool,
+    /// The state version of a deployed kind, to which a shard must have migrated its entities.
+    pub(super) migrated_to: Option<u32>,
     prefix: String,
     /// The conditions that an id alone decides.
     tenant_conditions: Vec<Condition>,
@@ -68,15 +70,22 @@ impl Plan {
         }
         let tenant_conditions = conditions.iter().filter(|condition| condition.field == TENANT).cloned().collect();
         let is_fixed = |field: &str| conditions.iter().any(|c| c.field == field && c.operator == Operator::Eq);
+        let script = registry.get(kind).and_then(|kind| Some(kind.script()?.definition()));
         Ok(Self {
             kind: kind.clone(),
             index: index.clone(),
             scans,
             open_array: array.filter(|field| !is_fixed(field)).map(str::to_owned),
             has_array_or_in: array.is_some() || conditions.iter().any(|condition| condition.operator == Operator::In),
+            migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),
             tenant_conditions,
         })
+    }
+
+    /// The state version of a deployed kind; 0 for any other.
+    pub fn deployed_version(&self) -> u32 {
+        self.migrated_to.unwrap_or(0)
     }
 
     /// True if the selection uses an array field or `in`.

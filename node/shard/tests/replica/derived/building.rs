@@ -214,7 +214,7 @@ async fn a_whole_feed_has_unknown_kinds_but_no_groups_or_claims() {
     replica.finish_backfill().await;
     replica.reopen_with(kinds(), ALL);
     assert!(!replica.shard.is_building());
-    assert_eq!(Vec::from_iter(replica.view().feed_kinds(replica.shard.definitions()).unwrap()), ["earlier", "later"]);
+    assert_eq!(Vec::from_iter(replica.view().feed_kinds(&replica.shard.definitions()).unwrap()), ["earlier", "later"]);
     let written = ["earlier", "later", "berth-consumer", "berth-unique"];
     assert_eq!(written.map(|kind| replica.feed_of(kind).len()), [1, 1, 0, 0]);
 }

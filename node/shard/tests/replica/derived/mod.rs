@@ -14,6 +14,7 @@ use std::time::Duration;
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
 use berth_node_shard::derived::{Definitions, Progress, Settings, View};
+use berth_node_shard::kinds::Program;
 use berth_node_shard::state::machine::Verdict;
 use berth_node_shard::state::residency::Residency;
 use berth_node_storage::disk::SimulatedDisk;
@@ -109,7 +110,8 @@ fn open_shard(
     let definitions =
         Definitions::new(&kinds, &Settings { feed_kinds, feed_keep: declared.keep, ..Settings::default() });
     let residency = Residency::new(bytes);
-    Shard::open_with(id, 64, Arc::new(kinds), definitions.unwrap(), store.clone(), residency, seams.clone()).unwrap()
+    let program = Arc::new(Program::new(Arc::new(kinds), definitions.unwrap()));
+    Shard::open_with(id, 64, program, store.clone(), residency, seams.clone()).unwrap()
 }
 
 impl Log {

@@ -1,5 +1,7 @@
-//! The admin port: liveness, readiness, metrics, the cluster views built from the nodes' reports, splits and calls. Not for clients.
+//! The admin port: liveness, readiness, metrics, the cluster views built from the nodes' reports, splits, calls and deployments. Not for clients.
 //! The paths of the console never get here.
+
+mod deployment;
 
 use std::sync::Arc;
 
@@ -25,6 +27,7 @@ use berth_shared::views::split_view::{Refusal, SplitRequest};
 use serde::Serialize;
 
 use crate::calls;
+use crate::deployments::Deployments;
 use crate::nodes::Connections;
 use crate::operations::guard;
 use crate::operations::problem::Problem;
@@ -47,6 +50,9 @@ pub(crate) struct Admin {
     pub(crate) hosts: Hosts,
     /// Serves metrics without a credential.
     pub(crate) metrics_open: bool,
+    /// True if other machines can reach the port.
+    pub(crate) is_exposed: bool,
+    pub(crate) deployments: Arc<Deployments>,
     pub(crate) seams: Seams,
 }
 
@@ -64,6 +70,10 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))
         .route("/v1/calls/endpoints/{name}", delete(end_calls))
+        .route(
+            deployment::PATH,
+            get(deployment::show).put(deployment::deploy).layer(DefaultBodyLimit::max(deployment::BODY_BYTES_MAX)),
+        )
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(admin.clone(), check_caller))
@@ -74,7 +84,7 @@ pub(crate) fn router(admin: Admin) -> Router {
 /// Requires a credential with the read role, except for liveness, readiness and, if configured, metrics. A change needs the
 /// admin role, and web pages of other origins may not ask for one.
 async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: Next) -> Response {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     if let Err(problem) = guard::check_framing(&parts) {
         let mut response = admin.problem(problem, &parts.uri);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -91,6 +101,7 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
     }
     let is_change = match parts.method {
         Method::POST => [SPLIT, RELEASE].contains(&path),
+        Method::PUT => path == deployment::PATH,
         Method::DELETE => path.starts_with(ENDPOINTS),
         _ => false,
     };
@@ -106,10 +117,13 @@ async fn check_caller(State(admin): State<Arc<Admin>>, request: Request, next: N
             let About { method, path, from } = about;
             tracing::info!(target: AUDIT, principal = &*who.name, method, path, from, "administrative request");
         }
-        Ok(())
+        Ok(who)
     });
     match allowed {
-        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Ok(who) => {
+            parts.extensions.insert(who);
+            next.run(Request::from_parts(parts, body)).await
+        }
         Err(problem) => admin.problem(problem, &parts.uri),
     }
 }
@@ -254,6 +268,7 @@ async fn unknown_path(State(admin): State<Arc<Admin>>, uri: Uri) -> Response {
 async fn wrong_method(State(admin): State<Arc<Admin>>, method: Method, uri: Uri) -> Response {
     let problem = match uri.path() {
         SPLIT => Problem::method_not_allowed("POST", "shards are split with POST"),
+        deployment::PATH => Problem::method_not_allowed("GET, HEAD, PUT", "kinds are deployed with PUT"),
         RELEASE => Problem::method_not_allowed("POST", "calls are released with POST"),
         path if path.starts_with(ENDPOINTS) => Problem::method_not_allowed("DELETE", "calls are ended with DELETE"),
         _ => Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD"),

@@ -1,0 +1,64 @@
+//! The lines of `status` about deployed kinds.
+
+use std::collections::BTreeMap;
+
+use berth_shared::views::deployment_view::{DeploymentView, MigrationView};
+
+/// The deployment with its kinds, and the entities that could not be migrated.
+pub(super) fn summary(view: &DeploymentView) -> Vec<String> {
+    let Some(deployment) = &view.deployment else { return Vec::new() };
+    let kinds =
+        deployment.kinds.iter().map(|kind| format!("{}{}", kind.name, if kind.removed { " (removed)" } else { "" }));
+    let mut lines = vec![format!("Deployment {}: {}", deployment.number, kinds.collect::<Vec<_>>().join(", "))];
+    for (kind, passes) in by_kind(view) {
+        let failed: u64 = passes.iter().map(|pass| pass.failed).sum();
+        if failed > 0 {
+            lines.push(format!("  {kind}: migrate has failed {failed} times; deploy a repaired one"));
+        }
+    }
+    lines
+}
+
+pub(super) fn waiting(view: &DeploymentView) -> Vec<String> {
+    let lagging = (!view.complete).then(|| format!("the deployment to reach {}", view.waits_for.join(", ")));
+    let migrating = by_kind(view).into_iter().filter_map(|(kind, passes)| {
+        let running: Vec<_> = passes.into_iter().filter(|pass| !pass.done).collect();
+        let (version, migrated) = (running.first()?.state_version, running.iter().map(|pass| pass.migrated).sum::<u64>());
+        let (left, all) = (running.len(), view.shards.len());
+        Some(format!("{kind} to migrate to state version {version}: {left} of {all} shards are left, with {migrated} entities done"))
+    });
+    lagging.into_iter().chain(migrating).collect()
+}
+
+fn by_kind(view: &DeploymentView) -> BTreeMap<&str, Vec<&MigrationView>> {
+    let mut kinds = BTreeMap::<_, Vec<_>>::new();
+    for pass in view.shards.iter().flat_map(|shard| &shard.migrations) {
+        kinds.entry(pass.kind.as_str()).or_default().push(pass);
+    }
+    kinds
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn migrations_and_their_failures_are_shown() {
+        let shard = |shard, done, failed| {
+            let pass = json!({ "kind": "seat", "stateVersion": 2, "done": done, "migrated": 40, "failed": failed });
+            json!({ "shard": shard, "node": "a:1", "number": 3, "building": false, "migrations": [pass] })
+        };
+        let kinds = json!([{ "name": "seat", "stateVersion": 2, "removed": false }]);
+        let view = serde_json::from_value(json!({
+            "deployment": { "number": 3, "time": "", "modules": [], "kinds": kinds },
+            "complete": false, "waitsFor": ["shard 2"], "shards": [shard(0, true, 2), shard(1, false, 1)],
+            "notices": [], "showsErrors": false, "errors": [], "refused": null,
+        }));
+        let view = view.unwrap();
+        assert_eq!(summary(&view), ["Deployment 3: seat", "  seat: migrate has failed 3 times; deploy a repaired one"]);
+        let migrating = "seat to migrate to state version 2: 1 of 2 shards are left, with 40 entities done";
+        assert_eq!(waiting(&view), ["the deployment to reach shard 2", migrating]);
+    }
+}

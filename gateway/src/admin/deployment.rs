@@ -1,0 +1,90 @@
+//! `GET` and `PUT /v1/deployment`. Scripts are trusted code, so a caller without a credential may deploy only where no other
+//! machine and no web page can be that caller.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::extract::rejection::BytesRejection;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use berth_shared::auth::{AUDIT, Principal, Role, Target};
+use berth_shared::problem::Code;
+use berth_shared::telemetry::Traceparent;
+use berth_shared::views::deployment_view::{self, Mistake, Refusal, Upload};
+use serde_json::json;
+
+use super::{Admin, json};
+use crate::console::has_loopback_host;
+use crate::operations::problem::Problem;
+
+pub(super) const PATH: &str = "/v1/deployment";
+/// Limit on the request's body. JSON escapes make modules longer.
+pub(super) const BODY_BYTES_MAX: usize = 2 * deployment_view::BYTES_MAX;
+
+const NO_CREDENTIAL: &str = "without a credential, a gateway takes deployments only if admin_listen is a loopback address, and \
+    only under the name localhost or a loopback address. Configure [admin_auth] with a key that has the role admin; nothing was \
+    deployed";
+
+pub(super) async fn show(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Principal>,
+    parts: Parts,
+) -> Response {
+    let view = admin.deployments.view().await;
+    json(&if is_trusted(&admin, &caller, &parts) { view } else { view.without_errors() })
+}
+
+pub(super) async fn deploy(
+    State(admin): State<Arc<Admin>>,
+    Extension(caller): Extension<Principal>,
+    parts: Parts,
+    body: Result<Bytes, BytesRejection>,
+) -> Response {
+    if !is_trusted(&admin, &caller, &parts) {
+        return admin.problem(Problem::out_of_scope(NO_CREDENTIAL.to_owned()), &parts.uri);
+    }
+    let upload = match parse(body) {
+        Ok(upload) => upload,
+        Err(problem) => return admin.problem(problem, &parts.uri),
+    };
+    match admin.deployments.deploy(upload).await {
+        Ok(view) => {
+            let number = view.deployment.as_ref().map(|deployment| deployment.number);
+            tracing::info!(target: AUDIT, principal = &*caller.name, number, "kinds deployed");
+            json(&view)
+        }
+        Err(Refusal::Unavailable(why)) => admin.problem(Problem::new(Code::Unavailable, why), &parts.uri),
+        Err(Refusal::Mistake(mistake)) => refuse(&admin, &mistake, &parts.uri),
+    }
+}
+
+fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
+    let is_local = || !admin.is_exposed && has_loopback_host(parts);
+    caller.grants.allow(Role::Admin, Target::Everything) && (!caller.name.is_empty() || is_local())
+}
+
+fn parse(body: Result<Bytes, BytesRejection>) -> Result<Upload, Problem> {
+    let body = body.map_err(|rejection| match rejection.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => Problem::new(Code::TooLarge, "a deployment may have 1 MiB of modules at most"),
+        _ => Problem::invalid(rejection.body_text()),
+    })?;
+    serde_json::from_slice(&body).map_err(|error| {
+        Problem::invalid(format!(r#"the body must be like {{"modules": {{"seat.js": "…"}}}}: {error}"#))
+    })
+}
+
+fn refuse(admin: &Admin, mistake: &Mistake, uri: &Uri) -> Response {
+    let Mistake { file, line, column, .. } = mistake;
+    let members = [
+        ("reason", json!("invalid-deployment")),
+        ("file", json!(file)),
+        ("line", json!(line)),
+        ("column", json!(column)),
+    ];
+    let trace_id = Traceparent::start(&*admin.seams.random).trace_id();
+    let problem = Problem::new(Code::Rejected, mistake.to_string());
+    problem.into_response_with(uri.path(), trace_id, &members).map(axum::body::Body::new)
+}

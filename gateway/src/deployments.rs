@@ -1,0 +1,197 @@
+//! Deploys scripted kinds through the owner of shard 0, and asks all nodes how far a deployment has come. For the admin port, the
+//! console, and programs that embed the gateway.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::backoff::Backoff;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::ShardId;
+use berth_shared::part::Part;
+use berth_shared::protocol::message::{Request, Response};
+use berth_shared::protocol::peer;
+use berth_shared::protocol::shard_map::ShardMap;
+use berth_shared::round_trip::TimeLimit;
+use berth_shared::seam::Seams;
+use berth_shared::views::deployment_view::{
+    self, Answer, Ask, DeploymentId, DeploymentView, Mistake, Refusal, Report, Upload,
+};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use crate::forward::Forward;
+use crate::nodes::{Connections, Nodes};
+
+/// Time limit for the nodes' reports.
+const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
+/// Time limit for shard 0 to accept a deployment, and again for it to reach all others.
+const STEP_TIME: TimeLimit = TimeLimit::from_secs(10).plus_trips(10);
+/// Time for new indexes and migrations to finish, so that queries of small kinds work as soon as a deployment is answered.
+const SETTLE_TIME: TimeLimit = TimeLimit::from_millis(300).plus_trips(2);
+const PAUSE_FIRST: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(crate) struct Deployments {
+    forward: Arc<Forward<Connections>>,
+    seams: Seams,
+    /// The mistake in the last upload.
+    refused: Mutex<Option<Mistake>>,
+}
+
+/// The answers of all connected nodes.
+struct Survey {
+    /// Each with its peer address.
+    reports: Vec<(String, Report)>,
+    silent: Vec<String>,
+    /// Nodes of a release without scripts.
+    older: Vec<String>,
+    parts: Vec<Part>,
+}
+
+impl Deployments {
+    pub(crate) fn new(forward: Arc<Forward<Connections>>, seams: Seams) -> Self {
+        Self { forward, seams, refused: Mutex::default() }
+    }
+
+    pub(crate) async fn view(&self) -> DeploymentView {
+        self.view_of(&self.survey(false).await)
+    }
+
+    pub(crate) fn set_refusal(&self, mistake: Option<Mistake>) {
+        *self.refused.lock() = mistake;
+    }
+
+    /// Returns once all shards and nodes have the deployment, or with a view that names those that do not.
+    pub(crate) async fn deploy(&self, upload: Upload) -> Result<DeploymentView, Refusal> {
+        let accepted = self.submit(upload).await;
+        match &accepted {
+            Ok(_) => self.set_refusal(None),
+            Err(Refusal::Mistake(mistake)) => self.set_refusal(Some(mistake.clone())),
+            Err(Refusal::Unavailable(_)) => {}
+        }
+        let view = self.spread(accepted?).await;
+        self.forward.forget_catalogs();
+        Ok(view)
+    }
+
+    /// Repeats the upload until it is decided. That is safe, because the same modules get the same number again.
+    async fn submit(&self, upload: Upload) -> Result<DeploymentId, Refusal> {
+        let texts = upload.modules.iter().flat_map(|(name, source)| [name, source]).chain(&upload.remove);
+        let bytes: usize = texts.map(String::len).sum();
+        if bytes > deployment_view::BYTES_MAX {
+            return Err(Refusal::Mistake(Mistake::new(format!(
+                "the modules have {bytes} bytes, and the limit is 1 MiB"
+            ))));
+        }
+        let (until, mut backoff) =
+            (self.seams.clock.now() + self.seams.time(STEP_TIME), Backoff::new(PAUSE_FIRST, PAUSE_MAX));
+        loop {
+            let survey = self.survey(true).await;
+            survey.check_nodes()?;
+            match self.attempt(&upload, &survey).await {
+                Err(Refusal::Unavailable(_)) if self.seams.clock.now() < until => self.nodes().report_stale_map(),
+                decided => return decided,
+            }
+            self.seams.spawner.sleep(backoff.step()).await;
+        }
+    }
+
+    async fn attempt(&self, upload: &Upload, survey: &Survey) -> Result<DeploymentId, Refusal> {
+        let unavailable = |why: &str| Refusal::Unavailable(why.to_owned());
+        if survey.reports.iter().any(|(_, report)| report.committed < ClusterVersion::SCRIPTS) {
+            return Err(unavailable("deployments need cluster version 16; `berth status` shows what that waits for"));
+        }
+        let table = self.nodes().table();
+        let owner = table.owner(ShardId(0)).ok_or_else(|| unavailable("shard 0 has no owner"))?;
+        let after = survey.reports.iter().map(|(_, report)| report.id).max().unwrap_or_default();
+        let ask = Ask::Deploy { upload: upload.clone(), after, stored: survey.stored() };
+        match self.ask(&owner.address, ask, STEP_TIME).await {
+            Some(Answer::Deployed(result)) => result,
+            _ => Err(unavailable("the owner of shard 0 did not answer; the deployment may still take effect")),
+        }
+    }
+
+    async fn spread(&self, id: DeploymentId) -> DeploymentView {
+        let (mut until, mut backoff) =
+            (self.seams.clock.now() + self.seams.time(STEP_TIME), Backoff::new(PAUSE_FIRST, PAUSE_MAX));
+        loop {
+            let survey = self.survey(false).await;
+            let (mut view, now) = (self.view_of(&survey), self.seams.clock.now());
+            if survey.reports.iter().all(|(_, report)| report.id < id) {
+                view.complete = false;
+                view.waits_for.push(format!("a node that has deployment {}", id.number));
+            }
+            if view.complete {
+                until = until.min(now + self.seams.time(SETTLE_TIME));
+            }
+            if (view.complete && view.is_settled()) || now >= until {
+                return view;
+            }
+            self.seams.spawner.sleep(backoff.step()).await;
+        }
+    }
+
+    fn view_of(&self, survey: &Survey) -> DeploymentView {
+        let mut view = DeploymentView::of(&survey.reports, &survey.parts);
+        view.waits_for.extend(survey.silent.iter().chain(&survey.older).map(|node| format!("node {node}")));
+        DeploymentView { complete: view.waits_for.is_empty(), refused: self.refused.lock().clone(), ..view }
+    }
+
+    async fn survey(&self, lists_stored: bool) -> Survey {
+        let is_older =
+            |node: &String| self.nodes().version(node).is_some_and(|version| version < ClusterVersion::SCRIPTS);
+        let (older, able): (Vec<_>, Vec<_>) = Nodes::connected(self.nodes()).into_iter().partition(is_older);
+        let answers = join_all(able.iter().map(|node| self.ask(node, Ask::Survey { lists_stored }, SURVEY_TIME))).await;
+        let parts = self.nodes().table().map().map(ShardMap::parts).unwrap_or_default();
+        let mut survey = Survey { reports: Vec::new(), silent: Vec::new(), older, parts };
+        for (node, answer) in able.into_iter().zip(answers) {
+            match answer {
+                Some(Answer::Report(report)) => survey.reports.push((node, *report)),
+                _ => survey.silent.push(node),
+            }
+        }
+        survey
+    }
+
+    async fn ask(&self, node: &str, ask: Ask, time: TimeLimit) -> Option<Answer> {
+        self.nodes().version(node).filter(|version| *version >= ClusterVersion::SCRIPTS)?;
+        let (payload, deadline) =
+            (peer::encode(&Request::Deployment(ask)).ok()?, self.seams.clock.now() + self.seams.time(time));
+        let frame = self.nodes().call(node, payload, deadline, std::future::pending()).await.ok()?;
+        match peer::decode(&frame).ok()? {
+            Response::Deployment(answer) => Some(answer),
+            _ => None,
+        }
+    }
+
+    fn nodes(&self) -> &Connections {
+        self.forward.nodes()
+    }
+}
+
+impl Survey {
+    /// Refuses a deployment that a node could not run, because the commands of its shards would fail.
+    fn check_nodes(&self) -> Result<(), Refusal> {
+        if let Some(node) = self.older.first() {
+            return Err(Refusal::Unavailable(format!(
+                "node {node} runs a release without scripts; update all nodes first"
+            )));
+        }
+        match self.reports.iter().find(|(_, report)| !report.runs_scripts) {
+            Some((node, _)) => Err(Refusal::Unavailable(format!(
+                "node {node} runs no scripts; set scripts.enabled = true for all nodes (in the chart: scripts.enabled)"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The kinds that have entities; `None` unless all shards have answered.
+    fn stored(&self) -> Option<BTreeSet<String>> {
+        let listing = || self.reports.iter().filter_map(|(_, report)| Some((report, report.stored.as_ref()?)));
+        let listed: Vec<Part> = listing().flat_map(|(report, _)| &report.owned).map(|(part, ..)| *part).collect();
+        let is_whole = !self.parts.is_empty() && self.parts.iter().all(|part| deployment_view::covers(&listed, *part));
+        is_whole.then(|| listing().flat_map(|(_, kinds)| kinds.iter().cloned()).collect())
+    }
+}

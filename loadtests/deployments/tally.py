@@ -1,0 +1,30 @@
+"""Deploys the kind in tally.js to a cluster."""
+
+from pathlib import Path
+from typing import Any
+
+from harness import Cluster, ask, until
+
+SOURCE = Path(__file__).with_name("tally.js").read_text()
+SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true"}
+
+
+def deploy(cluster: Cluster, release: int, state_version: int) -> Any:
+    """Returns the view of the deployment once all shards have it. Commands then reply with `release`."""
+    modules = {"tally.js": SOURCE, "release.js": f"export const release = {release}, stateVersion = {state_version};"}
+
+    def attempt() -> Any:
+        answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": modules})
+        if answer.status not in (0, 200, 503):
+            raise RuntimeError(f"release {release} is refused: {answer.body!r}")
+        assert answer.status == 200 and answer.json()["complete"], answer.body
+        return answer.json()
+
+    return until(f"release {release} is deployed", attempt)
+
+
+def running_passes(cluster: Cluster) -> list[Any] | None:
+    """The migrations that have not ended, each with the `node` that runs it. None while a shard does not answer."""
+    view = cluster.view("/v1/deployment")
+    passes = [{"node": shard["node"], **each} for shard in view["shards"] for each in shard["migrations"] if not each["done"]]
+    return passes if view["complete"] else None

@@ -1,0 +1,103 @@
+#!/usr/bin/env python3
+"""Checks that deployments under load fail no request, while nodes are killed.
+
+Clients write and read without pause, and send each request once. Every tenth deployment raises the state version, and every twentieth
+races with the kill of a node, which is started again some deployments later.
+
+Passes if every request gets 200, no command runs on code that a finished deployment has replaced, and each has exactly one effect.
+"""
+
+import argparse
+import random
+import secrets
+import sys
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from deployments.tally import SETTINGS, deploy, running_passes
+from harness import Cluster, Shape, add_programs_option, ask, until
+
+ENTITIES = 200
+# The gateway retries within this time, which covers a failover.
+PATIENT = {"prefer": "wait=20"}
+
+
+class Load:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.release, self.is_over = cluster, 1, False
+        self.failures: list[str] = []
+        self.added: Counter[str] = Counter()
+        self.requests, self.lock = 0, threading.Lock()
+
+    def run(self, seed: int) -> None:
+        draw = random.Random(seed)
+        while not self.is_over:
+            entity, release = str(draw.randrange(ENTITIES)), self.release
+            path = f"/v1/entities/tally/{entity}"
+            written = ask(self.cluster.address, "POST", f"{path}/add", {}, {"idempotency-key": secrets.token_hex(8), **PATIENT})
+            read = ask(self.cluster.address, "GET", path, headers=PATIENT)
+            with self.lock:
+                self.requests += 2
+                self.failures += [f"{answer.status} {answer.body!r}" for answer in (written, read) if answer.status != 200]
+                if written.status == 200:
+                    self.added[entity] += 1
+                    if written.json()["reply"]["release"] < release:
+                        self.failures.append(f"after release {release}: {written.body!r}")
+
+
+def deploy_all(load: Load, count: int, draw: random.Random) -> int:
+    """Returns the number of kills."""
+    cluster, kills = load.cluster, 0
+    for release in range(2, count + 2):
+        killer = threading.Timer(draw.uniform(0, 0.05), cluster.nodes[kills % len(cluster.nodes)].kill)
+        if release % 20 == 10:
+            killer.start()
+        deploy(cluster, release, release // 10)
+        load.release = release
+        if release % 20 == 10:
+            killer.join()
+            kills += 1
+        if release % 20 == 15:
+            cluster.start_all()
+        if release % 20 == 9:
+            cluster.start()
+        time.sleep(draw.uniform(0, 0.2))
+    return kills
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add_programs_option(parser)
+    parser.add_argument("--deployments", type=int, default=100, help="default: %(default)s")
+    parser.add_argument("--clients", type=int, default=8, help="default: %(default)s")
+    parser.add_argument("--seed", type=int, default=1, help="default: %(default)s")
+    options = parser.parse_args()
+    if options.deployments < 1 or options.clients < 1:
+        parser.error("--deployments and --clients must be at least 1")
+    with Cluster(Shape(options.programs, node_settings=SETTINGS)) as cluster:
+        deploy(cluster, 1, 0)
+        load, began = Load(cluster), time.monotonic()
+        with ThreadPoolExecutor(options.clients) as pool:
+            clients = [pool.submit(load.run, options.seed * 1000 + number) for number in range(options.clients)]
+            try:
+                kills = deploy_all(load, options.deployments, random.Random(options.seed))
+            finally:
+                load.is_over = True
+        for client in clients:
+            client.result()
+        took = time.monotonic() - began
+        print(f"{options.deployments} deployments, {kills} kills, {took:.0f} s: {len(load.failures)} of {load.requests} requests failed")
+        assert not load.failures, load.failures[:5]
+        cluster.start()
+        until("all entities are migrated", lambda: running_passes(cluster) == [])
+        states = {entity["id"]: entity["state"] for entity in cluster.entities("tally")}
+        assert {entity: state["total"] for entity, state in states.items()} == load.added, "a command was lost, or had two effects"
+        assert {state["shape"] for state in states.values()} == {(options.deployments + 1) // 10}
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,33 @@
+//! The section `[scripts]`: whether and how the node runs deployed kinds.
+
+use std::time::Duration;
+
+use berth_shared::process::config::{self, HumanDuration, Validate, within};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ScriptsConfig {
+    /// If false, the node replicates and reads the entities of deployed kinds, and refuses their commands.
+    pub enabled: bool,
+    /// Time limit for one call of a script.
+    pub time_max: HumanDuration,
+    /// Runs each command twice to expose variables in modules, and logs whole error messages, which may quote data.
+    pub development: bool,
+    /// The example kinds that stay beside the deployed ones.
+    pub examples: Vec<String>,
+}
+
+impl Default for ScriptsConfig {
+    fn default() -> Self {
+        let time_max = HumanDuration(Duration::from_millis(500));
+        Self { enabled: false, time_max, development: false, examples: Vec::new() }
+    }
+}
+
+impl Validate for ScriptsConfig {
+    fn validate(&self) -> Result<(), config::Error> {
+        let millis = |millis| HumanDuration(Duration::from_millis(millis));
+        within("time_max", self.time_max, millis(10)..=millis(5000))
+    }
+}

@@ -1,0 +1,155 @@
+//! Deployments of scripted kinds on a node: it reports them to gateways, accepts new ones while it owns shard 0, and passes them
+//! between nodes. Each shard's owner writes the highest one to its log; see [`crate::shard::kinds`].
+
+mod accepting;
+mod spreading;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_shared::cluster_version::Committed;
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::Metrics;
+use berth_shared::views::deployment_view::{
+    Answer, Ask, ErrorView, KindView, MigrationView, Report, ShardView, Summary,
+};
+
+use crate::config::Config;
+use crate::entity::Timestamp;
+use crate::entity::script::{Deployment, Incident};
+use crate::links::Links;
+use crate::shard::kinds::{Kinds, Program};
+use crate::shard::table::Replica;
+
+pub struct Deployments {
+    pub(crate) program: Arc<Program>,
+    pub(crate) config: Config,
+    pub(crate) links: Links,
+    pub(crate) committed: Committed,
+    /// Held while a new deployment is checked, numbered and committed.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) seams: Seams,
+}
+
+impl Deployments {
+    pub(crate) async fn answer(self: Arc<Self>, ask: Ask) -> Answer {
+        match ask {
+            Ask::Survey { lists_stored } => Answer::Report(Box::new(self.report(lists_stored).await)),
+            Ask::Deploy { upload, after, stored } => Answer::Deployed(self.accept(upload, after, stored).await),
+        }
+    }
+
+    /// What does not fit between the deployment and this node, for operators.
+    pub(crate) fn notices(&self) -> Vec<String> {
+        let kinds = self.program.newest();
+        let Kinds { registry, definitions, .. } = &*kinds;
+        let mut notices = kinds.notices.clone();
+        if kinds.id.number > 0 && self.program.host().is_none() {
+            notices.push("scripts.enabled is off, so its shards refuse the commands of deployed kinds".to_owned());
+        }
+        notices.extend(
+            definitions.awaited(registry).map(|kind| format!("feed.kinds waits for the kind {kind} to be deployed")),
+        );
+        let indexed: BTreeSet<&str> = self.program.indexes().iter().map(|index| index.kind.as_str()).collect();
+        let awaited = indexed.into_iter().filter(|kind| registry.get(kind).is_none());
+        notices.extend(awaited.map(|kind| format!("[[indexes]] waits for the kind {kind} to be deployed")));
+        for kind in registry.iter().filter(|kind| kind.script().is_some()) {
+            for name in kind.endpoints().iter().filter(|name| !self.config.endpoints.contains_key(**name)) {
+                let kind = kind.name();
+                notices.push(format!("kind {kind} calls the endpoint {name}, but [endpoints.{name}] is not configured, so those calls wait"));
+            }
+        }
+        notices
+    }
+
+    pub(crate) fn observe(&self, page: &Metrics) {
+        let (newest, help) =
+            (self.program.watch_newest(), "Number of the highest deployment that the node knows; 0 for none.");
+        page.observed_gauge("berth_node_deployment", help, &[], move || newest.borrow().number as f64);
+    }
+
+    async fn report(&self, lists_stored: bool) -> Report {
+        let mut owned = self.links.shard_table.all();
+        owned.retain(|hosted| hosted.group.term().is_some());
+        let stored = if lists_stored { self.stored_kinds(&owned).await } else { None };
+        let shards =
+            owned.iter().map(|hosted| (hosted.shard.part(), hosted.shard.deployment_id(), self.shard_view(hosted)));
+        let (owned, kinds) = (shards.collect(), self.program.newest());
+        let incidents = self.program.host().map(|host| host.incidents()).unwrap_or_default();
+        let address = self.config.address();
+        Report {
+            committed: self.committed.get(),
+            runs_scripts: self.program.host().is_some(),
+            id: kinds.id,
+            summary: kinds.deployment.as_ref().map(summary),
+            owned,
+            stored,
+            notices: self.notices().into_iter().map(|notice| format!("node {address}: {notice}")).collect(),
+            errors: incidents.into_iter().map(|incident| self.error_view(incident, &kinds)).collect(),
+        }
+    }
+
+    async fn stored_kinds(&self, owned: &[Arc<Replica>]) -> Option<BTreeSet<String>> {
+        let viewers: Vec<_> = owned.iter().map(|hosted| hosted.shard.viewer()).collect();
+        let read = move || {
+            let mut kinds = BTreeSet::new();
+            for viewer in viewers {
+                kinds.extend(viewer.view().ok()?.store().kinds().ok()?);
+            }
+            Some(kinds)
+        };
+        self.seams.spawner.blocking(read).await
+    }
+
+    fn shard_view(&self, Replica { shard, .. }: &Replica) -> ShardView {
+        let migrations = shard.migrations().into_iter().map(|(kind, mark)| MigrationView {
+            kind,
+            state_version: mark.state_version,
+            done: mark.after.is_none(),
+            migrated: mark.migrated,
+            failed: mark.failed,
+        });
+        ShardView {
+            shard: shard.id(),
+            node: self.config.address().to_owned(),
+            number: shard.deployment_id().number,
+            building: shard.is_building(),
+            migrations: migrations.collect(),
+        }
+    }
+
+    fn error_view(&self, Incident { time_micros, entity, action, failure }: Incident, newest: &Kinds) -> ErrorView {
+        let (kind, id) = entity.split_once('/').unwrap_or((&entity, ""));
+        ErrorView {
+            time: Timestamp::from_micros(time_micros).to_string(),
+            node: self.config.address().to_owned(),
+            deployment: if time_micros >= newest.id.time_micros { newest.id.number } else { 0 },
+            kind: kind.to_owned(),
+            entity: Some(id.to_owned()).filter(|id| !id.is_empty()),
+            message: format!("{} (in {action})", failure.message),
+            line: failure.place.as_ref().map(|place| place.line),
+            column: failure.place.as_ref().map(|place| place.column),
+            file: failure.place.map(|place| place.file),
+        }
+    }
+}
+
+fn summary(deployment: &Deployment) -> Summary {
+    let kinds = deployment.manifest.kinds.iter().map(|(name, kind)| KindView {
+        name: name.clone(),
+        state_version: kind.state_version,
+        removed: kind.is_removed,
+    });
+    Summary {
+        number: deployment.number,
+        time: Timestamp::from_micros(deployment.time_micros).to_string(),
+        modules: deployment.modules.keys().cloned().collect(),
+        kinds: kinds.collect(),
+    }
+}
+
+impl std::fmt::Debug for Deployments {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Deployments").field("newest", &self.program.newest().id).finish_non_exhaustive()
+    }
+}
