@@ -14,6 +14,7 @@ use berth_shared::process::config::Environment;
 use berth_shared::process::text;
 use berth_shared::process::watched::read_once;
 use berth_shared::seam::{Seams, network};
+use berth_shared::views::deployment_view::Mistake;
 use bytes::Bytes;
 use clap::Args;
 use http::{Method, Request, StatusCode, header};
@@ -145,12 +146,15 @@ pub(crate) enum Error {
     Certificates { file: PathBuf, cause: String },
     #[error("nothing answers at {address}: {cause}. {hint}")]
     Silent { address: Address, cause: String, hint: &'static str },
-    #[error("{address} does not answer within {} s", ANSWER_MAX.as_secs())]
-    Late { address: Address },
+    #[error("{address} does not answer within {} s", limit.as_secs())]
+    Late { address: Address, limit: Duration },
     /// The admin port answered with a problem document; this is its detail.
     #[error("{0}")]
     Problem(String),
-    /// The same with the status 503.
+    /// The problem of a deployment that was refused.
+    #[error("{0}")]
+    Mistake(Mistake),
+    /// A problem with the status 503.
     #[error("{0}")]
     Unavailable(String),
     #[error(
@@ -200,10 +204,21 @@ impl fmt::Display for Address {
     }
 }
 
-/// The only member of a problem document that is used.
+/// The members of a problem document that are used.
 #[derive(Debug, Deserialize)]
 struct Problem {
     detail: String,
+    reason: Option<String>,
+    file: Option<String>,
+    line: Option<u32>,
+    column: Option<u32>,
+}
+
+impl Problem {
+    fn into_mistake(self) -> Mistake {
+        let place = Mistake { message: String::new(), file: self.file, line: self.line, column: self.column };
+        Mistake { message: self.detail.strip_prefix(&place.to_string()).unwrap_or(&self.detail).to_owned(), ..place }
+    }
 }
 
 /// Requests to one admin port.
@@ -222,6 +237,18 @@ pub(crate) async fn ask<'a, T>(
     hint: &'static str,
     asking: impl AsyncFnOnce(&mut Asking<'a>) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    ask_within(ANSWER_MAX, seams, address, access, hint, asking).await
+}
+
+/// Like [`ask`], for a request that takes longer.
+pub(crate) async fn ask_within<'a, T>(
+    limit: Duration,
+    seams: &Seams,
+    address: &'a Address,
+    access: &Access,
+    hint: &'static str,
+    asking: impl AsyncFnOnce(&mut Asking<'a>) -> Result<T, Error>,
+) -> Result<T, Error> {
     let token = access.token(seams).await?;
     let trust = match address.is_encrypted {
         true => Trust::file_or_system(access.ca_file.as_deref(), &Environment::of_process(), seams).await,
@@ -229,8 +256,8 @@ pub(crate) async fn ask<'a, T>(
     };
     let trust = trust.map_err(|error| Error::Silent { address: address.clone(), cause: error.to_string(), hint })?;
     let mut port = Asking { client: Client::new(trust, Proxies::default(), seams), address, token, hint };
-    let asked = seams.spawner.timeout(ANSWER_MAX, asking(&mut port)).await;
-    asked.unwrap_or_else(|| Err(Error::Late { address: address.clone() }))
+    let asked = seams.spawner.timeout(limit, asking(&mut port)).await;
+    asked.unwrap_or_else(|| Err(Error::Late { address: address.clone(), limit }))
 }
 
 impl Asking<'_> {
@@ -240,6 +267,10 @@ impl Asking<'_> {
 
     pub(crate) async fn post<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
         self.send(Method::POST, path, body.into()).await
+    }
+
+    pub(crate) async fn put<T: DeserializeOwned>(&mut self, path: &str, body: Vec<u8>) -> Result<T, Error> {
+        self.send(Method::PUT, path, body.into()).await
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&mut self, path: &str) -> Result<T, Error> {
@@ -276,6 +307,9 @@ impl Asking<'_> {
         // Any other port of Berth answers an unknown path with a 404 problem document too, which then means "no admin port".
         match serde_json::from_slice::<Problem>(&body) {
             Ok(problem) if status == StatusCode::SERVICE_UNAVAILABLE => Err(Error::Unavailable(problem.detail)),
+            Ok(problem) if problem.reason.as_deref() == Some("invalid-deployment") => {
+                Err(Error::Mistake(problem.into_mistake()))
+            }
             Ok(problem) if status != StatusCode::NOT_FOUND || path.starts_with("/v1/recovery/") => {
                 Err(Error::Problem(problem.detail))
             }

@@ -8,12 +8,21 @@ use berth_shared::telemetry;
 use clap::Parser;
 
 /// Levels of log lines by default.
-pub(crate) const LOG_FILTER: &str = "warn,openraft=error,openraft::core::heartbeat=off";
+pub(crate) const LOG_FILTER: &str = "warn,openraft=error,openraft::core::heartbeat=off,berth_node_script=info";
 /// Maximum number of nodes in one process. Their peer ports are consecutive, and their admin ports lie above all of them.
 pub(crate) const NODES_MAX: u16 = 64;
 
 #[derive(Clone, Debug, Parser)]
 pub(crate) struct Arguments {
+    /// Serve the kinds in TypeScript from this folder, in place of the example kinds, and reload them on save.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) kinds: Option<PathBuf>,
+    /// Serve this folder as a web page that may call the API. By default, the folder "page" beside that of --kinds, if it exists.
+    #[arg(long, value_name = "FOLDER", requires = "kinds")]
+    pub(crate) page: Option<PathBuf>,
+    /// Write the client's types to this file after each save. By default, to the page's kinds.d.ts, if Berth has generated that.
+    #[arg(long, value_name = "FILE", requires = "kinds")]
+    pub(crate) types: Option<PathBuf>,
     /// Folder for the data, with a subfolder for each node.
     #[arg(long, value_name = "DIR", default_value = "data")]
     pub(crate) data: PathBuf,
@@ -44,7 +53,7 @@ pub(crate) struct Arguments {
     /// Port of the console, and of the gateway's health and metrics; 0 picks a free port.
     #[arg(long, value_name = "P", default_value_t = 8090)]
     pub(crate) admin_port: u16,
-    /// Port of the program's web page, by default 3000; 0 picks a free port.
+    /// Port of the web page, by default 3000; 0 picks a free port.
     #[arg(long, value_name = "P")]
     pub(crate) page_port: Option<u16>,
     /// Peer port of the first node; further nodes count up from it. A node's admin port is 90 higher. 0 picks free ports.

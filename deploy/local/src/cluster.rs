@@ -90,6 +90,10 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn gateway(&self) -> &berth_gateway::Handle {
+        &self.gateway
+    }
+
     /// The address of the REST API.
     pub(crate) fn url(&self, options: &Options) -> String {
         url_of(&options.settings.gateway.tls, self.gateway.public_address())

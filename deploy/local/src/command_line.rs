@@ -8,6 +8,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::arguments::Arguments;
+use crate::typescript::{deploy, project, testing};
 use crate::{archive, calls, entities, output, recover, secure, split, status, types};
 
 /// The subcommands that call the REST API. All others with `--token-file` call an admin port.
@@ -26,6 +27,9 @@ pub(crate) struct CommandLine {
 /// Subcommands. Without one, the program runs a cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
+    Init(project::Arguments),
+    Test(testing::Arguments),
+    Deploy(deploy::Arguments),
     #[command(flatten)]
     Entities(entities::Command),
     Types(types::Arguments),
@@ -43,10 +47,8 @@ pub(crate) enum Command {
 }
 
 impl CommandLine {
-    /// Parses the command line. The help shows `--page-port` only if the program has a page.
-    pub(crate) fn of_process(has_page: bool) -> Result<Self, clap::Error> {
-        let hide = |option: clap::Arg| if option.get_id() == "page_port" { option.hide(!has_page) } else { option };
-        let matches = Self::command().mut_args(hide).mut_subcommands(with_variables).try_get_matches()?;
+    pub(crate) fn of_process() -> Result<Self, clap::Error> {
+        let matches = Self::command().mut_subcommands(with_variables).try_get_matches()?;
         check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
         Self::from_arg_matches(&matches)
     }

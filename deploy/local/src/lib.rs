@@ -22,10 +22,10 @@ mod split;
 mod staging;
 mod status;
 mod types;
+mod typescript;
 
 use std::future::Future;
 use std::path::Path;
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -45,7 +45,12 @@ use arguments::{Arguments, LOG_FILTER};
 use cluster::{Cluster, Options};
 use command_line::{Command, CommandLine};
 use settings::Settings;
-use site::Site;
+use site::{Page, Site};
+use typescript::project::{self, Project};
+use typescript::watch::Watcher;
+
+#[doc(hidden)]
+pub use typescript::read_modules;
 
 /// Time limit for tasks that still run when the cluster has stopped or failed to start.
 const LEFT_OVER_MAX: Duration = Duration::from_secs(5);
@@ -96,7 +101,7 @@ fn parse_and_run(
     indexes: Vec<IndexConfig>,
     page: Option<site::Files>,
 ) -> ExitCode {
-    let ended = match CommandLine::of_process(page.is_some()) {
+    let ended = match CommandLine::of_process() {
         Ok(line) => run(&line, || kinds(line.cluster.config.as_deref()), indexes, page),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
@@ -119,6 +124,13 @@ fn run(
     if let Some(command) = command {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
+            Command::Init(arguments) => project::init(arguments).map(|()| ExitCode::SUCCESS),
+            Command::Test(arguments) => {
+                // For the `console.log` of kinds.
+                let _log = runtime.block_on(log_of_subcommand("test", LOG_FILTER.to_owned(), &Seams::system()))?;
+                typescript::testing::run(arguments, &kinds()?)
+            }
+            Command::Deploy(arguments) => runtime.block_on(typescript::deploy::run(arguments)),
             Command::Entities(command) => runtime.block_on(entities::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => command_line::print_completions(*shell).map(|()| ExitCode::SUCCESS),
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
@@ -133,12 +145,17 @@ fn run(
             }
         };
     }
+    let project = Project::of(arguments)?;
+    let folder = project.as_ref().and_then(|project| project.page.clone());
+    let page =
+        folder.filter(|_| page.is_none() || arguments.page.is_some()).map(Page::Folder).or(page.map(Page::Embedded));
     anyhow::ensure!(page.is_some() || arguments.page_port.is_none(), "this program has no page; remove --page-port");
     if let Some(ignored) = ignored(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok())) {
         eprintln!("berth: {ignored}");
     }
     let Arguments { nodes, gateway_port, admin_port, node_port, .. } = *arguments;
     let (kinds, settings) = (kinds()?, Settings::load(arguments, indexes)?);
+    let watcher = project.map(|project| Watcher::new(project, &kinds)).transpose()?;
     let options = Options { nodes, gateway_port, admin_port, node_port, kinds, settings };
     // Declared before the runtime, so that it outlives all tasks that use it. Dropping it removes the folder, after an error too.
     let temporary =
@@ -146,7 +163,7 @@ fn run(
     let data = temporary.as_ref().map_or(arguments.data.as_path(), |folder| folder.path());
     staging::check_before_start(data)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-    let served = runtime.block_on(serve(arguments, options, data, page));
+    let served = runtime.block_on(serve(arguments, options, data, page, watcher));
     runtime.shutdown_timeout(LEFT_OVER_MAX);
     served.map(|()| ExitCode::SUCCESS)
 }
@@ -169,7 +186,8 @@ async fn serve(
     arguments: &Arguments,
     mut options: Options,
     data: &Path,
-    page: Option<site::Files>,
+    page: Option<Page>,
+    mut watcher: Option<Watcher>,
 ) -> anyhow::Result<()> {
     let config = telemetry::Config { filter: arguments.log.clone(), ..telemetry::Config::default() };
     let seams = Seams::system();
@@ -185,37 +203,51 @@ async fn serve(
         }
     };
     let site = match page {
-        Some(files) => Some(Site::bind(files, arguments.page_port.unwrap_or(site::PORT_DEFAULT), &seams).await?),
+        Some(page) => Some(Site::bind(page, arguments.page_port.unwrap_or(site::PORT_DEFAULT), &seams).await?),
         None => None,
     };
     if let Some(site) = &site {
         options.settings.gateway.cors_origins.extend(site.origins()?);
     }
     let given_up = CancellationToken::new();
-    let mut start = pin!(Cluster::start(&options, data, &seams, telemetry.tracing(), &given_up));
+    let mut start = Box::pin(Cluster::start(&options, data, &seams, telemetry.tracing(), &given_up));
     let started = match unless(told_to_stop(), &mut start).await {
         Some(started) => Some(started),
         None => {
             given_up.cancel();
             say("stopping before the cluster is ready; press Ctrl-C again to exit at once");
-            unless(told_to_stop(), start).await
+            unless(told_to_stop(), &mut start).await
         }
     };
+    drop(start);
     let Some(Some(cluster)) = started.transpose()? else { return Ok(()) };
     let site = site.map(|site| site.serve(&cluster.url(&options), &seams)).transpose()?;
-    say(&cluster.greeting(&options, data, arguments.ephemeral, site.as_ref().map(http_port::Handle::address)));
-    told_to_stop().await;
+    let running = async {
+        if let Some(watcher) = &mut watcher {
+            options.kinds = watcher.begin(cluster.gateway(), &seams).await;
+        }
+        say(&cluster.greeting(&options, data, arguments.ephemeral, site.as_ref().map(http_port::Handle::address)));
+        match &mut watcher {
+            Some(watcher) => watcher.follow(cluster.gateway(), &seams).await,
+            None => std::future::pending().await,
+        }
+    };
+    unless(told_to_stop(), running).await;
     say("stopping; press Ctrl-C again to exit without waiting for running requests");
     let Some(stopped) = unless(told_to_stop(), cluster.shutdown()).await else { return Ok(()) };
     telemetry.shutdown(seams.spawner).await;
     stopped
 }
 
+async fn log_of_subcommand(name: &str, filter: String, seams: &Seams) -> anyhow::Result<telemetry::Telemetry> {
+    let config = telemetry::Config { filter, ..telemetry::Config::default() };
+    Ok(telemetry::init(&config, "berth", name, seams).await?)
+}
+
 async fn read_archive(command: &Command, kinds: Registry, has_own_kinds: bool) -> anyhow::Result<()> {
     // These commands read no configuration, so every endpoint would be reported as missing.
-    let filter = format!("{LOG_FILTER},berth_node::calls=error");
-    let (seams, config) = (Seams::system(), telemetry::Config { filter, ..telemetry::Config::default() });
-    let telemetry = telemetry::init(&config, "berth", "archive", &seams).await?;
+    let (filter, seams) = (format!("{LOG_FILTER},berth_node::calls=error"), Seams::system());
+    let telemetry = log_of_subcommand("archive", filter, &seams).await?;
     match command {
         Command::Restore(arguments) => archive::restore(arguments, kinds, &seams, telemetry.tracing()).await,
         Command::Verify(arguments) => {

@@ -63,8 +63,12 @@ impl Settings {
         if !has(&document, "node.feed.kinds") {
             node.feed.kinds = vec!["*".to_owned()];
         }
-        if !has(&document, "node.indexes") {
+        if !has(&document, "node.indexes") && arguments.kinds.is_none() {
             node.indexes = indexes;
+        }
+        if arguments.kinds.is_some() {
+            node.scripts.enabled = true;
+            node.scripts.development |= !has(&document, "node.scripts.development");
         }
         settings.with_options(arguments)
     }
@@ -129,6 +133,7 @@ fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyh
     for (is_given, option, key) in [
         (arguments.shards.is_some(), "--shards", "node.cluster.shards"),
         (arguments.resident_cap.is_some(), "--resident-cap", "node.shard.resident_bytes_max"),
+        (arguments.kinds.is_some(), "--kinds", "node.scripts.enabled"),
         (!arguments.cors_origin.is_empty(), "--cors-origin", "gateway.cors_origins"),
         (!arguments.allowed_host.is_empty(), "--allowed-host", "gateway.allowed_hosts"),
     ] {
@@ -189,6 +194,7 @@ mod tests {
             ("[node.cluster]\nshards = 2", &["--shards", "2"], &["--shards conflicts with node.cluster.shards"]),
             ("gateway.cors_origins = []", &["--cors-origin", "*"], &["--cors-origin conflicts"]),
             ("node.shard.resident_bytes_max = \"2MiB\"", &["--resident-cap", "3MiB"], &["--resident-cap conflicts"]),
+            ("node.scripts.enabled = false", &["--kinds", "a"], &["--kinds conflicts with node.scripts.enabled"]),
             ("[node.archive]", &["--archive", "a"], &["--archive conflicts", "restore = \"latest\""]),
         ] {
             let error = parse(text, options).unwrap_err();

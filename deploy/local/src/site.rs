@@ -1,7 +1,8 @@
-//! Serves the web files that a program has embedded, and the TypeScript client for them, on a loopback port of their own. That
-//! makes a kind and its page one program. The pages call the gateway directly, as they would in production.
+//! Serves the web files that a program has embedded, or those of a folder, and the TypeScript client for them, on a loopback port
+//! of their own. The pages call the gateway directly, as they would in production.
 
-use std::future::ready;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -18,8 +19,17 @@ use hyper::body::Incoming;
 /// The name and the content of each file.
 pub(crate) type Files = &'static [(&'static str, &'static str)];
 
+#[derive(Clone, Debug)]
+pub(crate) enum Page {
+    Embedded(Files),
+    /// Read for each request, so that a reload shows the latest save.
+    Folder(PathBuf),
+}
+
+/// Limit on a file of a folder.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) const PORT_DEFAULT: u16 = 3000;
-const INDEX: &str = "index.html";
+pub(crate) const INDEX: &str = "index.html";
 /// The module that exports the client and the gateway's address.
 const ENTRY: &str = "berth.js";
 
@@ -29,7 +39,7 @@ macro_rules! client {
     };
 }
 
-const CLIENT: Files = client!(
+pub(crate) const CLIENT: Files = client!(
     "index", "client", "entity", "call", "retry", "session", "errors", "json", "stream", "watch", "feed", "query",
     "order", "channel"
 );
@@ -37,19 +47,22 @@ const CLIENT: Files = client!(
 /// A port that is bound but not served yet. The gateway must know its origins before it starts, and the pages must know the
 /// gateway's address.
 pub(crate) struct Site {
-    files: Files,
+    page: Page,
     listener: Box<dyn Listener>,
     address: String,
 }
 
 impl Site {
-    pub(crate) async fn bind(files: Files, port: u16, seams: &Seams) -> anyhow::Result<Self> {
-        ensure!(files.iter().any(|(name, _)| *name == INDEX), "the program's web files must include {INDEX}");
+    pub(crate) async fn bind(page: Page, port: u16, seams: &Seams) -> anyhow::Result<Self> {
+        match &page {
+            Page::Embedded(_) => ensure!(page.file(INDEX).is_some(), "the program's web files must include {INDEX}"),
+            Page::Folder(path) => ensure!(page.file(INDEX).is_some(), "the page {} has no {INDEX}", path.display()),
+        }
         let listener = seams.network.listen(&format!("127.0.0.1:{port}")).await;
         let listener = listener
             .with_context(|| format!("cannot serve the page on port {port}; choose another with --page-port"))?;
         let address = listener.local_address()?;
-        Ok(Self { files, listener, address })
+        Ok(Self { page, listener, address })
     }
 
     /// The origins under which a browser on this machine reaches the pages.
@@ -70,17 +83,47 @@ impl Site {
             drain_timeout: timeout,
             tls: None,
         };
-        let files = self.files;
-        let answer =
-            move |request: Request<Incoming>| ready(respond(request.method(), request.uri().path(), files, &entry));
+        let (page, spawner) = (self.page, seams.spawner);
+        let answer = move |request: Request<Incoming>| {
+            let (page, entry, head) = (page.clone(), entry.clone(), request.into_parts().0);
+            spawner.blocking(move || respond(&head.method, head.uri.path(), &page, &entry))
+        };
         Ok(http_port::serve(self.listener, config, seams, Gauge::default(), answer)?)
     }
 }
 
-fn respond(method: &Method, path: &str, files: Files, entry: &Bytes) -> Response<Full<Bytes>> {
+impl Page {
+    fn file(&self, name: &str) -> Option<Bytes> {
+        match self {
+            Self::Embedded(files) => embedded(files, name),
+            // A project has copies of these for other web servers.
+            Self::Folder(_) if name == ENTRY || embedded(CLIENT, name).is_some() => None,
+            Self::Folder(folder) => read(folder, name),
+        }
+    }
+}
+
+fn embedded(files: Files, name: &str) -> Option<Bytes> {
+    files.iter().find(|(known, _)| *known == name).map(|(_, content)| Bytes::from(*content))
+}
+
+/// Reads no hidden file, and none outside the folder.
+fn read(folder: &Path, name: &str) -> Option<Bytes> {
+    let name = percent_encoding::percent_decode_str(name).decode_utf8().ok()?;
+    let (folder, mut bytes) = (folder.canonicalize().ok()?, Vec::new());
+    let path = folder.join(&*name).canonicalize().ok()?;
+    let is_hidden = name.split('/').any(|part| part.starts_with('.'));
+    if is_hidden || !path.starts_with(&folder) || !path.is_file() {
+        return None;
+    }
+    #[expect(clippy::disallowed_methods, reason = "the user's files are in no simulation")]
+    std::fs::File::open(path).ok()?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).ok()?;
+    (bytes.len() as u64 <= FILE_BYTES_MAX).then(|| bytes.into())
+}
+
+fn respond(method: &Method, path: &str, page: &Page, entry: &Bytes) -> Response<Full<Bytes>> {
     let name = path.strip_prefix('/').filter(|name| !name.is_empty()).unwrap_or(INDEX);
-    let file = files.iter().chain(CLIENT).find(|(known, _)| *known == name);
-    let content = file.map(|(_, content)| Bytes::from(*content)).or_else(|| (name == ENTRY).then(|| entry.clone()));
+    let content = page.file(name).or_else(|| embedded(CLIENT, name)).or_else(|| (name == ENTRY).then(|| entry.clone()));
     let (status, media_type, content) = match content {
         None => (StatusCode::NOT_FOUND, TEXT, "There is no such file. The API is on the gateway's port.\n".into()),
         Some(content) if matches!(*method, Method::GET | Method::HEAD) => (StatusCode::OK, media_type(name), content),
@@ -107,6 +150,13 @@ fn media_type(name: &str) -> &'static str {
         Some("js" | "mjs") => "text/javascript; charset=utf-8",
         Some("json") => "application/json",
         Some("svg") => "image/svg+xml",
+        Some("png") => "image/png",
+        Some("jpg" | "jpeg") => "image/jpeg",
+        Some("gif") => "image/gif",
+        Some("webp") => "image/webp",
+        Some("ico") => "image/x-icon",
+        Some("woff2") => "font/woff2",
+        Some("wasm") => "application/wasm",
         _ => TEXT,
     }
 }
@@ -118,7 +168,7 @@ mod tests {
     #[test]
     fn only_embedded_files_are_served() {
         let answer = |method, path| {
-            let response = respond(&method, path, &[(INDEX, "<p>")], &Bytes::new());
+            let response = respond(&method, path, &Page::Embedded(&[(INDEX, "<p>")]), &Bytes::new());
             (response.status().as_u16(), response.headers()[CONTENT_TYPE].to_str().unwrap().to_owned())
         };
         assert_eq!(answer(Method::GET, "/"), (200, "text/html; charset=utf-8".to_owned()));
@@ -127,6 +177,23 @@ mod tests {
         }
         assert_eq!(answer(Method::GET, "/../Cargo.toml").0, 404);
         assert_eq!(answer(Method::POST, "/").0, 405);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test writes real files")]
+    fn a_folder_keeps_other_files_private() {
+        let project = tempfile::tempdir().unwrap();
+        let (folder, key) = (project.path().join("page"), project.path().join("key"));
+        std::fs::create_dir(&folder).unwrap();
+        for file in [folder.join("a b.css"), folder.join(".env"), key.clone()] {
+            std::fs::write(file, "text").unwrap();
+        }
+        std::os::unix::fs::symlink(&key, folder.join("link")).unwrap();
+        let status = |path: &str| respond(&Method::GET, path, &Page::Folder(folder.clone()), &Bytes::new()).status();
+        assert_eq!(status("/a%20b.css"), 200);
+        for path in ["/.env", "/../key", "/%2e%2e/key", "/link", &format!("/{}", key.display())] {
+            assert_eq!(status(path), 404, "{path}");
+        }
     }
 
     #[test]

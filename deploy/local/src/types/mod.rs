@@ -73,3 +73,10 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     output::write(&typescript::module(&kinds, *bigint))?;
     Ok(())
 }
+
+/// The output of `types --bigint` for the descriptions of a registry, which are sorted.
+pub(crate) fn with_bigint(descriptions: &[u8]) -> anyhow::Result<String> {
+    let mut kinds: Vec<Kind> = serde_json::from_slice(descriptions)?;
+    kinds.retain(|kind| !kind.name.starts_with("berth-"));
+    Ok(typescript::module(&kinds, true))
+}

@@ -28,6 +28,7 @@ mod split_command;
 mod splits;
 mod telemetry;
 mod types;
+mod typescript;
 mod users;
 mod watch;
 mod writers;

@@ -1,0 +1,34 @@
+//! Kinds in TypeScript as a developer handles them: the commands `init`, `test` and `deploy`, and the option `--kinds`. Types are
+//! removed here, so nodes only ever see JavaScript.
+
+mod compile;
+pub(crate) mod deploy;
+mod folder;
+mod mistake;
+pub(crate) mod project;
+#[cfg(feature = "typescript")]
+mod strip;
+pub(crate) mod testing;
+pub(crate) mod watch;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use folder::Sources;
+
+const SWITCHED_OFF: &str =
+    "this program was built without the feature `typescript` of berth-local; switch that on, or use the program berth";
+
+#[cfg(not(feature = "typescript"))]
+mod strip {
+    use berth_shared::views::deployment_view::Mistake;
+
+    pub(super) fn strip(_: &str, _: &str) -> Result<String, Mistake> {
+        Err(Mistake::new(super::SWITCHED_OFF))
+    }
+}
+
+/// The modules that `berth deploy` uploads for this folder.
+pub fn read_modules(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+    Ok(Sources::read(folder)?.without_tests().modules()?)
+}

@@ -1,0 +1,167 @@
+//! The command `test`: runs the tests of a folder of kinds, without a cluster. Each file has a runtime of its own, in which
+//! `test.js` asks for the steps of scenarios and reports the results.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::ensure;
+use berth_node::entity::Registry;
+use berth_node::entity::script::{Failure, Modules};
+use berth_node::entity::testing::Session;
+use berth_shared::views::deployment_view::Mistake;
+use clap::Args;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::compile::Compiler;
+use super::folder::Sources;
+use super::mistake;
+use crate::output;
+
+/// Runs the tests of kinds in TypeScript, without a cluster.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Arguments {
+    /// The folder with the kinds. Its tests are the files that end with .test.ts or .test.js.
+    #[arg(value_name = "FOLDER")]
+    folder: PathBuf,
+    /// Run only the tests whose name or file contains this text.
+    #[arg(long, value_name = "TEXT")]
+    only: Option<String>,
+}
+
+/// What `test.js` sends.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum Request {
+    /// Answered with whether to run the test of this name.
+    Begin(String),
+    End(Option<Thrown>),
+    /// Answered with the number of the new scenario.
+    Open {
+        kind: String,
+        id: String,
+    },
+    Step(usize, Value),
+}
+
+#[derive(Deserialize)]
+struct Thrown {
+    message: String,
+    stack: String,
+}
+
+/// The state of all tests.
+struct Run {
+    arguments: Arguments,
+    sources: Sources,
+    kinds: Registry,
+    file: String,
+    /// The name of the running test, and its scenarios.
+    running: Option<(String, Vec<Session>)>,
+    passed: usize,
+    failed: usize,
+}
+
+pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
+    let (folder, compiler) = (&arguments.folder, Compiler::new(kinds)?);
+    let Some((sources, modules, kinds)) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
+    let files: Vec<String> = sources.tests().map(str::to_owned).collect();
+    ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
+    let (arguments, file) = (arguments.clone(), String::new());
+    let run = Arc::new(Mutex::new(Run { arguments, sources, kinds, file, running: None, passed: 0, failed: 0 }));
+    for file in files {
+        run.lock().file.clone_from(&file);
+        let shared = run.clone();
+        let host = move |request: &str| shared.lock().answer(request).map_err(|error| error.to_string());
+        if let Err(failure) = engine::run_file(&modules, &file, host) {
+            run.lock().end(Some(mistake::of_failure(failure)))?;
+        }
+    }
+    let Run { passed, failed, arguments, .. } = &*run.lock();
+    let hint = if arguments.only.is_some() { "--only matches none" } else { "add one with test(name, function)" };
+    ensure!(passed + failed > 0, "no test has run; {hint}");
+    output::line(&format!("{passed} passed, {failed} failed"))?;
+    Ok(if *failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns all files, all modules and the kinds, or else prints the mistake.
+fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, Modules, Registry)> {
+    let tell = |sources: &Sources, mistake| eprintln!("{}", sources.show(folder, &mistake));
+    let sources = Sources::read(folder).map_err(|mistake| tell(&Sources::default(), mistake)).ok()?;
+    let modules = sources.modules().map_err(|mistake| tell(&sources, mistake)).ok()?;
+    let mut deployed = modules.clone();
+    deployed.retain(|file, _| super::folder::is_deployed(file));
+    let kinds = compiler.load(&deployed).map_err(|mistake| tell(&sources, mistake)).ok()?;
+    Some((sources, modules, kinds))
+}
+
+impl Run {
+    fn answer(&mut self, request: &str) -> anyhow::Result<String> {
+        let answer: Value = match (serde_json::from_str(request)?, &mut self.running) {
+            (Request::Begin(name), _) => {
+                let matches = |text: &String| name.contains(text) || self.file.contains(text);
+                self.running = self.arguments.only.as_ref().is_none_or(matches).then(|| (name, Vec::new()));
+                self.running.is_some().into()
+            }
+            (Request::End(thrown), _) => {
+                self.end(thrown.map(|Thrown { message, stack }| mistake::at(engine::place_in(&stack), message)))?;
+                Value::Null
+            }
+            (Request::Open { kind, id }, Some((_, sessions))) => {
+                sessions.push(Session::new(self.kinds.clone(), &kind, &id).map_err(anyhow::Error::msg)?);
+                (sessions.len() - 1).into()
+            }
+            (Request::Step(number, step), Some((_, sessions))) if number < sessions.len() => {
+                sessions[number].step(step).map_err(anyhow::Error::msg)?
+            }
+            _ => anyhow::bail!("the scenario belongs to no running test"),
+        };
+        Ok(answer.to_string())
+    }
+
+    /// Reports the running test, or the whole file if none runs.
+    fn end(&mut self, failure: Option<Mistake>) -> anyhow::Result<()> {
+        let name = self.running.take().map_or_else(|| self.file.clone(), |(name, _)| format!("{}: {name}", self.file));
+        *if failure.is_some() { &mut self.failed } else { &mut self.passed } += 1;
+        let text = match failure {
+            Some(mistake) => format!("FAIL  {name}\n{}\n", self.sources.show(&self.arguments.folder, &mistake)),
+            None => format!("ok    {name}"),
+        };
+        output::line(&text).map(drop)
+    }
+}
+
+#[cfg(feature = "typescript")]
+mod engine {
+    pub(super) use berth_node::script::place_in;
+
+    use super::{Failure, Modules};
+
+    /// Limit on all tests of one file, so that an endless loop fails.
+    const TIME_MAX: std::time::Duration = std::time::Duration::from_secs(60);
+
+    pub(super) fn run_file(
+        modules: &Modules,
+        file: &str,
+        host: impl FnMut(&str) -> Result<String, String> + Send + 'static,
+    ) -> Result<(), Failure> {
+        berth_node::script::run_program(modules, file, &[("berth/test", include_str!("test.js"))], TIME_MAX, host)
+    }
+}
+
+#[cfg(not(feature = "typescript"))]
+mod engine {
+    use berth_node::entity::script::Place;
+
+    use super::{Failure, Modules};
+
+    pub(super) fn run_file<H>(_: &Modules, _: &str, _: H) -> Result<(), Failure> {
+        Err(Failure::invalid(crate::typescript::SWITCHED_OFF))
+    }
+
+    pub(super) fn place_in(_: &str) -> Option<Place> {
+        None
+    }
+}

@@ -1,0 +1,154 @@
+//! What a developer does with kinds in TypeScript: `init`, `test`, `--kinds` and `deploy`.
+#![expect(clippy::disallowed_methods, reason = "the tests save real files")]
+
+use std::fs;
+use std::path::Path;
+
+use berth_testkit::http::Connection;
+use serde_json::{Value, json};
+
+use crate::JSON;
+use crate::program::{Local, berth, eventually, printed, refused};
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+async fn hold(local: &Local, id: &str) -> Value {
+    let path = format!("/v1/entities/seat/{id}/hold");
+    local.gateway().await.post(&path, &[JSON], r#"{"guest":"ann"}"#).await.json()
+}
+
+async fn until_written(part: &str, written: impl Fn() -> String) {
+    eventually(async || if written().contains(part) { Ok(()) } else { Err(written()) }).await;
+}
+
+/// Saves as Vim does with the settings of Windows.
+fn save(file: &Path, source: &str) {
+    fs::write(file.with_file_name(".seat.ts.swp"), b"\xff\0").unwrap();
+    fs::rename(file, file.with_extension("ts~")).unwrap();
+    fs::write(file, format!("\u{feff}{}", source.replace('\n', "\r\n"))).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn saves_are_served_and_mistakes_are_shown() {
+    let folder = tempfile::tempdir().unwrap();
+    let [kinds, seat, types, config] =
+        ["kinds", "kinds/seat.ts", "page/kinds.d.ts", "berth.toml"].map(|name| folder.path().join(name));
+    printed(&["init", text(folder.path())]).await;
+    assert!(printed(&["test", text(&kinds)]).await.ends_with("2 passed, 0 failed"));
+    fs::write(&config, "node.scripts.time_max = '5s'").unwrap();
+    let options =
+        ["--ephemeral", "--nodes", "1", "--page-port", "0", "--config", text(&config), "--kinds", text(&kinds)];
+    let local = Local::start(&options).await;
+    let output = local.process.output();
+    let page = output.lines().find_map(|line| line.strip_prefix("  page      ")).expect(&output);
+    assert!(Connection::open(&local.seams, page).await.get("/berth.js").await.text().contains(&local.greeting.url));
+    assert_eq!(hold(&local, "a1").await["state"]["status"], "held");
+    let refusal = async || {
+        Connection::open(&local.seams, &local.greeting.admin).await.get("/console/api/deployment").await.json()["refused"].take()
+    };
+
+    let source = fs::read_to_string(&seat).unwrap();
+    for (wrong, shown) in [
+        (
+            "const HOLD_MS = ;",
+            "seat.ts:5:17: Expression expected\n    5 | const HOLD_MS = ;\n      |                 ^\n",
+        ),
+        ("const HOLD_MS = minutes;", "seat.ts:5:17: ReferenceError: minutes is not defined\n"),
+    ] {
+        save(&seat, &source.replace("const HOLD_MS = 20_000;", wrong));
+        until_written(shown, || local.process.errors()).await;
+        let refusal = refusal().await;
+        assert_eq!(json!([refusal["file"], refusal["line"], refusal["column"]]), json!(["seat.ts", 5, 17]));
+        assert_eq!(hold(&local, "a1").await["detail"], "the seat is taken");
+    }
+
+    save(&seat, &source.replace("the seat is taken", "too late").replace("buy", "purchase"));
+    until_written("Deployment 2 serves seat.", || local.process.output()).await;
+    assert_eq!((hold(&local, "a1").await["detail"].take(), refusal().await), (json!("too late"), Value::Null));
+    assert!(fs::read_to_string(&types).unwrap().contains("purchase: SeatPurchaseCommand"));
+
+    deploys_migrates_and_removes(&local, &source).await;
+    local.stop("INT").await;
+}
+
+/// The cluster has the kind of `source`, with the entity `seat/a1`.
+async fn deploys_migrates_and_removes(local: &Local, source: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let (seat, deploy) =
+        (folder.path().join("seat.ts"), ["deploy", text(folder.path()), "--url", &local.greeting.admin]);
+    let with = |members: &str| fs::write(&seat, source.replace("initial: free,", &format!("initial: free, {members}")));
+
+    with("stateVersion: missing,").unwrap();
+    let (code, errors) = refused(&deploy).await;
+    assert!(code == Some(1) && errors.starts_with(&format!("{}:16:32: ReferenceError", text(&seat))), "{errors}");
+    with("stateVersion: 1, migrate: (old) => old.row.seat,").unwrap();
+    let (code, errors) = refused(&deploy).await;
+    assert!(code == Some(1) && errors.contains("for 1 of the entities of seat (seat/a1: seat.ts:16:"), "{errors}");
+    with(r#"stateVersion: 1, migrate: (old) => ({ ...old, status: "sold", until: null }),"#).unwrap();
+    assert!(printed(&deploy).await.starts_with("Deployment 4 serves seat."));
+    assert_eq!(local.gateway().await.get("/v1/entities/seat/a1").await.json()["state"]["status"], "sold");
+
+    fs::write(&seat, source.replace(r#"name: "seat""#, r#"name: "chair""#)).unwrap();
+    assert!(refused(&deploy).await.1.contains("--remove seat"));
+    let removed = printed(&[&deploy[..], &["--remove", "seat"]].concat()).await;
+    assert!(removed.starts_with("Deployment 5 serves chair. Removed: seat."), "{removed}");
+}
+
+#[tokio::test]
+async fn the_shop_passes_its_tests() {
+    let output = printed(&["test", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/shop/typescript")]).await;
+    assert!(output.ends_with("14 passed, 0 failed"), "{output}");
+}
+
+/// Each continues a scenario in which a guest has held a seat, and has a part of its failure's text.
+const WRONG: [(&str, &str); 22] = [
+    (".thenEvents([])", "unexpected events"),
+    (".thenReply(1)", "unexpected reply"),
+    (".thenReply(NaN)", "NaN is not JSON"),
+    (".thenState({})", "unexpected state"),
+    (".thenVersion(2)", "expected: 2\n    actual: 1"),
+    (r#".thenMessages([{ kind: "a", id: "b", command: "c" }])"#, "unexpected messages"),
+    (".thenCalls([{}])", "unexpected calls"),
+    (".thenTimerAt(0)", "actual: \"2026-01-01T00:00:20.000Z\""),
+    (".thenNoTimer()", "unexpected timer"),
+    (".thenDeleted()", "unexpected entity"),
+    (".thenClaimed([1])", "unexpected claims"),
+    (".thenReleased([1])", "unexpected releases"),
+    (".thenForbidden()", "actual: accepted"),
+    (".thenSeesNothing()", "unexpected state for the caller"),
+    (".thenSeesEvents([])", "unexpected history"),
+    (r#".when("hold", {}).thenInvalid("/guest")"#, r#"invalid body at [""]"#),
+    (r#".when("hold", ann).thenUnknownCommand()"#, "actual: rejected with taken"),
+    (r#".when("hold", ann).thenEvents([])"#, "expected: accepted"),
+    (r#".when("hold", ann).whenDeleted()"#, "expected: accepted"),
+    (r#".when("hold", ann)"#, "expected: accepted"),
+    (r#".whenCallEnds("buy", "unsent")"#, "no call waits"),
+    ("; equal([1], [2])", "unexpected value"),
+];
+
+#[tokio::test]
+async fn every_check_fails_at_its_line() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("seat.ts"), include_str!("../../template/kinds/seat.ts")).unwrap();
+    let head = r#"import { equal, scenario, test } from "berth/test"; import seat from "./seat.ts"; const ann = { guest: "ann" };"#;
+    let tests =
+        WRONG.map(|(steps, _)| format!(r#"test("wrong", () => {{ scenario(seat).when("hold", ann){steps}; }});"#));
+    fs::write(folder.path().join("a.test.ts"), format!("{head}\n{}", tests.join("\n"))).unwrap();
+    fs::write(folder.path().join("b.test.ts"), format!("{head}\ntest(\"waits\", async () => {{}});")).unwrap();
+    fs::write(folder.path().join("c.test.ts"), "\nmissing();").unwrap();
+
+    let mut process = berth(&["test", text(folder.path())], &[]);
+    assert_eq!(process.ended().await.code(), Some(1));
+    let output = process.output();
+    let failures: Vec<&str> = output.split("FAIL").skip(1).collect();
+    for ((line, (_, part)), failure) in (2..).zip(WRONG).zip(&failures) {
+        assert!(failure.contains(part) && failure.contains(&format!("a.test.ts:{line}:")), "{part}: {failure}");
+    }
+    assert!(output.contains("cannot be async") && output.contains("c.test.ts:2:1: ReferenceError"), "{output}");
+    assert!(output.ends_with("0 passed, 24 failed\n"), "{output}");
+    fs::remove_file(folder.path().join("c.test.ts")).unwrap();
+    let (code, errors) = refused(&["test", text(folder.path()), "--only", "absent"]).await;
+    assert!(code == Some(1) && errors.contains("--only matches none"), "{errors}");
+}
