@@ -1,6 +1,7 @@
 //! A shop without a backend. README.md says how to start it.
 //!
-//! The program is a one-process cluster like `berth`. With `SHOP_ROLE=node` it is one node like `berth-node`.
+//! The program is a one-process cluster like `berth`. With `SHOP_ROLE=node` it is one node like `berth-node`. With
+//! `SHOP_ROLE=provider` it is only the provider, for the kinds in TypeScript.
 
 mod kinds;
 mod provider;
@@ -17,11 +18,31 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     match std::env::var("SHOP_ROLE").as_deref() {
         Ok("node") => berth_node::main_with_settings(Settings::kinds),
+        Ok("provider") => run_provider(),
         Ok(other) => {
-            eprintln!("shop: SHOP_ROLE is {other:?}; set it to \"node\", or remove it for a one-process cluster");
+            eprintln!(
+                "shop: SHOP_ROLE is {other:?}; set it to \"node\" or \"provider\", or remove it for a one-process cluster"
+            );
             ExitCode::FAILURE
         }
         Err(_) => run_locally(),
+    }
+}
+
+fn run_provider() -> ExitCode {
+    const ADDRESS: &str = "127.0.0.1:9000";
+    let serve = async {
+        let _port = provider::start(ADDRESS, &Seams::system()).await?;
+        println!("The provider listens on {ADDRESS}. Ctrl-C stops.");
+        tokio::signal::ctrl_c().await
+    };
+    match tokio::runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| runtime.block_on(serve))
+    {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("shop: the provider cannot listen on {ADDRESS}: {error}");
+            ExitCode::FAILURE
+        }
     }
 }
 

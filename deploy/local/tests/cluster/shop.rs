@@ -1,4 +1,5 @@
-//! The example shop with its own `shop.toml` and provider, on real nodes and a gateway in this process.
+//! The example shop with its own `shop.toml` and provider, on real nodes and a gateway in this process. Each test runs against
+//! the kinds in Rust, and against those in TypeScript.
 
 #[path = "../../examples/shop/kinds/mod.rs"]
 mod kinds;
@@ -11,9 +12,10 @@ mod settings;
 
 use std::path::Path;
 
-use berth_node::entity::Cron;
+use berth_node::entity::{Cron, Registry};
 use berth_shared::net::http_port;
 use berth_shared::process::config::{self, Validate};
+use berth_shared::views::deployment_view::Upload;
 use berth_testkit::TestCluster;
 use berth_testkit::http::{Answer, ask};
 use serde::{Deserialize, Serialize};
@@ -40,6 +42,44 @@ impl Validate for File {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Language {
+    Rust,
+    TypeScript,
+}
+
+macro_rules! in_both_languages {
+    ($($test:ident),*) => {$(
+        mod $test {
+            #[tokio::test(start_paused = true)]
+            async fn rust() {
+                super::$test(super::Language::Rust).await;
+            }
+
+            #[tokio::test(start_paused = true)]
+            async fn typescript() {
+                super::$test(super::Language::TypeScript).await;
+            }
+        }
+    )*};
+}
+
+in_both_languages!(
+    customers_sign_up_search_and_pay,
+    orders_agree_with_ledger_and_stock,
+    customers_keep_to_their_own_data,
+    only_members_read_a_support_room,
+    carts_expire_and_deliveries_arrive
+);
+
+/// The kinds in TypeScript, with some of their settings replaced.
+fn upload(changes: &Value) -> Upload {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/shop/typescript");
+    let mut modules = berth_local::read_modules(Path::new(folder)).unwrap();
+    modules.get_mut("settings.ts").unwrap().extend([format!("Object.assign(settings, {changes});")]);
+    Upload { modules, remove: Vec::new() }
+}
+
 struct Shop {
     cluster: TestCluster,
     provider: http_port::Handle,
@@ -47,16 +87,29 @@ struct Shop {
 
 impl Shop {
     /// Opens with three cups and three packs of tea in stock.
-    async fn open(change: impl FnOnce(&mut Settings)) -> Self {
+    async fn open(language: Language) -> Self {
+        Self::open_with(language, |_| {}, json!({})).await
+    }
+
+    /// `change` changes the settings in Rust, and `changes` those in TypeScript.
+    async fn open_with(language: Language, change: impl FnOnce(&mut Settings), changes: Value) -> Self {
         let file: File = config::load(Some(Path::new(CONFIG)), PREFIX).unwrap();
         let mut settings: Settings = config::load_app(Some(Path::new(CONFIG)), PREFIX).unwrap();
         change(&mut settings);
         let address = settings.provider_listen.clone().unwrap();
-        let nodes = TestCluster::nodes(3).kinds(settings.kinds().unwrap());
-        let nodes = nodes.configure(|config| config.endpoints.clone_from(&file.node.endpoints));
+        let is_scripted = language == Language::TypeScript;
+        let nodes = TestCluster::nodes(3).kinds(if is_scripted { Registry::new() } else { settings.kinds().unwrap() });
+        let nodes = nodes.configure(|config| {
+            config.endpoints.clone_from(&file.node.endpoints);
+            // The engine's limit is in real time, which a busy machine could use up.
+            (config.scripts.enabled, config.scripts.time_max) = (is_scripted, "5s".parse().unwrap());
+        });
         let mut cluster = nodes.with_gateway_config(file.gateway).build();
         let provider = provider::start(&address, &cluster.seams).await.unwrap();
         cluster.start().await;
+        if is_scripted {
+            assert!(cluster.gateways[0].deploy(upload(&changes)).await.unwrap().complete);
+        }
         let shop = Self { cluster, provider };
         for (id, cents, tags) in [("cup", 300, ["gift", "china"]), ("sencha", 450, ["gift", "tea"])] {
             shop.run("staff", &format!("product/{id}/describe"), json!({ "name": id, "cents": cents, "tags": tags }))
@@ -131,9 +184,8 @@ impl Shop {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn customers_sign_up_search_and_pay() {
-    let shop = Shop::open(|_| {}).await;
+async fn customers_sign_up_search_and_pay(language: Language) {
+    let shop = Shop::open(language).await;
     assert_eq!(shop.ids("ann", "product?where=tags[]:eq:gift&order=-cents").await, json!(["sencha", "cup"]));
     assert_eq!(shop.ids("ann", "product?where=tags[]:eq:tea").await, json!(["sencha"]));
     assert_eq!(shop.sign_up("ann", "ann@example.com").await, "active");
@@ -153,9 +205,8 @@ async fn customers_sign_up_search_and_pay() {
     assert_eq!(again["state"]["reason"], "empty-cart");
 }
 
-#[tokio::test(start_paused = true)]
-async fn orders_agree_with_ledger_and_stock() {
-    let shop = Shop::open(|_| {}).await;
+async fn orders_agree_with_ledger_and_stock(language: Language) {
+    let shop = Shop::open(language).await;
     shop.sign_up("ann", "ann@example.com").await;
     for (packs, card, expected) in [
         (4, "visa", json!(["rejected", "out-of-stock", null, [3, 3]])),
@@ -170,9 +221,8 @@ async fn orders_agree_with_ledger_and_stock() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn customers_keep_to_their_own_data() {
-    let shop = Shop::open(|_| {}).await;
+async fn customers_keep_to_their_own_data(language: Language) {
+    let shop = Shop::open(language).await;
     shop.sign_up("ann", "ann@example.com").await;
     let order = shop.order("ann", 1, "visa").await["id"].take();
     assert_eq!(shop.ids("ann", "order?where=customer:eq:jwt:ann&order=-@updated").await, json!([order]));
@@ -202,9 +252,8 @@ async fn customers_keep_to_their_own_data() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn only_members_read_a_support_room() {
-    let shop = Shop::open(|_| {}).await;
+async fn only_members_read_a_support_room(language: Language) {
+    let shop = Shop::open(language).await;
     let id = shop.run("ann", "room?command=open", json!({})).await["id"].take();
     let room = format!("room/{}", shop.mail("staff@example.com").await);
     shop.run("ann", &format!("{room}/say"), json!({ "text": "Where is my tea?" })).await;
@@ -220,11 +269,12 @@ async fn only_members_read_a_support_room() {
     assert_eq!(shop.ids("staff", "room?where=members[]:eq:jwt:staff&order=-@updated").await, json!([id]));
 }
 
-#[tokio::test(start_paused = true)]
-async fn carts_expire_and_deliveries_arrive() {
-    let shop = Shop::open(|settings| {
-        (settings.cart_seconds, settings.delivery_schedule) = (30, Cron::new("* * * * *").unwrap());
-    })
+async fn carts_expire_and_deliveries_arrive(language: Language) {
+    let shop = Shop::open_with(
+        language,
+        |settings| (settings.cart_seconds, settings.delivery_schedule) = (30, Cron::new("* * * * *").unwrap()),
+        json!({ "cartSeconds": 30, "deliverySchedule": "* * * * *" }),
+    )
     .await;
     shop.run("ann", "cart/ann/set", json!({ "product": "cup", "quantity": 1 })).await;
     let before = shop.stock().await[1].as_u64().unwrap();
