@@ -3,6 +3,7 @@
 import { currentCredentials, fetchAccess } from "./api.js";
 import { clusterView } from "./cluster.js";
 import { consumersView } from "./consumers.js";
+import { deploymentView } from "./deployment.js";
 import { h, render } from "./dom.js";
 import { entitiesView } from "./entities.js";
 import { entityView } from "./entity.js";
@@ -34,6 +35,7 @@ const SECTIONS = [
   { name: "feed", title: "Feed", needs: "entities", views: [feedView] },
   { name: "consumers", title: "Consumers", needs: "entities", views: [consumersView] },
   { name: "messages", title: "Messages", needs: "cluster", views: [messagesView] },
+  { name: "deployment", title: "Deployment", needs: "cluster", views: [deploymentView] },
 ];
 const THEME_KEY = "berth-theme";
 

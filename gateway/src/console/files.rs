@@ -27,6 +27,7 @@ const PAGES: &[(&str, &str)] = embed!(
         "cluster.js",
         "command.js",
         "consumers.js",
+        "deployment.js",
         "diff.js",
         "dom.js",
         "entities.js",
