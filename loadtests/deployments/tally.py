@@ -11,16 +11,20 @@ SETTINGS = {"BERTH_SCRIPTS__ENABLED": "true"}
 
 def deploy(cluster: Cluster, release: int, state_version: int) -> Any:
     """Returns the view of the deployment once all shards have it. Commands then reply with `release`."""
-    modules = {"tally.js": SOURCE, "release.js": f"export const release = {release}, stateVersion = {state_version};"}
+    return upload(cluster, {"tally.js": SOURCE, "release.js": f"export const release = {release}, stateVersion = {state_version};"})
+
+
+def upload(cluster: Cluster, modules: dict[str, str]) -> Any:
+    """Deploys any modules."""
 
     def attempt() -> Any:
         answer = ask(cluster.gateway.admin, "PUT", "/v1/deployment", {"modules": modules})
         if answer.status not in (0, 200, 503):
-            raise RuntimeError(f"release {release} is refused: {answer.body!r}")
+            raise RuntimeError(f"the deployment is refused: {answer.body!r}")
         assert answer.status == 200 and answer.json()["complete"], answer.body
         return answer.json()
 
-    return until(f"release {release} is deployed", attempt)
+    return until("all shards have the deployment", attempt)
 
 
 def running_passes(cluster: Cluster) -> list[Any] | None:

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use berth_node::archive::{KeyFiles, Location, Request, Restored, Source, check_whole, restore_aside};
 use berth_node::config::{ArchiveConfig, Restore};
 use berth_node::disk::DirectoryDisk;
+use berth_node::entity::script::shown_slice;
 use berth_node::entity::system::consumer::Consumer;
 use berth_node::entity::system::import::Import;
 use berth_node::entity::system::replication::Replication;
@@ -223,7 +224,7 @@ fn print_events(store: &Store, shard: ShardId, key: &EntityKey) -> anyhow::Resul
         let page = page.with_context(|| format!("{} has no events in the archive", key.as_str()))?;
         for StoredEvent { version, time_micros, event_type, data, .. } in &page.events {
             let time = Timestamp::from_micros(*time_micros);
-            let (event_type, data) = (std::str::from_utf8(event_type)?, serde_json::from_slice(data)?);
+            let (event_type, data) = (std::str::from_utf8(event_type)?, serde_json::from_slice(shown_slice(data))?);
             output::line(&serde_json::to_string(&Shown { version: *version, event_type, time, data })?)?;
         }
         after = page.next;

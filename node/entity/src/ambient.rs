@@ -44,15 +44,23 @@ impl Ambient {
         decide()
     }
 
-    /// BLAKE3 is a pseudorandom function, so one value reveals neither the seed nor another value.
-    fn draw(&mut self) -> u128 {
-        let mut hasher = blake3::Hasher::new_derive_key("berth 2026-12 random values of a decision");
-        hasher.update(&self.seed.to_le_bytes()).update(&self.draws.to_le_bytes());
-        self.draws += 1;
-        let mut bytes = [0; 16];
-        hasher.finalize_xof().fill(&mut bytes);
-        u128::from_le_bytes(bytes)
+    pub(super) fn seed(&self) -> u128 {
+        self.seed
     }
+
+    fn draw(&mut self) -> u128 {
+        self.draws += 1;
+        random_value(self.seed, self.draws - 1)
+    }
+}
+
+/// The random value with this number. BLAKE3 is a pseudorandom function, so one value reveals neither the seed nor another value.
+pub fn random_value(seed: u128, number: u64) -> u128 {
+    let mut hasher = blake3::Hasher::new_derive_key("berth 2026-12 random values of a decision");
+    hasher.update(&seed.to_le_bytes()).update(&number.to_le_bytes());
+    let mut bytes = [0; 16];
+    hasher.finalize_xof().fill(&mut bytes);
+    u128::from_le_bytes(bytes)
 }
 
 impl std::fmt::Debug for Ambient {

@@ -143,9 +143,7 @@ impl Call {
         path: impl Into<String>,
         fields: impl IntoIterator<Item = (N, V)>,
     ) -> Self {
-        let mut call = Self::new("POST", endpoint, path.into());
-        fields.into_iter().for_each(|(name, value)| push_pair(&mut call.body, name.as_ref(), value.as_ref()));
-        call.header("content-type", "application/x-www-form-urlencoded")
+        Self::new("POST", endpoint, path.into()).with_form(fields)
     }
 
     /// Appends `text` to the path as one segment, escaped. Use it for ids.
@@ -159,18 +157,14 @@ impl Call {
     }
 
     /// Appends a query parameter, escaped.
-    pub fn query(mut self, name: &'static str, value: impl AsRef<str>) -> Self {
-        push_pair(&mut self.query, name, value.as_ref());
-        self
+    pub fn query(self, name: &'static str, value: impl AsRef<str>) -> Self {
+        self.with_query(name, value.as_ref())
     }
 
     /// Sets a header, unless the endpoint's configuration sets it. The value must be printable ASCII. It is stored with the call,
     /// so secrets belong in the configuration.
-    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        let name = name.to_ascii_lowercase();
-        self.headers.retain(|(known, _)| *known != name);
-        self.headers.push((name, value.into()));
-        self
+    pub fn header(self, name: &'static str, value: impl Into<String>) -> Self {
+        self.with_header(name, value.into())
     }
 
     /// Sets the idempotency key: 1 to 255 printable ASCII characters. The default is a hash of the entity, its version and the
@@ -227,7 +221,7 @@ impl Call {
         parts.join(" ")
     }
 
-    fn new(method: &str, endpoint: &str, path: String) -> Self {
+    pub(crate) fn new(method: &str, endpoint: &str, path: String) -> Self {
         Self {
             endpoint: endpoint.to_owned(),
             method: method.to_owned(),
@@ -242,7 +236,24 @@ impl Call {
         }
     }
 
-    fn json(self, body: Value) -> Self {
+    pub(crate) fn with_form<N: AsRef<str>, V: AsRef<str>>(mut self, fields: impl IntoIterator<Item = (N, V)>) -> Self {
+        fields.into_iter().for_each(|(name, value)| push_pair(&mut self.body, name.as_ref(), value.as_ref()));
+        self.header("content-type", "application/x-www-form-urlencoded")
+    }
+
+    pub(crate) fn with_query(mut self, name: &str, value: &str) -> Self {
+        push_pair(&mut self.query, name, value);
+        self
+    }
+
+    pub(crate) fn with_header(mut self, name: &str, value: String) -> Self {
+        let name = name.to_ascii_lowercase();
+        self.headers.retain(|(known, _)| *known != name);
+        self.headers.push((name, value));
+        self
+    }
+
+    pub(crate) fn json(self, body: Value) -> Self {
         if body.is_null() {
             return self;
         }

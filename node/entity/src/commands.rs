@@ -95,7 +95,7 @@ impl<C: DeserializeOwned + Send + Sync + 'static> Commands<C> {
 }
 
 impl CommandError {
-    fn invalid(detail: &str, violations: Vec<Violation>) -> Self {
+    pub(super) fn invalid(detail: &str, violations: Vec<Violation>) -> Self {
         Self::Invalid { detail: shorten(format!("the body is invalid: {detail}"), DETAIL_BYTES_MAX), violations }
     }
 }

@@ -58,6 +58,8 @@ pub enum Error {
     Index(Box<indexes::Error>),
     #[error(transparent)]
     Access(#[from] super::access::Error),
+    #[error("{0}")]
+    Script(String),
     #[error("its description is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -105,13 +107,7 @@ where
     let mut commands = variants::<C>("commands", Direction::Read)?;
     let mut bodies = Vec::with_capacity(commands.len());
     for (name, schema) in &commands {
-        key::check_kind(name).map_err(|_| Error::CommandName(name.clone()))?;
-        if name == HISTORY {
-            return Err(Error::ReservedCommand(name.clone()));
-        }
-        if !accepts_object(schema) {
-            return Err(Error::CommandBody(name.clone()));
-        }
+        check_command(name, schema)?;
         let stops_at = |body: &Value| {
             let stop = variant::stop::<C>(name, &body.to_string(), UnitContent::Empty);
             stop.map(|(pointer, _)| pointer)
@@ -127,6 +123,15 @@ where
     }
     commands.retain(|name, _| !rules.internal.contains(&name.as_str()));
     Ok((commands, Commands::new(rules, bodies)))
+}
+
+/// Checks a command's name, and that its body is an object.
+pub(super) fn check_command(name: &str, schema: &Value) -> Result<(), Error> {
+    key::check_kind(name).map_err(|_| Error::CommandName(name.to_owned()))?;
+    if name == HISTORY {
+        return Err(Error::ReservedCommand(name.to_owned()));
+    }
+    if accepts_object(schema) { Ok(()) } else { Err(Error::CommandBody(name.to_owned())) }
 }
 
 /// A schema and the definitions that it may refer to.

@@ -22,6 +22,7 @@ use super::commands::{Commands, Rules};
 use super::describe::{self, Description};
 use super::extract::{Fields, Paths};
 use super::json::{self, shorten};
+use super::script::{Cause, Failure, ScriptKind};
 use super::system::unique::UniqueValue;
 use super::violations::Violation;
 use super::{
@@ -55,6 +56,16 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
     /// [`Entity::STATE_VERSION`].
     fn state_version(&self) -> u32;
+
+    /// The version to store with this state. Only that of a script's entity can differ from its kind's.
+    fn version_of(&self, _state: &State) -> u32 {
+        self.state_version()
+    }
+
+    /// Set if the kind is a script. Its `decide`, `due` and `deletable` then block.
+    fn script(&self) -> Option<&ScriptKind> {
+        None
+    }
 
     /// [`Entity::RETENTION`].
     fn retention(&self) -> Retention;
@@ -229,9 +240,19 @@ pub enum Error {
     TooLarge { kind: &'static str, what: &'static str, size: usize, size_max: usize },
     #[error("kind {kind} decided a change that is not allowed: {message}")]
     Change { kind: &'static str, message: String },
+    /// Its text may quote data.
+    #[error("kind {kind} failed: {failure}")]
+    Script { kind: &'static str, failure: Box<Failure> },
     /// Not a fault of the kind. The caller is told.
     #[error(transparent)]
     Refused(#[from] replicated::Refusal),
+}
+
+impl Error {
+    /// True if a script has not run, and may do so later or on another node.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Self::Script { failure, .. } if matches!(failure.cause, Cause::Busy | Cause::Disabled))
+    }
 }
 
 /// Adapts a typed [`Entity`] to [`Kind`].
@@ -493,8 +514,12 @@ pub(super) fn contain<T>(kind: &'static str, action: &'static str, call: impl Fn
 }
 
 impl State {
-    fn new<S: Send + Sync + 'static>(state: S) -> Self {
+    pub(super) fn new<S: Send + Sync + 'static>(state: S) -> Self {
         Self(Arc::new(state))
+    }
+
+    pub(super) fn downcast<S: 'static>(&self) -> Option<&S> {
+        self.0.downcast_ref()
     }
 
     pub(super) fn get<E: Entity>(&self) -> Result<&E::State, Error> {
@@ -517,6 +542,11 @@ impl State {
     /// Takes the replicated state out. Copies it only if it is shared.
     pub(super) fn into_replicated(self) -> Option<replicated::State> {
         self.0.downcast::<super::Fields>().ok().map(|fields| Arc::unwrap_or_clone(fields).0)
+    }
+
+    /// The JSON, if this is the state of a script. It is shared, not written. The size of a delta says nothing about its size.
+    pub fn script_json(&self) -> Option<Bytes> {
+        self.downcast::<super::script::Stored>().map(|stored| stored.json.clone())
     }
 
     /// True if both are the same value in memory.

@@ -116,6 +116,8 @@ impl Indexes {
     /// unreadable. An array that is too large does so only in its own indexes.
     pub fn rows(&self, id: &str, version: Version, updated_micros: u64, state: Option<&State>) -> Vec<(usize, Row)> {
         let mut fields = Fields::new(self.fields.len());
+        // A script's entity keeps its old shape until it is migrated.
+        let state = state.filter(|state| self.kind.script().is_none_or(|script| !script.is_outdated(state)));
         if state.is_none_or(|state| self.kind.extract(state, &self.paths, &mut fields).is_err()) {
             return (0..self.declared.len()).map(|place| (place, Row::unreadable(id, version))).collect();
         }

@@ -32,6 +32,8 @@ mod numbers;
 pub mod registry;
 mod replicated;
 mod retention;
+#[doc(hidden)]
+pub mod script;
 mod start;
 #[doc(hidden)]
 pub mod system;

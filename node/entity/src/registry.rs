@@ -12,6 +12,7 @@ use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Erased, Kind, Rejected
 use super::indexes::{self, Definition, Indexes};
 use super::json::shorten;
 use super::kinds::{Account, Cart, Counter, CrdtCounter, CrdtMap, CrdtSet, Document, Reminder, Topic, Transfer};
+use super::script::{self, Code, Deployment, Host, ScriptKind};
 use super::system::unique::UniqueValue;
 use super::uniqueness::{Transition, UniqueFields};
 use super::{Changed, Entity, EntityKey, Index, Message, Replicated, describe, replicated, start};
@@ -45,6 +46,8 @@ pub struct Registry {
     indexes: BTreeMap<&'static str, Arc<Indexes>>,
     /// Only kinds that have a unique field.
     unique: BTreeMap<&'static str, Arc<UniqueFields>>,
+    /// The kinds that give way to deployments.
+    examples: BTreeSet<&'static str>,
 }
 
 /// Reaction of others to an event.
@@ -87,7 +90,33 @@ impl Registry {
         let add_all = || {
             Self::shipped().add(Reminder)?.add_replicated(CrdtCounter)?.add_replicated(CrdtMap)?.add_replicated(CrdtSet)
         };
-        add_all().expect("the examples follow the rules, as every test of the programs shows")
+        let all = add_all().expect("the examples follow the rules, as every test of the programs shows");
+        Self { examples: all.kinds.keys().copied().collect(), ..all }
+    }
+
+    /// True for a kind from [`Self::all_examples`].
+    #[doc(hidden)]
+    pub fn is_example(&self, kind: &str) -> bool {
+        self.examples.contains(kind)
+    }
+
+    /// A copy without some kinds, their indexes and the reactions to them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(&self, is_left_out: impl Fn(&str) -> bool) -> Self {
+        let mut rest = self.clone();
+        rest.kinds.retain(|kind, _| !is_left_out(kind));
+        rest.reactions.retain(|kind, _| !is_left_out(kind));
+        rest.change_reactions.retain(|kind, _| !is_left_out(kind));
+        rest.reacted_to.retain(|(kind, _)| !is_left_out(kind));
+        rest.indexes.retain(|kind, _| !is_left_out(kind));
+        rest.unique.retain(|kind, _| !is_left_out(kind));
+        rest.examples.retain(|kind| !is_left_out(kind));
+        if rest.unique.is_empty() && !self.unique.is_empty() {
+            // It comes back with the next kind that has a unique field.
+            rest.kinds.remove(UniqueValue::KIND);
+        }
+        rest
     }
 
     /// Lets other entities react to what happens to those of a kind. The messages belong to the same commit; if the function
@@ -243,6 +272,31 @@ impl Registry {
         let kind = contain(R::KIND, "describing itself", || replicated::Erased::new(kind))?;
         let kind = kind.map_err(|source| Error::Types { kind: R::KIND, source })?;
         self.insert(Arc::new(kind), R::INDEXES)
+    }
+
+    /// These kinds, and those of a deployment. It runs no script. Without a `host`, their entities can be read but not changed.
+    #[doc(hidden)]
+    pub fn with_deployment(&self, deployment: &Deployment, host: Option<&Arc<Host>>) -> Result<Self, Error> {
+        let code = Arc::new(Code::new(deployment.modules.clone()));
+        let mut kinds = deployment.manifest.kinds.iter();
+        kinds.try_fold(self.clone(), |registry, (name, definition)| registry.add_script(name, definition, &code, host))
+    }
+
+    pub(crate) fn add_script(
+        mut self,
+        name: &str,
+        definition: &script::Definition,
+        code: &Arc<Code>,
+        host: Option<&Arc<Host>>,
+    ) -> Result<Self, Error> {
+        let name = ScriptKind::lasting_name(name);
+        self.check_name(name)?;
+        let refused = |source| Error::Types { kind: name, source };
+        self = self.insert(Arc::new(ScriptKind::new(name, definition, code, host).map_err(refused)?), &[])?;
+        for index in definition.indexes() {
+            self.declare(name, index).map_err(|error| refused(describe::Error::Index(Box::new(error))))?;
+        }
+        Ok(self)
     }
 
     fn check_name(&self, name: &'static str) -> Result<(), Error> {

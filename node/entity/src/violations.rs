@@ -49,6 +49,11 @@ impl BodySchema {
         Ok(Self { validator, is_stricter_than_types: !are_enforced(schema, Some(&mut Vec::new()), stops_at) })
     }
 
+    /// Like [`Self::violations`], for a body that is parsed already and is probably valid.
+    pub(super) fn check(&self, value: &Value, body: &str) -> Vec<Violation> {
+        if self.validator.is_valid(value) { Vec::new() } else { self.violations(body) }
+    }
+
     /// Lists the body's violations of the schema; none if it is not JSON.
     pub(super) fn violations(&self, body: &str) -> Vec<Violation> {
         let Ok(value) = serde_json::from_str::<Value>(body) else { return Vec::new() };

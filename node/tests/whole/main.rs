@@ -27,6 +27,7 @@ mod replicas;
 mod replication;
 mod residency;
 mod safety;
+mod scripts;
 mod shard_count;
 mod split_agenda;
 mod split_recovery;

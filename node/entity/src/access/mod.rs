@@ -22,6 +22,7 @@ use berth_types::index::{Definition, TENANT, UPDATED};
 pub use audience::{Audience, Standing};
 
 use super::allow::{Action, Allow, Who};
+use super::script::shown_slice;
 use shape::Shape;
 
 pub const FORBIDDEN_DETAIL: &str = "no rule in the kind's ACCESS allows this caller to do that with this entity";
@@ -150,7 +151,7 @@ impl Access {
     /// A stored event as users see it. The caller has checked that the user may read the entity.
     pub fn shown_event(&self, event: EventBody) -> EventBody {
         match self.events.get(&event.event_type) {
-            Some(shape) => EventBody { data: shape.copy(&event.data).into(), ..event },
+            Some(shape) => EventBody { data: shape.copy(shown_slice(&event.data)).into(), ..event },
             None if is_tombstone(&event.event_type) => event,
             None if event.event_type == SUMMARY => EventBody { data: self.shown_state(&event.data), ..event },
             None => EventBody { event_type: HIDDEN.into(), data: "{}".into() },

@@ -80,7 +80,7 @@ impl<E: Entity> Scenario<E> {
 }
 
 impl Runner {
-    fn start(&mut self, start: Start, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn start(&mut self, start: Start, effects: &mut Effects) -> Result<(), Error> {
         if self.version == 0 {
             let body = serde_json::from_str(start.body).unwrap_or_else(|_| json!({}));
             self.execute(&decode(&*self.kind, start.command, &body)?, "", false, effects)?;

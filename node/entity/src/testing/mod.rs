@@ -26,6 +26,7 @@ mod calls;
 mod lifecycle;
 mod regions;
 mod runner;
+mod session;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -42,6 +43,8 @@ use runner::{Effects, Runner};
 use users::Caller;
 
 pub use regions::Regions;
+#[doc(hidden)]
+pub use session::Session;
 
 /// The time at which every scenario starts: 2026-01-01T00:00:00Z.
 pub fn start() -> Timestamp {

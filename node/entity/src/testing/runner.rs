@@ -328,7 +328,7 @@ impl Runner {
     }
 
     /// Continues from the state that a node would read from its snapshot after these events.
-    fn commit(&mut self, json: &[u8], events: &[EventBody]) -> Result<(), Error> {
+    pub(super) fn commit(&mut self, json: &[u8], events: &[EventBody]) -> Result<(), Error> {
         if events.is_empty() {
             return Ok(());
         }

@@ -155,7 +155,7 @@ impl Runner {
         Ok(is_allowed)
     }
 
-    fn is_among(&self, caller: &Caller, audience: &Audience) -> Result<bool, Error> {
+    pub(super) fn is_among(&self, caller: &Caller, audience: &Audience) -> Result<bool, Error> {
         let entity = Standing { id: self.key.id(), is_new: self.version == 0 };
         audience.includes(caller.user(), entity, || self.exists.then(|| self.state_json()).transpose())
     }

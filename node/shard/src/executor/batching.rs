@@ -9,7 +9,9 @@ use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::replicated;
 use bytes::Bytes;
 
+use super::computing::Computed;
 use super::lifecycle::report_start;
+use super::scripts::Ahead;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
@@ -19,8 +21,10 @@ use crate::messaging::agenda::{Envelope, erasure};
 use crate::state::machine::After;
 use berth_node_storage::record::{Agenda, AgendaChange, EventBody, KeyOrigin, Record, metadata};
 
+pub(super) const KIND_FAILED: &str = "the entity's code failed; nothing was written";
+
 /// The decision of an entity, with all that its record needs.
-struct Decision {
+pub(super) struct Decision {
     verdict: Verdict,
     base_version: Version,
     time_micros: u64,
@@ -43,50 +47,59 @@ pub(super) enum Undecided {
 impl Executor {
     pub(super) fn decide_one(
         &mut self,
-        term: Term,
-        batch: BatchNumber,
+        (term, batch): (Term, BatchNumber),
         command: Command,
         loaded: &Loaded,
+        ahead: &mut Ahead,
         draft: &mut Draft,
     ) {
+        let (migration, computed) =
+            ahead.take(&command).map_or((None, None), |prepared| (prepared.migration, prepared.own));
         let Some(command) = self.admit(term, command, loaded) else { return };
-        let Some(mut command) = self.check_body(term, command) else { return };
+        let Some(command) = self.check_body(term, command) else { return };
+        let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
         if let Some(mut erasure) = self.erasure_before(&command, loaded) {
-            match self.decision(&mut erasure, loaded) {
+            match self.decision(&mut erasure, None, loaded) {
                 Ok(decision) => self.record(term, batch, erasure, decision, draft),
                 Err(undecided) => return self.conclude(batch, command.into(), undecided, draft),
             }
         }
-        match self.decision(&mut command, loaded) {
+        if let Some(migration) = migration
+            && let Err(undecided) = self.migrate_before((term, batch), &command, migration, loaded, draft)
+        {
+            return self.conclude(batch, command.into(), undecided, draft);
+        }
+        match self.decision(&mut command, computed, loaded) {
             Ok(decision) => self.record(term, batch, command, decision, draft),
             Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
         }
     }
 
-    fn decision(&mut self, command: &mut Command, loaded: &Loaded) -> Result<Decision, Undecided> {
-        if let Some(internal) = &command.internal {
-            self.check_row(internal, loaded)?;
-            self.check_order(internal)?;
-        }
+    /// Checks that a message or a timer is still to be run, and that it is its turn.
+    pub(super) fn check_internal(&self, command: &Command, loaded: &Loaded) -> Result<(), Undecided> {
+        let Some(internal) = &command.internal else { return Ok(()) };
+        self.check_row(internal, loaded)?;
+        self.check_order(internal)
+    }
+
+    /// `computed` has the results of the command's scripts.
+    pub(super) fn decision(
+        &mut self,
+        command: &mut Command,
+        computed: Option<Computed>,
+        loaded: &Loaded,
+    ) -> Result<Decision, Undecided> {
+        self.check_internal(command, loaded)?;
         let origin = self.origin_for(command)?;
         let view = self.view(command, loaded).ok_or(Undecided::Passivated)?;
         let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
         let time_micros = self.next_time();
-        command.check_time(time_micros)?;
-        if command.is_timer() {
-            self.wake(&view, command, time_micros)?;
-        }
-        if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
-            return Err(Undecided::Refused(
-                Code::InvalidRequest,
-                "the time is not yet in the past by the clock of the \
-                entity's shard; try again later",
-            ));
-        }
-        let verdict = self.verdict(&view, command, time_micros, origin).map_err(|error| {
-            tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
-            Undecided::Failed(Code::Internal, "the entity's code failed; nothing was written")
-        })?;
+        let (verdict, timers) = if command.kind.script().is_some() && !matches!(command.action, Action::PassTime(_)) {
+            let (verdict, timers) = self.script_verdict(&view, command, computed, time_micros)?;
+            (verdict, Some(timers))
+        } else {
+            (self.direct_verdict(&view, command, time_micros, origin)?, None)
+        };
         let mut verdict = self.check_messages(&view, command, verdict)?;
         self.check_calls(&view, command, &mut verdict)?;
         if view.version == 0
@@ -96,8 +109,7 @@ impl Executor {
             return Err(Undecided::Refused(Code::NotFound, WOULD_CREATE));
         }
         self.check_lifecycle_version(command, &verdict)?;
-        let version = view.version + verdict.events.len() as Version;
-        let agenda = self.agenda_of(&view, command, &verdict, version, time_micros);
+        let agenda = self.agenda_of(&view, command, &verdict, timers, time_micros);
         let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
         self.check_chain(command, verdict.messages.len() + verdict.calls.len())?;
         if verdict.events.last().is_some_and(EventBody::is_erasure) && self.may_hold_messages(loaded) {
@@ -109,6 +121,28 @@ impl Executor {
         self.report_limit(command, &verdict.outcome);
         report_start(&view, command, &verdict);
         Ok(Decision { verdict, base_version: view.version, time_micros, agenda })
+    }
+
+    /// The verdict of a kind whose code runs on the executor's task.
+    fn direct_verdict(
+        &mut self,
+        view: &View,
+        command: &mut Command,
+        time_micros: u64,
+        origin: Option<replicated::Origin>,
+    ) -> Result<Verdict, Undecided> {
+        command.check_time(time_micros)?;
+        if command.is_timer() {
+            self.wake(view, command, time_micros)?;
+        }
+        if matches!(command.action, Action::PassTime(passed) if time_micros <= passed) {
+            let detail = "the time is not yet in the past by the clock of the entity's shard; try again later";
+            return Err(Undecided::Refused(Code::InvalidRequest, detail));
+        }
+        self.verdict(view, command, time_micros, origin).map_err(|error| {
+            tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
+            Undecided::Failed(Code::Internal, KIND_FAILED)
+        })
     }
 
     /// The entity's verdict, with the messages that follow from it.
@@ -136,7 +170,14 @@ impl Executor {
         Ok(verdict)
     }
 
-    fn record(&mut self, term: Term, batch: BatchNumber, command: Command, decision: Decision, draft: &mut Draft) {
+    pub(super) fn record(
+        &mut self,
+        term: Term,
+        batch: BatchNumber,
+        command: Command,
+        decision: Decision,
+        draft: &mut Draft,
+    ) {
         let Decision { verdict, base_version, time_micros, agenda } = decision;
         let Verdict { outcome, events, state, deleted, json, .. } = verdict;
         let (version, changed) = (base_version + events.len() as Version, !events.is_empty());

@@ -18,6 +18,7 @@ use berth_shared::seam::BootInstant;
 use berth_shared::telemetry::Traceparent;
 use bytes::Bytes;
 
+use crate::executor::migrating::Replayed;
 use crate::messaging::agenda::Envelope;
 use crate::messaging::internal::InternalCommand;
 
@@ -46,7 +47,7 @@ pub struct Command {
 }
 
 /// The caller of a command, besides its name.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Client {
     pub roles: Roles,
     pub claims: Claims,
@@ -108,6 +109,8 @@ pub enum Action {
     Wake,
     /// Tells the entity of a unique value whether this entity has it. The kind's `decide` does not run.
     CheckValue,
+    /// Converts the state of a script's entity to the version of its kind, if it has an earlier one.
+    Migrate(Option<Arc<Replayed>>),
     /// Merges another region's state into an entity of a replicated kind.
     Merge(Arc<replicated::State>),
     /// A command whose body does not fit its kind. It gets the outcome of an earlier attempt if there is one, and is never decided.

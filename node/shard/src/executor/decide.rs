@@ -31,6 +31,13 @@ pub struct View {
     pub is_readable: bool,
 }
 
+impl View {
+    /// True if the entity has a state of its own.
+    pub(super) fn exists(&self) -> bool {
+        self.version > 0 && !self.deleted && self.is_readable
+    }
+}
+
 /// A decision that is not durable yet.
 #[derive(Debug)]
 pub struct Verdict {
@@ -91,10 +98,16 @@ pub fn decide(
         Action::Delete if !view.deleted => delete(view, command, EventBody::tombstone()),
         Action::Erase => delete(view, command, EventBody::erasure()),
         Action::Merge(theirs) => replicated::merge(view, command, theirs),
-        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses `Invalid`.
-        Action::Delete | Action::PassTime(_) | Action::Wake | Action::CheckValue | Action::Invalid { .. } => {
-            unchanged(view, command)
+        Action::Migrate(replayed) if command.needs_migration(view) => {
+            return migrate(view, command, replayed.as_ref().map(|replayed| &replayed.state));
         }
+        // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses `Invalid`.
+        Action::Delete
+        | Action::Migrate(_)
+        | Action::PassTime(_)
+        | Action::Wake
+        | Action::CheckValue
+        | Action::Invalid { .. } => unchanged(view, command),
     };
     match verdict {
         Err(error @ erased::Error::TooLarge { .. }) => {
@@ -112,8 +125,7 @@ pub fn decide(
 fn is_allowed(view: &View, command: &Command) -> Result<bool, erased::Error> {
     let Some(Client { audience: Some(audience), claims, .. }) = &command.client else { return Ok(true) };
     let entity = Standing { id: command.key.id(), is_new: view.version == 0 };
-    let exists = view.version > 0 && !view.deleted && view.is_readable;
-    let state = || exists.then(|| view_json(view, command)).transpose();
+    let state = || view.exists().then(|| view_json(view, command)).transpose();
     audience.includes(User { principal: &command.principal, claims }, entity, state)
 }
 
@@ -158,6 +170,17 @@ fn run(
     let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
     let deleted = if events.is_empty() { view.deleted } else { deletes };
     Ok(Verdict { outcome, events, state, deleted, json: Some(json), calls, messages })
+}
+
+/// Decides the event that gives a script's entity the state `replayed`, or else the result of its kind's `migrate`.
+pub(super) fn migrate(view: &View, command: &Command, replayed: Option<&State>) -> Result<Verdict, erased::Error> {
+    let script = command.kind.script().ok_or(erased::Error::Foreign(command.kind.name()))?;
+    let Accepted { events, state, .. } = match replayed {
+        Some(state) => script.migrated(&view.state, state.clone())?,
+        None => script.migrate(&view.state)?,
+    };
+    let json = Some(command.kind.state_json(&state)?);
+    Ok(Verdict { events, state, json, ..Verdict::without_events(view, Outcome::done()) })
 }
 
 /// Decides a tombstone. Later events start from the initial state, or from the next generation of a replicated one.

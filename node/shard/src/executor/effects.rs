@@ -1,7 +1,7 @@
 //! The effects of an entity's decision on the agenda: the messages and the answer that it sends, its calls, its timer, and its sequence
 //! number.
 
-use berth_node_entity::{self as entity, erased};
+use berth_node_entity::{self as entity, Timestamp, erased};
 use berth_node_storage::record::{Agenda, AgendaChange, Outcome, Status};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::Version;
@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::Executor;
 use super::batching::Undecided;
+use super::computing::Timers;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::messaging::agenda::{self, Sending, TimerMark};
@@ -85,7 +86,9 @@ impl Executor {
     /// does the same, but this owner may be gone before its relay has written anything.
     fn timer_mark(&self, kind: &dyn erased::Kind) -> Option<AgendaChange> {
         let (name, state_version) = (kind.name(), kind.state_version());
+        // A script's timers are set anew by its migration.
         let is_due = !kind.is_replicated()
+            && kind.script().is_none()
             && self.shard.machine().agenda.timer_mark(name).state_version != state_version
             && self.config.version.allows(ClusterVersion::TIMER_MARKS);
         is_due.then(|| TimerMark::first(state_version).row(name))
@@ -98,6 +101,16 @@ impl Executor {
             tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
             Undecided::Failed(Code::Internal, "it cannot say when it is due")
         })?;
+        self.ring(due, command, time_micros)
+    }
+
+    /// The second half of [`Self::wake`], which runs none of the kind's code.
+    pub(super) fn ring(
+        &self,
+        due: Option<(Timestamp, erased::Command)>,
+        command: &mut Command,
+        time_micros: u64,
+    ) -> Result<(), Undecided> {
         // Both clocks must agree: a message may have put the shard's time ahead, and the wall clock may have jumped.
         let wall_micros = self.seams.clock.wall_micros();
         let due = due.map(|(at, run)| (if planted::is(Bug::RingAtOnce) { 0 } else { at.as_micros() }, run));
@@ -134,15 +147,16 @@ impl Executor {
         Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
     }
 
-    /// The changes of the agenda that belong to a decision. An error says why it cannot be carried out.
+    /// The changes of the agenda that belong to a decision. `computed` is set for a script. An error says why it cannot be carried out.
     pub(super) fn agenda_of(
         &self,
         view: &View,
         command: &Command,
         verdict: &Verdict,
-        version: Version,
+        computed: Option<Timers>,
         time_micros: u64,
     ) -> Result<Option<Box<Agenda>>, &'static str> {
+        let version = view.version + verdict.events.len() as Version;
         let envelope = command.envelope();
         let incarnation = self.shard.machine().head().incarnation;
         let sending = Sending {
@@ -167,10 +181,11 @@ impl Executor {
         }
         if !verdict.events.is_empty() {
             rows.extend(self.removal_row(&command.key, verdict, time_micros));
-            timers(view, command, verdict, self.present(time_micros), &mut rows).map_err(|error| {
+            let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
                 "it cannot say when it is due"
             })?;
+            move_timer(timers, command, self.present(time_micros), &mut rows);
             rows.extend(self.timer_mark(&*command.kind));
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));
@@ -179,17 +194,15 @@ impl Executor {
     }
 }
 
-fn timers(
-    view: &View,
-    command: &Command,
-    verdict: &Verdict,
-    time_micros: u64,
-    rows: &mut Vec<AgendaChange>,
-) -> Result<(), erased::Error> {
+fn timers_of(view: &View, command: &Command, verdict: &Verdict) -> Result<Timers, erased::Error> {
     let due = |is_deleted: bool, state| if is_deleted { Ok(None) } else { command.kind.due(state) };
     // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
-    let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at.as_micros());
-    let after = due(verdict.deleted, &verdict.state)?.map(|(at, _)| at.as_micros());
+    let before = due(view.deleted, &view.state).ok().flatten().map(|(at, _)| at);
+    Ok(Timers { before, after: due(verdict.deleted, &verdict.state)?.map(|(at, _)| at) })
+}
+
+fn move_timer(timers: Timers, command: &Command, time_micros: u64, rows: &mut Vec<AgendaChange>) {
+    let (before, after) = (timers.before.map(Timestamp::as_micros), timers.after.map(Timestamp::as_micros));
     // A loop through timers is slow.
     let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
     let outdated = before.filter(|before| after != Some(*before));
@@ -198,7 +211,6 @@ fn timers(
     let after = after.filter(|_| !(planted::is(Bug::LoseMovedTimer) && outdated.is_some()));
     // Written even if it is the same: an entity from before its kind had timers has none.
     rows.extend(after.map(|at| timer(at, &command.key)));
-    Ok(())
 }
 
 fn timer(at_micros: u64, entity: &EntityKey) -> AgendaChange {

@@ -7,6 +7,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
+use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
 use super::admission::refuse_expired;
@@ -60,6 +61,7 @@ impl Executor {
                 let part = self.shard.part();
                 Undecided::Rows(rows.iter().filter(|change| !agenda::is_foreign(&change.key, part)).cloned().collect())
             }
+            InternalCommand::Deploy { row, replaces_max } => self.decide_deployment(row, *replaces_max),
             InternalCommand::Discard { .. } => Undecided::Discarded,
             InternalCommand::Receive { .. }
             | InternalCommand::Retry { .. }
@@ -67,6 +69,17 @@ impl Executor {
             | InternalCommand::Start => Undecided::Failed(Code::UnknownCommand, "this node cannot run the command"),
         });
         self.conclude(batch, Queued::Agenda(command), undecided, draft);
+    }
+
+    /// A deployment ends its batch, and nothing is decided until it is applied. So no record of the former code follows it in the
+    /// log, and the shard's own deployment is current here.
+    fn decide_deployment(&mut self, row: &Bytes, replaces_max: DeploymentId) -> Undecided {
+        let current = self.shard.deployment_id();
+        if current > replaces_max || current >= agenda::deployment_id(row) {
+            return Undecided::Refused(Code::InProgress, "the shard has a later deployment");
+        }
+        self.settling = true;
+        Undecided::Rows(vec![agenda::deployment_row(row.clone())])
     }
 
     /// Logs a kind that this program lacks, such as a misspelt one. It does so once, because a removed kind may have left millions

@@ -32,7 +32,7 @@ impl Executor {
             return Ok(Some(Verdict::without_events(view, Outcome::done())));
         }
         let Some(notice) = command.notice() else { return Ok(None) };
-        let Some(fields) = self.shard.registry().unique_fields(command.key.kind()) else { return Ok(None) };
+        let Some(fields) = self.shard.registry().unique_fields(command.key.kind()).cloned() else { return Ok(None) };
         let entity = (&command.key, existing(view), view.version);
         match fields.handle(notice, entity, &mut self.speculation.wanted_since)? {
             Handling::Run => Ok(None),
@@ -60,7 +60,9 @@ impl Executor {
         verdict.messages.extend(registry.react_to_change(transition)?);
         let is_skipped = planted::is(Bug::ErasureKeepsClaims) && matches!(command.action, Action::Erase);
         if let Some(fields) = registry.unique_fields(command.key.kind()).filter(|_| !is_skipped) {
-            let is_granted = |value| command.notice().is_some_and(|notice| notice.grants(value));
+            // A migration may move values into a unique field. Like those from before the declaration, they are not claimed.
+            let is_migration = matches!(command.action, Action::Migrate(_));
+            let is_granted = |value| is_migration || command.notice().is_some_and(|notice| notice.grants(value));
             verdict.messages.extend(fields.messages(transition, is_granted, &mut self.speculation.wanted_since)?);
         }
         Ok(())
@@ -97,7 +99,7 @@ pub(super) fn report_start(view: &View, command: &Command, verdict: &Verdict) {
 
 /// The state of an entity that exists and can be read.
 fn existing(view: &View) -> Option<&State> {
-    (view.version > 0 && !view.deleted && view.is_readable).then_some(&view.state)
+    view.exists().then_some(&view.state)
 }
 
 impl Command {

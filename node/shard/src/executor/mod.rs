@@ -10,6 +10,7 @@ mod admission;
 mod batching;
 mod calls;
 pub mod command;
+mod computing;
 pub mod decide;
 mod effects;
 pub mod in_flight;
@@ -17,9 +18,11 @@ mod internal;
 mod invalid;
 mod lifecycle;
 mod loading;
+pub mod migrating;
 pub mod pause;
 pub mod queued;
 mod replicated;
+mod scripts;
 mod senders;
 mod sequences;
 pub mod speculation;
@@ -55,6 +58,8 @@ use crate::state::machine::{After, Applied};
 use crate::state::time::{ShardTime, SharedTrust, Trust};
 use admission::refuse_expired;
 use loading::Loaded;
+use migrating::Replays;
+use scripts::Ahead;
 use senders::Senders;
 
 /// Limit on records per batch; more wait for the next one.
@@ -140,7 +145,8 @@ pub struct Executor {
     origin: Option<Origin>,
     speculation: Speculation,
     senders: Senders,
-    /// Set while decisions wait for the batches in flight to settle, after one of them was not applied in full.
+    replays: Replays,
+    /// Set while decisions wait for the batches in flight to settle, after a deployment, or one that was not applied in full.
     settling: bool,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
     /// waited, and one mailbox.
@@ -170,6 +176,14 @@ struct Draft {
     state_bytes: usize,
 }
 
+impl Draft {
+    fn is_full(&self) -> bool {
+        self.records.len() >= BATCH_RECORDS_MAX
+            || self.bytes > BATCH_BYTES_MAX
+            || self.state_bytes > BATCH_STATE_BYTES_MAX
+    }
+}
+
 impl Executor {
     pub fn start(config: Config, shard: Arc<Shard>, group: Arc<dyn Group>, batches: Batches, seams: Seams) -> Handle {
         let (mailbox_sender, mailbox) = mpsc::channel(config.mailbox_max);
@@ -193,6 +207,7 @@ impl Executor {
             origin: None,
             speculation: Speculation::default(),
             senders: Senders::default(),
+            replays: Replays::new(internal_sender.downgrade()),
             settling: false,
             again: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -354,6 +369,7 @@ impl Executor {
         let Some(term) = self.term.filter(|term| self.group.holds_lease(*term)) else {
             return self.refuse_undecided();
         };
+        self.renew_kinds(BATCH_RECORDS_MAX);
         let count = self.again.len().min(BATCH_RECORDS_MAX);
         let loaded = match self.load(count).await {
             Ok(loaded) => loaded,
@@ -377,14 +393,20 @@ impl Executor {
                 .for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
         }
         let batch = BatchNumber(self.last_batch.0 + 1);
-        let mut draft = Draft::default();
-        for _ in 0..count {
-            if draft.bytes > BATCH_BYTES_MAX || draft.state_bytes > BATCH_STATE_BYTES_MAX {
+        let (mut draft, mut ahead) = (Draft::default(), Ahead::default());
+        for left in (1..=count).rev() {
+            if self.settling || draft.is_full() {
+                break;
+            }
+            // Boxed, so that other kinds do not pay for the size of its future.
+            if self.is_script_next() && !Box::pin(self.compute_ahead(term, left, &loaded, &mut ahead)).await {
                 break;
             }
             match self.again.pop_front() {
                 Some(queued) if queued.has_left(&self.shard) => refuse_as_not_owner(queued),
-                Some(Queued::Entity(command)) => self.decide_one(term, batch, command, &loaded, &mut draft),
+                Some(Queued::Entity(command)) => {
+                    self.decide_one((term, batch), command, &loaded, &mut ahead, &mut draft);
+                }
                 Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, &loaded, &mut draft),
                 None => break,
             }

@@ -31,7 +31,7 @@ impl Shard {
         retention: Retention,
         after: String,
     ) -> Result<Option<String>, store::Error> {
-        if self.definitions.is_in_feed(kind) && self.machine().derived.horizon_micros(kind).is_none() {
+        if self.definitions().is_in_feed(kind) && self.machine().derived.horizon_micros(kind).is_none() {
             return Ok(None);
         }
         let (store, id) = (self.store.clone(), self.id);
@@ -67,8 +67,8 @@ impl Shard {
         };
         let is_worthwhile = |last: &Version| last.saturating_sub(first.version) >= events_min;
         let mut last = last.filter(is_worthwhile);
-        if last.is_some() && self.definitions.is_in_feed(key.kind()) {
-            last = last.min(self.version_at(key, before(self.definitions.feed_keep())).await?);
+        if last.is_some() && self.definitions().is_in_feed(key.kind()) {
+            last = last.min(self.version_at(key, before(self.definitions().feed_keep())).await?);
         }
         Ok(last.filter(is_worthwhile))
     }
@@ -79,7 +79,7 @@ impl Shard {
         // The feed rows are right only if the history was neither replaced nor erased after it was read.
         let moment = |machine: &Machine| (machine.head().generation, machine.derived.erasures);
         let (began, mut commands) = (moment(&self.machine()), None);
-        if self.definitions.is_in_feed(key.kind()) {
+        if self.definitions().is_in_feed(key.kind()) {
             let (store, id, key) = (self.store.clone(), self.id, key.clone());
             last = last.min(commands.insert(self.blocking(move || Commands::read(&store, id, &key, 0)).await?).last());
         }
@@ -87,18 +87,18 @@ impl Shard {
         if last == 0 {
             return Ok(None);
         }
-        let (Some(event), Some(state)) = (self.event(key, last).await?, self.stored_state_at(key, last).await?) else {
+        let (Some(event), Some((state, state_version))) = (self.event(key, last).await?, self.stored_state_at(key, last).await?) else {
             return Ok(None);
         };
         // After an erasure, the history begins later.
-        let Some(kind) = self.registry.get(key.kind()).filter(|_| event.version == last) else { return Ok(None) };
+        let Some(kind) = self.registry().get(key.kind()).cloned().filter(|_| event.version == last) else { return Ok(None) };
         // A summary takes the place of its events for good.
         if let Err(error) = kind.check_stored(&state) {
             tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");
             return Ok(None);
         }
         let Some(first) = self.event(key, 1).await? else { return Ok(None) };
-        let beginning = summary::of(&first, &event, state, kind.state_version());
+        let beginning = summary::of(&first, &event, state, state_version);
         self.load(vec![key.clone()]).await?;
         self.store.room().await?;
         let _turn = self.deriving.lock().await;
@@ -116,12 +116,14 @@ impl Shard {
         changes.map(|changes| self.store.write_now(changes).map(|()| last)).transpose()
     }
 
-    /// The state at a version, as a summary stores it.
-    async fn stored_state_at(&self, key: &EntityKey, version: Version) -> Result<Option<Bytes>, store::Error> {
-        match self.registry.get(key.kind()).filter(|kind| kind.is_replicated()) {
-            Some(kind) => Ok(self.fold_all(key, version).await?.and_then(|state| kind.stored_json(&state).ok())),
-            None => self.state_at(key, version).await,
+    /// The state at a version, as a summary stores it, and its state version.
+    async fn stored_state_at(&self, key: &EntityKey, version: Version) -> Result<Option<(Bytes, u32)>, store::Error> {
+        let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
+        if kind.is_replicated() || kind.script().is_some() {
+            let state = self.fold_all(key, version).await?;
+            return Ok(state.and_then(|state| Some((kind.stored_json(&state).ok()?, kind.version_of(&state)))));
         }
+        Ok(self.state_at(key, version).await?.map(|json| (json, kind.state_version())))
     }
 
     /// The first event from this version on.

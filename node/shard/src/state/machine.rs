@@ -349,6 +349,7 @@ impl Machine {
                     || self.registry.get(record.key.kind()).filter(|_| record.erases()).map(|kind| kind.initial());
                 let start = resident.state.take().or_else(anew);
                 next.state = start.and_then(|state| fold(&self.registry, &record.key, state, events));
+                next.json = next.state.as_ref().and_then(State::script_json);
             }
         }
         next.unsnapshotted.events += record.events.len() as u32;
@@ -492,7 +493,8 @@ pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEnt
     let folded_bytes =
         stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
     let (version, deleted) = (stored.version, stored.deleted);
-    Some(Resident { version, deleted, state, json: None, folded_bytes, unsnapshotted, index_keys: None })
+    let json = state.as_ref().and_then(State::script_json);
+    Some(Resident { version, deleted, state, json, folded_bytes, unsnapshotted, index_keys: None })
 }
 
 /// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
@@ -524,5 +526,6 @@ fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident
         }
     };
     resident.unsnapshotted = Unsnapshotted::default();
-    Some(Snapshot { version: resident.version, state: json, state_version: kind.state_version() })
+    let state_version = resident.state.as_ref().map_or(kind.state_version(), |state| kind.version_of(state));
+    Some(Snapshot { version: resident.version, state: json, state_version })
 }

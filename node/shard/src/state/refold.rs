@@ -34,6 +34,10 @@ pub(crate) enum Read {
 
 /// The state in `snapshot`, if the kind can go on from it.
 pub(crate) fn usable_state(kind: &dyn Kind, snapshot: &Snapshot) -> Option<State> {
+    if kind.script().is_some() {
+        // The next delta refers to exactly this state, whatever its version.
+        return kind.upcast_state(snapshot.state_version, &snapshot.state).ok();
+    }
     if kind.state_version() != snapshot.state_version {
         return None;
     }
@@ -81,7 +85,7 @@ impl Shard {
         deleted: bool,
     ) -> Result<Resident, store::Error> {
         let state = self.fold_all(key, version).await?;
-        let kind = self.registry.get(key.kind());
+        let kind = self.registry().get(key.kind()).cloned();
         let json = kind.zip(state.as_ref()).and_then(|(kind, state)| kind.state_json(state).ok());
         let folded_bytes = json.as_ref().map_or(0, bytes::Bytes::len);
         // A snapshot is due, whatever the number of events.
@@ -105,13 +109,24 @@ impl Shard {
         kind: &str,
         after: String,
     ) -> Result<(Vec<(EntityKey, Resident)>, Option<String>), store::Error> {
+        let (keys, more_after) = self.list_after(kind, after, RENEWED_AT_ONCE).await?;
+        let mut loaded = self.load(keys.clone()).await?;
+        Ok((keys.iter().filter_map(|key| loaded.remove_entry(key)).collect(), more_after))
+    }
+
+    /// Like [`Self::load_after`], and only lists them.
+    pub(crate) async fn list_after(
+        &self,
+        kind: &str,
+        after: String,
+        limit: usize,
+    ) -> Result<(Vec<EntityKey>, Option<String>), store::Error> {
         let (store, id) = (self.store.clone(), self.id);
         let span = Span { kind: kind.to_owned(), prefix: String::new() };
-        let listed = self.blocking(move || store.list(&span, &[(id, after)], RENEWED_AT_ONCE)).await?;
+        let listed = self.blocking(move || store.list(&span, &[(id, after)], limit)).await?;
         let Some(page) = listed.into_iter().next() else { return Ok((Vec::new(), None)) };
-        let keys: Vec<_> = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok()).collect();
-        let mut loaded = self.load(keys.clone()).await?;
-        Ok((keys.iter().filter_map(|key| loaded.remove_entry(key)).collect(), page.more_after))
+        let keys = page.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok()).collect();
+        Ok((keys, page.more_after))
     }
 
     /// Kinds of which the shard may have states of other versions.
@@ -132,7 +147,7 @@ impl Shard {
     /// Notes the kinds whose states another node has stored with another version.
     pub(crate) fn note_installed(&self, states: &BTreeSet<(String, u32)>) {
         for (kind, version) in states {
-            if self.registry.get(kind).is_some_and(|known| known.state_version() != *version) {
+            if self.registry().get(kind).is_some_and(|known| known.script().is_none() && known.state_version() != *version) {
                 self.set_outdated(kind, true);
             }
         }

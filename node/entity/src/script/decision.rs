@@ -1,0 +1,153 @@
+//! The JSON in which an engine returns a decision, and its conversion to messages and calls. Pure.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::{Call, Message, Timestamp};
+
+/// The first line of a decision.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Head<'a> {
+    /// The code of a rejection.
+    pub(super) rejected: Option<String>,
+    pub(super) detail: String,
+    /// The types of the events, whose data is in the following lines.
+    pub(super) types: Vec<String>,
+    #[serde(borrow)]
+    pub(super) reply: Option<&'a RawValue>,
+    pub(super) messages: Vec<Sent>,
+    pub(super) calls: Vec<Called>,
+    pub(super) delete: bool,
+    /// The timer of the state after the events.
+    #[serde(borrow)]
+    pub(super) due: Option<&'a RawValue>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Timer {
+    pub(super) at: Millis,
+    pub(super) command: String,
+    #[serde(default = "no_members")]
+    pub(super) body: Value,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct Sent {
+    kind: String,
+    id: String,
+    command: String,
+    #[serde(default = "no_members")]
+    body: Value,
+    answer: Option<String>,
+    tag: Option<Value>,
+    at: Option<Millis>,
+    #[serde(default)]
+    if_exists: bool,
+    #[serde(default)]
+    unchecked: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Called {
+    endpoint: String,
+    method: Option<Method>,
+    #[serde(default)]
+    path: String,
+    #[serde(default)]
+    segments: Vec<String>,
+    #[serde(default)]
+    query: Pairs,
+    #[serde(default)]
+    headers: Pairs,
+    body: Option<Value>,
+    form: Option<Pairs>,
+    key: Option<String>,
+    within: Option<Millis>,
+    until: Option<Millis>,
+    answer: Option<String>,
+    fields: Option<Value>,
+}
+
+/// Sorted, so that a request, and so its idempotency key, does not depend on the order of an object.
+type Pairs = std::collections::BTreeMap<String, String>;
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum Method {
+    Get,
+    Post,
+    Put,
+    Patch,
+    Delete,
+}
+
+/// A time or a duration in milliseconds.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Millis(f64);
+
+fn no_members() -> Value {
+    Value::Object(serde_json::Map::new())
+}
+
+impl Millis {
+    /// Rounded up to whole milliseconds, so that `now` is never before the time that a script has asked for.
+    #[expect(clippy::cast_sign_loss, reason = "a time before 1970 is as much in the past as zero")]
+    fn micros(self) -> u64 {
+        (self.0.ceil() as u64).saturating_mul(1000)
+    }
+
+    pub(super) fn time(self) -> Timestamp {
+        Timestamp::from_micros(self.micros())
+    }
+}
+
+impl Sent {
+    pub(super) fn into_message(self) -> Message {
+        let Self { kind, id, command, body, answer, tag, at, if_exists, unchecked } = self;
+        Message { kind, id, command, body, answer, at: at.map(Millis::time), if_exists, tag, is_checked: !unchecked }
+    }
+}
+
+impl Called {
+    pub(super) fn into_call(self) -> Result<Call, &'static str> {
+        let has_content = self.body.is_some() || self.form.is_some();
+        let method = match (self.method, has_content) {
+            (Some(Method::Get | Method::Delete), true) => return Err("a GET or DELETE call has no body or form"),
+            (Some(Method::Get), _) | (None, false) => "GET",
+            (Some(Method::Post) | None, _) => "POST",
+            (Some(Method::Put), _) => "PUT",
+            (Some(Method::Patch), _) => "PATCH",
+            (Some(Method::Delete), _) => "DELETE",
+        };
+        let mut call = Call::new(method, &self.endpoint, self.path);
+        call = match (self.body, self.form) {
+            (Some(_), Some(_)) => return Err("a call has either a body or a form"),
+            (Some(body), None) => call.json(body),
+            (None, Some(form)) => call.with_form(form),
+            (None, None) => call,
+        };
+        call = self.segments.iter().fold(call, Call::segment);
+        call = self.query.iter().fold(call, |call, (name, value)| call.with_query(name, value));
+        call = self.headers.into_iter().fold(call, |call, (name, value)| call.with_header(&name, value));
+        call = match (self.within, self.until) {
+            (Some(_), Some(_)) => return Err("a call has either `within` or `until`"),
+            (Some(within), None) => call.within(Duration::from_micros(within.micros())),
+            (None, Some(until)) => call.until(until.time()),
+            (None, None) => call,
+        };
+        if self.answer.is_none() && self.fields.is_some() {
+            return Err("a call has `fields`, but no `answer` that would get them");
+        }
+        call.key = self.key;
+        call.answer = self.answer.map(|command| (command, self.fields.unwrap_or_else(no_members)));
+        Ok(call)
+    }
+}

@@ -1,0 +1,65 @@
+//! A deployment as shards store it and nodes exchange it. Pure.
+//!
+//! Its bytes are the layout (1), the number and the time (8 each, little-endian), and `{"modules":{…},"manifest":{…}}`.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Manifest;
+
+const LAYOUT: u8 = 1;
+const HEADER_BYTES: usize = 17;
+
+/// JavaScript by relative path, such as `lib/money.ts`. Every module is evaluated, and each call of `kind` defines a kind.
+pub type Modules = BTreeMap<String, String>;
+
+/// One version of all script kinds.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Deployment {
+    pub number: u64,
+    pub time_micros: u64,
+    pub modules: Modules,
+    pub manifest: Manifest,
+}
+
+/// Bytes that are not a deployment.
+#[derive(Debug, thiserror::Error)]
+#[error("the deployment cannot be read: {0}")]
+pub struct Unreadable(String);
+
+#[derive(Serialize, Deserialize)]
+struct Content<'a> {
+    modules: Cow<'a, Modules>,
+    manifest: Cow<'a, Manifest>,
+}
+
+impl Deployment {
+    /// Limit on the result of [`Self::encode`].
+    pub const BYTES_MAX: usize = 1024 * 1024;
+
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = vec![LAYOUT];
+        bytes.extend_from_slice(&self.number.to_le_bytes());
+        bytes.extend_from_slice(&self.time_micros.to_le_bytes());
+        let content = Content { modules: Cow::Borrowed(&self.modules), manifest: Cow::Borrowed(&self.manifest) };
+        serde_json::to_writer(&mut bytes, &content).expect("all its maps have texts as keys");
+        bytes.into()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, Unreadable> {
+        let stamp = Self::stamp_of(bytes);
+        let (number, time_micros) = stamp.ok_or_else(|| Unreadable("it is cut off, or of a later release".into()))?;
+        let content = serde_json::from_slice(&bytes[HEADER_BYTES..]);
+        let Content { modules, manifest } = content.map_err(|error| Unreadable(error.to_string()))?;
+        Ok(Self { number, time_micros, modules: modules.into_owned(), manifest: manifest.into_owned() })
+    }
+
+    /// The number and the time of an encoded deployment.
+    pub fn stamp_of(bytes: &[u8]) -> Option<(u64, u64)> {
+        let (number, rest) = bytes.strip_prefix(&[LAYOUT])?.split_first_chunk()?;
+        Some((u64::from_le_bytes(*number), u64::from_le_bytes(*rest.first_chunk()?)))
+    }
+}

@@ -1,0 +1,270 @@
+//! The [`Kind`] of all scripts. Its state is JSON text with a version, and it folds an event by applying the event's delta. Only
+//! `decide`, `due` and `deletable` run a script, and they block.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use berth_types::event::EventBody;
+
+use super::schemas::{self, Schemas};
+use super::{Code, Definition, Host, Place, delta, interned};
+use crate::access::{Access, Declared};
+use crate::erased::{Command, CommandError, Error, Kind, State, Verdict};
+use crate::extract::{Fields, Paths};
+use crate::violations::Violation;
+use crate::{Context, Retention, Start, Timestamp, Unique, describe, event, json};
+
+/// One kind of one deployment.
+pub struct ScriptKind {
+    pub(super) name: &'static str,
+    pub(super) definition: Definition,
+    pub(super) schemas: Schemas,
+    pub(super) code: Arc<Code>,
+    /// `None` on a node that runs no scripts.
+    pub(super) host: Option<Arc<Host>>,
+    initial: State,
+    description: Bytes,
+    access: Option<Arc<Access>>,
+    unique: &'static [Unique],
+    start: &'static [Start],
+    endpoints: &'static [&'static str],
+}
+
+/// A command whose body fits its schema.
+#[derive(Clone, Debug)]
+pub struct ScriptCommand {
+    pub name: &'static str,
+    /// JSON.
+    pub body: Arc<str>,
+}
+
+/// The state of an entity.
+pub(crate) struct Stored {
+    /// Exactly as the script wrote it, because the next delta refers to these bytes.
+    pub(crate) json: Bytes,
+    pub(super) version: u32,
+    /// True for the state before the first event, to which no delta refers.
+    pub(super) is_initial: bool,
+    /// The time of the timer, and the [code](Code::id) that has computed it.
+    pub(super) due: OnceLock<Box<(u128, Option<Timestamp>)>>,
+}
+
+impl Stored {
+    pub(super) fn new(json: Bytes, version: u32) -> Self {
+        Self { json, version, is_initial: false, due: OnceLock::new() }
+    }
+
+    /// The state to which the next delta refers.
+    pub(super) fn reference(&self) -> Option<&[u8]> {
+        (!self.is_initial).then_some(&self.json)
+    }
+}
+
+impl ScriptKind {
+    pub(crate) fn new(
+        name: &'static str,
+        definition: &Definition,
+        code: &Arc<Code>,
+        host: Option<&Arc<Host>>,
+    ) -> Result<Self, describe::Error> {
+        let (schemas, description) = (Schemas::new(definition)?, schemas::description(name, definition));
+        let declared = Declared {
+            rules: &definition.rules(),
+            shown_state: interned::texts(&definition.shown_state),
+            shown_events: interned::texts(&definition.shown_events),
+        };
+        let initial = Stored::new(definition.initial.to_string().into(), definition.state_version);
+        Ok(Self {
+            name,
+            schemas,
+            definition: definition.clone(),
+            code: code.clone(),
+            host: host.cloned(),
+            initial: State::new(Stored { is_initial: true, ..initial }),
+            access: Access::new(declared, &description)?.map(Arc::new),
+            description: description.to_string().into(),
+            unique: definition.unique(),
+            start: definition.start(),
+            endpoints: interned::texts(&definition.endpoints),
+        })
+    }
+
+    pub(crate) fn lasting_name(name: &str) -> &'static str {
+        interned::text(name)
+    }
+
+    pub fn definition(&self) -> &Definition {
+        &self.definition
+    }
+
+    /// `None` on a node that runs no scripts.
+    pub fn host(&self) -> Option<&Arc<Host>> {
+        self.host.as_ref()
+    }
+
+    /// Identifies the modules of the deployment.
+    pub fn code_id(&self) -> u128 {
+        self.code.id
+    }
+
+    /// The place of the function for a command or for `migrate`, or else that of the kind.
+    pub fn place_of(&self, action: &str) -> Option<Place> {
+        let functions = &self.definition.functions;
+        let own = functions.get(&format!("decide.{action}")).or_else(|| functions.get(action));
+        own.cloned().flatten().or_else(|| self.definition.place.clone())
+    }
+
+    /// True if the state must be migrated before a script may see it.
+    pub fn is_outdated(&self, state: &State) -> bool {
+        self.stored(state).is_ok_and(|stored| !stored.is_initial && stored.version != self.definition.state_version)
+    }
+
+    pub(super) fn stored<'a>(&self, state: &'a State) -> Result<&'a Stored, Error> {
+        state.downcast().ok_or(Error::Foreign(self.name))
+    }
+
+    fn unknown_command(&self) -> CommandError {
+        let name = self.name;
+        if self.definition.is_removed {
+            return CommandError::Unknown(format!("the kind {name} was removed, so it has no commands"));
+        }
+        let names: Vec<&str> = self.schemas.commands.keys().copied().filter(|name| !self.is_internal(name)).collect();
+        CommandError::Unknown(format!(
+            "there is no such command; the commands of kind {name} are: {}",
+            names.join(", ")
+        ))
+    }
+}
+
+impl ScriptCommand {
+    /// `None` for the command of a Rust kind.
+    pub fn of(command: &Command) -> Option<&Self> {
+        command.get("").ok()
+    }
+
+    pub fn erased(self) -> Command {
+        Command::new(self)
+    }
+}
+
+impl Kind for ScriptKind {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn script(&self) -> Option<&ScriptKind> {
+        Some(self)
+    }
+
+    fn description(&self) -> &Bytes {
+        &self.description
+    }
+
+    fn state_schema(&self) -> &Value {
+        &self.definition.state
+    }
+
+    fn state_version(&self) -> u32 {
+        self.definition.state_version
+    }
+
+    fn version_of(&self, state: &State) -> u32 {
+        self.stored(state).map_or(self.definition.state_version, |stored| stored.version)
+    }
+
+    fn retention(&self) -> Retention {
+        self.definition.retention()
+    }
+
+    fn unique(&self) -> &'static [Unique] {
+        self.unique
+    }
+
+    fn start(&self) -> &'static [Start] {
+        self.start
+    }
+
+    fn endpoints(&self) -> &'static [&'static str] {
+        self.endpoints
+    }
+
+    fn access(&self) -> Option<&Arc<Access>> {
+        self.access.as_ref()
+    }
+
+    fn is_internal(&self, command: &str) -> bool {
+        self.definition.internal.iter().any(|name| name == command)
+    }
+
+    fn initial(&self) -> State {
+        self.initial.clone()
+    }
+
+    fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        let (name, schema) = self.schemas.commands.get_key_value(command).ok_or_else(|| self.unknown_command())?;
+        let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
+        let text = json::arguments(body).map_err(unreadable)?;
+        let value: Value =
+            serde_json::from_str(text).map_err(|error| CommandError::invalid(&error.to_string(), vec![]))?;
+        let mut violations = schema.check(&value, text);
+        // The result of a call must arrive, whatever numbers the endpoint has sent.
+        if violations.is_empty() && !self.is_internal(name) {
+            let detail = "JavaScript rounds numbers beyond 2^53; send it as a string";
+            violations.extend(schemas::unsafe_number(&value).map(|pointer| Violation::new(&pointer, detail.into())));
+        }
+        match violations.first() {
+            Some(first) => Err(CommandError::invalid(&format!("{} at '{}'", first.detail, first.pointer), violations)),
+            // Written again, so that the script sees exactly what was checked.
+            None => Ok(ScriptCommand { name, body: value.to_string().into() }.erased()),
+        }
+    }
+
+    fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {
+        self.run_decide(state, command.get(self.name)?, context)
+    }
+
+    fn deletable(&self, state: &State) -> Result<bool, Error> {
+        self.run_deletable(state)
+    }
+
+    fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
+        self.run_due(state)
+    }
+
+    fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error> {
+        let applied = delta::apply(&self.stored(&state)?.json, &event.data).map_err(|error| Error::EventUnreadable {
+            kind: self.name,
+            event_type: String::from_utf8_lossy(&event.event_type).into_owned(),
+            source: event::Error::Json(error.to_string()),
+        });
+        applied.map(|(json, version)| State::new(Stored::new(json, version)))
+    }
+
+    fn state_json(&self, state: &State) -> Result<Bytes, Error> {
+        Ok(self.stored(state)?.json.clone())
+    }
+
+    fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error> {
+        let value = serde_json::from_slice::<Value>(&self.stored(state)?.json);
+        let extracted = value.and_then(|value| paths.extract(&value, fields));
+        extracted.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })
+    }
+
+    fn state_from_json(&self, json: &[u8]) -> Result<State, Error> {
+        self.upcast_state(self.definition.state_version, json)
+    }
+
+    /// The state keeps its version and its bytes. Only the owner converts it, with an event.
+    fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error> {
+        Ok(State::new(Stored::new(Bytes::copy_from_slice(json), version)))
+    }
+}
+
+impl fmt::Debug for ScriptKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Kind({})", self.name)
+    }
+}

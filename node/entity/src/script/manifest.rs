@@ -1,0 +1,274 @@
+//! The manifest: all that replicas need to know about script kinds, as data. The node that accepts a deployment computes it once.
+//! Its JSON is stored, so its members never change their meaning.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{Code, Deployment, Failure, Host, Modules, Place, evolution, interned};
+use crate::{Allow, Registry, Retention, Start, Unique, Who};
+
+/// Limit on the kinds of a deployment.
+const KINDS_MAX: usize = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub kinds: BTreeMap<String, Definition>,
+    /// The example kinds of the stock programs that stay, because they have entities. [`Self::compute`] leaves it empty.
+    #[serde(default)]
+    pub examples: BTreeSet<String>,
+}
+
+/// One kind. Most members are as the script wrote them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Definition {
+    pub state_version: u32,
+    /// A removed kind has no code any more. Its entities can be read, deleted and erased.
+    pub is_removed: bool,
+    pub migrate: Migrate,
+    /// The place of the call of `kind`.
+    pub place: Option<Place>,
+    /// The places of the kind's functions, by names such as `due` and `decide.hold`.
+    pub(super) functions: BTreeMap<String, Option<Place>>,
+    pub(super) state: Value,
+    pub(super) initial: Value,
+    pub(super) commands: Map<String, Value>,
+    pub(super) internal: Vec<String>,
+    pub(super) events: Map<String, Value>,
+    pub(super) reply: Value,
+    pub(super) rejections: Option<Vec<String>>,
+    pub(super) retention: Option<Kept>,
+    pub(super) indexes: Vec<Indexed>,
+    pub(super) unique: Vec<UniqueField>,
+    pub(super) start: Vec<Started>,
+    pub(super) endpoints: Vec<String>,
+    pub(super) access: Vec<Rule>,
+    pub(super) shown_state: Vec<String>,
+    pub(super) shown_events: Vec<String>,
+}
+
+/// How a state of an earlier version is converted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Migrate {
+    #[default]
+    None,
+    Function,
+    /// The entity's history is folded again.
+    Replay,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Kept {
+    /// In milliseconds.
+    For(u64),
+    Last(u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Indexed {
+    on: Vec<String>,
+    #[serde(default)]
+    with: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct UniqueField {
+    field: String,
+    claimed_from: String,
+    answer: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Started {
+    id: String,
+    command: String,
+    body: Option<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case")]
+pub(super) enum Rule {
+    Run { commands: Vec<String>, who: Callers },
+    Read { who: Callers },
+    Delete { who: Callers },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Callers {
+    Anyone,
+    New,
+    Id,
+    In(String),
+    Claim(String, String),
+}
+
+impl Manifest {
+    /// Evaluates the modules, and checks their kinds against the program's own and those of the previous deployment. A kind of
+    /// `previous` that the modules lack must be in `remove`. Blocks.
+    pub fn compute(
+        host: &Arc<Host>,
+        modules: &Modules,
+        rust: &Registry,
+        previous: Option<&Self>,
+        remove: &[String],
+    ) -> Result<Self, Failure> {
+        check_size(modules.iter().map(|(path, source)| path.len() + source.len()).sum())?;
+        let mut manifest = Self::read(&host.engine.describe(&Code::new(modules.clone()))?)?;
+        let empty = Self::default();
+        let previous = previous.unwrap_or(&empty);
+        manifest.keep_removed(previous, remove)?;
+        manifest.check_follows(previous)?;
+        if manifest.kinds.len() > KINDS_MAX {
+            return Err(Failure::invalid(format!("a deployment may have at most {KINDS_MAX} kinds")));
+        }
+        let deployment = Deployment { number: 0, time_micros: 0, modules: modules.clone(), manifest };
+        check_size(deployment.encode().len())?;
+        let (code, mut registry) = (Arc::new(Code::new(Modules::new())), rust.clone());
+        for (name, definition) in &deployment.manifest.kinds {
+            let refused = |message| Failure::invalid(message).at(definition.place.clone());
+            if name.starts_with("berth-") {
+                return Err(refused(format!("the name of the kind {name} starts with 'berth-', which is reserved")));
+            }
+            if rust.get(name).is_some() {
+                return Err(refused(format!(
+                    "the program has a kind in Rust that is named {name}; choose another name"
+                )));
+            }
+            let added = registry.add_script(name, definition, &code, None);
+            registry = added.map_err(|error| refused(in_script_terms(&error.to_string())))?;
+        }
+        Ok(deployment.manifest)
+    }
+
+    /// Checks that the stored states of `previous` can be used with this manifest.
+    pub fn check_follows(&self, previous: &Self) -> Result<(), Failure> {
+        previous.kinds.iter().try_for_each(|(name, before)| match self.kinds.get(name) {
+            Some(after) => evolution::check(before, after)
+                .map_err(|cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone())),
+            None => Err(Failure::invalid(format!(
+                "the deployed kind {name} is missing; define it again, or deploy with --remove {name}"
+            ))),
+        })
+    }
+
+    fn read(described: &str) -> Result<Self, Failure> {
+        let unreadable = |error| Failure::invalid(format!("the kinds cannot be described as JSON: {error}"));
+        let mut kinds = BTreeMap::new();
+        for (name, json) in serde_json::from_str::<Vec<(String, Value)>>(described).map_err(unreadable)? {
+            let place = serde_json::from_value::<Place>(json["place"].clone()).ok();
+            let definition = serde_path_to_error::deserialize(json);
+            let refused = |cause| Failure::invalid(format!("the kind {name} {cause}")).at(place.clone());
+            let definition = definition.map_err(|error| refused(format!("has an invalid {error}")))?;
+            if kinds.insert(name.clone(), definition).is_some() {
+                return Err(refused("is defined twice".to_owned()));
+            }
+        }
+        Ok(Self { kinds, examples: BTreeSet::new() })
+    }
+
+    fn keep_removed(&mut self, previous: &Self, remove: &[String]) -> Result<(), Failure> {
+        for name in remove {
+            if let Some(defined) = self.kinds.get(name) {
+                let message = format!("the kind {name} is to be removed, but the files still define it");
+                return Err(Failure::invalid(message).at(defined.place.clone()));
+            }
+            if !previous.kinds.contains_key(name) {
+                return Err(Failure::invalid(format!("the kind {name} is to be removed, but it is not deployed")));
+            }
+        }
+        for (name, definition) in previous.kinds.iter().filter(|(name, kind)| kind.is_removed || remove.contains(name))
+        {
+            self.kinds.entry(name.clone()).or_insert_with(|| definition.clone().removed());
+        }
+        Ok(())
+    }
+}
+
+impl Definition {
+    /// Keeps what reads and deletions need. Internal commands stay, because unique fields name them.
+    fn removed(mut self) -> Self {
+        self.commands.retain(|name, _| self.internal.contains(name));
+        self.access.retain(|rule| !matches!(rule, Rule::Run { .. }));
+        let (functions, start, endpoints) = Default::default();
+        Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, ..self }
+    }
+
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = berth_types::index::Definition> {
+        self.indexes.iter().cloned().map(|Indexed { on, with }| berth_types::index::Definition { on, with })
+    }
+
+    pub(super) fn retention(&self) -> Retention {
+        match self.retention {
+            None => Retention::Forever,
+            Some(Kept::For(millis)) => Retention::For(Duration::from_millis(millis)),
+            Some(Kept::Last(count)) => Retention::Last(count),
+        }
+    }
+
+    pub(super) fn unique(&self) -> &'static [Unique] {
+        interned::list(self.unique.iter().map(|UniqueField { field, claimed_from, answer }| {
+            Unique::field(interned::text(field))
+                .claimed_from(interned::text(claimed_from))
+                .answer(interned::text(answer))
+        }))
+    }
+
+    pub(super) fn start(&self) -> &'static [Start] {
+        interned::list(self.start.iter().map(|Started { id, command, body }| {
+            let body = body.clone().unwrap_or_else(|| json!({})).to_string();
+            Start::new(interned::text(id), interned::text(command)).body(interned::text(&body))
+        }))
+    }
+
+    pub(super) fn rules(&self) -> Vec<Allow> {
+        let who = |callers: &Callers| match callers {
+            Callers::Anyone => Who::Anyone,
+            Callers::New => Who::New,
+            Callers::Id => Who::Id,
+            Callers::In(field) => Who::In(interned::text(field)),
+            Callers::Claim(name, value) => Who::Claim(interned::text(name), interned::text(value)),
+        };
+        let rule = |rule: &Rule| match rule {
+            Rule::Run { commands, who: callers } => Allow::run(interned::texts(commands), who(callers)),
+            Rule::Read { who: callers } => Allow::read(who(callers)),
+            Rule::Delete { who: callers } => Allow::delete(who(callers)),
+        };
+        self.access.iter().map(rule).collect()
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), Failure> {
+    if bytes <= Deployment::BYTES_MAX {
+        return Ok(());
+    }
+    Err(Failure::invalid(format!("the deployment has {bytes} bytes with its schemas, and the maximum is 1 MiB")))
+}
+
+/// Script kinds pass the checks of Rust kinds, whose messages use the names of Rust.
+pub(super) fn in_script_terms(message: &str) -> String {
+    const TERMS: [(&str, &str); 14] = [
+        ("its ACCESS", "its `access`"),
+        ("its SHOWN_STATE", "its `shownState`"),
+        ("its SHOWN_EVENTS", "its `shownEvents`"),
+        ("its INTERNAL", "its `internal`"),
+        ("in INTERNAL", "in `internal`"),
+        ("its ENDPOINTS", "its `endpoints`"),
+        ("its START", "its `start`"),
+        ("its UNIQUE", "its unique"),
+        ("Allow::run", "allow.run"),
+        ("uses New", "uses \"new\""),
+        ("claimed_from", "claimedFrom"),
+        ("make both an Option", "make both null"),
+        ("`result: CallResult`", "`result: t.callResult()`"),
+        ("use a variant with named fields, or without fields", "use t.object"),
+    ];
+    TERMS.iter().fold(message.to_owned(), |message, (rust, script)| message.replace(rust, script))
+}

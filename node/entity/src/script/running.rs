@@ -1,0 +1,295 @@
+//! Runs the functions of a script kind in the engine, and checks all that they return. Every method here blocks.
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+use smallvec::{SmallVec, smallvec};
+
+use berth_types::caller::Roles;
+use berth_types::event::{EventBody, REPLY_BYTES_MAX, is_tombstone};
+use berth_types::key;
+
+use super::decision::{Called, Head, Sent, Timer};
+use super::kind::Stored;
+use super::manifest::in_script_terms;
+use super::{
+    Cause, Failure, Function, Invocation, MIGRATED, Migrate, ScriptCommand, ScriptKind, delta, interned, schemas,
+};
+use crate::ambient::{self, Ambient};
+use crate::call::check_calls;
+use crate::erased::{
+    Accepted, Command, DETAIL_BYTES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, Error, Kind, Rejected, STATE_BYTES_MAX, State,
+    Verdict, check_messages, check_size,
+};
+use crate::json::shorten;
+use crate::{Context, Timestamp};
+
+impl ScriptKind {
+    /// The time of the state's timer. It is remembered with the state, so an entity in memory needs no script for it.
+    pub fn due_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
+        let stored = self.stored(state)?;
+        if let Some((_, at)) = stored.due.get().map(Box::as_ref).filter(|(code, _)| *code == self.code.id) {
+            return Ok(*at);
+        }
+        let at = self.run_due(state)?.map(|(at, _)| at);
+        stored.due.get_or_init(|| Box::new((self.code.id, at)));
+        Ok(at)
+    }
+
+    /// Converts an [outdated](Self::is_outdated) state with the kind's function `migrate`.
+    pub fn migrate(&self, state: &State) -> Result<Accepted, Error> {
+        let (before, current) = (self.stored(state)?, self.definition.state_version);
+        if self.definition.migrate != Migrate::Function || before.version > current {
+            let message = format!("no function converts a state of the version {} to {current}", before.version);
+            return Err(self.mistake("migrate", message));
+        }
+        let json = self.invoke("migrate", Function::Migrate, before, &before.version.to_string(), 0)?;
+        self.migrated(state, State::new(self.checked_state("migrate", &json)?))
+    }
+
+    /// Folds events with the script's `evolve` instead of their deltas. Begin with [`Kind::initial`].
+    pub fn replay(&self, state: &State, events: &[EventBody]) -> Result<State, Error> {
+        let deletion = events.iter().rposition(|event| is_tombstone(&event.event_type));
+        let (state, events) =
+            deletion.map_or_else(|| (state.clone(), events), |last| (self.initial(), &events[last + 1..]));
+        let pair = |event: &EventBody| {
+            let data = String::from_utf8_lossy(delta::shown_slice(&event.data));
+            format!("[{},{data}]", json!(String::from_utf8_lossy(&event.event_type)))
+        };
+        let pairs: Vec<String> = events.iter().filter(|event| event.event_type != MIGRATED).map(pair).collect();
+        if pairs.is_empty() {
+            return Ok(state);
+        }
+        let json =
+            self.invoke("evolve", Function::Replay, self.stored(&state)?, &format!("[{}]", pairs.join(",")), 0)?;
+        Ok(State::new(self.checked_state("evolve", &json)?))
+    }
+
+    /// The decision that replaces the state `before` by `after`, which is of the kind's version. It runs no script.
+    pub fn migrated(&self, before: &State, after: State) -> Result<Accepted, Error> {
+        let (before, after) = (self.stored(before)?, self.stored(&after)?);
+        let json = format!(r#"{{"from":{},"to":{}}}"#, before.version, after.version);
+        let events = smallvec![self.event(MIGRATED, &json, before, after)?];
+        let state = State::new(Stored::new(after.json.clone(), after.version));
+        Ok(Accepted { events, reply: "null".into(), state, messages: Vec::new(), calls: Vec::new() })
+    }
+
+    /// Checks data that a test gives as an event of this type.
+    pub(crate) fn check_event(&self, event_type: &str, data: &str) -> Result<&'static str, String> {
+        let Some((name, schema)) = self.schemas.events.get_key_value(event_type) else {
+            let known: Vec<&str> = self.schemas.events.keys().copied().collect();
+            return Err(format!("there is no event {event_type:?}; the events are: {}", known.join(", ")));
+        };
+        schemas::check(schema, data).map_err(|cause| format!("the event {name} {cause}"))?;
+        Ok(name)
+    }
+
+    pub(super) fn run_decide(
+        &self,
+        state: &State,
+        command: &ScriptCommand,
+        context: &Context<'_>,
+    ) -> Result<Verdict, Error> {
+        let function = format!("decide.{}", command.name);
+        let before = self.current(&function, state)?;
+        let ambient = ambient::current(|ambient| ambient.clone()).unwrap_or_default();
+        let output =
+            self.invoke(&function, Function::Decide, before, &input(command, context, &ambient), ambient.seed())?;
+        let mut lines = output.split('\n');
+        let head: Head<'_> = self.read(&function, lines.next().unwrap_or_default())?;
+        if let Some(code) = &head.rejected {
+            let reason = self.rejection_code(code).map_err(|message| self.mistake(&function, message))?;
+            return Ok(Verdict::Rejected(Rejected { reason, detail: shorten(head.detail, DETAIL_BYTES_MAX) }));
+        }
+        let reply = head.reply.map_or("null", |reply| reply.get());
+        check_size(self.name, "the reply", reply.len(), REPLY_BYTES_MAX)?;
+        if head.reply.is_some() || self.definition.reply.as_object().is_none_or(|keywords| !keywords.is_empty()) {
+            let checked = schemas::check(&self.schemas.reply, reply);
+            checked.map_err(|cause| self.mistake(&function, format!("the reply {cause}")))?;
+        }
+        check_size(self.name, "the events", head.types.len() + usize::from(head.delete), EVENTS_MAX)?;
+        let (mut events, after) = self.events(&function, before, &head.types, lines)?;
+        let state = match after {
+            _ if head.delete => {
+                events.push(EventBody::tombstone());
+                self.initial()
+            }
+            Some(after) => {
+                let due = head.due.map(|timer| self.timer(timer.get())).transpose()?.flatten();
+                after.due.get_or_init(|| Box::new((self.code.id, due.map(|(at, _)| at))));
+                State::new(after)
+            }
+            None => state.clone(),
+        };
+        let reply = Bytes::copy_from_slice(reply.as_bytes());
+        let accepted = Accepted { events, reply, state, messages: Vec::new(), calls: Vec::new() };
+        self.with_effects(&function, accepted, head.messages, head.calls).map(Verdict::Accepted)
+    }
+
+    pub(super) fn run_due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
+        if !self.definition.functions.contains_key("due") {
+            return Ok(None);
+        }
+        let output = self.invoke("due", Function::Due, self.current("due", state)?, "null", 0)?;
+        self.timer(&output)
+    }
+
+    pub(super) fn run_deletable(&self, state: &State) -> Result<bool, Error> {
+        if !self.definition.functions.contains_key("deletable") {
+            return Ok(true);
+        }
+        let state = match self.is_outdated(state).then(|| self.migrate(state)) {
+            None => state.clone(),
+            Some(Ok(migrated)) => migrated.state,
+            Some(Err(error)) if error.is_passing() => return Err(error),
+            // A state that no script can see must not keep its entity from being erased.
+            Some(Err(_)) => return Ok(true),
+        };
+        self.read("deletable", &self.invoke("deletable", Function::Deletable, self.stored(&state)?, "null", 0)?)
+    }
+
+    /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one.
+    fn events<'a>(
+        &self,
+        function: &str,
+        before: &Stored,
+        types: &[String],
+        mut lines: impl Iterator<Item = &'a str>,
+    ) -> Result<(SmallVec<[EventBody; 1]>, Option<Stored>), Error> {
+        let (mut events, mut last, mut event_bytes, mut delta_bytes) = (SmallVec::new(), None, 0, 0);
+        for event_type in types {
+            let (data, state) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+            event_bytes += data.len();
+            check_size(self.name, "the event data", event_bytes, EVENT_BYTES_MAX)?;
+            let name = self.check_event(event_type, data).map_err(|message| self.mistake(function, message))?;
+            let after = self.checked_state(&format!("evolve.{name}"), state)?;
+            let event = self.event(name, data, last.as_ref().unwrap_or(before), &after)?;
+            delta_bytes += event.data.len() - data.len();
+            check_size(self.name, "the changes of the state", delta_bytes, EVENT_BYTES_MAX)?;
+            events.push(event);
+            last = Some(after);
+        }
+        Ok((events, last))
+    }
+
+    fn event(&self, event_type: &'static str, json: &str, before: &Stored, after: &Stored) -> Result<EventBody, Error> {
+        let data = delta::encode(json.as_bytes(), before.reference(), &after.json, after.version);
+        let data = data.map_err(|error| Error::Unwritable { kind: self.name, message: error.to_string() })?;
+        Ok(EventBody { event_type: event_type.into(), data })
+    }
+
+    /// Adds messages and calls, under the rules of Rust kinds.
+    fn with_effects(
+        &self,
+        function: &str,
+        mut accepted: Accepted,
+        sent: Vec<Sent>,
+        called: Vec<Called>,
+    ) -> Result<Accepted, Error> {
+        let placed = |error| match error {
+            Error::TooLarge { .. } => error,
+            error => self.mistake(function, in_script_terms(&error.to_string())),
+        };
+        let messages: Vec<_> = sent.into_iter().map(Sent::into_message).collect();
+        accepted.messages = check_messages(self.name, &messages, !accepted.events.is_empty()).map_err(placed)?;
+        if !called.is_empty() {
+            let calls: Result<_, _> = called.into_iter().map(Called::into_call).collect();
+            accepted.calls = calls.map_err(|message: &str| self.mistake(function, message.to_owned()))?;
+            check_calls(self, &accepted).map_err(placed)?;
+        }
+        Ok(accepted)
+    }
+
+    /// Reads the result of `due`.
+    fn timer(&self, json: &str) -> Result<Option<(Timestamp, Command)>, Error> {
+        let Some(Timer { at, command, body }) = self.read("due", json)? else { return Ok(None) };
+        let decoded = self.decode(&command, body.to_string().as_bytes());
+        let refused = |error| self.mistake("due", format!("the timer cannot run the command {command:?}: {error}"));
+        Ok(Some((at.time(), decoded.map_err(refused)?)))
+    }
+
+    fn rejection_code(&self, code: &str) -> Result<&'static str, String> {
+        match &self.definition.rejections {
+            Some(declared) if declared.iter().any(|known| known == code) => Ok(interned::text(code)),
+            Some(_) => Err(format!("the code {code:?} is not in the kind's `rejections`")),
+            None if key::check_kind(code).is_err() => {
+                Err(format!("the code {code:?} is not lower-case words with hyphens"))
+            }
+            None => interned::code(code).ok_or_else(|| {
+                format!(
+                    "scripts have used {} different codes; list them in `rejections`, and put data into the detail",
+                    interned::CODES_MAX
+                )
+            }),
+        }
+    }
+
+    fn checked_state(&self, function: &str, json: &str) -> Result<Stored, Error> {
+        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
+        schemas::check(&self.schemas.state, json)
+            .map_err(|cause| self.mistake(function, format!("the state {cause}")))?;
+        Ok(Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version))
+    }
+
+    /// The state, unless it is of another version than the script expects.
+    fn current<'a>(&self, function: &str, state: &'a State) -> Result<&'a Stored, Error> {
+        let stored = self.stored(state)?;
+        if self.is_outdated(state) {
+            return Err(
+                self.mistake(function, format!("the state has the version {}, and is not migrated", stored.version))
+            );
+        }
+        Ok(stored)
+    }
+
+    /// `name` is that of the script's function, for failures without a place.
+    fn invoke(&self, name: &str, function: Function, state: &Stored, input: &str, seed: u128) -> Result<String, Error> {
+        let Some(host) = &self.host else {
+            return Err(self.failed(name, Failure::new(Cause::Disabled, "this node runs no scripts")));
+        };
+        let state = std::str::from_utf8(&state.json);
+        let state = state.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })?;
+        let invocation = Invocation { kind: self.name, function, state, input, seed };
+        host.engine.invoke(&self.code, invocation).map_err(|failure| self.failed(name, failure))
+    }
+
+    fn read<'a, T: Deserialize<'a>>(&self, function: &str, json: &'a str) -> Result<T, Error> {
+        serde_json::from_str(json).or_else(|_| {
+            // Again, to learn where.
+            serde_path_to_error::deserialize(&mut serde_json::Deserializer::from_str(json)).map_err(|error| {
+                let cause = error.to_string();
+                let cause = cause.rsplit_once(" at line ").map_or(&*cause, |(cause, _)| cause);
+                self.mistake(function, format!("the result is invalid: {cause}"))
+            })
+        })
+    }
+
+    fn mistake(&self, function: &str, message: String) -> Error {
+        self.failed(function, Failure::invalid(format!("{function}: {message}")))
+    }
+
+    /// The error for a failure in one of the script's functions, such as `decide.hold`.
+    fn failed(&self, function: &str, failure: Failure) -> Error {
+        let place = self.definition.functions.get(function).cloned().flatten();
+        Error::Script { kind: self.name, failure: Box::new(failure.at(place).at(self.definition.place.clone())) }
+    }
+}
+
+/// The input of [`Function::Decide`]: an array, which an engine parses faster than an object.
+fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient) -> String {
+    let roles: Vec<&str> = Roles::NAMES.into_iter().filter(|role| ambient.roles.contains(role)).collect();
+    let answer = ambient.answer.as_ref().map(|answer| json!({ "tag": answer.tag, "detail": answer.detail }));
+    let now = context.now.as_micros() / 1000;
+    let rest = (
+        command.name,
+        now,
+        context.key.id(),
+        context.version,
+        context.principal,
+        answer,
+        ambient.claims.as_json(),
+        roles.join(" "),
+    );
+    // Texts and numbers always encode.
+    format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))
+}

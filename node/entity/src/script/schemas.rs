@@ -1,0 +1,125 @@
+//! The compiled schemas of a script kind. Scripts have no types at run time, so every value that enters or leaves one is checked
+//! here. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use berth_types::key;
+
+use super::{Definition, MIGRATED, Migrate, interned};
+use crate::json::{self, push_segment};
+use crate::violations::{BodySchema, Violation};
+use crate::{STORED_DEPTH_MAX, describe, event};
+
+/// 2⁵³ − 1. Beyond it, JavaScript rounds integers.
+const SAFE_MAX: f64 = 9_007_199_254_740_991.0;
+
+pub(super) struct Schemas {
+    pub(super) commands: BTreeMap<&'static str, BodySchema>,
+    pub(super) events: BTreeMap<&'static str, BodySchema>,
+    pub(super) state: BodySchema,
+    pub(super) reply: BodySchema,
+}
+
+impl Schemas {
+    /// Also checks the names in the definition, and its initial state.
+    pub(super) fn new(definition: &Definition) -> Result<Self, describe::Error> {
+        check_names(definition)?;
+        let compile = |what: &str, schema: &Value| {
+            let compiled = BodySchema::new(schema, &|_| None);
+            compiled.map_err(|cause| describe::Error::Script(format!("the schema of its {what} is invalid: {cause}")))
+        };
+        let compile_all = |what: &str, schemas: &Map<String, Value>| {
+            let each = |(name, schema): (&String, _)| {
+                Ok((interned::text(name), compile(&format!("{what} '{name}'"), schema)?))
+            };
+            schemas.iter().map(each).collect::<Result<_, describe::Error>>()
+        };
+        let schemas = Self {
+            commands: compile_all("command", &definition.commands)?,
+            events: compile_all("event", &definition.events)?,
+            state: compile("state", &definition.state)?,
+            reply: compile("reply", &definition.reply)?,
+        };
+        let initial = check(&schemas.state, &definition.initial.to_string());
+        initial.map_err(|cause| describe::Error::Script(format!("its initial state {cause}")))?;
+        Ok(schemas)
+    }
+}
+
+fn check_names(definition: &Definition) -> Result<(), describe::Error> {
+    for (name, schema) in &definition.commands {
+        describe::check_command(name, schema)?;
+    }
+    for name in definition.events.keys() {
+        event::check_type(name.as_bytes()).map_err(|source| describe::Error::Event { name: name.clone(), source })?;
+    }
+    if let Some(name) = definition.internal.iter().find(|name| !definition.commands.contains_key(*name)) {
+        let known: Vec<&str> = definition.commands.keys().map(String::as_str).collect();
+        return Err(describe::Error::Internal { name: interned::text(name), known: known.join(", ") });
+    }
+    if let Some(name) = definition.endpoints.iter().find(|name| key::check_kind(name).is_err()) {
+        return Err(describe::Error::EndpointName(interned::text(name)));
+    }
+    if let Some(code) = definition.rejections.iter().flatten().find(|code| key::check_kind(code).is_err()) {
+        return Err(describe::Error::Script(format!("its rejection '{code}' is not lower-case words with hyphens")));
+    }
+    if definition.migrate == Migrate::Replay && definition.retention.is_some() {
+        let message = "migrate: \"replay\" needs all events, but its retention removes them; write a function instead";
+        return Err(describe::Error::Script(message.to_owned()));
+    }
+    Ok(())
+}
+
+/// The kind's [description](crate::erased::Kind::description).
+pub(super) fn description(name: &str, definition: &Definition) -> Value {
+    let (mut commands, mut events) = (definition.commands.clone(), definition.events.clone());
+    commands.retain(|name, _| !definition.internal.contains(name));
+    if definition.state_version > 0 {
+        let migrated = json!({
+            "description": "The state was converted to a higher stateVersion.",
+            "type": "object",
+            "properties": { "from": { "type": "integer" }, "to": { "type": "integer" } },
+            "required": ["from", "to"],
+        });
+        events.insert(MIGRATED.to_owned(), migrated);
+    }
+    let Definition { state, reply, rejections, .. } = definition;
+    let mut description =
+        json!({ "kind": name, "commands": commands, "events": events, "state": state, "reply": reply });
+    if let Some(rejections) = rejections {
+        description["rejections"] = json!(rejections);
+    }
+    description
+}
+
+/// Checks a value that a script has made. The error continues a sentence that begins with the value.
+pub(super) fn check(schema: &BodySchema, json: &str) -> Result<(), String> {
+    if json::is_deeper_than(STORED_DEPTH_MAX, json.as_bytes()) {
+        return Err(format!("is nested deeper than {STORED_DEPTH_MAX} levels"));
+    }
+    // The engine writes valid JSON, in which only half of a surrogate pair cannot be read.
+    let value: Value = serde_json::from_str(json).map_err(|_| "has a text with half of a surrogate pair".to_owned())?;
+    match schema.check(&value, json).first() {
+        Some(Violation { pointer, detail }) => Err(format!("does not fit its schema at '{pointer}': {detail}")),
+        None => Ok(()),
+    }
+}
+
+/// A JSON Pointer to the first number that JavaScript might round.
+pub(super) fn unsafe_number(value: &Value) -> Option<String> {
+    let inside = |name: &str, value| {
+        let (rest, mut pointer) = (unsafe_number(value)?, String::new());
+        push_segment(&mut pointer, name);
+        Some(pointer + &rest)
+    };
+    match value {
+        Value::Number(number) => number.as_f64().is_none_or(|number| number.abs() > SAFE_MAX).then(String::new),
+        Value::Array(items) => {
+            items.iter().enumerate().find_map(|(place, item)| unsafe_number(item).map(|rest| format!("/{place}{rest}")))
+        }
+        Value::Object(members) => members.iter().find_map(|(name, value)| inside(name, value)),
+        _ => None,
+    }
+}

@@ -1,0 +1,127 @@
+//! Tests of all that needs no engine: stored formats, changes of schemas, and penalties.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::penalties::Penalties;
+use super::*;
+use crate::{Registry, Retention};
+
+const BEFORE: &[u8] = br#"{"owner":"jwt:alice","lines":["the first line of the diary"]}"#;
+const EVENT: &[u8] = br#"{"line":"the second line, which is longer"}"#;
+const AFTER: &[u8] =
+    br#"{"owner":"jwt:alice","lines":["the first line of the diary","the second line, which is longer"]}"#;
+/// What follows `EVENT` in the layout 1, for the state version 3.
+const DELTA: &[u8] = b"\x00\x01\x01\x03\x00\x00\x00\x28\xb5\x2f\xfd\x24\x60\x65\x00\x00\x18\x2c\x5d\x7d\x02\x00\x62\x38\x82\x55\x0a\x40\xef\xd1\xa4\x09\x00";
+
+#[test]
+fn stored_deltas_stay_readable() {
+    let stored = [EVENT, DELTA].concat();
+    assert_eq!(delta::apply(BEFORE, &stored), Ok((AFTER.into(), 3)));
+    assert_eq!((shown_slice(&stored), shown_slice(EVENT)), (EVENT, EVENT));
+}
+
+#[test]
+fn a_delta_fits_only_its_own_state() {
+    let stored = delta::encode(EVENT, Some(BEFORE), AFTER, 3).unwrap();
+    let other = String::from_utf8_lossy(BEFORE).replace("alice", "carol");
+    assert!(matches!(delta::apply(other.as_bytes(), &stored), Err(delta::Error::Damaged(_))));
+    assert_eq!(delta::apply(BEFORE, EVENT), Err(delta::Error::Missing));
+    assert_eq!(delta::apply(BEFORE, &[EVENT, &[0, 2, 0]].concat()), Err(delta::Error::Layout(2)));
+    let first = delta::encode(EVENT, None, AFTER, 0).unwrap();
+    assert_eq!(delta::apply(b"any initial state", &first), Ok((AFTER.into(), 0)));
+}
+
+#[test]
+fn a_small_change_of_a_large_state_is_small() {
+    let line = |number: u64| format!("{:032x}", crate::ambient::random_value(1, number));
+    for count in [300, 3_000, 29_000] {
+        let state = |count| json!((0..count).map(line).collect::<Vec<_>>()).to_string();
+        let (before, event, after) = (state(count), json!({ "line": line(count) }).to_string(), state(count + 1));
+        let stored = delta::encode(event.as_bytes(), Some(before.as_bytes()), after.as_bytes(), 0).unwrap();
+        assert!(stored.len() - event.len() < 60 + before.len() / 1000, "{} of {}", stored.len(), before.len());
+        assert_eq!(delta::apply(before.as_bytes(), &stored).unwrap().0, after);
+    }
+}
+
+proptest! {
+    #[test]
+    fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+        fuzz::stored(&bytes);
+    }
+}
+
+#[test]
+fn stored_deployments_stay_readable() {
+    let content = include_bytes!("sample.json");
+    let stored = [&[1, 7, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], content].concat();
+    let deployment = Deployment::decode(&stored).unwrap();
+    assert_eq!((deployment.number, deployment.time_micros, Deployment::stamp_of(&stored)), (7, 256, Some((7, 256))));
+    let (encoded, parse) = (deployment.encode(), |json| serde_json::from_slice::<Value>(json).unwrap());
+    assert_eq!((&encoded[..17], parse(&encoded[17..])), (&stored[..17], parse(content)));
+
+    let registry = Registry::new().with_deployment(&deployment, None).unwrap();
+    let kind = registry.get("box").unwrap();
+    assert_eq!((kind.state_version(), kind.retention()), (2, Retention::For(Duration::from_secs(60))));
+    assert_eq!(
+        (kind.endpoints(), kind.start()[0].body, kind.is_internal("claimed")),
+        (&["mail"][..], r#"{"n":1}"#, true)
+    );
+    assert_eq!(kind.access().unwrap().shown_state(br#"{"owner":"a","name":"b"}"#), r#"{"name":"b"}"#);
+    assert!(registry.indexes("box").is_some() && registry.unique_fields("box").is_some());
+    let again = Registry::new().with_deployment(&deployment, None).unwrap();
+    assert!(std::ptr::eq(kind.unique(), again.get("box").unwrap().unique()), "equal declarations are kept once");
+}
+
+#[test]
+fn a_schema_may_only_widen_without_a_new_version() {
+    let object = |properties: Value, required: &[&str]| json!({ "type": "object", "properties": properties, "required": required });
+    let text = |more: Value| object(json!({ "a": more }), &["a"]);
+    let old = text(json!({ "type": "string", "maxLength": 5, "enum": ["x"] }));
+    let same = old["properties"]["a"].clone();
+    for (new, change) in [
+        (object(json!({ "a": same, "b": {} }), &["a"]), None),
+        (object(json!({ "a": same }), &[]), None),
+        (text(json!({ "type": "string", "maxLength": 9, "enum": ["y", "x"], "description": "An a." })), None),
+        (text(json!({ "type": ["string", "null"] })), None),
+        (object(json!({ "a": same, "b": {} }), &["a", "b"]), Some("state.b is required now")),
+        (object(json!({}), &[]), Some("state.a is gone")),
+        (text(json!({ "type": "string", "maxLength": 4, "enum": ["x"] })), Some("state.a has another `maxLength`")),
+        (text(json!({ "type": "string", "enum": ["y"] })), Some("state.a has another `enum`")),
+        (text(json!({ "type": "integer" })), Some("state.a has another `type`")),
+        (text(json!({ "type": "string", "pattern": "x" })), Some("state.a has another `pattern`")),
+    ] {
+        let of = |state: &Value, state_version, migrate| Definition {
+            state: state.clone(),
+            state_version,
+            migrate,
+            ..Definition::default()
+        };
+        let checked = evolution::check(&of(&old, 0, Migrate::None), &of(&new, 0, Migrate::None));
+        assert_eq!(checked.is_err(), change.is_some(), "{new}: {checked:?}");
+        assert!(checked.err().unwrap_or_default().contains(change.unwrap_or_default()), "{new}");
+        assert_eq!(evolution::check(&of(&old, 0, Migrate::None), &of(&new, 1, Migrate::Function)), Ok(()));
+        assert!(evolution::check(&of(&old, 0, Migrate::None), &of(&new, 1, Migrate::None)).is_err());
+        assert!(evolution::check(&of(&old, 2, Migrate::Function), &of(&old, 1, Migrate::Function)).is_err());
+    }
+}
+
+#[test]
+fn penalties_spread_after_three_entities_and_end() {
+    let (mut penalties, second) = (Penalties::default(), 1_000_000);
+    let attempt = |id, action| Attempt { code: 1, kind: "box", id, action };
+    penalties.add(attempt("a", "put"), 0);
+    assert_eq!(penalties.find(attempt("a", "take"), 4 * second), Some(Penalty::Entity));
+    assert_eq!(penalties.find(Attempt { code: 2, ..attempt("a", "put") }, second), None);
+    assert_eq!(penalties.find(attempt("a", "put"), 5 * second), None);
+    penalties.add(attempt("a", "put"), 6 * second);
+    penalties.add(attempt("b", "put"), 7 * second);
+    penalties.add(attempt("c", "take"), 7 * second);
+    assert_eq!(penalties.find(attempt("z", "put"), 8 * second), None);
+    penalties.add(attempt("c", "put"), 9 * second);
+    assert_eq!(penalties.find(attempt("z", "put"), 13 * second), Some(Penalty::Command));
+    assert_eq!(penalties.find(attempt("z", "take"), 13 * second), None);
+    assert_eq!(penalties.find(attempt("z", "put"), 14 * second), None);
+}

@@ -1,0 +1,227 @@
+//! Runs one entity of any kind step by step, with JSON for the steps and their results. `berth test` drives it from JavaScript.
+//! Times are in milliseconds.
+
+use std::time::Duration;
+
+use berth_types::caller::{Claims, Roles};
+use berth_types::event::EventBody;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::runner::{Effects, Refusal, Runner};
+use super::users::Caller;
+use crate::erased::State;
+use crate::script::shown;
+use crate::{Call, CallResult, EntityKey, Message, Outcome, Registry, Timestamp};
+
+type Failed = Box<dyn std::error::Error>;
+
+/// A test of one entity, like a [`Scenario`](super::Scenario) whose checks are left to the caller.
+pub struct Session {
+    runner: Runner,
+    caller: Caller,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
+enum Step {
+    Command { command: String, body: Option<Value> },
+    Message { from: String, command: String, body: Option<Value> },
+    Answer { command: String, outcome: Outcome, detail: Option<String> },
+    CallEnds { command: String, result: CallResult },
+    TimePasses { ms: u64 },
+    Delete,
+    Start,
+    Given { events: Vec<Given> },
+    GivenState { state: Value, state_version: Option<u32> },
+    Caller { principal: String, roles: Option<Vec<String>>, claims: Option<Map<String, Value>> },
+    Look,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Given {
+    r#type: String,
+    data: Option<Value>,
+}
+
+impl Session {
+    /// Starts with an entity that has no events. Its messages are checked against the other kinds of `registry`.
+    pub fn new(registry: Registry, kind: &str, id: &str) -> Result<Self, String> {
+        if registry.get(kind).is_none() {
+            let known: Vec<&str> = registry.iter().map(|kind| kind.name()).collect();
+            return Err(format!("there is no kind {kind:?}; the kinds are: {}", known.join(", ")));
+        }
+        let key = EntityKey::new(kind, id).map_err(|error| error.to_string())?;
+        let mut runner = Runner::new(registry.clone(), key, super::start());
+        runner.receivers = Some(registry);
+        Ok(Self { runner, caller: Caller::trusted("") })
+    }
+
+    /// Runs a step, and reports its effects and the entity afterwards. An error is a fault of the kind or of the test.
+    pub fn step(&mut self, step: Value) -> Result<Value, String> {
+        let step = serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
+        let mut effects = Effects::default();
+        self.run(step, &mut effects).and_then(|()| self.report(effects)).map_err(|error| error.to_string())
+    }
+
+    fn run(&mut self, step: Step, effects: &mut Effects) -> Result<(), Failed> {
+        let (runner, or_empty) = (&mut self.runner, |body: Option<Value>| body.unwrap_or_else(|| json!({})));
+        match step {
+            Step::Command { command, body } => runner.request(&command, &or_empty(body), &self.caller, effects)?,
+            Step::Message { from, command, body } => {
+                let (kind, id) =
+                    from.split_once('/').ok_or(format!("the sender {from:?} is not written as kind/id"))?;
+                let message = Message::new(runner.key.kind(), runner.key.id(), command, or_empty(body));
+                runner.receive(&EntityKey::new(kind, id)?, &message, effects)?;
+            }
+            Step::Answer { command, outcome, detail } => {
+                runner.answer(&command, &outcome, &detail.unwrap_or_default(), effects)?;
+            }
+            Step::CallEnds { command, result } => {
+                let answers = |(_, call): &(_, Call)| call.answer.as_ref().is_some_and(|(name, _)| *name == command);
+                let place = runner.calls.iter().position(answers);
+                runner.end_call(place.ok_or(format!("no call waits for the answer {command}"))?, &result, effects)?;
+            }
+            Step::TimePasses { ms } => runner.advance(Duration::from_millis(ms), effects)?,
+            Step::Delete if runner.admit(&self.caller, None, effects)? => runner.delete(effects)?,
+            Step::Delete | Step::Look => {}
+            Step::Start => {
+                let start = runner.kind.start().iter().find(|start| start.id == runner.key.id());
+                runner.start(*start.ok_or(format!("`start` does not list the id {:?}", runner.key.id()))?, effects)?;
+            }
+            Step::Given { events } => self.give_events(events)?,
+            Step::GivenState { state, state_version } => self.give_state(&state, state_version)?,
+            Step::Caller { principal, roles, claims } => {
+                self.caller =
+                    Caller { claims: Claims::new(claims.unwrap_or_default())?, ..Caller::trusted(&principal) };
+                if let Some(roles) = roles {
+                    self.caller.roles = Roles::named(roles.iter().map(String::as_str));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn give_events(&mut self, given: Vec<Given>) -> Result<(), Failed> {
+        let kind = self.runner.kind.clone();
+        let mut events = Vec::new();
+        for Given { r#type, data } in given {
+            let data = data.unwrap_or_else(|| json!({})).to_string();
+            kind.script().map(|script| script.check_event(&r#type, &data)).transpose()?;
+            events.push(EventBody { event_type: r#type.into(), data: data.into() });
+        }
+        match kind.script() {
+            Some(script) => self.continue_from(&script.replay(&self.runner.state, &events)?, &events),
+            None => Ok(self.runner.replay(&events)?),
+        }
+    }
+
+    /// Begins with a stored state, as after retention has removed the events.
+    fn give_state(&mut self, json: &Value, version: Option<u32>) -> Result<(), Failed> {
+        let (kind, json) = (self.runner.kind.clone(), json.to_string());
+        let mut state = match version.filter(|version| *version != kind.state_version()) {
+            Some(version) => kind.upcast_state(version, json.as_bytes())?,
+            None => kind.state_from_json(json.as_bytes())?,
+        };
+        if let Some(script) = kind.script().filter(|script| script.is_outdated(&state)) {
+            state = script.migrate(&state)?.state;
+        }
+        let summary = EventBody { event_type: berth_types::event::SUMMARY.into(), data: kind.state_json(&state)? };
+        self.continue_from(&state, &[summary])
+    }
+
+    fn continue_from(&mut self, state: &State, events: &[EventBody]) -> Result<(), Failed> {
+        self.runner.claim_values((events, state), true, &mut Effects::default())?;
+        Ok(self.runner.commit(&self.runner.kind.state_json(state)?, events)?)
+    }
+
+    fn report(&self, effects: Effects) -> Result<Value, Failed> {
+        let runner = &self.runner;
+        let state = runner.state_json()?;
+        let access = runner.kind.access().filter(|_| !self.caller.roles.contains("read"));
+        let may_read = match access {
+            Some(access) => runner.is_among(&self.caller, access.readers())?,
+            None => self.caller.roles.contains("read"),
+        };
+        let seen_state = || parsed(&access.map_or_else(|| state.clone(), |access| access.shown_state(&state)));
+        let seen_event = |event: &EventBody| match access {
+            Some(access) => event_json(&access.shown_event(event.clone())),
+            None => event_json(event),
+        };
+        Ok(json!({
+            "events": effects.events.iter().map(event_json).collect::<Value>(),
+            "reply": effects.reply.as_deref().map(parsed),
+            "refusals": effects.refusals.iter().map(refusal_json).collect::<Value>(),
+            "messages": effects.messages.iter().map(message_json).collect::<Value>(),
+            "calls": effects.calls.iter().map(|call| self.call_json(call)).collect::<Value>(),
+            "claimed": effects.claimed,
+            "released": effects.released,
+            "state": parsed(&state),
+            "version": runner.version,
+            "exists": runner.exists,
+            "now": millis(runner.now),
+            "timer": runner.timer.map(millis),
+            "seenState": (may_read && runner.exists).then(seen_state),
+            "seenEvents": (may_read && runner.version > 0).then(|| runner.history.iter().map(seen_event).collect::<Value>()),
+        }))
+    }
+
+    fn call_json(&self, call: &Call) -> Value {
+        let pending = self.runner.calls.iter().rev().find(|(_, pending)| pending == call);
+        without_nulls(json!({
+            "endpoint": call.endpoint,
+            "method": call.method,
+            "path": call.target(),
+            "headers": call.headers.iter().cloned().collect::<Value>(),
+            "body": call.body,
+            "key": call.key,
+            "deadline": millis(pending.map_or_else(|| call.deadline(self.runner.now), |(deadline, _)| *deadline)),
+            "answer": call.answer.as_ref().map(|(command, fields)| json!({ "command": command, "fields": fields })),
+        }))
+    }
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Session({})", self.runner.key.as_str())
+    }
+}
+
+fn event_json(event: &EventBody) -> Value {
+    json!({ "type": String::from_utf8_lossy(&event.event_type), "data": parsed(&shown(&event.data)) })
+}
+
+fn refusal_json(refusal: &Refusal) -> Value {
+    match refusal {
+        Refusal::Rejected { code, detail } => json!({ "code": code, "detail": detail }),
+        Refusal::Unknown(detail) => json!({ "code": "unknown-command", "detail": detail }),
+        Refusal::Invalid { detail, violations } => {
+            let places = violations.iter().map(|found| json!({ "pointer": found.pointer, "detail": found.detail }));
+            json!({ "code": "invalid-request", "detail": detail, "violations": places.collect::<Value>() })
+        }
+    }
+}
+
+fn message_json(message: &Message) -> Value {
+    let Message { kind, id, command, body, answer, at, if_exists, tag, .. } = message;
+    without_nulls(json!({
+        "kind": kind, "id": id, "command": command, "body": body, "answer": answer, "tag": tag,
+        "at": at.map(millis), "ifExists": if_exists.then_some(true),
+    }))
+}
+
+fn without_nulls(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+fn millis(time: Timestamp) -> u64 {
+    time.as_micros() / 1000
+}
+
+fn parsed(json: &[u8]) -> Value {
+    serde_json::from_slice(json).unwrap_or_default()
+}

@@ -1,0 +1,87 @@
+// The module "berth", which the modules of kinds import. It only builds data; "berth/runtime" runs the kinds.
+
+import { define } from "berth/definition";
+import { Rejection, native } from "berth/shared";
+
+export const kind = (definition) => define(definition, new Error().stack);
+
+export const reject = (code, detail = code) => new Rejection(code, detail);
+
+export const nameOf = (principal) => (principal.includes(":") ? principal.slice(principal.indexOf(":") + 1) : null);
+
+export function cron(schedule) {
+  const text = String(schedule);
+  native.nextTime(text, 0);
+  return { next: (now) => native.nextTime(text, now) };
+}
+
+export const allow = {
+  run: (commands, who) => ({ action: "run", commands, who: callers(who) }),
+  read: (who) => ({ action: "read", who: callers(who) }),
+  delete: (who) => ({ action: "delete", who: callers(who) }),
+};
+
+function callers(who) {
+  const names = typeof who === "object" && who !== null ? Object.keys(who).sort().join() : "";
+  if (who === "anyone" || who === "new" || who === "id") return who;
+  if (names === "in") return { in: who.in };
+  if (names === "claim,value") return { claim: [who.claim, who.value] };
+  throw new TypeError('a rule applies to "anyone", "new", "id", { in: field } or { claim: name, value }');
+}
+
+/** The schemas that `t.optional` has made. */
+const optional = new WeakSet();
+
+const ofType = (type) => (options) => ({ type, ...options });
+
+function schema(value) {
+  if (typeof value === "object" && value !== null && !Array.isArray(value)) return value;
+  const hint = typeof value === "function" ? "; call the function, as in t.string()" : "";
+  throw new TypeError(`a schema must be an object${hint}`);
+}
+
+function nullable(inner) {
+  // This form gives better messages, and clients' generators read it.
+  const isPlain =
+    typeof schema(inner).type === "string" && inner.type !== "null" && !("enum" in inner || "const" in inner);
+  const made = isPlain ? { ...inner, type: [inner.type, "null"] } : { anyOf: [inner, { type: "null" }] };
+  if (optional.has(inner)) optional.add(made);
+  return made;
+}
+
+function object(members, options) {
+  const required = Object.keys(members).filter((name) => !optional.has(schema(members[name])));
+  return { type: "object", properties: { ...members }, required, additionalProperties: false, ...options };
+}
+
+export const t = {
+  string: ofType("string"),
+  integer: ofType("integer"),
+  number: ofType("number"),
+  boolean: ofType("boolean"),
+  null: ofType("null"),
+  any: (options) => ({ ...options }),
+  literal: (value, options) => ({ type: value === null ? "null" : typeof value, const: value, ...options }),
+  enum: (values, options) => ({
+    ...(values.every((value) => typeof value === "string") && { type: "string" }),
+    enum: [...values],
+    ...options,
+  }),
+  array: (item, options) => ({ type: "array", items: schema(item), ...options }),
+  record: (value, options) => ({ type: "object", additionalProperties: schema(value), ...options }),
+  union: (forms, options) => ({ anyOf: forms.map(schema), ...options }),
+  object,
+  nullable,
+  optional(inner) {
+    const made = { ...schema(inner) };
+    optional.add(made);
+    return made;
+  },
+  outcome: (reply = {}) => t.union([object({ accepted: reply }), object({ rejected: t.string() })]),
+  callResult: () =>
+    t.union([
+      object({ response: object({ status: t.integer(), body: t.any(), tooLarge: t.boolean() }) }),
+      t.literal("unsent"),
+      object({ unknown: object({ lastStatus: nullable(t.integer()) }) }),
+    ]),
+};

@@ -1,0 +1,92 @@
+// The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
+
+import { Mistake, checkMembers, native, parse, write } from "berth/shared";
+
+const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
+const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
+const OPTIONAL = [
+  ...["internal", "reply", "rejections", "due", "deletable", "stateVersion", "migrate", "retention", "indexes"],
+  ...["unique", "start", "endpoints", "access", "shownState", "shownEvents"],
+];
+/** The members of the elements of lists. */
+const ELEMENTS = {
+  indexes: ["on", "with"],
+  unique: ["field", "claimedFrom", "answer"],
+  start: ["id", "command", "body"],
+};
+
+/** The definitions, by name. */
+export const kinds = new Map();
+/** Pairs of a name and the JSON of a definition. */
+const described = [];
+
+export const describe = () => `[${described.join()}]`;
+
+/** `stack` is that of the call of `kind`. */
+export function define(definition, stack) {
+  checkMembers(definition, [...REQUIRED, ...OPTIONAL], "a kind");
+  const { name, migrate } = definition;
+  if (typeof name !== "string") throw new Mistake("a kind needs a name");
+  const missing = REQUIRED.find((member) => definition[member] === undefined);
+  if (missing !== undefined) throw new Mistake(`the kind ${name} needs the member ${missing}`);
+  for (const [list, members] of Object.entries(ELEMENTS)) {
+    const elements = Array.isArray(definition[list]) ? definition[list] : [];
+    for (const element of elements) checkMembers(element, members, `an element of ${list} of the kind ${name}`);
+  }
+  if (definition.retention !== undefined)
+    checkMembers(definition.retention, ["for", "last"], `the retention of ${name}`);
+
+  const data = Object.fromEntries(Object.entries(definition).filter(([member]) => !FUNCTIONS.includes(member)));
+  Object.assign(data, {
+    name: undefined,
+    reply: definition.reply ?? {},
+    migrate: migrate === "replay" ? migrate : migrate === undefined ? "none" : "function",
+    functions: placesOfFunctions(definition),
+    place: parse(native.placeIn(stack)),
+  });
+  described.push(`[${write(name, "the name")},${write(data, `the kind ${name}`)}]`);
+  kinds.set(name, definition);
+  return definition;
+}
+
+function placesOfFunctions(definition) {
+  const { name, migrate } = definition;
+  const places = {};
+  const note = (member, value) => {
+    if (typeof value !== "function") throw new Mistake(`${member} of the kind ${name} must be a function`);
+    if (value.constructor !== Function) throw new Mistake(`${member} of the kind ${name} must not be async`, value);
+    const { fileName: file, lineNumber: line, columnNumber: column } = value;
+    places[member] = file ? { file, line, column } : null;
+  };
+  for (const [functions, schemas] of [
+    ["decide", "commands"],
+    ["evolve", "events"],
+  ]) {
+    for (const member of [functions, schemas]) {
+      const value = definition[member];
+      if (typeof value !== "object" || value === null || Array.isArray(value)) {
+        throw new Mistake(`${member} of the kind ${name} must be an object with a member for each of its ${schemas}`);
+      }
+    }
+    for (const member of Object.keys(definition[schemas])) {
+      if (!Object.hasOwn(definition[functions], member)) {
+        throw new Mistake(`the kind ${name} has ${member} in ${schemas}, but no function ${functions}.${member}`);
+      }
+    }
+    for (const [member, value] of Object.entries(definition[functions])) {
+      // A history may have types that the kind no longer writes.
+      const mayBeOld = functions === "evolve" && migrate === "replay";
+      if (!Object.hasOwn(definition[schemas], member) && !mayBeOld) {
+        throw new Mistake(
+          `the kind ${name} has the function ${functions}.${member}, but no ${member} in ${schemas}`,
+          value,
+        );
+      }
+      note(`${functions}.${member}`, value);
+    }
+  }
+  for (const member of ["due", "deletable", ...(migrate === "replay" ? [] : ["migrate"])]) {
+    if (definition[member] !== undefined) note(member, definition[member]);
+  }
+  return places;
+}

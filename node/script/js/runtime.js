@@ -1,0 +1,118 @@
+// The module "berth/runtime": the engine's entry points. Each function of a kind gets its own copy of the state. The texts that
+// pass between here and Rust are described at `Function` in node/entity/src/script/host.rs.
+
+import { describe, kinds } from "berth/definition";
+import { random, randomId, setTime } from "berth/globals";
+import { Mistake, Rejection, checkMembers, parse, stringify, write } from "berth/shared";
+
+const DECISION = ["events", "reply", "messages", "calls", "delete"];
+const EVENT = ["type", "data"];
+const { hasOwn } = Object;
+
+/** The functions are made when they are read, because most decisions use none. They may be destructured. */
+class Context {
+  #claims;
+  #roles;
+
+  constructor(kind, input) {
+    this.kind = kind;
+    this.now = input[2];
+    this.id = input[3];
+    this.version = input[4];
+    this.principal = input[5];
+    this.answer = input[6];
+    this.#claims = input[7];
+    this.#roles = input[8];
+  }
+
+  get claim() {
+    return (name) => {
+      const claims = parse(this.#claims || "{}");
+      return hasOwn(claims, name) ? claims[name] : undefined;
+    };
+  }
+
+  get hasClaim() {
+    const matches = (claim, value) =>
+      typeof claim !== "object" && claim !== undefined && String(claim) === String(value);
+    return (name, value) => [this.claim(name)].flat().some((claim) => matches(claim, value));
+  }
+
+  get hasRole() {
+    return (role) => role !== "" && this.#roles.split(" ").includes(role);
+  }
+
+  get random() {
+    return random;
+  }
+
+  get randomId() {
+    return randomId;
+  }
+}
+
+function decide(kind, state, input) {
+  const decider = kind.decide[input[1]];
+  let decision;
+  setTime(input[2]);
+  try {
+    decision = decider(parse(state), input[0], new Context(kind.name, input));
+  } catch (thrown) {
+    if (!(thrown instanceof Rejection)) throw thrown;
+    decision = thrown;
+  } finally {
+    setTime(null);
+  }
+  if (decision instanceof Rejection) return stringify(decision);
+  if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
+  checkMembers(decision, DECISION, "a decision", decider);
+
+  const { events = [], reply, messages, calls } = decision;
+  if (!Array.isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
+  const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
+  let lines = "";
+  for (let place = 0; place < events.length; place++) {
+    checkMembers(events[place], EVENT, "an event", decider);
+    const { type, data = {} } = events[place];
+    if (typeof type !== "string" || !hasOwn(kind.events, type)) {
+      throw new Mistake(
+        `there is no event ${String(type)}; the events are: ${Object.keys(kind.events).join(", ")}`,
+        decider,
+      );
+    }
+    const json = write(data, `the event ${type}`, decider);
+    state = evolve(kind, state, type, parse(json));
+    head.types.push(type);
+    lines += `\n${json}\n${state}`;
+  }
+  const json = write(head, "the decision", decider);
+  if (events.length === 0 || decision.delete === true || kind.due === undefined) return json + lines;
+  return `${json.slice(0, -1)},"due":${due(kind, state)}}${lines}`;
+}
+
+/** Returns JSON, so that the next event cannot change an object that a module has returned. */
+function evolve(kind, state, type, data) {
+  if (!hasOwn(kind.evolve, type)) throw new Mistake(`the history has an event ${type}, but there is no evolve.${type}`);
+  const [evolver, before] = [kind.evolve[type], parse(state)];
+  const after = evolver(before, data);
+  return write(after === undefined ? before : after, `the state after ${type}`, evolver);
+}
+
+const due = (kind, state) => write(kind.due(parse(state)) ?? null, "the timer", kind.due);
+
+/** In the order of `Function`. */
+const FUNCTIONS = [
+  decide,
+  due,
+  (kind, state) => write(kind.deletable(parse(state)), "the result of deletable", kind.deletable),
+  (kind, state, from) => write(kind.migrate(parse(state), from), "the migrated state", kind.migrate),
+  (kind, state, events) => events.reduce((state, [type, data]) => evolve(kind, state, type, data), state),
+];
+
+function invoke(name, number, state, input) {
+  const kind = kinds.get(name);
+  if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
+  return FUNCTIONS[number](kind, state, parse(input));
+}
+
+Object.defineProperties(globalThis, { __describe: { value: describe }, __invoke: { value: invoke } });

@@ -1,0 +1,89 @@
+// The module "berth/shared": what the other built-in modules have in common, above all the writing of JSON.
+
+/** The functions that the engine provides. */
+export const native = globalThis.berthNative;
+delete globalThis.berthNative;
+
+// Scripts get wrappers of these.
+export const { parse, stringify } = JSON;
+
+const { getPrototypeOf, prototype: plainObject } = Object;
+const { isArray } = Array;
+const { MAX_SAFE_INTEGER } = Number;
+
+/** Deeper values are refused, so a cycle is too. */
+const DEPTH_MAX = 100;
+
+export class Rejection {
+  constructor(code, detail) {
+    if (typeof code !== "string") throw new TypeError("the code of a rejection must be a string");
+    this.rejected = code;
+    this.detail = String(detail);
+  }
+}
+
+/** A definition or a result that breaks a rule. */
+export class Mistake extends Error {
+  /** `culprit` is the function that has returned the result. */
+  constructor(message, culprit) {
+    super(message);
+    this.name = "Mistake";
+    if (culprit?.fileName) this.stack = `    at ${culprit.fileName}:${culprit.lineNumber}:${culprit.columnNumber}\n`;
+  }
+}
+
+/** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
+export function write(value, what, culprit) {
+  const problem = problemIn(value, 0);
+  if (problem === null) return stringify(value);
+  const path = problem.path.slice(0, 8).join(".");
+  throw new Mistake(`${what} ${path === "" ? "is" : `has at ${path}`} ${problem.found}`, culprit);
+}
+
+/** This runs for every value of every state, so it builds nothing unless there is a problem. */
+function problemIn(value, depth) {
+  const type = typeof value;
+  if (type === "string" || type === "boolean" || value === null) return null;
+  if (type === "number") {
+    if (value <= MAX_SAFE_INTEGER && value >= -MAX_SAFE_INTEGER) return null;
+    return { path: [], found: Number.isFinite(value) ? "a number beyond 2^53, which may be rounded" : String(value) };
+  }
+  if (type !== "object")
+    return { path: [], found: `${type === "undefined" ? type : `a ${type}`}, which JSON cannot hold` };
+  if (depth > DEPTH_MAX) return { path: [], found: `a cycle, or more than ${DEPTH_MAX} levels` };
+  if (isArray(value)) {
+    for (let place = 0; place < value.length; place++) {
+      const problem = problemIn(value[place], depth + 1);
+      if (problem !== null) return within(place, problem);
+    }
+    return null;
+  }
+  const prototype = getPrototypeOf(value);
+  if (prototype !== plainObject && prototype !== null) {
+    return { path: [], found: `a ${prototype.constructor?.name}; use plain objects, arrays, strings and numbers` };
+  }
+  for (const name in value) {
+    const member = value[name];
+    if (typeof member === "string" || member === undefined) continue;
+    const problem = problemIn(member, depth + 1);
+    if (problem !== null) return within(name, problem);
+  }
+  return null;
+}
+
+function within(step, problem) {
+  problem.path.unshift(step);
+  return problem;
+}
+
+/** Refuses anything but an object with some of these members, because a misspelt one would be ignored. */
+export function checkMembers(value, known, what, culprit) {
+  if (typeof value !== "object" || value === null || isArray(value)) {
+    throw new Mistake(`${what} must be an object, with some of these members: ${known.join(", ")}`, culprit);
+  }
+  for (const name in value) {
+    if (!known.includes(name)) {
+      throw new Mistake(`${what} has the unknown member ${name}; it may have: ${known.join(", ")}`, culprit);
+    }
+  }
+}

@@ -1,0 +1,63 @@
+//! Turns what a script has thrown into a [`Failure`] with a place.
+
+use rquickjs::{Coerced, Ctx, Error, FromJs, Type, Value};
+
+use berth_node_entity::script::{Cause, Failure, Place};
+
+use crate::machine::MEMORY_BYTES_MAX;
+use crate::modules::is_built_in;
+
+/// The first place in a stack trace that is in a user's file.
+pub fn place_in(stack: &str) -> Option<Place> {
+    stack.lines().find_map(place_of_frame)
+}
+
+/// Reads `at name (file:line:column)` or `at file:line:column`.
+fn place_of_frame(frame: &str) -> Option<Place> {
+    let frame = frame.trim().strip_prefix("at ")?;
+    let place = frame.strip_suffix(')').and_then(|frame| frame.split_once(" (")).map_or(frame, |(_, place)| place);
+    let mut parts = place.rsplitn(3, ':');
+    let (column, line, file) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?);
+    // Names such as `<input>` are those of texts that the script has parsed.
+    (!is_built_in(file) && !file.starts_with('<')).then(|| Place { file: file.to_owned(), line, column })
+}
+
+/// Takes the pending exception out of `ctx`, if `error` is one.
+pub(crate) fn caught(ctx: &Ctx<'_>, error: Error) -> Failure {
+    match error {
+        Error::Exception => of_thrown(ctx, ctx.catch()),
+        Error::Allocation => out_of_memory(),
+        Error::WouldBlock => Failure::invalid("a module waits for a promise that is never settled"),
+        error => Failure::invalid(error.to_string()),
+    }
+}
+
+fn of_thrown<'js>(ctx: &Ctx<'js>, thrown: Value<'js>) -> Failure {
+    // QuickJS throws null if it has no memory for an error.
+    if matches!(thrown.type_of(), Type::Null | Type::Uninitialized) {
+        return out_of_memory();
+    }
+    let member = |name: &str| {
+        let text = thrown.as_object()?.get::<_, Option<rquickjs::String<'js>>>(name).ok()??;
+        text.to_string_lossy().ok()
+    };
+    let stack = member("stack").unwrap_or_default();
+    let failure = match (member("name").as_deref(), member("message"), member("rejected")) {
+        (Some("InternalError"), Some(message), _) if message.starts_with("out of memory") => out_of_memory(),
+        (Some("Mistake"), Some(message), _) => Failure::invalid(message),
+        (Some(name), Some(message), _) => Failure::new(Cause::Thrown, format!("{name}: {message}")),
+        (.., Some(code)) => Failure::invalid(format!("only decide may reject, but {code:?} was thrown elsewhere")),
+        _ => {
+            let text = Coerced::<String>::from_js(ctx, thrown.clone()).map(|text| text.0);
+            Failure::new(Cause::Thrown, format!("it threw {}", text.unwrap_or_else(|_| "a value".to_owned())))
+        }
+    };
+    // Reading the value may have thrown again.
+    drop(ctx.catch());
+    let own: Vec<&str> = stack.lines().filter(|frame| place_of_frame(frame).is_some()).collect();
+    failure.at(place_in(&stack)).with_stack(own.join("\n"))
+}
+
+fn out_of_memory() -> Failure {
+    Failure::new(Cause::Memory, format!("it needs more than {} MiB of memory", MEMORY_BYTES_MAX >> 20))
+}

@@ -1,0 +1,118 @@
+//! Finds the modules that scripts import: the built-in ones by name, and those of the deployment by relative path.
+
+use std::sync::Arc;
+
+use rquickjs::loader::{ImportAttributes, Loader, Resolver};
+use rquickjs::{Ctx, Error, Exception, Module};
+
+use berth_node_entity::script::{Modules, Place};
+
+const BUILT_IN: [(&str, &str); 5] = [
+    ("berth", include_str!("../js/berth.js")),
+    ("berth/definition", include_str!("../js/definition.js")),
+    ("berth/globals", include_str!("../js/globals.js")),
+    ("berth/runtime", include_str!("../js/runtime.js")),
+    ("berth/shared", include_str!("../js/shared.js")),
+];
+
+/// The name of the module that imports all others.
+pub(crate) const ENTRY: &str = "berth/entry";
+
+/// The text of all modules, by name.
+#[derive(Clone)]
+pub(crate) struct Sources(Arc<Modules>);
+
+impl Sources {
+    pub(crate) fn new(modules: &Modules, further: &[(&str, &str)]) -> Self {
+        let mut all = modules.clone();
+        all.extend(BUILT_IN.iter().chain(further).map(|(name, source)| ((*name).to_owned(), (*source).to_owned())));
+        Self(Arc::new(all))
+    }
+
+    /// The place of the import that QuickJS's message about a missing export refers to. It names only the exporting module.
+    pub(crate) fn place_of_missing_export(&self, message: &str) -> Option<Place> {
+        let (name, module) = message.split_once("Could not find export '")?.1.split_once("' in module '")?;
+        let module = module.trim_end_matches('\'');
+        self.0.iter().filter(|(file, _)| !is_built_in(file)).find_map(|(file, source)| {
+            source.match_indices("import").chain(source.match_indices("export")).find_map(|(start, _)| {
+                let (names, rest) = source[start..].split_once(['"', '\''])?;
+                let specifier = rest.split(['"', '\'']).next()?;
+                let is_word = |at: &usize| {
+                    let joins = |sign: char| sign.is_alphanumeric() || "_$".contains(sign);
+                    !names[..*at].ends_with(joins) && !names[at + name.len()..].starts_with(joins)
+                };
+                let found = names.match_indices(name).map(|(at, _)| at).find(is_word);
+                let at = found.or((name == "default").then_some(0))?;
+                (self.find(file, specifier)? == module).then(|| place_at(file, source, start + at))
+            })
+        })
+    }
+
+    fn find(&self, base: &str, specifier: &str) -> Option<String> {
+        if !specifier.starts_with("./") && !specifier.starts_with("../") {
+            let may_import = base == ENTRY || is_built_in(specifier);
+            return (may_import && self.0.contains_key(specifier)).then(|| specifier.to_owned());
+        }
+        let mut path: Vec<&str> = base.split('/').collect();
+        path.pop();
+        for step in specifier.split('/') {
+            match step {
+                "." | "" => {}
+                ".." => drop(path.pop()?),
+                name => path.push(name),
+            }
+        }
+        let path = path.join("/");
+        let stem = path.strip_suffix(".js").unwrap_or(&path);
+        let candidates = [".ts", ".js", "/index.ts", "/index.js"].map(|ending| format!("{stem}{ending}"));
+        [path.clone()].into_iter().chain(candidates).find(|name| self.0.contains_key(name) && !is_built_in(name))
+    }
+}
+
+impl Resolver for Sources {
+    fn resolve<'js>(
+        &mut self,
+        ctx: &Ctx<'js>,
+        base: &str,
+        name: &str,
+        _: Option<ImportAttributes<'js>>,
+    ) -> rquickjs::Result<String> {
+        if let Some(found) = self.find(base, name) {
+            return Ok(found);
+        }
+        let message = match name.starts_with('.') {
+            true => format!("there is no file {name:?} among those of the kinds"),
+            false => format!(
+                "cannot import {name:?}: kinds import only \"berth\" and relative files, so bundle packages first"
+            ),
+        };
+        let exception = Exception::from_message(ctx.clone(), &message)?;
+        if let Some(source) = self.0.get(base) {
+            let at = ['"', '\''].iter().find_map(|quote| source.find(&format!("{quote}{name}{quote}")));
+            exception.as_object().set("stack", format!("    at {}\n", place_at(base, source, at.unwrap_or(0))))?;
+        }
+        Err(exception.throw())
+    }
+}
+
+impl Loader for Sources {
+    fn load<'js>(
+        &mut self,
+        ctx: &Ctx<'js>,
+        name: &str,
+        _: Option<ImportAttributes<'js>>,
+    ) -> rquickjs::Result<Module<'js>> {
+        Module::declare(ctx.clone(), name, self.0.get(name).ok_or_else(|| Error::new_loading(name))?.as_str())
+    }
+}
+
+/// Files of users have an ending, so they are not taken for built-in even in a folder named `berth`.
+pub(crate) fn is_built_in(name: &str) -> bool {
+    name == "berth" || (name.starts_with("berth/") && !name.contains('.'))
+}
+
+fn place_at(file: &str, source: &str, at: usize) -> Place {
+    let before = &source[..at];
+    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    Place { file: file.to_owned(), line: before.matches('\n').count() as u32 + 1, column: column as u32 }
+}

@@ -1,0 +1,49 @@
+//! Tests of scripts in the real engine, through the interfaces that nodes and `berth test` use.
+
+mod features;
+mod limits;
+mod mistakes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use berth_node_entity::Registry;
+use berth_node_entity::script::{Deployment, Failure, Host, Manifest, Modules, Options};
+use berth_node_entity::testing::Session;
+
+/// No busy machine makes a script miss this limit.
+const PATIENT: Options = Options { time_max: Duration::from_secs(60), runtimes: 2, is_development: false };
+
+fn modules(source: &str) -> Modules {
+    [("a.ts".to_owned(), source.to_owned())].into()
+}
+
+fn load(host: &Arc<Host>, modules: Modules) -> Result<Registry, Failure> {
+    let manifest = Manifest::compute(host, &modules, &Registry::new(), None, &[])?;
+    let deployment = Deployment::decode(&Deployment { number: 1, time_micros: 1, modules, manifest }.encode()).unwrap();
+    Ok(Registry::new().with_deployment(&deployment, Some(host)).unwrap())
+}
+
+/// The kind `a`, whose command `go` has this function on line 5. `more` is on line 7, and may replace other members.
+fn kind_with(decide: &str, more: &str) -> String {
+    format!(
+        r#"import {{ allow, cron, kind, reject, t }} from "berth";
+let calls = 0; const set = (n) => ({{ events: [{{ type: "set", data: {{ n }} }}] }});
+kind({{ name: "a", state: t.object({{ n: t.any() }}), initial: {{ n: 0 }},
+commands: {{ go: t.object({{ n: t.optional(t.any()) }}) }}, events: {{ set: t.object({{ n: t.any() }}) }},
+decide: {{ go: {decide} }},
+evolve: {{ set: (_, set) => set }},
+{more}
+}});"#
+    )
+}
+
+fn session(options: Options, source: &str) -> Session {
+    Session::new(load(&crate::host(options), modules(source)).unwrap(), "a", "x").unwrap()
+}
+
+fn go(session: &mut Session, body: Value) -> Result<Value, String> {
+    session.step(json!({ "step": "command", "command": "go", "body": body }))
+}

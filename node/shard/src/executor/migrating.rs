@@ -1,0 +1,254 @@
+//! Brings a script's entity to the state version of its kind, with an event of its own: before the entity's next command, or when
+//! the background pass asks for it. A replay reads the whole history, so a task of its own computes that state.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc};
+
+use berth_node_entity::erased::{self, Kind, State};
+use berth_node_entity::script::{Migrate, ScriptKind};
+use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, RequestKey, SUMMARY, Scope};
+use berth_shared::ids::{RequestId, Term, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::Precondition;
+use berth_shared::seam::{BootInstant, Spawner};
+
+use super::batching::{KIND_FAILED, Undecided};
+use super::computing::Computed;
+use super::{Draft, Executor, Loaded};
+use crate::Shard;
+use crate::executor::command::{Action, Answer, Command};
+use crate::executor::decide::View;
+use crate::executor::queued::Queued;
+use crate::executor::speculation::BatchNumber;
+
+/// Limit on the entities of a shard whose replay waits, runs or has just failed.
+const REPLAYS_MAX: usize = 1024;
+/// Events per call of the script, and the limit on their bytes. Each costs as much as a command.
+const SLICE_EVENTS: usize = 32;
+const SLICE_BYTES: usize = 256 * 1024;
+/// Time for which a replayed state waits for its decision.
+const DECISION_TIME: Duration = Duration::from_secs(10);
+/// Time for which an entity's commands fail after its replay has, before it is tried again.
+const FAILURE_TIME: Duration = Duration::from_secs(10);
+const REPLAYING: &str = "the entity's history is being folded with new code; try again";
+
+/// The state that a replay has computed.
+#[derive(Debug)]
+pub struct Replayed {
+    version: Version,
+    code: u128,
+    pub(super) state: State,
+    /// The executor starts no other replay of the entity while this exists.
+    _claim: Arc<()>,
+}
+
+/// The replays of one shard.
+pub(super) struct Replays {
+    /// The executor's own queue.
+    queue: mpsc::WeakSender<Queued>,
+    /// They run one at a time, to leave the node's runtimes to commands.
+    turn: Arc<Semaphore>,
+    claims: BTreeMap<EntityKey, Weak<()>>,
+    failures: Arc<parking_lot::Mutex<BTreeMap<EntityKey, Failed>>>,
+}
+
+struct Failed {
+    code: u128,
+    until: BootInstant,
+    /// Taken when it is reported.
+    error: Option<erased::Error>,
+}
+
+impl Replays {
+    pub(super) fn new(queue: mpsc::WeakSender<Queued>) -> Self {
+        Self { queue, turn: Arc::new(Semaphore::new(1)), claims: BTreeMap::new(), failures: Arc::default() }
+    }
+}
+
+impl Command {
+    /// Migrates an entity of a script kind if it is outdated. The answer is `Executed` if it is not so afterwards, and a refusal with
+    /// [`Code::Internal`] if the kind's `migrate` fails. After any other, it may be sent again.
+    pub fn migration(key: EntityKey, kind: Arc<dyn Kind>, deadline: BootInstant, answer: Answer) -> Self {
+        // Two migrations of an entity to one version are the same request.
+        let seed = u64::from(kind.state_version());
+        let id = xxhash_rust::xxh3::xxh3_128_with_seed(key.as_str().as_bytes(), seed);
+        Self {
+            key,
+            kind,
+            action: Action::Migrate(None),
+            precondition: Precondition::None,
+            principal: String::new(),
+            client: None,
+            request: RequestKey {
+                scope: Scope(id.to_le_bytes()),
+                fingerprint: Fingerprint([0; 16]),
+                origin: KeyOrigin::Internal,
+            },
+            other_scope: None,
+            request_id: RequestId(id),
+            attempt: 1,
+            wants_state: false,
+            deadline,
+            answer,
+            internal: None,
+            sequence: None,
+        }
+    }
+
+    /// True if the entity's state is of an earlier version, and the command cannot do without a current one.
+    pub(super) fn needs_migration(&self, view: &View) -> bool {
+        let needs_state = match self.action {
+            Action::Erase | Action::PassTime(_) => false,
+            Action::Delete => !self.client.as_ref().is_some_and(|client| client.is_forced),
+            _ => true,
+        };
+        let is_outdated = |script: &ScriptKind| !script.definition().is_removed && script.is_outdated(&view.state);
+        needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
+    }
+
+    /// True if that migration is a replay, whose result the command does not bring.
+    pub(super) fn needs_replay(&self, view: &View) -> bool {
+        let Some(script) = self.kind.script().filter(|script| script.definition().migrate == Migrate::Replay) else {
+            return false;
+        };
+        let is_fresh = |replayed: &Replayed| replayed.version == view.version && replayed.code == script.code_id();
+        self.needs_migration(view) && !matches!(&self.action, Action::Migrate(Some(replayed)) if is_fresh(replayed))
+    }
+}
+
+impl Executor {
+    /// Records the migration that was computed for `command`. If it fails, so does the command.
+    pub(super) fn migrate_before(
+        &mut self,
+        (term, batch): (Term, BatchNumber),
+        command: &Command,
+        computed: Computed,
+        loaded: &Loaded,
+        draft: &mut Draft,
+    ) -> Result<(), Undecided> {
+        self.check_internal(command, loaded)?;
+        let mut migration = Self::migration_for(command);
+        let decision = self.decision(&mut migration, Some(computed), loaded)?;
+        self.record(term, batch, migration, decision, draft);
+        Ok(())
+    }
+
+    /// Starts the replay that a command needs. A migration waits for it, and any other command is refused meanwhile. Returns a
+    /// command that needs none.
+    pub(super) fn replay_before(
+        &mut self,
+        batch: BatchNumber,
+        command: Command,
+        loaded: &Loaded,
+        draft: &mut Draft,
+    ) -> Option<Command> {
+        if command.kind.script().is_none_or(|script| script.definition().migrate != Migrate::Replay) {
+            return Some(command);
+        }
+        let view = self.view(&command, loaded).and_then(Result::ok);
+        let Some(view) = view.filter(|view| command.needs_replay(view)) else { return Some(command) };
+        let undecided = match self.check_internal(&command, loaded).and_then(|()| self.claim_replay(&command)) {
+            Ok(claim) if matches!(command.action, Action::Migrate(_)) => {
+                self.spawn_replay(command, view.version, claim);
+                return None;
+            }
+            Ok(claim) => {
+                self.spawn_replay(Self::migration_for(&command), view.version, claim);
+                Undecided::Failed(Code::Unavailable, REPLAYING)
+            }
+            Err(undecided) => undecided,
+        };
+        self.conclude(batch, command.into(), undecided, draft);
+        None
+    }
+
+    fn migration_for(command: &Command) -> Command {
+        Command::migration(command.key.clone(), command.kind.clone(), command.deadline, Answer::new(|_| {}))
+    }
+
+    fn claim_replay(&mut self, command: &Command) -> Result<Arc<()>, Undecided> {
+        let (now, code) = (self.seams.clock.now(), command.kind.script().map(ScriptKind::code_id));
+        let failure = {
+            let mut failures = self.replays.failures.lock();
+            failures.retain(|_, failed| now < failed.until);
+            failures.get_mut(&command.key).filter(|failed| Some(failed.code) == code).map(|failed| failed.error.take())
+        };
+        match failure {
+            Some(Some(error)) => return Err(self.failed(&Self::migration_for(command), error)),
+            Some(None) => return Err(Undecided::Failed(Code::Internal, KIND_FAILED)),
+            None => {}
+        }
+        let claims = &mut self.replays.claims;
+        claims.retain(|_, claim| claim.strong_count() > 0);
+        if claims.len() >= REPLAYS_MAX || claims.contains_key(&command.key) {
+            return Err(Undecided::Failed(Code::Unavailable, REPLAYING));
+        }
+        let claim = Arc::new(());
+        claims.insert(command.key.clone(), Arc::downgrade(&claim));
+        Ok(claim)
+    }
+
+    /// Folds the entity's history, and queues `migration` again with the result.
+    fn spawn_replay(&self, mut migration: Command, version: Version, claim: Arc<()>) {
+        let (shard, seams) = (self.shard.clone(), self.seams.clone());
+        let (queue, turn, failures) =
+            (self.replays.queue.clone(), self.replays.turn.clone(), self.replays.failures.clone());
+        let code = migration.kind.script().map_or(0, ScriptKind::code_id);
+        self.seams.spawner.spawn(async move {
+            let _turn = turn.acquire().await;
+            match replay(&shard, seams.spawner, migration.key.clone(), migration.kind.clone(), version).await {
+                Ok(Some(state)) => {
+                    migration.action =
+                        Action::Migrate(Some(Arc::new(Replayed { version, code, state, _claim: claim })));
+                }
+                Err(error) if !error.is_passing() => {
+                    let mut failures = failures.lock();
+                    if failures.len() >= REPLAYS_MAX {
+                        failures.pop_first();
+                    }
+                    let until = seams.clock.now() + FAILURE_TIME;
+                    failures.insert(migration.key.clone(), Failed { code, until, error: Some(error) });
+                }
+                _ => return migration.answer.refuse(Code::Unavailable, "the entity's history cannot be folded now"),
+            }
+            migration.deadline = seams.clock.now() + DECISION_TIME;
+            if let Some(queue) = queue.upgrade() {
+                // If the executor has ended, the caller learns that from the dropped answer.
+                let _ = queue.send(migration.into()).await;
+            }
+        });
+    }
+}
+
+/// The state after all events up to `version`, by the kind's `evolve`. `None` if they cannot be read now.
+async fn replay(
+    shard: &Shard,
+    spawner: Spawner,
+    key: EntityKey,
+    kind: Arc<dyn Kind>,
+    version: Version,
+) -> Result<Option<State>, erased::Error> {
+    let (mut state, mut folded) = (kind.initial(), 0);
+    while folded < version {
+        let count = SLICE_EVENTS.min(usize::try_from(version - folded).unwrap_or(usize::MAX));
+        let page = shard.events_within(&key, folded, count, SLICE_BYTES).await;
+        let page = page.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok().flatten();
+        let stored = page.map(|page| page.events).unwrap_or_default();
+        let Some(last) = stored.last().filter(|last| last.version <= version) else { return Ok(None) };
+        if stored.iter().any(|event| event.event_type == SUMMARY) {
+            let message = "an earlier retention has removed some of its events, so they cannot be replayed".to_owned();
+            return Err(erased::Error::StateUnreadable { kind: kind.name(), message });
+        }
+        folded = last.version;
+        let events: Vec<_> =
+            stored.into_iter().map(|event| EventBody { event_type: event.event_type, data: event.data }).collect();
+        let kind = kind.clone();
+        let fold = move || kind.script().ok_or(erased::Error::Foreign(kind.name()))?.replay(&state, &events);
+        state = spawner.blocking(fold).await?;
+    }
+    Ok(Some(state))
+}
