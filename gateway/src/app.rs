@@ -153,18 +153,7 @@ async fn begin(
     let console = Arc::new(Console { api: api.clone(), access, overview, deployments: deployments.clone() });
     let (edge, grpc) = (Arc::new(Edge::new(&config.origins())), Arc::new(Grpc::new(operations, readiness.clone())?));
     let answer = move |request| answer_public(edge.clone(), api.clone(), grpc.clone(), request);
-    let router = admin::router(Admin {
-        readiness: readiness.clone(),
-        metrics: metrics.registry().clone(),
-        connections,
-        guard: guards.admin,
-        public_guard: guards.public,
-        hosts: Hosts::new(&config.allowed_hosts),
-        metrics_open: config.admin_metrics_open,
-        is_exposed: !is_loopback(&config.admin_listen),
-        deployments: deployments.clone(),
-        seams: seams.clone(),
-    });
+    let router = admin_router(&config, guards, connections, &readiness, &deployments, &metrics, &seams);
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
     let listen_error = |address: String| move |source| Error::Listen { address, source };
@@ -186,6 +175,29 @@ async fn begin(
         deployments,
         seams,
         leave_delay: config.leave_delay.0,
+    })
+}
+
+fn admin_router(
+    config: &Config,
+    guards: Guards,
+    connections: Arc<Connections>,
+    readiness: &Readiness,
+    deployments: &Arc<Deployments>,
+    metrics: &Metrics,
+    seams: &Seams,
+) -> axum::Router {
+    admin::router(Admin {
+        readiness: readiness.clone(),
+        metrics: metrics.registry().clone(),
+        connections,
+        guard: guards.admin,
+        public_guard: guards.public,
+        hosts: Hosts::new(&config.allowed_hosts),
+        metrics_open: config.admin_metrics_open,
+        is_exposed: !is_loopback(&config.admin_listen),
+        deployments: deployments.clone(),
+        seams: seams.clone(),
     })
 }
 

@@ -335,12 +335,9 @@ impl<'a> Run<'a> {
                 let mut client = client(count + 7);
                 seams.spawner.spawn(async move { client.compete_until(last, end, pause, timeout).await })
             });
-            let paying = call_pause.map(|pause| (client(count + 8), pause));
-            let paying =
-                paying.map(|(it, pause)| seams.spawner.spawn(async move { it.pay_until(end, pause, timeout).await }));
-            let deploying = deployment_pause.map(|pause| (client(count + 9), pause));
-            let deploying =
-                deploying.map(|(it, pause)| seams.spawner.spawn(it.deploy_until(last, end, pause, timeout)));
+            let paying = call_pause.map(|pause| seams.spawner.spawn(client(count + 8).pay_until(end, pause, timeout)));
+            let deploying = deployment_pause.map(|pause| client(count + 9).deploy_until(last, end, pause, timeout));
+            let deploying = deploying.map(|deploying| seams.spawner.spawn(deploying));
             let working: Vec<_> = working.collect();
             let using = derived.clone().map(|derived| {
                 let client = client(count + 5);
@@ -350,7 +347,7 @@ impl<'a> Run<'a> {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working.into_iter().chain(using) {
+            for worker in working.into_iter().chain(using).chain(deploying) {
                 worker.await?;
             }
             if let Some(transfers) = transfers {
@@ -364,9 +361,6 @@ impl<'a> Run<'a> {
             }
             if let Some(paying) = paying {
                 history.lock().calls.lives = paying.await?;
-            }
-            if let Some(deploying) = deploying {
-                history.lock().deployments = deploying.await?;
             }
             client(count + 1).read_logs().await?;
             if let Some(derived) = &derived {

@@ -5,6 +5,7 @@ mod builder;
 mod clock;
 mod cluster;
 
+pub use berth_gateway::Config as GatewayConfig;
 pub use berth_testkit_base::*;
 pub use builder::Builder;
 pub use clock::SteppedClock;

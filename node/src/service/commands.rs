@@ -62,8 +62,7 @@ impl Service {
             return refuse(reply, Code::NeedsUpdate, detail);
         }
         let kinds = self.program.newest();
-        let may_lag = kinds.id.number > 0 || self.program.host().is_some();
-        if may_lag && hosted.group.term().is_none() {
+        if (kinds.id.number > 0 || self.program.host().is_some()) && hosted.group.term().is_none() {
             // Only an owner is sure to know a deployment that has brought the kind or the command.
             return send(reply, &Response::WrongOwner { owner: self.owners.redirect(execute.shard, key.hash64()) });
         }

@@ -141,7 +141,7 @@ async fn examples_give_way_unless_used() {
     deploy(&cluster, named("cart")).await;
     let kinds = cluster.get("/v1/kinds").await.json()["kinds"].take();
     let names = kinds.as_array().unwrap().iter().filter_map(|kind| kind["kind"].as_str());
-    assert_eq!(Vec::from_iter(names.filter(|name| !name.starts_with("berth-"))), ["cart", "counter", "topic"]);
+    assert_eq!(names.filter(|name| !name.starts_with("berth-")).collect::<Vec<_>>(), ["cart", "counter", "topic"]);
     assert_eq!(cluster.ask("POST", "/v1/entities/cart/a/add", &[], "{}").await.json()["state"]["total"], 1);
     assert_eq!(cluster.get("/v1/entities/counter/a").await.json()["state"]["value"], 1);
 }
@@ -198,7 +198,7 @@ async fn only_admins_deploy_and_see_errors() {
     let admin_auth =
         auth::Config { keys: vec![key], anonymous_roles: vec!["read".to_owned()], ..auth::Config::default() };
     let nodes = TestCluster::nodes(1).configure(|config| config.scripts.enabled = true);
-    let guarded = berth_gateway::Config { admin_auth, ..berth_gateway::Config::default() };
+    let guarded = berth_testkit::GatewayConfig { admin_auth, ..berth_testkit::GatewayConfig::default() };
     let cluster = nodes.with_gateway_config(guarded).with_gateway().start().await;
     let admin = [("authorization", "Bearer admin-key")];
     let send = async |method, port, headers, body: &str| {

@@ -30,7 +30,7 @@ const STALE_READS: usize = 3;
 impl Client {
     /// Deploys until the run is `last` nanoseconds old, with a mean `pause`, and uses the kind until `end`. Then waits up to `timeout`
     /// for the migrations, and reads all entities.
-    pub async fn deploy_until(mut self, last: u64, end: u64, pause: Duration, timeout: Duration) -> Deployments {
+    pub async fn deploy_until(mut self, last: u64, end: u64, pause: Duration, timeout: Duration) {
         let seen = Mutex::new(Deployments::default());
         let writers = (0..WRITERS).map(|writer| self.another(FIRST_NUMBER + writer).add_until(writer, end, &seen));
         let (writers, asker) = (join_all(writers), self.another(FIRST_NUMBER + WRITERS).query_until(end, &seen));
@@ -59,7 +59,7 @@ impl Client {
                 seen.tallies.insert(command.id.clone(), self.tally(&command.id).await);
             }
         }
-        seen
+        self.history.lock().deployments = seen;
     }
 
     /// Before a recovery: leaves an entity in state version 0.
