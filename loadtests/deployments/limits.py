@@ -34,7 +34,8 @@ import {{ kind, t }} from "berth";
 
 const decide = {{ {", ".join(f"{name}(state) {{ {body} }}" for name, body in FUNCTIONS.items())} }};
 const commands = Object.fromEntries(Object.keys(decide).map((name) => [name, t.object({{}})]));
-kind({{ name: "broken", state: t.object({{ code: t.string() }}), initial: {{ code: "{SECRET}" }}, commands, events: {{}}, decide, evolve: {{}} }});
+const state = t.object({{ code: t.string() }});
+kind({{ name: "broken", state, initial: {{ code: "{SECRET}" }}, commands, events: {{}}, decide, evolve: {{}} }});
 """
 
 

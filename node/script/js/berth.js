@@ -3,7 +3,7 @@
 import { define } from "berth/definition";
 import { Rejection, native } from "berth/shared";
 
-export const kind = (definition) => define(definition, new Error().stack);
+export const kind = (definition) => define(definition, native.placeOfKind(new Error().stack));
 
 export const reject = (code, detail = code) => new Rejection(code, detail);
 

@@ -1,6 +1,6 @@
 // The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
 
-import { Mistake, checkMembers, native, parse, write } from "berth/shared";
+import { Mistake, checkMembers, parse, placeOf, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
 const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
@@ -22,8 +22,17 @@ const described = [];
 
 export const describe = () => `[${described.join()}]`;
 
-/** `stack` is that of the call of `kind`. */
-export function define(definition, stack) {
+/** `place` is that of the call of `kind`, as JSON. */
+export function define(definition, place) {
+  try {
+    return add(definition, parse(place));
+  } catch (error) {
+    if (error instanceof Mistake && !error.isPlaced) error.setPlace(parse(place));
+    throw error;
+  }
+}
+
+function add(definition, place) {
   checkMembers(definition, [...REQUIRED, ...OPTIONAL], "a kind");
   const { name, migrate } = definition;
   if (typeof name !== "string") throw new Mistake("a kind needs a name");
@@ -42,7 +51,7 @@ export function define(definition, stack) {
     reply: definition.reply ?? {},
     migrate: migrate === "replay" ? migrate : migrate === undefined ? "none" : "function",
     functions: placesOfFunctions(definition),
-    place: parse(native.placeIn(stack)),
+    place,
   });
   described.push(`[${write(name, "the name")},${write(data, `the kind ${name}`)}]`);
   kinds.set(name, definition);
@@ -55,8 +64,7 @@ function placesOfFunctions(definition) {
   const note = (member, value) => {
     if (typeof value !== "function") throw new Mistake(`${member} of the kind ${name} must be a function`);
     if (value.constructor !== Function) throw new Mistake(`${member} of the kind ${name} must not be async`, value);
-    const { fileName: file, lineNumber: line, columnNumber: column } = value;
-    places[member] = file ? { file, line, column } : null;
+    places[member] = placeOf(value);
   };
   for (const [functions, schemas] of [
     ["decide", "commands"],

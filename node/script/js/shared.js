@@ -28,9 +28,20 @@ export class Mistake extends Error {
   constructor(message, culprit) {
     super(message);
     this.name = "Mistake";
-    if (culprit?.fileName) this.stack = `    at ${culprit.fileName}:${culprit.lineNumber}:${culprit.columnNumber}\n`;
+    this.isPlaced = false;
+    this.setPlace(placeOf(culprit));
+  }
+
+  setPlace(place) {
+    if (place === null) return;
+    this.stack = `    at ${place.file}:${place.line}:${place.column}\n`;
+    this.isPlaced = true;
   }
 }
+
+/** Where a function is defined, or null. */
+export const placeOf = (code) =>
+  code?.fileName ? { file: code.fileName, line: code.lineNumber, column: code.columnNumber } : null;
 
 /** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
 export function write(value, what, culprit) {

@@ -35,7 +35,7 @@ impl Machine {
         let own = shared.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || own.is_late())));
         let context = Context::custom::<Intrinsics>(&runtime).map_err(failed)?;
-        context.with(|ctx| natives::install(&ctx, &shared, log)).map_err(failed)?;
+        context.with(|ctx| natives::install(&ctx, &shared, sources.clone(), log)).map_err(failed)?;
         Ok(Self { context, sources, shared })
     }
 

@@ -38,14 +38,27 @@ impl Sources {
                 let (names, rest) = source[start..].split_once(['"', '\''])?;
                 let specifier = rest.split(['"', '\'']).next()?;
                 let is_word = |at: &usize| {
-                    let joins = |sign: char| sign.is_alphanumeric() || "_$".contains(sign);
-                    !names[..*at].ends_with(joins) && !names[at + name.len()..].starts_with(joins)
+                    !names[..*at].ends_with(is_in_name) && !names[at + name.len()..].starts_with(is_in_name)
                 };
                 let found = names.match_indices(name).map(|(at, _)| at).find(is_word);
                 let at = found.or((name == "default").then_some(0))?;
                 (self.find(file, specifier)? == module).then(|| place_at(file, source, start + at))
             })
         })
+    }
+
+    /// The place of a call of `kind`. QuickJS reports `last`, the last name in the call's argument, which is often many lines below.
+    pub(crate) fn call_of_kind(&self, last: Place) -> Place {
+        let Some(source) = self.0.get(&last.file) else { return last };
+        let is_call = |at: &usize| {
+            // Stripped type arguments leave spaces.
+            let argument = source[at + "kind".len()..].trim_start().strip_prefix('(');
+            argument.is_some_and(|argument| !argument.starts_with(')')) && !source[..*at].ends_with(is_in_name)
+        };
+        let calls = source.match_indices("kind").map(|(at, _)| at).filter(is_call);
+        let places = calls.map(|at| place_at(&last.file, source, at));
+        let call = places.take_while(|call| (call.line, call.column) <= (last.line, last.column)).last();
+        call.unwrap_or(last)
     }
 
     fn find(&self, base: &str, specifier: &str) -> Option<String> {
@@ -109,6 +122,10 @@ impl Loader for Sources {
 /// Files of users have an ending, so they are not taken for built-in even in a folder named `berth`.
 pub(crate) fn is_built_in(name: &str) -> bool {
     name == "berth" || (name.starts_with("berth/") && !name.contains('.'))
+}
+
+fn is_in_name(sign: char) -> bool {
+    sign.is_alphanumeric() || "_$".contains(sign)
 }
 
 fn place_at(file: &str, source: &str, at: usize) -> Place {

@@ -9,6 +9,7 @@ use berth_node_entity::ambient::random_value;
 use berth_node_entity::{Cron, Timestamp};
 
 use crate::failures::place_in;
+use crate::modules::Sources;
 
 /// Limit on the lines that the scripts of a node log per second.
 const LINES_MAX: u32 = 20;
@@ -71,12 +72,13 @@ pub(crate) fn now() -> Instant {
 }
 
 /// Sets `globalThis.berthNative`, which the module "berth/shared" takes.
-pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, log: Log) -> rquickjs::Result<()> {
+pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, sources: Sources, log: Log) -> rquickjs::Result<()> {
     let native = Object::new(ctx.clone())?;
     native.set("runsKinds", matches!(log, Log::Node(_)))?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
-    let place = |stack: String| serde_json::json!(place_in(&stack)).to_string();
-    native.set("placeIn", Function::new(ctx.clone(), place)?)?;
+    let place =
+        move |stack: String| serde_json::json!(place_in(&stack).map(|last| sources.call_of_kind(last))).to_string();
+    native.set("placeOfKind", Function::new(ctx.clone(), place)?)?;
 
     let own = shared.clone();
     let random = move || (own.draw() as u64 >> 11) as f64 / (1_u64 << 53) as f64;

@@ -112,7 +112,7 @@ async fn no_response_has_a_delta_or_a_hidden_field() {
         ("GET", "/v1/entities/locker/a/events?upcast=true", json, ""),
         ("GET", "/v1/entities/locker/a/events?after=0", stream, ""),
         ("GET", "/v1/entities/locker/a?version=2", json, ""),
-        ("POST", "/v1/watch", json, r#"{"entities":[{"kind":"locker","id":"a","after":0}]}"#),
+        ("POST", "/v1/watch", json, r#"{"entities":[{"kind":"locker","id":"a"}]}"#),
         ("GET", "/v1/feed?kind=locker", json, ""),
         ("GET", "/v1/feed?kind=locker&upcast=true", stream, ""),
         ("GET", "/v1/feed?kind=locker&view=states", json, ""),
@@ -179,7 +179,7 @@ async fn commands_at_once_build_on_each_other() {
         let mut all: Vec<u64> =
             serde_json::from_value(state(&cluster, &format!("list/{id}")).await["all"].take()).unwrap();
         all.sort_unstable();
-        assert_eq!(all, Vec::from_iter((id..40).step_by(2).filter(|n| *n != 13)));
+        assert_eq!(all, (id..40).step_by(2).filter(|n| *n != 13).collect::<Vec<_>>());
     }
 }
 
@@ -234,6 +234,23 @@ async fn a_deleted_entity_begins_with_the_new_initial_state() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_command_migrates_what_the_pass_has_left() {
+    let cluster = start(1, &list(""), |_| {}).await;
+    post(&cluster, "list/a/add", json!({ "n": 1 })).await;
+    // It fails for the pass and for the first command.
+    let migrate = "migrate(old) { if (++calls < 3) throw new Error('not yet'); return { all: ['new', ...old.all] }; }";
+    let due = "due: ({ all }) => (all.includes('rang') ? null : { at: 0, command: 'add', body: { n: 'rang' } })";
+    deploy(&cluster, &list(&format!("stateVersion: 1, {migrate}, {due}"))).await;
+    assert_eq!(post(&cluster, "list/a/add", json!({ "n": 2 })).await.status, 500);
+    assert_eq!(state(&cluster, "list/a").await, json!({ "all": [1] }));
+    // A rejected command writes no event, so only the migration can have set the timer.
+    assert_eq!(post(&cluster, "list/a/add", json!({ "n": 13 })).await.json()["reason"], "unlucky");
+    cluster.pass(2).await;
+    assert_eq!(state(&cluster, "list/a").await, json!({ "all": ["new", 1, "rang"] }));
+    assert_eq!(types(&cluster, "list/a").await, ["added", "berth-migrated", "added"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replay_repairs_evolve_and_a_failed_one_allows_erasure() {
     let cluster = start(1, &list(""), |_| {}).await;
     for n in 100..170 {
@@ -249,7 +266,7 @@ async fn a_replay_repairs_evolve_and_a_failed_one_allows_erasure() {
     assert_eq!(types(&cluster, "list/a").await[69..], ["added", "berth-migrated", "added"]);
     assert_eq!(post(&cluster, "list/b/add", json!({ "n": 1 })).await.status, 500);
     assert_eq!(state(&cluster, "list/b").await, json!({ "all": [null] }));
-    assert_eq!(cluster.ask("DELETE", "/v1/entities/list/b?erase=true", &[], "").await.status, 200);
+    assert_eq!(cluster.ask("DELETE", "/v1/entities/list/b?erase=true", &[], "").await.status, 204);
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,7 +282,7 @@ async fn an_erasure_leaves_no_delta() {
     let (lobby_and_a, with_secret) = (count(folder, delta), count(folder, SECRET.as_bytes()));
     assert!(lobby_and_a >= 2 && with_secret >= 1);
     for id in ["a", "lobby"] {
-        assert_eq!(cluster.ask("DELETE", &format!("/v1/entities/locker/{id}?erase=true"), &[], "").await.status, 200);
+        assert_eq!(cluster.ask("DELETE", &format!("/v1/entities/locker/{id}?erase=true"), &[], "").await.status, 204);
     }
     assert!(cluster.gateways[0].deployment().await.errors.is_empty(), "its errors quote it");
     cluster.pass(130).await;

@@ -74,6 +74,11 @@ impl ScriptKind {
         Ok(Accepted { events, reply: "null".into(), state, messages: Vec::new(), calls: Vec::new() })
     }
 
+    /// Checks a state of the kind's version against its schema. It runs no script.
+    pub fn check_state(&self, state: &State) -> Result<(), Error> {
+        self.checked_state("state", &String::from_utf8_lossy(&self.current("state", state)?.json)).map(drop)
+    }
+
     /// Checks data that a test gives as an event of this type.
     pub(crate) fn check_event(&self, event_type: &str, data: &str) -> Result<&'static str, String> {
         let Some((name, schema)) = self.schemas.events.get_key_value(event_type) else {

@@ -127,6 +127,7 @@ impl Session {
         if let Some(script) = kind.script().filter(|script| script.is_outdated(&state)) {
             state = script.migrate(&state)?.state;
         }
+        kind.script().map(|script| script.check_state(&state)).transpose()?;
         let summary = EventBody { event_type: berth_types::event::SUMMARY.into(), data: kind.state_json(&state)? };
         self.continue_from(&state, &[summary])
     }

@@ -189,10 +189,21 @@ fn migrations_write_one_event_with_the_new_state() {
 }
 
 #[test]
+fn given_states_and_events_are_checked() {
+    let mut session = session(PATIENT, &kind_with("() => ({})", "stateVersion: 1, migrate: (old) => ({ n: old.m })"));
+    let mut give = |step: Value| session.step(step).map(|seen| seen["state"]["n"].clone());
+    assert_eq!(give(json!({ "step": "given-state", "state": { "m": 4 }, "stateVersion": 0 })), Ok(json!(4)));
+    assert_eq!(give(json!({ "step": "given", "events": [{ "type": "set", "data": { "n": 5 } }] })), Ok(json!(5)));
+    assert!(give(json!({ "step": "given-state", "state": { "m": 4 } })).unwrap_err().contains("does not fit"));
+    assert!(give(json!({ "step": "given", "events": [{ "type": "set" }] })).unwrap_err().contains("does not fit"));
+}
+
+#[test]
 fn removed_kinds_stay_in_the_manifest() {
     let (host, rust) = (crate::host(PATIENT), Registry::built_in());
-    let compute =
-        |modules: &Modules, previous, remove: &[String]| Manifest::compute(&host, modules, &rust, previous, remove);
+    let compute = |modules: &Modules, previous: Option<&Manifest>, remove: &[String]| {
+        Manifest::compute(&host, modules, &rust, previous, remove)
+    };
     let (first, none) = (compute(&modules(include_str!("locker.js")), None, &[]).unwrap(), Modules::new());
     assert!(compute(&none, Some(&first), &[]).unwrap_err().message.contains("--remove locker"));
     let second = compute(&none, Some(&first), &["locker".to_owned()]).unwrap();

@@ -95,7 +95,7 @@ fn a_bad_result_fails_with_its_place() {
 
 #[test]
 fn a_failure_names_its_column_and_its_callers() {
-    let source = "function inner() {\n  return null.length;\n}\n[1].map(inner);";
+    let source = "function inner(state) {\n  return state.no.such;\n}\n[1].map(inner);";
     let failure = load(&crate::host(PATIENT), modules(source)).unwrap_err();
     assert!(failure.to_string().starts_with("a.ts:2:10: TypeError"), "{failure}");
     assert_eq!(failure.stack.lines().count(), 2, "{}", failure.stack);

@@ -92,7 +92,9 @@ impl Executor {
         self.check_internal(command, loaded)?;
         let origin = self.origin_for(command)?;
         let view = self.view(command, loaded).ok_or(Undecided::Passivated)?;
-        let view = view.map_err(|detail| Undecided::Failed(Code::Unavailable, detail))?;
+        // The background pass would repeat a migration for ever after any other code.
+        let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
+        let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
         let time_micros = self.next_time();
         let (verdict, timers) = if command.kind.script().is_some() && !matches!(command.action, Action::PassTime(_)) {
             let (verdict, timers) = self.script_verdict(&view, command, computed, time_micros)?;
