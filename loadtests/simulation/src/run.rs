@@ -297,7 +297,8 @@ impl<'a> Run<'a> {
 
     /// Starts the clients. They work until the quiet phase after the healing is over, and then read the event logs.
     fn add_clients(&mut self, begun: Duration) {
-        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, ending, .. } = *self.plan;
+        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, deployment_pause, ending, .. } =
+            *self.plan;
         let Ending { settling, quiet, timeout } = ending;
         let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
         let end = healed + quiet.as_nanos() as u64;
@@ -334,9 +335,9 @@ impl<'a> Run<'a> {
                 let mut client = client(count + 7);
                 seams.spawner.spawn(async move { client.compete_until(last, end, pause, timeout).await })
             });
-            let paying = call_pause.map(|pause| (client(count + 8), pause));
-            let paying =
-                paying.map(|(it, pause)| seams.spawner.spawn(async move { it.pay_until(end, pause, timeout).await }));
+            let paying = call_pause.map(|pause| seams.spawner.spawn(client(count + 8).pay_until(end, pause, timeout)));
+            let deploying = deployment_pause.map(|pause| client(count + 9).deploy_until(last, end, pause, timeout));
+            let deploying = deploying.map(|deploying| seams.spawner.spawn(deploying));
             let working: Vec<_> = working.collect();
             let using = derived.clone().map(|derived| {
                 let client = client(count + 5);
@@ -346,7 +347,7 @@ impl<'a> Run<'a> {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working.into_iter().chain(using) {
+            for worker in working.into_iter().chain(using).chain(deploying) {
                 worker.await?;
             }
             if let Some(transfers) = transfers {
