@@ -40,9 +40,13 @@ pub use berth_node_entity as entity;
 #[doc(hidden)]
 pub use berth_node_raft as raft;
 #[doc(hidden)]
+pub use berth_node_rehearse as rehearse;
+#[doc(hidden)]
 pub use berth_node_shard as shard;
 #[doc(hidden)]
 pub use berth_node_storage::{disk, fatal, journal, record, replica_files, store};
 #[doc(hidden)]
 pub use berth_node_transport as transport;
+#[doc(hidden)]
+pub use program::run_rehearsal;
 pub use program::{main_with, main_with_settings};

@@ -12,7 +12,7 @@ use berth_shared::process::open_files;
 use berth_shared::process::private;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry;
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -22,12 +22,15 @@ use crate::config::Config;
 use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
+use crate::rehearse::{self, Release, Verdict};
 use crate::threads::Threads;
 
 /// Runs a Berth node, which owns shards of entities and stores them on its disk.
 #[derive(Debug, Default, Parser)]
-#[command(version)]
+#[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Configuration file in TOML; `config/node.toml` describes the keys. Default: the file named by BERTH_CONFIG, or built-in
     /// defaults. Environment variables BERTH_… override keys.
     #[arg(long, value_name = "FILE")]
@@ -41,8 +44,15 @@ struct Arguments {
     members: Option<Vec<String>>,
 }
 
+/// Subcommands. Without one, the program runs a node.
+#[derive(Debug, Subcommand)]
+enum Command {
+    Rehearse(rehearse::Arguments),
+}
+
 /// Runs a node until it is told to stop. SIGTERM drains it first, or only hands over the shards that it owns if
 /// `cluster.leave_on_sigterm` is off. A second SIGTERM or Ctrl-C stops it at once. This is the whole `main` of a program with its own kinds.
+/// With the subcommand `rehearse`, it checks the kinds against a copy of a cluster's data instead.
 ///
 /// ```no_run
 /// # use berth_node::entity::Registry;
@@ -77,8 +87,35 @@ pub fn main_with_settings<S: DeserializeOwned>(kinds: impl FnOnce(S) -> Result<R
     parse_and_run(|file| Ok(kinds(config::load_app(file, config::PREFIX)?)?))
 }
 
+/// Runs the subcommand `rehearse` for a program with these kinds and settings.
+pub fn run_rehearsal(arguments: &rehearse::Arguments, program: anyhow::Result<(Registry, Config)>) -> ExitCode {
+    let declared = program.and_then(|(kinds, config)| Ok((app::declare(&config, kinds)?.0, config)));
+    let (kinds, config) = match declared {
+        Ok(declared) => declared,
+        Err(error) => return Verdict::cannot_start(&*error).into(),
+    };
+    let seams = Seams::system_with_dns(config.dns_servers());
+    let archive = rehearse::Archive {
+        from: config.archive.url,
+        at: None,
+        key_file: config.archive.key_file,
+        old_key_file: config.archive.old_key_files,
+        read_unencrypted: config.archive.read_unencrypted,
+    };
+    rehearse::run(arguments, &Release { kinds, archive }, &seams).into()
+}
+
 fn parse_and_run(kinds: impl FnOnce(Option<&Path>) -> anyhow::Result<Registry>) -> ExitCode {
-    match run(&Arguments::parse(), kinds) {
+    if let Some(code) = rehearse::export_if_asked() {
+        return code;
+    }
+    let arguments = Arguments::parse();
+    if let Some(Command::Rehearse(arguments)) = &arguments.command {
+        let file = arguments.config.clone().or_else(|| config::file_from_environment(config::PREFIX));
+        let with_config = |kinds| Ok((kinds, config::load(file.as_deref(), config::PREFIX)?));
+        return run_rehearsal(arguments, kinds(file.as_deref()).and_then(with_config));
+    }
+    match run(&arguments, kinds) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("berth-node: {}", in_one_line(&*error));

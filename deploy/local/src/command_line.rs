@@ -36,6 +36,7 @@ pub(crate) enum Command {
     Secure(secure::Arguments),
     Restore(archive::RestoreArguments),
     Verify(archive::VerifyArguments),
+    Rehearse(Box<berth_node::rehearse::Arguments>),
     /// Prints a script that completes commands and options, as in `source <(berth completions bash)`.
     Completions {
         shell: Shell,

@@ -96,7 +96,15 @@ fn parse_and_run(
     indexes: Vec<IndexConfig>,
     page: Option<site::Files>,
 ) -> ExitCode {
+    if let Some(code) = berth_node::rehearse::export_if_asked() {
+        return code;
+    }
     let ended = match CommandLine::of_process(page.is_some()) {
+        Ok(CommandLine { command: Some(Command::Rehearse(arguments)), cluster }) => {
+            let cluster = Arguments { config: arguments.config.clone(), ..cluster };
+            let with_settings = |kinds| Ok((kinds, Settings::load(&cluster, indexes)?.node));
+            Ok(berth_node::run_rehearsal(&arguments, kinds(cluster.config.as_deref()).and_then(with_settings)))
+        }
         Ok(line) => run(&line, || kinds(line.cluster.config.as_deref()), indexes, page),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
@@ -127,6 +135,7 @@ fn run(
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
             Command::Types(arguments) => runtime.block_on(types::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
+            Command::Rehearse(_) => unreachable!("it has exit codes of its own, so the caller runs it"),
             Command::Restore(_) | Command::Verify(_) => {
                 // Only `berth` itself has indexes here.
                 runtime.block_on(read_archive(command, kinds()?, indexes.is_empty())).map(|()| ExitCode::SUCCESS)

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::shard::derived::{Definitions, Settings};
 
 /// Fails if the settings or a reaction name a kind or a field that the program does not have.
-pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<(Registry, Arc<Definitions>), Error> {
+pub(crate) fn declare(config: &Config, mut registry: Registry) -> Result<(Registry, Arc<Definitions>), Error> {
     // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
         registry = registry.add(Consumer::with_planted_bug(|| planted::is(Bug::StaleSyncMovesCursor)))?;

@@ -44,6 +44,7 @@ use admin_port::Current;
 use node::Node;
 
 pub use crate::error::Error;
+pub(crate) use definitions::declare;
 
 /// A started node: its ports are bound, and it joins its cluster and opens its shards in the background. Dropping the handle
 /// leaves the node running; [`Handle::shutdown`] stops it.

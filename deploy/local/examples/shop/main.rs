@@ -31,7 +31,8 @@ fn run_locally() -> ExitCode {
     // The provider serves until this is dropped.
     let mut port = None;
     berth_local::main_with_settings(|settings: Settings| {
-        if let Some(address) = &settings.provider_listen {
+        let is_rehearsal = std::env::args_os().nth(1).is_some_and(|word| word == "rehearse");
+        if let Some(address) = settings.provider_listen.as_ref().filter(|_| !is_rehearsal) {
             let started = runtime.block_on(async { provider::start(address, &Seams::system()).await });
             port = Some(started.unwrap_or_else(|error| {
                 eprintln!("shop: the provider cannot listen on {address} (app.provider_listen): {error}");

@@ -17,6 +17,7 @@ mod openapi;
 mod options;
 mod program;
 mod queries;
+mod rehearse;
 mod released;
 mod replicas;
 mod restored_feed;

@@ -84,6 +84,19 @@ impl Audience {
         readers
     }
 
+    /// Names each rule's users, such as `anyone`, `in:members` or `claim:roles=staff`. Rehearsals compare these names between
+    /// releases, so they never change.
+    pub fn names(&self) -> Vec<String> {
+        let name = |who: &Who| match who {
+            Who::Anyone => "anyone".to_owned(),
+            Who::New => "new".to_owned(),
+            Who::Id => "id".to_owned(),
+            Who::In(field) => format!("in:{field}"),
+            Who::Claim(name, value) => format!("claim:{name}={value}"),
+        };
+        self.0.iter().map(name).collect()
+    }
+
     /// The fields of all [`Who::In`] rules.
     pub(super) fn member_fields(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().filter_map(|who| if let Who::In(field) = who { Some(*field) } else { None })

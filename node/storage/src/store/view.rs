@@ -19,9 +19,9 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use super::file::{self, EntityTables, Reading};
-use super::layer::ShardLayer;
+use super::layer::{ShardLayer, newer};
 use super::layout::{self, GENERATION_BYTES};
-use super::model::{EventsPage, ShardHead, StoredEntity};
+use super::model::{EventsPage, ShardHead, Snapshot, StoredEntity};
 use super::place::Place;
 use super::queue::Queue;
 use super::read::{self, PageLimits, Tables};
@@ -104,6 +104,16 @@ impl ShardView {
             return Ok(Some((pending.version, pending.deleted)));
         }
         Ok(self.entity_tables()?.head(&self.place.entity_key(key))?.map(|head| (head.version, head.deleted)))
+    }
+
+    /// Reads an entity's newest snapshot, without the events after it. It is void if the history now begins after its version.
+    pub fn snapshot(&self, key: &EntityKey) -> Result<Option<Snapshot>, Error> {
+        if !self.place.holds(key) {
+            return Ok(None);
+        }
+        let (tables, entity_key) = (self.entity_tables()?, self.place.entity_key(key));
+        let stored = tables.snapshot(&entity_key, &tables.head(&entity_key)?.unwrap_or_default())?;
+        Ok(self.layers().map(|layer| layer.entities.get(key)?.snapshot.clone()).fold(stored, newer))
     }
 
     /// Reads the time of an entity's last event, without the event; `None` if it never had one.

@@ -1,0 +1,231 @@
+//! Rehearses faulty kinds on the data of a real cluster, against the program `berth` as the previous release.
+#![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
+
+mod command;
+mod kinds;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use berth_node::entity::kinds::{CrdtCounter, Reminder};
+use berth_node::entity::{Entity, EntityKey, Registry};
+use berth_node::rehearse::{Archive, Arguments, Outcome, Release, Verdict, rehearse};
+use berth_shared::seam::Seams;
+use berth_testkit::TestCluster;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use kinds::{
+    Command, Counter, DOUBLES, GROWS, OtherCommand, OtherEvent, PANICS, RAISED, RAISED_ONLY, RINGS, SAME, SHOWS,
+};
+
+/// A stored value, which no output may have without `--show-values`.
+const SECRET: &str = "424242";
+
+/// The archive and the folder of a stopped cluster that has split, erased an entity and removed old events.
+struct Data(TempDir);
+
+impl Data {
+    async fn written() -> Self {
+        let data = Self(tempfile::tempdir().unwrap());
+        let nodes = TestCluster::nodes(1).shards(2).kinds(with(kinds::Writer)).with_gateway().configure(|config| {
+            config.archive.url = Some(data.path("archive").display().to_string());
+            config.store.forced_trim_interval = Some(Duration::from_secs(2));
+        });
+        let mut cluster = nodes.build();
+        cluster.machines[0].directory = Some(data.path("node"));
+        cluster.start().await;
+        let long = ("counter/long/count", json!({ "times": 1000 }));
+        let commands = [
+            ("counter/secret/add", json!({ "by": 424_242 })),
+            ("counter/erased/add", json!({ "by": 424_242 })),
+            ("counter/deleted/add", json!({ "by": 1 })),
+            ("counter/deleted/reset", json!({})),
+            ("counter/snapshot/count", json!({ "times": 300 })),
+            ("counter/snapshot/count", json!({ "times": 2 })),
+            ("counter/sender/promise", json!({})),
+            ("crdt-counter/a/add", json!({ "by": 1 })),
+            ("reminder/set/set", json!({ "dueAt": "2200-01-01T00:00:00Z" })),
+            ("reminder/rung/set", json!({ "dueAt": "2000-01-01T00:00:00Z" })),
+        ];
+        for (path, body) in commands.into_iter().chain(std::iter::repeat_n(long, 4)) {
+            let answer = cluster.ask("POST", &format!("/v1/entities/{path}"), &[crate::JSON], &body.to_string()).await;
+            assert_eq!(answer.status, 200, "{path}: {answer:?}");
+        }
+        for path in ["counter/deleted", "counter/erased?erase=true"] {
+            assert_eq!(cluster.ask("DELETE", &format!("/v1/entities/{path}"), &[], "").await.status, 204);
+        }
+        let is_trimmed =
+            async || cluster.get("/v1/entities/counter/long/events?limit=1").await.text().contains("berth-summary");
+        cluster.until("old events are removed", is_trimmed).await;
+        let split =
+            async || cluster.ask_node(0, "POST", "/v1/cluster/split", r#"{"to":4,"confirm":true}"#).await.status < 300;
+        cluster.until("the split begins", split).await;
+        cluster.until("the shards have split", async || cluster.node(0).owned().len() >= 4).await;
+        cluster.pass(10).await;
+        cluster.shutdown().await;
+        fs::write(data.path("old.toml"), "[[node.indexes]]\nkind = 'counter'\non = ['value']\n").unwrap();
+        data
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn archive(&self) -> Arguments {
+        let from = Some(self.path("archive").display().to_string());
+        Arguments { archive: Archive { from, ..Archive::default() }, ..Arguments::default() }
+    }
+
+    fn folder(&self) -> Arguments {
+        Arguments { data: vec![self.path("node")], ..Arguments::default() }
+    }
+
+    fn compared(&self) -> Arguments {
+        let against = Some(env!("CARGO_BIN_EXE_berth").to_owned());
+        Arguments { against, against_config: Some(self.path("old.toml")), ..self.folder() }
+    }
+}
+
+fn with(counter: impl Entity) -> Registry {
+    Registry::new().add(counter).unwrap().add(Reminder).unwrap().add_replicated(CrdtCounter).unwrap()
+}
+
+fn changed<const CHANGE: u8>() -> Registry {
+    with(Counter::<CHANGE>(PhantomData)).add_index("counter", vec!["value".to_owned()], Vec::new()).unwrap()
+}
+
+fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let read =
+        |path: PathBuf| if path.is_dir() { files(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() };
+    fs::read_dir(folder).unwrap().flat_map(|entry| read(entry.unwrap().path())).collect()
+}
+
+/// Each of `lines` has the parts of one line of the output. There is no other error, and nothing else to review.
+async fn expect(arguments: &Arguments, kinds: Registry, verdict: Verdict, lines: &[&[&str]]) -> String {
+    let release = Release { kinds, archive: Archive::default() };
+    let Outcome { verdict: found, text } = rehearse(arguments, &release, &Seams::simulated(1)).await.unwrap();
+    let is = |line: &str, parts: &[&str]| parts.iter().all(|part| line.contains(part));
+    assert_eq!(found, verdict, "{text}");
+    lines.iter().for_each(|parts| assert!(text.lines().any(|line| is(line, parts)), "{parts:?}\n{text}"));
+    let mut severe = text.lines().filter(|line| line.starts_with("  error") || line.starts_with("  review"));
+    assert!(severe.all(|line| lines.iter().any(|parts| is(line, parts))), "{lines:?}\n{text}");
+    assert!(arguments.show_values || !text.contains(SECRET), "{text}");
+    text
+}
+
+#[tokio::test(start_paused = true)]
+async fn faults_are_named_and_nothing_is_touched() {
+    let data = Data::written().await;
+    let before = files(data.0.path());
+    unchanged_kinds_pass(&data).await;
+    unreadable_data_fails(&data).await;
+    other_states_need_a_version(&data).await;
+    parked_messages_fail(&data).await;
+    new_access_needs_acceptance(&data).await;
+    assert!(files(data.0.path()) == before);
+}
+
+async fn unchanged_kinds_pass(data: &Data) {
+    for arguments in [data.archive(), data.folder()] {
+        let lines: &[&[&str]] =
+            &[&["counter: 6 entities"], &["reminder: 2 entities"], &["Passed: 0 errors, 0 to review and 0 notes"]];
+        let text = expect(&arguments, changed::<SAME>(), Verdict::Passed, lines).await;
+        assert!(text.contains("Skipped, because --against does not name"), "{text}");
+    }
+    let text =
+        expect(&data.compared(), changed::<SAME>(), Verdict::Passed, &[&["counter: 6", "as before"], &["0 notes"]])
+            .await;
+    assert!(!text.contains("Skipped"), "{text}");
+}
+
+async fn unreadable_data_fails(data: &Data) {
+    let lines: &[&[&str]] = &[
+        &["error   5 entities", r#""added" lacks the field "amount""#, "counter/deleted version 1"],
+        &["note", r#"cannot read the new event "cleared"; deploy twice"#],
+    ];
+    expect(&data.compared(), with(Counter::<SAME, Command, OtherEvent>(PhantomData)), Verdict::Failed, lines).await;
+    let panics: &[&str] = &["error   1 entity", "fails in evolve", "counter/secret version 1"];
+    expect(&data.archive(), changed::<PANICS>(), Verdict::Failed, &[panics]).await;
+    let values = Arguments { show_values: true, entity: EntityKey::new("counter", "secret").ok(), ..data.folder() };
+    expect(
+        &values,
+        changed::<PANICS>(),
+        Verdict::Failed,
+        &[panics, &["424242 is too much"], &["1 entity with 1 event"]],
+    )
+    .await;
+    expect(&data.folder(), changed::<GROWS>(), Verdict::Failed, &[&["exceeds 1 MiB", "(counter/secret)"]]).await;
+    expect(&data.folder(), changed::<RAISED_ONLY>(), Verdict::Failed, &[&["summary", "upcast_state", "counter/long"]])
+        .await;
+
+    let without = || Registry::new().add(kinds::Writer).unwrap().add_replicated(CrdtCounter).unwrap();
+    expect(&data.folder(), without(), Verdict::Failed, &[&["2 entities", "--removed reminder", "reminder/set"]]).await;
+    let removed = Arguments { removed: vec!["reminder".to_owned()], ..data.folder() };
+    expect(&removed, without(), Verdict::Passed, &[&["note", "the kind is removed"]]).await;
+}
+
+async fn other_states_need_a_version(data: &Data) {
+    let snapshot: &[&str] = &["error   2 entities", "the snapshot differ at /value", "counter/long, counter/snapshot"];
+    expect(&data.archive(), changed::<DOUBLES>(), Verdict::Failed, &[&["error", "the snapshot differ at /value"]])
+        .await;
+    let state: &[&str] = &["error   4 entities", "changes at /value; raise STATE_VERSION", "counter/secret"];
+    let index: &[&str] = &["error   4 entities", r#"the index on = ["value"] would keep"#];
+    expect(&data.compared(), changed::<DOUBLES>(), Verdict::Failed, &[snapshot, state, index]).await;
+    expect(&data.archive(), changed::<RINGS>(), Verdict::Failed, &[&["timer would be missed", "(counter/secret)"]])
+        .await;
+    let lines: &[&[&str]] = &[
+        &["state version 1 instead of 0"],
+        &["note    4 entities", "changes at /value"],
+        &["note", "a timer is set (counter/secret)"],
+    ];
+    expect(&data.compared(), changed::<RAISED>(), Verdict::Passed, lines).await;
+}
+
+async fn parked_messages_fail(data: &Data) {
+    let lines: &[&[&str]] = &[
+        &[r#"1 message: the message "add" would be parked: its body lacks the field "reason""#, "counter/later"],
+        &[r#"the answer "kept" would be parked: this release has no such command (counter/sender)"#],
+        &[r#"the call's result "called" would be parked"#, "counter/sender"],
+    ];
+    let kinds = || with(Counter::<SAME, OtherCommand>(PhantomData));
+    expect(&data.archive(), kinds(), Verdict::Failed, lines).await;
+    // `berth` has only the first of these commands.
+    expect(
+        &data.compared(),
+        kinds(),
+        Verdict::Failed,
+        &[lines[0], &["note", r#"as with the previous release, the answer "kept""#]],
+    )
+    .await;
+}
+
+async fn new_access_needs_acceptance(data: &Data) {
+    let report = tempfile::NamedTempFile::new().unwrap();
+    let lines: &[&[&str]] = &[
+        &["review  4 entities", "newly see /value of the state", "--accept counter/state/value", "counter/long"],
+        &["review  4 entities", "anyone could newly read", "--accept counter/read/anyone"],
+        &["review  1 entity", r#"newly see the event "reset""#, "counter/deleted version 2"],
+    ];
+    let arguments = Arguments { report: Some(report.path().to_owned()), ..data.compared() };
+    expect(&arguments, changed::<SHOWS>(), Verdict::Failed, lines).await;
+    let text = fs::read_to_string(report.path()).unwrap();
+    let findings = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let shown =
+        findings.filter(|line| line["pointer"] == "/value" && line["check"] == "access" && line["id"].is_string());
+    assert!(shown.count() == 4 && !text.contains(SECRET), "{text}");
+
+    let accept =
+        |names: &[&str]| Arguments { accept: names.iter().map(|name| (*name).to_owned()).collect(), ..data.compared() };
+    expect(
+        &accept(&["counter/state", "counter/events/reset", "counter/rea"]),
+        changed::<SHOWS>(),
+        Verdict::Failed,
+        &[lines[1]],
+    )
+    .await;
+    expect(&accept(&["counter"]), changed::<SHOWS>(), Verdict::Passed, &[&["note", "which is accepted"]]).await;
+}

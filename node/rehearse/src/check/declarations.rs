@@ -1,0 +1,59 @@
+//! Compares what two releases declare about a kind. It needs no data.
+
+use super::{Plan, exposure};
+use crate::Arguments;
+use crate::findings::{Check, Finding, Findings, Level};
+use crate::outline::{Outline, names};
+
+impl Plan {
+    pub(super) fn compare_declarations(&mut self, arguments: &Arguments, findings: &Findings) {
+        let (kind, nothing) = (self.kind.name(), Outline::default());
+        for text in self.before.iter().flat_map(|before| notes(before, &self.outline)) {
+            findings.add_to_kind(kind, Finding::new(Level::Note, Check::Declaration, text));
+        }
+        for exposure in exposure::between(self.before.as_ref().unwrap_or(&nothing), &self.outline) {
+            let mut finding = access_finding(&exposure.text, &format!("{kind}/{}", exposure.name), arguments);
+            finding.pointer = exposure.pointer();
+            findings.add_to_kind(kind, finding.clone());
+            self.exposures.push((exposure, finding));
+        }
+    }
+}
+
+/// The finding for new access, which `--accept` knows by this name.
+pub(super) fn access_finding(text: &str, name: &str, arguments: &Arguments) -> Finding {
+    if arguments.accepts(name) {
+        return Finding::new(Level::Note, Check::Access, format!("{text}, which is accepted"));
+    }
+    let is_plain = name.chars().all(|sign| sign.is_ascii_alphanumeric() || "/-_.:=".contains(sign));
+    let name = if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) };
+    Finding::new(Level::Review, Check::Access, format!("{text}; if that is intended, pass --accept {name}"))
+}
+
+fn notes(before: &Outline, after: &Outline) -> Vec<String> {
+    let only_in = |one: &Outline, other: &Outline, part: &str| -> Vec<String> {
+        let all = names(&one.description[part]);
+        all.filter(|name| other.description[part].get(name).is_none()).map(str::to_owned).collect()
+    };
+    let mut notes = Vec::new();
+    for name in only_in(after, before, "events") {
+        notes.push(format!(
+            "the previous release cannot read the new event {name:?}; deploy twice, and write it only the second time"
+        ));
+    }
+    for name in only_in(before, after, "commands") {
+        notes.push(format!("clients can no longer run the command {name:?}"));
+    }
+    let is_rebuilt = |index: &&_| before.state_version != after.state_version || !before.indexes.contains(index);
+    for index in after.indexes.iter().filter(is_rebuilt) {
+        notes.push(format!("the index {index} is built in the background, and cannot be queried until then"));
+    }
+    let is_shorter = |old: Option<u64>, new: &u64| old.is_none_or(|old| *new < old);
+    if let Some(seconds) = after.keeps_seconds.filter(|new| is_shorter(before.keeps_seconds, new)) {
+        notes.push(format!("the new retention removes events after {seconds} s, for good"));
+    }
+    if let Some(events) = after.keeps_events.filter(|new| is_shorter(before.keeps_events, new)) {
+        notes.push(format!("the new retention removes all but the last {events} events, for good"));
+    }
+    notes
+}

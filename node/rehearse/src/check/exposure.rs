@@ -1,0 +1,192 @@
+//! Finds what a release newly shows to end users, or newly allows them. It compares schemas and not the lists of shown fields,
+//! because a new field inside a shown one is shown too. Pure.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde_json::Value;
+
+use crate::difference::named;
+use crate::outline::{Outline, names};
+use crate::schema::{Schema, below};
+
+/// The event that stands for hidden ones.
+const HIDDEN: &str = "berth-hidden";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Exposure {
+    /// Its name for `--accept`, after the kind's.
+    pub(super) name: String,
+    pub(super) text: String,
+    pub(super) subject: Subject,
+}
+
+/// Says which entities are affected.
+#[derive(Clone, Debug)]
+pub(super) enum Subject {
+    /// Those with a value at this place of the state.
+    State(Path),
+    /// Those with a value at this place of such an event.
+    Event(String, Path),
+    All,
+    /// No stored one.
+    Future,
+}
+
+/// The names of fields. `None` stands for every item of an array, or every value of a map.
+pub(super) type Path = Vec<Option<String>>;
+
+pub(crate) fn between(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let mut found = new_rules(before, after);
+    let mut see = |name: String, what: &str, path: &Path, subject| {
+        let what = if path.is_empty() { what.to_owned() } else { format!("{} of {what}", pointer(path)) };
+        found.push(Exposure {
+            name: name + &pointer(path),
+            text: format!("end users would newly see {what}"),
+            subject,
+        });
+    };
+    // A state without shown fields is an empty object.
+    let nothing = serde_json::json!({ "type": "object" });
+    let old_state = if before.shown.is_null() { &nothing } else { &before.shown["state"] };
+    for path in new_paths(old_state, &after.shown["state"]).into_iter().filter(|_| !after.shown.is_null()) {
+        see("state".to_owned(), "the state", &path, Subject::State(path.clone()));
+    }
+    for event in names(&after.shown["events"]).filter(|name| *name != HIDDEN) {
+        for path in new_paths(&before.shown["events"][event], &after.shown["events"][event]) {
+            see(
+                format!("events/{event}"),
+                &format!("the event {event:?}"),
+                &path,
+                Subject::Event(event.to_owned(), path.clone()),
+            );
+        }
+    }
+    // Replies are not filtered. If nobody could run a command before, the new rule is the finding.
+    if [before, after].iter().all(|outline| names(&outline.shown["commands"]).next().is_some()) {
+        for path in new_paths(&before.shown["reply"], &after.shown["reply"]) {
+            see("reply".to_owned(), "replies", &path, Subject::Future);
+        }
+    }
+    found
+}
+
+impl Exposure {
+    pub(super) fn pointer(&self) -> Option<String> {
+        match &self.subject {
+            Subject::State(path) | Subject::Event(_, path) => Some(pointer(path)),
+            Subject::All | Subject::Future => None,
+        }
+    }
+}
+
+/// The first value at this place, other than `null`.
+pub(super) fn value_at<'a>(value: &'a Value, path: &[Option<String>]) -> Option<&'a Value> {
+    match (path.split_first(), value) {
+        (None, Value::Null) => None,
+        (None, value) => Some(value),
+        (Some((Some(name), rest)), value) => value_at(value.get(name)?, rest),
+        (Some((None, rest)), Value::Array(items)) => items.iter().find_map(|item| value_at(item, rest)),
+        (Some((None, rest)), Value::Object(members)) => members.values().find_map(|member| value_at(member, rest)),
+        (Some((None, _)), _) => None,
+    }
+}
+
+/// A shown value with its place, for `--show-values`.
+pub(super) fn quoted(path: &Path, value: &Value) -> String {
+    format!("{} has {value}", named(&pointer(path)))
+}
+
+fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let mut found = Vec::new();
+    for (action, users) in &after.rules {
+        let is_old =
+            |users: &str| before.rules.get(action).is_some_and(|old| old.contains(users) || old.contains("anyone"));
+        let verb = match action.strip_prefix("run/") {
+            Some(command) => format!("run {command:?}"),
+            None => action.clone(),
+        };
+        for users in users.iter().filter(|users| !is_old(users)) {
+            let (text, subject) = match users.split_once(':').unwrap_or((users, "")) {
+                ("anyone", _) => (format!("anyone could newly {verb}"), Subject::All),
+                ("new", _) => (format!("every signed-in user could newly {verb} to create an entity"), Subject::Future),
+                ("id", _) => (format!("the user whose name is the id could newly {verb}"), Subject::All),
+                ("in", field) => {
+                    let path = field.split('.').map(|name| Some(name.to_owned())).collect();
+                    (format!("the users in {field:?} could newly {verb}"), Subject::State(path))
+                }
+                (_, claim) => (format!("users with the claim {claim} could newly {verb}"), Subject::All),
+            };
+            found.push(Exposure { name: format!("{action}/{users}"), text, subject });
+        }
+    }
+    found
+}
+
+/// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
+fn new_paths(before: &Value, after: &Value) -> Vec<Path> {
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut open = VecDeque::from([(Path::new(), Schema::new(before), Schema::new(after))]);
+    // Breadth first, so that a field of a recursive type is named at its highest place.
+    while let Some((path, old, new)) = open.pop_front() {
+        if new.is_empty() || old.is_free_form() || !seen.insert((old.identity(), new.identity())) {
+            continue;
+        }
+        if old.is_empty() || new.is_free_form() {
+            found.push(path);
+            continue;
+        }
+        let deeper = |name: Option<&str>| [&path[..], &[name.map(str::to_owned)]].concat();
+        open.push_back((deeper(None), old.elements(), new.elements()));
+        let fields: BTreeSet<&str> = new.fields().collect();
+        open.extend(fields.into_iter().map(|name| (deeper(Some(name)), old.member(name), new.member(name))));
+    }
+    found.sort();
+    found
+}
+
+fn pointer(path: &Path) -> String {
+    path.iter().fold(String::new(), |pointer, name| below(&pointer, name.as_deref().unwrap_or("*")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn object(fields: Value) -> Value {
+        json!({ "type": "object", "properties": fields })
+    }
+
+    #[test]
+    fn only_wider_schemas_show_more() {
+        let text = json!({ "type": "string" });
+        let (one, two) = (object(json!({ "a": text })), object(json!({ "a": text, "b": text })));
+        let list = |item: &Value| json!({ "type": "array", "items": item });
+        let tree = |leaf: &Value| json!({ "$ref": "#/$defs/t", "$defs": { "t": object(json!({ "t": { "$ref": "#/$defs/t" }, "l": leaf })) } });
+        for (before, after, expected) in [
+            (&one, &two, &["/b"][..]),
+            (&two, &one, &[]),
+            (&Value::Null, &two, &[""]),
+            (&list(&one), &json!({ "anyOf": [list(&two), { "type": "null" }] }), &["/*/b"]),
+            (&one, &object(json!({ "a": {} })), &["/a"]),
+            (&json!({}), &two, &[]),
+            (&json!({ "type": "null" }), &text, &[""]),
+            (&tree(&one), &tree(&one), &[]),
+            (&tree(&one), &tree(&two), &["/l/b"]),
+        ] {
+            let found: Vec<String> = new_paths(before, after).iter().map(pointer).collect();
+            assert_eq!(found, expected, "{before} and {after}");
+        }
+    }
+
+    #[test]
+    fn only_wider_rules_allow_more() {
+        let outline = |rules: Value| Outline { rules: serde_json::from_value(rules).unwrap(), ..Outline::default() };
+        let before = outline(json!({ "read": ["anyone"], "run/say": ["in:members"] }));
+        let after =
+            outline(json!({ "read": ["id"], "run/say": ["in:members", "claim:roles=staff"], "delete": ["id"] }));
+        let names: Vec<String> = between(&before, &after).into_iter().map(|exposure| exposure.name).collect();
+        assert_eq!(names, ["delete/id", "run/say/claim:roles=staff"]);
+    }
+}

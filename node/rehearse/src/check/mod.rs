@@ -1,0 +1,157 @@
+//! The checks. Each says what nodes would do with this release, and blocks.
+
+mod declarations;
+pub(crate) mod exposure;
+mod histories;
+mod messages;
+mod states;
+mod timers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::Kind;
+use berth_node_storage::store::Rows;
+use berth_shared::key::EntityKey;
+use bytes::Bytes;
+
+use crate::copy::CopiedShard;
+use crate::findings::{Check, Finding, Findings, Level};
+use crate::outline::{Outline, is_system_kind};
+use crate::previous::{Connection, Previous};
+use crate::progress::Progress;
+use crate::{Arguments, Error};
+use exposure::Exposure;
+use timers::Timers;
+
+/// Limits on the rows that are read at once.
+const PAGE_ROWS: usize = 1000;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// What all threads share.
+#[derive(Debug)]
+pub(crate) struct Checks {
+    arguments: Arguments,
+    plans: BTreeMap<String, Plan>,
+    previous: Option<Arc<Previous>>,
+    pub(crate) findings: Findings,
+}
+
+/// One kind of this release, with what is known about it before any data is read.
+#[derive(Debug)]
+struct Plan {
+    kind: Arc<dyn Kind>,
+    outline: Outline,
+    /// `None` if there is no previous program, or it lacks the kind.
+    before: Option<Outline>,
+    /// Each with its finding, for which entities are the examples.
+    exposures: Vec<(Exposure, Finding)>,
+}
+
+/// One thread's work on one shard.
+struct Walk<'a> {
+    checks: &'a Checks,
+    shard: &'a CopiedShard,
+    progress: &'a Progress,
+    previous: Option<Connection<'a>>,
+    timers: Timers<'a>,
+}
+
+impl Checks {
+    /// Also compares the declarations of the two releases.
+    pub(crate) fn new(
+        arguments: &Arguments,
+        kinds: &Registry,
+        previous: Option<Arc<Previous>>,
+        findings: Findings,
+    ) -> Self {
+        let mut plans = BTreeMap::new();
+        for kind in kinds.iter() {
+            let (name, outline) = (kind.name(), Outline::of(&**kind, kinds));
+            let compared = previous.as_ref().filter(|_| !is_system_kind(name));
+            let before = compared.and_then(|previous| previous.outline(name)).cloned();
+            let mut plan = Plan { kind: kind.clone(), outline, before, exposures: Vec::new() };
+            if arguments.includes_kind(name) {
+                findings.count(name, 0);
+                if compared.is_some() {
+                    plan.compare_declarations(arguments, &findings);
+                }
+            }
+            plans.insert(name.to_owned(), plan);
+        }
+        Self { arguments: arguments.clone(), plans, previous, findings }
+    }
+
+    pub(crate) fn shard(&self, shard: &CopiedShard, progress: &Progress) -> Result<(), Error> {
+        let previous = self.previous.as_deref().map(Previous::connect).transpose()?;
+        let timers = Timers::new(shard, &self.findings)?;
+        let mut walk = Walk { checks: self, shard, progress, previous, timers };
+        for kind in shard.store.shard_view(shard.id)?.kinds()?.iter().filter(|kind| self.arguments.includes_kind(kind))
+        {
+            walk.kind(kind)?;
+        }
+        walk.timers.finish()?;
+        walk.messages()?;
+        walk.previous.into_iter().for_each(Connection::release);
+        progress.finish_shard();
+        Ok(())
+    }
+
+    /// Fails if an option has selected nothing, because a misspelt name must not pass.
+    pub(crate) fn check_selection(&self) -> Result<(), Error> {
+        let is_unknown = |kind: &&String| !self.plans.contains_key(*kind) && self.findings.entities(kind) == 0;
+        if let Some(kind) = self.arguments.kind.iter().find(is_unknown) {
+            return Err(Error::NoSuchKind(kind.clone()));
+        }
+        let missing = self.arguments.entity.as_ref().filter(|entity| self.findings.entities(entity.kind()) == 0);
+        missing.map_or(Ok(()), |entity| Err(Error::NoSuchEntity(entity.as_str().to_owned())))
+    }
+
+    /// The end of a kind's first line in the summary.
+    pub(crate) fn heading(&self, kind: &str) -> Option<String> {
+        let Some(Plan { outline, before, .. }) = self.plans.get(kind) else {
+            return (!is_system_kind(kind)).then(|| ", not in this release".to_owned());
+        };
+        let compared = match before {
+            Some(before) if before.state_version == outline.state_version => " as before".to_owned(),
+            Some(before) => format!(" instead of {}", before.state_version),
+            None if self.previous.is_some() => ", new in this release".to_owned(),
+            None => String::new(),
+        };
+        (!is_system_kind(kind)).then(|| format!(", state version {}{compared}", outline.state_version))
+    }
+
+    /// Reports an existing entity of a kind that this release lacks.
+    fn add_orphan(&self, key: &EntityKey) {
+        let kind = key.kind();
+        let finding = match self.arguments.is_removed(kind) {
+            true => Finding::new(
+                Level::Note,
+                Check::Kind,
+                "the kind is removed, so its entities can be neither read nor erased",
+            ),
+            false => {
+                let text = format!("this release lacks the kind; add it, or pass --removed {kind}");
+                Finding::new(Level::Error, Check::Kind, text)
+            }
+        };
+        // A program has the kind of unique values only while it declares one.
+        if !is_system_kind(kind) {
+            self.findings.add(key, finding);
+        }
+    }
+}
+
+impl CopiedShard {
+    /// Visits the rows in one lane of the agenda.
+    fn each_row(&self, lane: u8, mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), Error>) -> Result<(), Error> {
+        let mut after = Bytes::new();
+        loop {
+            let page: Rows = self.store.agenda_within(self.id, &[lane], &after, PAGE_ROWS, PAGE_BYTES)?;
+            page.iter().try_for_each(|(key, row)| visit(key, row))?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = last.clone();
+        }
+    }
+}

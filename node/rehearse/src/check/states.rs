@@ -1,0 +1,154 @@
+//! Judges one folded entity: its size, its snapshot, its difference from the previous release's, and what end users see of it.
+
+use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
+use berth_shared::key::EntityKey;
+use serde_json::Value;
+
+use super::declarations::access_finding;
+use super::exposure::{self, Subject};
+use super::{Checks, Plan, Walk};
+use crate::Error;
+use crate::difference::{self, Change, Side, named};
+use crate::findings::{Check, Finding, Level};
+use crate::folding::{self, Fault, Folded};
+use crate::outline::Outline;
+
+/// An entity after its whole history.
+pub(super) struct Entity<'a> {
+    pub(super) key: &'a EntityKey,
+    pub(super) is_deleted: bool,
+    pub(super) state: Result<State, Fault>,
+    /// `None` if nodes would use no snapshot.
+    pub(super) from_snapshot: Option<FromSnapshot>,
+    pub(super) before: Before,
+}
+
+pub(super) enum FromSnapshot {
+    Unreadable(erased::Error),
+    Folded(Result<State, Fault>),
+}
+
+/// The previous release's result.
+pub(super) enum Before {
+    Unknown,
+    Failed,
+    Folded(Folded),
+}
+
+impl Walk<'_> {
+    pub(super) fn judge(&mut self, plan: &Plan, entity: Entity<'_>) -> Result<(), Error> {
+        let (Entity { key, is_deleted, state, from_snapshot, before }, checks) = (entity, self.checks);
+        let now = match state.and_then(|state| folding::finish(&*plan.kind, &state, is_deleted)) {
+            Ok(now) => now,
+            Err(fault) => {
+                let finding = fault.finding(&plan.outline.description);
+                checks.findings.add(key, finding.unless_old(matches!(before, Before::Failed)));
+                return Ok(());
+            }
+        };
+        if is_deleted {
+            return Ok(());
+        }
+        let before = if let Before::Folded(before) = &before { Some(before) } else { None };
+        if now.state.len() > STATE_BYTES_MAX {
+            let finding =
+                Finding::new(Level::Error, Check::Size, "the state exceeds 1 MiB, so commands would be refused");
+            checks.findings.add(key, finding.unless_old(before.is_some_and(|old| old.state.len() >= now.state.len())));
+        }
+        from_snapshot
+            .into_iter()
+            .for_each(|from_snapshot| checks.compare_with_snapshot(plan, key, &now, from_snapshot));
+        if let Some((old, outline)) = before.zip(plan.before.as_ref()).filter(|(old, _)| old.state != now.state) {
+            checks.compare_with_previous(plan, outline, key, [&parse(old), &parse(&now)]);
+        }
+        checks.find_exposed_state(plan, key, &now);
+        self.timers.check(&*plan.kind, key, now.due_micros, before.map(|old| old.due_micros))
+    }
+}
+
+impl Checks {
+    /// Each replica takes its own snapshots, so the result must not depend on where folding begins.
+    fn compare_with_snapshot(&self, plan: &Plan, key: &EntityKey, now: &Folded, from_snapshot: FromSnapshot) {
+        let other = match from_snapshot {
+            FromSnapshot::Folded(state) => state.and_then(|state| folding::finish(&*plan.kind, &state, false)),
+            FromSnapshot::Unreadable(error) => {
+                let cause =
+                    if let erased::Error::StateUnreadable { message, .. } = &error { message.as_str() } else { "" };
+                let text = format!("the snapshot {}, so nodes replay the history", folding::misfit(cause));
+                return self
+                    .findings
+                    .add(key, Finding::new(Level::Note, Check::Snapshot, text).with_values(error.to_string()));
+            }
+        };
+        let other = match other {
+            Ok(other) if other.state == now.state => return,
+            Ok(other) => parse(&other),
+            Err(fault) => return self.findings.add(key, fault.finding(&plan.outline.description)),
+        };
+        let (schema, now) = (plan.outline.state_schema(), parse(now));
+        for ((change, pointer), values) in difference::between(&Side::new(&other, schema), &Side::new(&now, schema)) {
+            let place = named(&pointer);
+            let (level, text) = match change {
+                Change::Order => (Level::Note, format!("a replay and the snapshot differ in the order of {place}")),
+                _ => (
+                    Level::Error,
+                    format!("a replay and the snapshot differ at {place}, so replicas could; raise STATE_VERSION"),
+                ),
+            };
+            self.findings.add(key, Finding::new(level, Check::Snapshot, text).at(&pointer).with_values(values));
+        }
+    }
+
+    fn compare_with_previous(&self, plan: &Plan, before: &Outline, key: &EntityKey, [old, new]: [&Value; 2]) {
+        let is_same_version = before.state_version == plan.outline.state_version;
+        let sides = (Side::new(old, before.state_schema()), Side::new(new, plan.outline.state_schema()));
+        for ((change, pointer), values) in difference::between(&sides.0, &sides.1) {
+            let place = named(&pointer);
+            let (level, text) = match change {
+                Change::Value if is_same_version => {
+                    (Level::Error, format!("the state changes at {place}; raise STATE_VERSION"))
+                }
+                Change::Value => (Level::Note, format!("the state changes at {place}")),
+                Change::Added => (Level::Note, format!("the state gains {place}")),
+                Change::Order => (Level::Note, format!("the order of {place} changes")),
+            };
+            self.findings.add(key, Finding::new(level, Check::State, text).at(&pointer).with_values(values));
+        }
+        // Only another state version rebuilds an index.
+        for index in plan.outline.indexes.iter().filter(|index| is_same_version && before.indexes.contains(index)) {
+            let differs = |field: &&str| difference::values_at(old, field) != difference::values_at(new, field);
+            if let Some(field) = index.fields().find(differs) {
+                let text = format!("the index {index} would keep the old value of {field:?}; raise STATE_VERSION");
+                self.findings.add(key, Finding::new(Level::Error, Check::Index, text));
+            }
+        }
+        for field in plan.outline.member_fields().intersection(&before.member_fields()) {
+            let members = difference::principals_at(old, field);
+            if let Some(member) = difference::principals_at(new, field).difference(&members).next() {
+                let text = format!("further users would be in {field:?}, and get its rights");
+                let finding = access_finding(&text, &format!("{}/members/{field}", key.kind()), &self.arguments);
+                self.findings.add(key, finding.with_values((*member).to_owned()));
+            }
+        }
+    }
+
+    fn find_exposed_state(&self, plan: &Plan, key: &EntityKey, now: &Folded) {
+        let mut state = None;
+        for (exposure, finding) in &plan.exposures {
+            match &exposure.subject {
+                Subject::All => self.findings.add(key, finding.clone()),
+                Subject::State(path) => {
+                    if let Some(value) = exposure::value_at(state.get_or_insert_with(|| parse(now)), path) {
+                        self.findings.add(key, finding.clone().with_values(exposure::quoted(path, value)));
+                    }
+                }
+                Subject::Event(..) | Subject::Future => {}
+            }
+        }
+    }
+}
+
+/// Kinds write only states that can be parsed.
+fn parse(folded: &Folded) -> Value {
+    serde_json::from_slice(&folded.state).unwrap_or_default()
+}

@@ -1,0 +1,151 @@
+//! Compares the times that `due` names with the timers that a shard has stored.
+//!
+//! Nodes set a timer at an entity's event, and for all entities when the kind's state version differs from the shard's
+//! [`TimerMark`](agenda::TimerMark). A timer that is too early corrects itself. One that is missing or too late does not.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use berth_node_entity::Timestamp;
+use berth_node_entity::erased::{Kind, TIMER_INTERVAL_MIN};
+use berth_node_shard::messaging::agenda::{self, Agenda};
+use berth_node_storage::record::{AgendaChange, DUE_LANE, RECEIVED_LANE};
+use berth_node_storage::store::Table;
+use berth_shared::key::EntityKey;
+use bytes::Bytes;
+
+use super::PAGE_ROWS;
+use crate::Error;
+use crate::copy::CopiedShard;
+use crate::findings::{Check, Finding, Findings, Level};
+
+/// Limit on the entities of a shard that wait for a scan of its timers.
+const SUSPECTS_MAX: usize = 50_000;
+
+pub(super) struct Timers<'a> {
+    shard: &'a CopiedShard,
+    findings: &'a Findings,
+    marks: Agenda,
+    /// The time of the shard's last record. No later timer has run.
+    now_micros: u64,
+    /// Timers that are to be looked up at their exact time, where nearly all are.
+    unchecked: Vec<(EntityKey, Wanted)>,
+    /// Those that were not there. Rows are sorted by time, so only a scan finds an earlier one.
+    suspects: BTreeMap<EntityKey, Wanted>,
+}
+
+#[derive(Clone, Copy)]
+struct Wanted {
+    micros: u64,
+    /// The previous release's time, if that release is known.
+    before: Before,
+}
+
+/// `Some(None)` if the previous release names no time.
+type Before = Option<Option<u64>>;
+
+impl<'a> Timers<'a> {
+    pub(super) fn new(shard: &'a CopiedShard, findings: &'a Findings) -> Result<Self, Error> {
+        let mut marks = Agenda::default();
+        shard.each_row(RECEIVED_LANE, |key, row| {
+            marks.apply(&AgendaChange { key: key.clone(), row: Some(row.clone()) });
+            Ok(())
+        })?;
+        let now_micros = shard.store.shard_head(shard.id).map_or(0, |head| head.shard_time_micros);
+        Ok(Self { shard, findings, marks, now_micros, unchecked: Vec::new(), suspects: BTreeMap::new() })
+    }
+
+    pub(super) fn check(
+        &mut self,
+        kind: &dyn Kind,
+        key: &EntityKey,
+        due: Option<u64>,
+        before: Before,
+    ) -> Result<(), Error> {
+        let is_changed = before.is_some_and(|before| before != due);
+        let Some(micros) = due else {
+            if is_changed {
+                self.note(key, "the timer is dropped", due, before);
+            }
+            return Ok(());
+        };
+        let mark = self.marks.timer_mark(kind.name());
+        let is_renewed =
+            mark.state_version != kind.state_version() || mark.after.as_deref().is_some_and(|after| key.id() > after);
+        let wanted = Wanted { micros, before };
+        if is_renewed && micros <= self.now_micros && before != Some(due) {
+            self.note(key, "the timer is overdue, and runs at once", due, before);
+        } else if is_renewed {
+            self.note_change(key, wanted);
+        } else if micros > self.now_micros || is_changed {
+            // Otherwise it may have run and been refused, which leaves no row.
+            self.unchecked.push((key.clone(), wanted));
+        }
+        if self.unchecked.len() >= PAGE_ROWS { self.look_up() } else { Ok(()) }
+    }
+
+    pub(super) fn finish(&mut self) -> Result<(), Error> {
+        self.look_up()?;
+        self.scan()
+    }
+
+    fn look_up(&mut self) -> Result<(), Error> {
+        let unchecked = std::mem::take(&mut self.unchecked);
+        let keys: Vec<Bytes> = unchecked.iter().map(|(key, wanted)| agenda::timer(wanted.micros, key)).collect();
+        let rows = self.shard.store.rows_at(self.shard.id, Table::Agenda, &keys)?;
+        for ((key, wanted), row) in unchecked.into_iter().zip(rows) {
+            match row {
+                Some(_) => self.note_change(&key, wanted),
+                None => _ = self.suspects.insert(key, wanted),
+            }
+        }
+        if self.suspects.len() >= SUSPECTS_MAX { self.scan() } else { Ok(()) }
+    }
+
+    fn scan(&mut self) -> Result<(), Error> {
+        let mut suspects = std::mem::take(&mut self.suspects);
+        if suspects.is_empty() {
+            return Ok(());
+        }
+        // Nodes put a timer off by this much if it follows another one.
+        let soon_micros = self.now_micros + TIMER_INTERVAL_MIN.as_micros() as u64;
+        self.shard.each_row(DUE_LANE, |key, row| {
+            if let Some((entity, at)) = agenda::entity_of(key).zip(agenda::read_due(key)).filter(|_| row.is_empty())
+                && let Some(wanted) =
+                    suspects.get(&entity).copied().filter(|wanted| at <= wanted.micros.max(soon_micros))
+            {
+                suspects.remove(&entity);
+                self.note_change(&entity, wanted);
+            }
+            Ok(())
+        })?;
+        for (key, Wanted { micros, before }) in suspects {
+            let text = "the timer would be missed, because none is stored for that time; raise STATE_VERSION";
+            let finding = Finding::new(Level::Error, Check::Timer, text).with_values(times(Some(micros), before));
+            self.findings.add(&key, finding.unless_old(before == Some(Some(micros))));
+        }
+        Ok(())
+    }
+
+    fn note_change(&self, key: &EntityKey, Wanted { micros, before }: Wanted) {
+        match before {
+            Some(None) => self.note(key, "a timer is set", Some(micros), before),
+            Some(Some(old)) if old != micros => self.note(key, "the timer moves", Some(micros), before),
+            _ => {}
+        }
+    }
+
+    fn note(&self, key: &EntityKey, text: &str, due: Option<u64>, before: Before) {
+        self.findings.add(key, Finding::new(Level::Note, Check::Timer, text).with_values(times(due, before)));
+    }
+}
+
+fn times(due: Option<u64>, before: Before) -> String {
+    let shown = |due: Option<u64>| {
+        let mut text = String::new();
+        // A time beyond the year 9999 has no text.
+        let is_written = due.is_some_and(|micros| write!(text, "{}", Timestamp::from_micros(micros)).is_ok());
+        if is_written { text } else { "never".to_owned() }
+    };
+    format!("due {}{}", shown(due), before.map(|before| format!(" instead of {}", shown(before))).unwrap_or_default())
+}

@@ -1,0 +1,83 @@
+//! Folds a history as nodes do, and words its faults so that they quote no stored value. Pure.
+
+use berth_node_entity::erased::{self, Kind, State};
+use berth_node_shard::state::summary;
+use berth_node_storage::record::SUMMARY;
+use berth_node_storage::store::StoredEvent;
+use berth_shared::ids::Version;
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::findings::{Check, Finding, Level};
+
+/// A kind's result for one entity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Folded {
+    /// As clients see it.
+    pub(crate) state: Bytes,
+    pub(crate) due_micros: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Fault {
+    error: erased::Error,
+    /// The type and version of the event that could not be folded.
+    event: Option<(Bytes, Version)>,
+}
+
+pub(crate) fn fold(kind: &dyn Kind, state: State, events: &[StoredEvent]) -> Result<State, Fault> {
+    events.iter().try_fold(state, |state, event| {
+        let folded = summary::replay(kind, state, std::slice::from_ref(event));
+        folded.map_err(|error| Fault { error, event: Some((event.event_type.clone(), event.version)) })
+    })
+}
+
+/// Nodes ask nothing about the state of a deleted entity.
+pub(crate) fn finish(kind: &dyn Kind, state: &State, is_deleted: bool) -> Result<Folded, Fault> {
+    if is_deleted {
+        return Ok(Folded { state: Bytes::from_static(b"null"), due_micros: None });
+    }
+    Ok(Folded { state: kind.state_json(state)?, due_micros: kind.due(state)?.map(|(at, _)| at.as_micros()) })
+}
+
+impl From<erased::Error> for Fault {
+    fn from(error: erased::Error) -> Self {
+        Self { error, event: None }
+    }
+}
+
+impl Fault {
+    /// `description` is that of the kind.
+    pub(crate) fn finding(&self, description: &Value) -> Finding {
+        let event_type = self.event.as_ref().map(|(name, _)| String::from_utf8_lossy(name)).unwrap_or_default();
+        let is_summary = self.event.as_ref().is_some_and(|(name, _)| *name == SUMMARY);
+        let text = match &self.error {
+            erased::Error::Panicked { action, .. } if event_type.is_empty() => format!("the kind fails in {action}"),
+            erased::Error::Panicked { action, .. } => {
+                format!("the kind fails in {action}, at the event {event_type:?}")
+            }
+            erased::Error::StateUnreadable { message, .. } if is_summary => format!(
+                "the summary of the removed events {}; raise STATE_VERSION, and convert it in upcast_state",
+                misfit(message)
+            ),
+            _ if event_type.is_empty() => "the state cannot be written as JSON".to_owned(),
+            _ if description["events"].get(&*event_type).is_none() => {
+                format!("this release has no event {event_type:?}; keep it, or convert it in upcast")
+            }
+            erased::Error::EventUnreadable { source, .. } => {
+                format!("the event {event_type:?} {}; convert it in upcast", misfit(&source.to_string()))
+            }
+            _ => format!("the event {event_type:?} cannot be applied"),
+        };
+        let finding = Finding::new(Level::Error, Check::History, text).with_values(self.error.to_string());
+        Finding { version: self.event.as_ref().map(|(_, version)| *version), ..finding }
+    }
+}
+
+/// Says why JSON does not fit a type. Of serde's messages, only that of a missing field is sure to quote no data.
+pub(crate) fn misfit(message: &str) -> String {
+    match message.strip_prefix("missing field `").and_then(|rest| rest.split_once('`')) {
+        Some((field, _)) => format!("lacks the field {field:?}"),
+        None => "does not fit its type".to_owned(),
+    }
+}

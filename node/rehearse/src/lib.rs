@@ -1,0 +1,41 @@
+//! Rehearses a release: runs a program's kinds over a copy of a cluster's data, and names every entity that they would break or
+//! change. It writes only to a temporary folder, starts no node, decides no command and sends no call.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `copy` | restores an archive, or copies the stores of stopped nodes |
+//! | `previous` | runs the previous release's program, and is that program for a later release |
+//! | `outline` | the declarations of a release that can be compared with another's |
+//! | `check` | compares declarations, and walks the histories, timers and messages of each shard |
+//! | `findings` | groups what the checks find, and writes the report |
+//!
+//! # Invariants
+//!
+//! 1. A finding is an error only if nodes would really fail or serve something wrong. So a change of the rules for states, timers
+//!    or messages in `berth-node-shard` needs the same change in `check`.
+//! 2. Stored values appear only in [`findings::Finding::values`], which is dropped without `--show-values`. The keys of maps are
+//!    values too.
+//! 3. Memory does not depend on the number of entities, events or findings.
+
+mod arguments;
+mod check;
+mod command;
+mod copy;
+mod difference;
+mod error;
+mod findings;
+mod folding;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod outline;
+mod previous;
+mod progress;
+mod rehearsal;
+mod schema;
+
+pub use arguments::{Archive, Arguments};
+pub use command::{Release, run};
+pub use error::Error;
+pub use previous::export::export_if_asked;
+pub use previous::serve::serve;
+pub use rehearsal::{Outcome, Verdict, rehearse};

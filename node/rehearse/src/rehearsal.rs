@@ -1,0 +1,126 @@
+//! The stages of one rehearsal: start the previous program, copy the data, check its shards side by side, and sum up.
+
+use std::fmt::Write as _;
+use std::fs::Permissions;
+use std::num::NonZero;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+
+use berth_shared::seam::Seams;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tempfile::TempDir;
+
+use crate::check::Checks;
+use crate::copy::Copy;
+use crate::findings::{Findings, Level, counted};
+use crate::previous::{Previous, Started};
+use crate::progress::Progress;
+use crate::{Arguments, Error, Release};
+
+/// Limit on the shards that are checked at once. Each has a process of the previous program.
+const THREADS_MAX: usize = 8;
+const SKIPPED: [&str; 4] = [
+    "whether states and index values stay the same, except for entities with a snapshot",
+    "whether timers change, and whether new ones are overdue",
+    "what end users would newly see or be allowed to do",
+    "whether the previous release can read this one's event types",
+];
+
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    pub verdict: Verdict,
+    /// The summary for people.
+    pub text: String,
+}
+
+/// The numbers are exit codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Passed = 0,
+    Failed = 1,
+    /// Some data was not checked, and the rest has no error.
+    Incomplete = 2,
+}
+
+/// Everything that must end with a rehearsal, also if its future is dropped.
+struct Workspace {
+    folder: TempDir,
+    progress: Arc<Progress>,
+    previous: Option<Arc<Previous>>,
+}
+
+/// Dropping the future stops the work, and removes the copy.
+pub async fn rehearse(arguments: &Arguments, release: &Release, seams: &Seams) -> Result<Outcome, Error> {
+    if let Some(kind) = arguments.removed.iter().find(|kind| release.kinds.get(kind).is_some()) {
+        return Err(Error::NotRemoved(kind.clone()));
+    }
+    let folder =
+        tempfile::Builder::new().prefix("berth-rehearse-").permissions(Permissions::from_mode(0o700)).tempdir();
+    let folder = folder.map_err(Error::system("create a temporary folder"))?;
+    let progress = Arc::new(Progress::new(folder.path()));
+    let mut workspace = Workspace { folder, progress: progress.clone(), previous: None };
+    tokio::select! {
+        outcome = Box::pin(workspace.run(arguments, release, seams)) => outcome,
+        never = progress.show(seams) => match never {},
+    }
+}
+
+impl Workspace {
+    async fn run(&mut self, arguments: &Arguments, release: &Release, seams: &Seams) -> Result<Outcome, Error> {
+        let archive = arguments.archive.or(&release.archive);
+        if archive.from.is_none() && arguments.data.is_empty() {
+            return Err(Error::NoData);
+        }
+        let findings = Findings::new(arguments.report.as_deref(), arguments.show_values)?;
+        let mut lack = None;
+        match Previous::start(arguments, self.folder.path(), seams).await? {
+            Started::Running(previous) => self.previous = Some(previous),
+            Started::Lacking(why) => lack = Some(why),
+        }
+        let copy = match arguments.data.is_empty() {
+            true => Copy::of_archive(&archive, self.folder.path(), seams).await?,
+            false => Copy::of_folders(&arguments.data, self.folder.path(), seams).await?,
+        };
+        let checks = Arc::new(Checks::new(arguments, &release.kinds, self.previous.clone(), findings));
+        self.progress.begin_checks(copy.shards.len());
+        let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+        let shards = stream::iter(copy.shards.clone()).map(|shard| {
+            let (checks, progress) = (checks.clone(), self.progress.clone());
+            seams.spawner.blocking(move || checks.shard(&shard, &progress))
+        });
+        let checked = shards.buffer_unordered(threads).try_collect::<()>().await;
+        copy.failure.check()?;
+        checked?;
+        checks.check_selection()?;
+        checks.findings.flush()?;
+        Ok(self.sum_up(&checks, &copy.gaps, lack))
+    }
+
+    fn sum_up(&self, checks: &Checks, gaps: &[String], lack: Option<&str>) -> Outcome {
+        let mut text = checks.findings.text(|kind| checks.heading(kind));
+        if let Some(why) = lack {
+            let _ = writeln!(text, "Skipped, because {why}:");
+            SKIPPED.iter().for_each(|check| _ = writeln!(text, "  {check}"));
+        }
+        gaps.iter().for_each(|gap| _ = writeln!(text, "Not checked: {gap}."));
+        let [errors, reviews, notes] = [Level::Error, Level::Review, Level::Note].map(|of| checks.findings.groups(of));
+        let (verdict, word) = match (errors + reviews, gaps) {
+            (0, []) => (Verdict::Passed, "Passed"),
+            (0, _) => (Verdict::Incomplete, "Incomplete"),
+            _ => (Verdict::Failed, "Failed"),
+        };
+        let (errors, notes) = (counted(errors, "error", "errors"), counted(notes, "note", "notes"));
+        let _ = writeln!(text, "{word}: {errors}, {reviews} to review and {notes}, in {}.", self.progress.totals());
+        Outcome { verdict, text }
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        self.progress.end();
+        self.previous.iter().for_each(|previous| previous.stop());
+        // A thread may create a file while the folder is emptied. The field's own drop is the second attempt.
+        #[expect(clippy::disallowed_methods, reason = "a temporary folder, which no simulation has")]
+        let _ = std::fs::remove_dir_all(self.folder.path());
+    }
+}
