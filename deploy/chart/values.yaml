@@ -159,6 +159,25 @@ archive:
   # the latest state of its own installation from url. It may then repeat calls that it has forgotten.
   releaseCalls: false
 
+# Before an upgrade changes the nodes' image or command, a Job runs the new kinds over the archive. If it fails, the upgrade stops, and the
+# old release keeps serving. Helm waits for it, so give `helm upgrade` a --timeout.
+rehearse:
+  enabled: false
+  # The image of the running nodes, such as shop:1.4, for tools that render the chart without access to the cluster. Otherwise the chart finds it.
+  previousImage: ""
+  # New access for end users that is intended, by the names in the Job's log.
+  accept: []
+  # Stored kinds that the release drops on purpose.
+  removed: []
+  # A limit for the emptyDir that receives a copy of all data, such as 100Gi.
+  ephemeralSize: ""
+  resources:
+    requests:
+      cpu: 500m
+      memory: 1Gi
+    limits:
+      memory: 1Gi
+
 # Where pods have IPv6 addresses (first or only), set IPv6.
 ipFamily: IPv4
 

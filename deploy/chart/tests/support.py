@@ -53,6 +53,7 @@ class Cluster(http.server.BaseHTTPRequestHandler):
         kinds = {
             "v1": ["Secret", "ConfigMap", "Service", "Pod", "PersistentVolumeClaim"],
             "apps/v1": ["Deployment", "StatefulSet"],
+            "batch/v1": ["Job"],
             "policy/v1": ["PodDisruptionBudget"],
             "networking.k8s.io/v1": ["NetworkPolicy", "Ingress"],
         }
