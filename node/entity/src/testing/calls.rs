@@ -53,7 +53,12 @@ impl Runner {
     }
 
     pub(super) fn end_call(&mut self, place: usize, result: &CallResult, effects: &mut Effects) -> Result<(), Error> {
-        let Some((command, fields)) = self.calls.remove(place).1.answer else { return Ok(()) };
+        let (_, call) = self.calls.remove(place);
+        self.answer_call(call, result, effects)
+    }
+
+    pub(super) fn answer_call(&mut self, call: Call, result: &CallResult, effects: &mut Effects) -> Result<(), Error> {
+        let Some((command, fields)) = call.answer else { return Ok(()) };
         let message = Message::new(self.key.kind(), self.key.id(), command, result.added_to(&fields));
         self.receive(&self.key.clone(), &message, effects).map(drop)
     }

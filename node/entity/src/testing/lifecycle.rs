@@ -8,7 +8,7 @@ use super::runner::{Effects, Error, Runner, decode};
 use super::{Scenario, or_panic};
 use crate::erased::State;
 use crate::uniqueness::{Handling, Notice, Transition, ValueHash, WantedSince};
-use crate::{Entity, EntityKey, Message, Outcome, Start};
+use crate::{Answer, Entity, EntityKey, Message, Outcome, Start};
 
 /// The scenario's stand-in for the entities of unique values.
 #[derive(Default)]
@@ -80,7 +80,7 @@ impl<E: Entity> Scenario<E> {
 }
 
 impl Runner {
-    fn start(&mut self, start: Start, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn start(&mut self, start: Start, effects: &mut Effects) -> Result<(), Error> {
         if self.version == 0 {
             let body = serde_json::from_str(start.body).unwrap_or_else(|_| json!({}));
             self.execute(&decode(&*self.kind, start.command, &body)?, "", false, effects)?;
@@ -112,6 +112,7 @@ impl Runner {
         for message in messages.transpose()?.into_iter().flatten() {
             let find = |hash| fields.find(state, hash).or_else(|| fields.find(&self.state, hash));
             let value = ValueHash::of_id(&message.id).and_then(find);
+            effects.about_values.push(message.clone());
             if message.command == "claim" {
                 effects.claimed.extend(value);
                 self.claims.unanswered.push(message);
@@ -145,6 +146,29 @@ impl Runner {
             self.claims.notice = None;
         }
         Ok(true)
+    }
+
+    /// Runs any message of a world, where the entities of unique values are real. `details` are set for an answer.
+    pub(super) fn handle(
+        &mut self,
+        from: &EntityKey,
+        message: &Message,
+        details: Option<Answer>,
+        effects: &mut Effects,
+    ) -> Result<Outcome, Error> {
+        let tag = message.tag.as_ref().map(Value::to_string);
+        let notice = Notice::read(from.as_str(), &message.command, &message.body.to_string(), tag.as_deref());
+        if let (Some(notice), Some(fields)) = (notice, self.registry.unique_fields(self.key.kind())) {
+            let entity = (&self.key, self.exists.then_some(&self.state), self.version);
+            if let Handling::Instead { reply, messages } = fields.handle(notice, entity, &mut self.claims.since)? {
+                effects.about_values.extend(messages);
+                return Ok(Outcome::Accepted(reply.into()));
+            }
+        }
+        (self.claims.notice, self.answer) = (notice, details.map(Box::new));
+        let outcome = self.receive(from, message, effects);
+        self.claims.notice = None;
+        outcome
     }
 
     /// `None` without events.

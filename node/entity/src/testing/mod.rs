@@ -18,17 +18,21 @@
 //!     .then_no_timer();
 //! ```
 //!
-//! A scenario does not run other entities, and has no retention, idempotency keys or loop protection. [`Regions`] tests
-//! replicated kinds.
+//! A scenario does not run other entities, and has no retention, idempotency keys or loop protection. A [`World`] runs several
+//! entities, [`Explore`] generates the steps of both, and [`Regions`] tests replicated kinds.
 
 mod assertions;
 mod calls;
+mod explore;
 mod lifecycle;
 mod regions;
 mod runner;
+mod step;
 #[cfg(test)]
 mod tests;
 mod users;
+mod watch;
+mod world;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -41,7 +45,11 @@ use crate::{Entity, EntityKey, Happened, Message, Outcome, Registry, Timestamp, 
 use runner::{Effects, Runner};
 use users::Caller;
 
+#[doc(hidden)]
+pub use explore::parts;
+pub use explore::{Explore, Failure};
 pub use regions::Regions;
+pub use world::{Entities, World};
 
 /// The time at which every scenario starts: 2026-01-01T00:00:00Z.
 pub fn start() -> Timestamp {
@@ -70,7 +78,10 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn new(entity: E) -> Self {
         let registry = or_panic(Registry::new().add(entity));
-        let runner = Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start());
+        Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start()))
+    }
+
+    fn of(runner: Runner) -> Self {
         let step = "before the first step".to_owned();
         Self { runner, caller: Caller::trusted(""), step, effects: Effects::default(), entity: PhantomData }
     }
@@ -168,9 +179,7 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn when_deleted(self) -> Self {
         let caller = self.caller.clone();
-        self.run("after the deletion".to_owned(), |runner, effects| {
-            if runner.admit(&caller, None, effects)? { runner.delete(effects) } else { Ok(()) }
-        })
+        self.run("after the deletion".to_owned(), |runner, effects| runner.delete_for(&caller, effects))
     }
 
     /// The time on the scenario's clock.

@@ -13,11 +13,14 @@ use serde_json::{Value, json};
 
 use super::lifecycle::ValueClaims;
 use super::users::Caller;
+use super::watch::Watch;
+use super::world::network::answer_message;
 use crate::access::{RETIRED, RETIRED_DETAIL};
 use crate::ambient::Ambient;
 use crate::call::{Call, CallResult};
 use crate::erased::{self, Command, CommandError, Kind, STATE_BYTES_MAX, State, TIMER_INTERVAL_MIN, Verdict};
 use crate::json::has_same_content;
+use crate::system::unique::CHECK;
 use crate::violations::Violation;
 use crate::{Answer, Context, EntityKey, Message, Outcome, Registry, Timestamp};
 
@@ -43,15 +46,17 @@ pub(super) struct Runner {
     client: Option<Caller>,
     pub(super) claims: ValueClaims,
     /// The details of the answer that runs next.
-    answer: Option<Box<Answer>>,
+    pub(super) answer: Option<Box<Answer>>,
     /// Number of decisions so far. It seeds their random values, so these are the same in every run of a test.
-    decisions: u128,
+    pub(super) decisions: u128,
     /// Undelivered messages from the entity to itself, by time of delivery, and then in the order in which they were sent.
     own: BTreeMap<Timestamp, VecDeque<(Message, Option<Answer>)>>,
     /// Receivers, answer commands and tags of unanswered messages to other entities, oldest first.
-    unanswered: Vec<(EntityKey, String, Value)>,
+    pub(super) unanswered: Vec<(EntityKey, String, Value)>,
     /// Pending calls with their deadlines, oldest first.
     pub(super) calls: Vec<(Timestamp, Call)>,
+    /// Set in random tests and worlds.
+    pub(super) watch: Option<Watch>,
 }
 
 /// What one step of a scenario did.
@@ -62,6 +67,8 @@ pub(super) struct Effects {
     pub(super) calls: Vec<Call>,
     pub(super) claimed: Vec<Value>,
     pub(super) released: Vec<Value>,
+    /// The messages to the entities of unique values.
+    pub(super) about_values: Vec<Message>,
     pub(super) reply: Option<Bytes>,
     /// Refusals that the test has not checked yet.
     pub(super) refusals: VecDeque<Refusal>,
@@ -89,6 +96,8 @@ pub(super) enum Error {
     NotCalled { command: String, pending: Vec<String> },
     #[error("a node would park this command or put it off: {0}")]
     InvalidCall(String),
+    #[error("{rule}{detail}")]
+    Broken { rule: String, detail: String },
     #[error(
         "the timer and the entity's own messages ran more than {COMMANDS_MAX} commands; end the loop, or let less time pass"
     )]
@@ -118,6 +127,7 @@ impl Runner {
             own,
             unanswered,
             calls: Vec::new(),
+            watch: None,
         }
     }
 
@@ -197,7 +207,7 @@ impl Runner {
         };
         let (from, _, tag) = self.unanswered.remove(position);
         self.answer = Some(Box::new(Answer::new(tag, detail.to_owned())));
-        self.receive(&from, &self.answer_message(command, outcome), effects).map(drop)
+        self.receive(&from, &answer_message(&self.key, command, outcome), effects).map(drop)
     }
 
     /// Moves the clock, and runs the entity's own messages and its timer in the order of their times.
@@ -206,8 +216,7 @@ impl Runner {
         for _ in 0..=COMMANDS_MAX {
             let message_at = self.own.keys().next().copied();
             let deadline = self.next_deadline();
-            let times = message_at.into_iter().chain(self.timer).chain(deadline.map(|(at, _)| at));
-            let Some(next) = times.min().filter(|next| *next <= end) else {
+            let Some(next) = self.next_due().filter(|next| *next <= end) else {
                 self.now = end;
                 return Ok(());
             };
@@ -222,6 +231,18 @@ impl Runner {
             }
         }
         Err(Error::Loop)
+    }
+
+    /// The earliest time of the entity's own messages, its timer and its calls' deadlines.
+    pub(super) fn next_due(&self) -> Option<Timestamp> {
+        self.own
+            .keys()
+            .next()
+            .copied()
+            .into_iter()
+            .chain(self.timer)
+            .chain(self.next_deadline().map(|(at, _)| at))
+            .min()
     }
 
     pub(super) fn delete(&mut self, effects: &mut Effects) -> Result<(), Error> {
@@ -256,19 +277,15 @@ impl Runner {
         self.answer = details.map(Box::new);
         let outcome = self.receive(&self.key.clone(), &message, effects)?;
         if let Some(answer) = &message.answer {
-            let answer = self.answer_message(answer, &outcome);
-            let detail = match (&outcome, effects.refusals.back()) {
-                (Outcome::Rejected(_), Some(Refusal::Rejected { detail, .. })) => detail.clone(),
-                _ => String::new(),
-            };
-            let details = Answer::new(message.tag.unwrap_or_default(), detail);
+            let answer = answer_message(&self.key, answer, &outcome);
+            let details = Answer::new(message.tag.unwrap_or_default(), effects.detail_of(&outcome));
             self.own.entry(self.now).or_default().push_back((answer, Some(details)));
         }
         Ok(())
     }
 
     /// Runs the timer's command. Only an event sets the timer again.
-    fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn ring(&mut self, effects: &mut Effects) -> Result<(), Error> {
         self.timer = None;
         if let Some((_, command)) = self.kind.due(&self.state)? {
             self.execute(&command, "", false, effects)?;
@@ -341,7 +358,7 @@ impl Runner {
         self.history.extend_from_slice(events);
         self.exists = events.last().is_some_and(|last| !is_tombstone(&last.event_type));
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
-        Ok(())
+        self.check_watched(&again)
     }
 
     fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
@@ -367,7 +384,7 @@ impl Runner {
     fn check(&self, message: &Message) -> Result<(), Error> {
         let Message { kind, command, body, answer, .. } = message;
         let receivers = if kind == self.key.kind() { Some(&self.registry) } else { self.receivers.as_ref() };
-        if let Some(receivers) = receivers {
+        if let Some(receivers) = receivers.filter(|_| command != CHECK) {
             let cause = "there is no such kind".to_owned();
             let unknown = Error::Parked { kind: kind.clone(), command: command.clone(), cause };
             decode(&**receivers.get(kind).ok_or(unknown)?, command, body)?;
@@ -378,16 +395,20 @@ impl Runner {
         }
         Ok(())
     }
-
-    fn answer_message(&self, command: &str, outcome: &Outcome) -> Message {
-        Message::new(self.key.kind(), self.key.id(), command, json!({ "outcome": outcome })).if_exists()
-    }
 }
 
 impl Effects {
     pub(super) fn reject(&mut self, code: &'static str, detail: String) -> Outcome {
         self.refusals.push_back(Refusal::Rejected { code, detail });
         Outcome::Rejected(code.to_owned())
+    }
+
+    /// The text that the answer with the last command's outcome brings.
+    pub(super) fn detail_of(&self, outcome: &Outcome) -> String {
+        match (outcome, self.refusals.back()) {
+            (Outcome::Rejected(_), Some(Refusal::Rejected { detail, .. })) => detail.clone(),
+            _ => String::new(),
+        }
     }
 }
 

@@ -15,17 +15,33 @@ use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Standing};
 const FORBIDDEN: &str = "forbidden";
 
 /// The caller of a scenario's commands, deletions and reads.
-#[derive(Clone, Debug)]
-pub(super) struct Caller {
-    pub(super) principal: String,
-    pub(super) claims: Claims,
-    pub(super) roles: Roles,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub principal: String,
+    pub claims: Claims,
+    pub roles: Roles,
 }
 
 impl Caller {
     /// A caller with the role `write`, which needs no rule.
     pub(super) fn trusted(principal: &str) -> Self {
         Self { principal: principal.to_owned(), claims: Claims::default(), roles: Roles::named(["read", "write"]) }
+    }
+
+    /// An end user, who has only the role `use`.
+    pub(super) fn named(name: &str) -> Self {
+        Self { roles: Roles::named(["use"]), ..Self::trusted(&format!("jwt:{name}")) }
+    }
+
+    pub(super) fn claim_values(&self) -> Map<String, Value> {
+        serde_json::from_str(self.claims.as_json()).unwrap_or_default()
+    }
+
+    pub(super) fn add_claim(&mut self, name: &str, value: impl Serialize) -> Result<(), String> {
+        let mut claims = self.claim_values();
+        claims.insert(name.to_owned(), serde_json::to_value(value).map_err(|error| error.to_string())?);
+        self.claims = Claims::new(claims).map_err(|error| error.to_string())?;
+        Ok(())
     }
 
     fn user(&self) -> User<'_> {
@@ -38,7 +54,7 @@ impl<E: Entity> Scenario<E> {
     /// kind's [rules](Entity::ACCESS) apply to it. [`principal`](Self::principal) returns to a caller with `write`.
     #[must_use]
     pub fn as_user(mut self, name: &str) -> Self {
-        self.caller = Caller { roles: Roles::named(["use"]), ..Caller::trusted(&format!("jwt:{name}")) };
+        self.caller = Caller::named(name);
         self
     }
 
@@ -53,9 +69,7 @@ impl<E: Entity> Scenario<E> {
     #[must_use]
     #[track_caller]
     pub fn claim(mut self, name: &str, value: impl Serialize) -> Self {
-        let mut claims: Map<String, Value> = serde_json::from_str(self.caller.claims.as_json()).unwrap_or_default();
-        claims.insert(name.to_owned(), or_panic(serde_json::to_value(value)));
-        self.caller.claims = or_panic(Claims::new(claims));
+        or_panic(self.caller.add_claim(name, value));
         self
     }
 

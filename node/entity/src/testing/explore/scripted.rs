@@ -1,0 +1,233 @@
+//! Random tests and worlds with JSON for their settings and steps. `berth test` drives them from JavaScript, where their
+//! invariants are. Times are in milliseconds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::plan::Plan;
+use super::search::Finding;
+use super::shrink::Run;
+use super::subject::{Inner, Subject};
+use crate::testing::step::{Caller, Step};
+use crate::testing::watch::Invariant;
+use crate::testing::world::parse_key;
+use crate::testing::{Entities, start};
+use crate::{CallResult, Registry, name_of};
+
+/// A decision of a script takes longer than one in Rust.
+const SEQUENCES: usize = 128;
+
+/// Says whether the invariant with this number holds for these entities. An error is the text of an exception.
+pub type Judge = Arc<dyn Fn(usize, Value) -> Result<bool, String> + Send + Sync>;
+
+/// The counterpart of `Explore<World>` and of its world.
+#[derive(Debug)]
+pub struct Exploration {
+    plan: Plan,
+    /// Set by the first step.
+    world: Option<Subject>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Setting {
+    /// The kinds that clients send commands to.
+    Kinds(Vec<String>),
+    Invariant(String, usize),
+    InvariantAtRest(String, usize),
+    Ids(String, Vec<String>),
+    Given(String, String, Value),
+    Example(String, Value),
+    Exempt(String),
+    Without(String),
+    WithoutDeletions,
+    User(String, Map<String, Value>),
+    Response(String, u16, Value),
+    Sequences(usize),
+    Steps(usize),
+    Seed(u64),
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
+enum Request {
+    Command { entity: String, caller: User, command: String, body: Value },
+    Delete { entity: String, caller: User },
+    Start { entity: String },
+    MessageArrives { from: String, to: String, command: String, skipped: usize },
+    AllMessagesArrive,
+    TimerRings { entity: String },
+    CallEnds { entity: String, command: String, result: CallResult, skipped: usize },
+    ClockMoves { ms: f64 },
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum User {
+    Named { name: String, claims: Map<String, Value> },
+    Trusted { principal: String },
+}
+
+impl Exploration {
+    /// `settings` is an array with an element for each method that the test has called.
+    pub fn new(registry: Registry, settings: Value, judge: &Judge) -> Result<Self, String> {
+        let settings: Vec<Setting> =
+            serde_json::from_value(settings).map_err(|error| format!("a setting of explore is invalid: {error}"))?;
+        let mut plan = Plan::new(registry, None)?;
+        plan.sequences = SEQUENCES;
+        settings.into_iter().try_for_each(|setting| setting.apply(&mut plan, judge))?;
+        Ok(Self { plan, world: None })
+    }
+
+    /// Runs the search. An error is its report.
+    pub fn run(&mut self) -> Result<(), String> {
+        let searched = self.plan.read_seed().map_err(Finding::Mistake).and_then(|()| self.plan.search());
+        searched.map_err(|finding| finding.describe(&self.plan, instructions))
+    }
+
+    /// Takes a step in the world, or none if it is `null`. Returns the step's rejection, the time and the entities.
+    pub fn step(&mut self, step: Value) -> Result<Value, String> {
+        let request: Option<Request> =
+            serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
+        let world = match &mut self.world {
+            Some(world) => world,
+            none => none.insert(Subject::new(&self.plan, start())?),
+        };
+        let done = match request {
+            Some(request) => Some(world.take(&mut request.into_step()?).map_err(|stop| stop.to_string())?),
+            None => None,
+        };
+        let Inner::Many(network) = &world.0 else { unreachable!("the plan is about several kinds") };
+        let (rejection, now) = (done.and_then(|mut done| done.rejections.pop()), network.now.as_micros() / 1_000);
+        Ok(json!({ "rejection": rejection, "now": now, "entities": entities_json(&network.entities) }))
+    }
+}
+
+impl Setting {
+    fn apply(self, plan: &mut Plan, judge: &Judge) -> Result<(), String> {
+        let invariant = |name: &str, number| {
+            let judge = judge.clone();
+            Invariant::new(name, move |entities| judge(number, entities_json(entities)))
+        };
+        match self {
+            Self::Kinds(kinds) => {
+                kinds.iter().try_for_each(|kind| plan.check_kind(kind))?;
+                plan.commands.retain(|sent| kinds.contains(&sent.kind));
+            }
+            Self::Invariant(name, number) => plan.rules.invariants.push(invariant(&name, number)),
+            Self::InvariantAtRest(name, number) => plan.rules.invariants_at_rest.push(invariant(&name, number)),
+            Self::Ids(kind, ids) => plan.set_ids(&kind, ids)?,
+            Self::Given(entity, command, body) => plan.add_given(&entity, &command, body)?,
+            Self::Example(command, body) => plan.example(&command, &body)?,
+            Self::Exempt(command) => plan.exempt(&command)?,
+            Self::Without(command) => plan.without(&command)?,
+            Self::WithoutDeletions => plan.deletes = false,
+            Self::User(name, claims) => {
+                plan.add_user(&name)?;
+                claims.into_iter().try_for_each(|(name, value)| plan.add_claim(&name, value))?;
+            }
+            Self::Response(command, status, body) => plan.add_result(&command, CallResult::response(status, body))?,
+            Self::Sequences(count) => plan.sequences = count,
+            Self::Steps(count) => plan.steps = count,
+            Self::Seed(seed) => plan.seed = seed,
+        }
+        Ok(())
+    }
+}
+
+impl Request {
+    fn into_step(self) -> Result<Step, String> {
+        Ok(match self {
+            Self::Command { entity, caller, command, body } => {
+                let (to, caller) = (parse_key(&entity)?, caller.into_caller()?);
+                Step::Command { to, caller, name: command, body, copies: Vec::new() }
+            }
+            Self::Delete { entity, caller } => Step::Delete { to: parse_key(&entity)?, caller: caller.into_caller()? },
+            Self::Start { entity } => Step::Start(parse_key(&entity)?),
+            Self::MessageArrives { from, to, command, skipped } => {
+                Step::Deliver { from: parse_key(&from)?, to: parse_key(&to)?, command, skipped }
+            }
+            Self::AllMessagesArrive => Step::DeliverAll,
+            Self::TimerRings { entity } => Step::Ring(parse_key(&entity)?),
+            Self::CallEnds { entity, command, result, skipped } => {
+                Step::EndCall { of: parse_key(&entity)?, answer: command, result, skipped }
+            }
+            Self::ClockMoves { ms } => {
+                // Rounded, because a printed fraction of a millisecond must give its exact microseconds again.
+                let time =
+                    Duration::try_from_secs_f64(ms / 1e3).map_err(|_| format!("the clock cannot move by {ms} ms"))?;
+                Step::Wait(Duration::from_micros(u64::try_from((time.as_nanos() + 500) / 1_000).unwrap_or(u64::MAX)))
+            }
+        })
+    }
+}
+
+impl User {
+    fn into_caller(self) -> Result<Caller, String> {
+        match self {
+            Self::Trusted { principal } => Ok(Caller::trusted(&principal)),
+            Self::Named { name, claims } => {
+                let mut caller = Caller::named(&name);
+                claims.into_iter().try_for_each(|(name, value)| caller.add_claim(&name, value))?;
+                Ok(caller)
+            }
+        }
+    }
+}
+
+/// `{"states": [[kind, id, state]], "accepted": [[kind, id, command, body]]}`
+fn entities_json(entities: &Entities) -> Value {
+    let state = |(key, runner): (&crate::EntityKey, &crate::testing::runner::Runner)| {
+        Some(json!([key.kind(), key.id(), runner.state_value()?]))
+    };
+    let accepted = entities.accepted.iter().map(|(to, command, body)| json!([to.kind(), to.id(), command, body]));
+    let states: Value = entities.runners.iter().filter_map(state).collect();
+    json!({ "states": states, "accepted": accepted.collect::<Value>() })
+}
+
+/// The instructions that repeat a run in TypeScript.
+fn instructions(run: &Run) -> String {
+    let (mut lines, mut present) = (vec![".world()".to_owned()], &Caller::trusted(""));
+    for (step, rejections) in &run.steps {
+        if let Step::Command { caller, .. } | Step::Delete { caller, .. } = step
+            && caller != present
+        {
+            let (name, claims) = (json!(name_of(&caller.principal)), caller.claim_values());
+            lines.push(match caller.roles.contains("write") {
+                true => method("as", [json!(caller.principal)]),
+                false => method("asUser", [name].into_iter().chain((!claims.is_empty()).then(|| claims.into()))),
+            });
+            present = caller;
+        }
+        lines.push(step_line(step));
+        lines.extend(rejections.iter().map(|code| method("thenRejected", [json!(code)])));
+    }
+    let code: String = lines.iter().map(|line| format!("\n    {line}")).collect();
+    format!("To repeat them, put these lines in place of `.run();`\n{code};\n")
+}
+
+fn step_line(step: &Step) -> String {
+    let skipping = |count: &usize| if *count > 0 { method("skipping", [json!(count)]) } else { String::new() };
+    match step {
+        Step::Command { to, name, body, .. } => method("when", [json!(to.as_str()), json!(name), body.clone()]),
+        Step::Delete { to, .. } => method("whenDeleted", [json!(to.as_str())]),
+        Step::Start(key) => method("whenStarted", [json!(key.as_str())]),
+        Step::Wait(time) => format!(".whenClockMoves({})", time.as_micros() as f64 / 1e3),
+        Step::EndCall { of, answer, result, skipped } => {
+            skipping(skipped) + &method("whenCallEnds", [json!(of.as_str()), json!(answer), json!(result)])
+        }
+        Step::Deliver { from, to, command, skipped } => {
+            skipping(skipped) + &method("whenMessageArrives", [from.as_str(), to.as_str(), command].map(Value::from))
+        }
+        Step::DeliverAll => method("whenAllMessagesArrive", []),
+        Step::Ring(key) => method("whenTimerRings", [json!(key.as_str())]),
+        Step::Receive { .. } | Step::Answer { .. } => unreachable!("a world has no such steps"),
+    }
+}
+
+fn method(name: &str, arguments: impl IntoIterator<Item = Value>) -> String {
+    format!(".{name}({})", arguments.into_iter().map(|value| value.to_string()).collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,119 @@
+//! The entities of one sequence: those of a world, or the single one of a scenario.
+
+use serde_json::{Value, json};
+
+use super::plan::Plan;
+use crate::testing::runner::Runner;
+use crate::testing::step::{Done, Step, Stop};
+use crate::testing::watch::Watch;
+use crate::testing::world::network::Network;
+use crate::{EntityKey, Timestamp};
+
+pub(super) enum Inner {
+    One(Box<Runner>),
+    Many(Box<Network>),
+}
+
+pub struct Subject(pub(super) Inner);
+
+impl Subject {
+    /// The entities before the first generated step. Fails if a given command is not accepted.
+    pub fn new(plan: &Plan, now: Timestamp) -> Result<Self, String> {
+        let mut subject = Self(match plan.entity() {
+            Some(key) => {
+                let mut runner = Runner::new(plan.rules.registry.clone(), key, now);
+                runner.watch = Some(Watch::new(plan.own_invariants.clone()));
+                Inner::One(Box::new(runner))
+            }
+            None => Inner::Many(Box::new(Network::new(plan.rules.clone(), now))),
+        });
+        for step in &plan.given {
+            let Step::Command { to, name, .. } = step else { continue };
+            let failed = |cause| format!("the given command {name} to {to} fails: {cause}");
+            let done = subject.take(&mut step.clone()).map_err(|stop| failed(stop.to_string()))?;
+            done.rejections.first().map_or(Ok(()), |code| Err(failed(format!("it is rejected with {code}"))))?;
+        }
+        Ok(subject)
+    }
+
+    /// Takes a step, after bringing the copied values of its body up to date.
+    pub fn take(&mut self, step: &mut Step) -> Result<Done, Stop> {
+        if let Step::Command { body, copies, .. } = step {
+            for copied in copies {
+                let state = self.state(&copied.of).unwrap_or_default();
+                let value = state.pointer(&copied.from).filter(|value| value.is_string() || value.is_number());
+                if let Some((value, place)) = value.zip(body.pointer_mut(&copied.to)) {
+                    place.clone_from(value);
+                }
+            }
+        }
+        match &mut self.0 {
+            Inner::One(runner) => runner.take(step),
+            Inner::Many(network) => network.take(step),
+        }
+    }
+
+    pub fn now(&self) -> Timestamp {
+        match &self.0 {
+            Inner::One(runner) => runner.now,
+            Inner::Many(network) => network.now,
+        }
+    }
+
+    /// Sets the clock, for a comparison with an executor.
+    pub fn set_now(&mut self, now: Timestamp) {
+        match &mut self.0 {
+            Inner::One(runner) => runner.now = now,
+            Inner::Many(network) => network.now = now,
+        }
+    }
+
+    /// All that an executor must agree on: each entity that has events, and in a world the messages under way.
+    pub fn describe(&self) -> Value {
+        let entities = self.runners().filter(|runner| runner.version > 0).map(|runner| {
+            let calls: Vec<&str> = runner.call_answers().filter(|answer| !answer.is_empty()).collect();
+            let (version, state, timer) = (runner.version, runner.state_value(), runner.timer);
+            (runner.key.to_string(), json!({ "version": version, "state": state, "timer": timer, "calls": calls }))
+        });
+        let letters = match &self.0 {
+            Inner::One(_) => None,
+            Inner::Many(network) => Some(&network.letters),
+        };
+        let messages = letters.into_iter().flatten().map(|letter| {
+            let (message, details) = (&letter.message, letter.details.as_ref());
+            json!({
+                "from": letter.from.as_str(), "to": letter.to.as_str(), "command": message.command, "body": message.body,
+                "answer": message.answer, "at": message.at, "ifExists": message.if_exists,
+                "tag": details.map_or(message.tag.as_ref(), |details| Some(&details.tag)),
+                "detail": details.map(|details| &details.detail),
+            })
+        });
+        json!({ "entities": entities.collect::<Value>(), "messages": messages.collect::<Value>() })
+    }
+
+    pub(super) fn state(&self, key: &EntityKey) -> Option<Value> {
+        self.runners().find(|runner| runner.key == *key)?.state_value()
+    }
+
+    pub(super) fn runners(&self) -> impl Iterator<Item = &Runner> {
+        let (one, many) = match &self.0 {
+            Inner::One(runner) => (Some(&**runner), None),
+            Inner::Many(network) => (None, Some(network.entities.runners.values())),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
+    }
+
+    /// The number of decisions so far, as a measure of work.
+    pub(super) fn decisions(&self) -> usize {
+        match &self.0 {
+            Inner::One(runner) => runner.decisions as usize,
+            Inner::Many(network) => network.decisions,
+        }
+    }
+}
+
+impl std::fmt::Debug for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Subject({})", self.describe())
+    }
+}

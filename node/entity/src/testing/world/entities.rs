@@ -1,0 +1,62 @@
+//! The entities of a world, as its invariants read them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::Value;
+
+use crate::system::unique::UniqueValue;
+use crate::testing::runner::Runner;
+use crate::testing::watch::shown;
+use crate::{Entity, EntityKey};
+
+/// All entities of a [`World`](super::World) at one moment, and the commands that clients have had accepted so far.
+#[derive(Default)]
+pub struct Entities {
+    pub(in crate::testing) runners: BTreeMap<EntityKey, Runner>,
+    /// The receiver, name and body of each accepted command of a client, oldest first.
+    pub(in crate::testing) accepted: Vec<(EntityKey, String, Value)>,
+}
+
+impl Entities {
+    /// The ids and states of a kind's entities, ordered by id. Deleted ones are left out.
+    pub fn all<E: Entity>(&self) -> impl Iterator<Item = (&str, &E::State)> {
+        self.existing().filter(|runner| runner.key.kind() == E::KIND).map(|runner| {
+            (runner.key.id(), runner.state.get::<E>().expect("the registry has another type under this kind's name"))
+        })
+    }
+
+    /// The state of one entity; `None` if it does not exist.
+    pub fn get<E: Entity>(&self, id: &str) -> Option<&E::State> {
+        self.all::<E>().find(|(found, _)| *found == id).map(|(_, state)| state)
+    }
+
+    /// Like [`all`](Self::all), as JSON, for states whose fields are private.
+    pub fn json(&self, kind: &str) -> impl Iterator<Item = (&str, Value)> {
+        let runners = self.existing().filter(move |runner| runner.key.kind() == kind);
+        runners.filter_map(|runner| Some((runner.key.id(), runner.state_value()?)))
+    }
+
+    /// The receiver's id and the body of each such command that a client has had accepted, oldest first. Messages are not
+    /// listed, so this tells what has entered the system from outside.
+    pub fn accepted(&self, kind: &str, command: &str) -> impl Iterator<Item = (&str, &Value)> {
+        let matching = self.accepted.iter().filter(move |(to, name, _)| to.kind() == kind && name == command);
+        matching.map(|(to, _, body)| (to.id(), body))
+    }
+
+    /// Lists the states, each on a new line.
+    pub(super) fn show(&self) -> String {
+        let own = self.existing().filter(|runner| runner.key.kind() != UniqueValue::KIND);
+        own.filter_map(|runner| Some(format!("\n  {}: {}", runner.key, shown(&runner.state_value()?)))).collect()
+    }
+
+    fn existing(&self) -> impl Iterator<Item = &Runner> {
+        self.runners.values().filter(|runner| runner.exists)
+    }
+}
+
+impl fmt::Debug for Entities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Entities:{}", self.show())
+    }
+}

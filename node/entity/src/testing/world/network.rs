@@ -1,0 +1,260 @@
+//! Runs several entities, each on the runner of a scenario, and holds the messages between them until a step delivers them. It
+//! allows only orders that a cluster allows, works on erased kinds, and never panics.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::Entities;
+use crate::testing::runner::{Effects, Error, Runner};
+use crate::testing::step::{Done, Fault, Step, Stop};
+use crate::testing::watch::{Invariant, Watch};
+use crate::{Answer, CallResult, EntityKey, Message, Outcome, Registry, Timestamp};
+
+/// Limit on the messages of one [`Step::DeliverAll`], so that a loop fails its test instead of hanging.
+const MESSAGES_MAX: usize = 10_000;
+/// The time that each decision takes, because the times of a shard are strictly increasing.
+const TICK: Duration = Duration::from_micros(1);
+
+/// The kinds of a world and their invariants.
+#[derive(Clone, Debug)]
+pub struct Rules {
+    pub registry: Registry,
+    /// Checked after every change.
+    pub invariants: Vec<Invariant<Entities>>,
+    /// Checked whenever no message or call is under way.
+    pub invariants_at_rest: Vec<Invariant<Entities>>,
+}
+
+#[derive(Debug)]
+pub(in crate::testing) struct Network {
+    pub(in crate::testing) rules: Rules,
+    pub(in crate::testing) entities: Entities,
+    pub(in crate::testing) now: Timestamp,
+    /// In the order in which they were sent.
+    pub(in crate::testing) letters: VecDeque<Letter>,
+    /// The entries of `START` that have not run.
+    pub(in crate::testing) starts: Vec<EntityKey>,
+    pub(in crate::testing) decisions: usize,
+    /// True once the invariants at rest have been checked.
+    pub(in crate::testing) has_rested: bool,
+    /// True if the entities have changed since the last check of the invariants, and of those at rest.
+    is_unchecked: [bool; 2],
+}
+
+/// A message that is under way.
+#[derive(Debug)]
+pub(in crate::testing) struct Letter {
+    pub(in crate::testing) from: EntityKey,
+    pub(in crate::testing) to: EntityKey,
+    pub(in crate::testing) message: Message,
+    /// Set if it is an answer.
+    pub(in crate::testing) details: Option<Answer>,
+    /// Set if its time was in the future when it was sent. Such a message holds up no other.
+    pub(in crate::testing) postponed: Option<Timestamp>,
+}
+
+impl Network {
+    pub(in crate::testing) fn new(rules: Rules, now: Timestamp) -> Self {
+        let kinds = rules.registry.iter().filter(|kind| !kind.is_replicated());
+        let starts = kinds.flat_map(|kind| kind.start().iter().flat_map(|start| EntityKey::new(kind.name(), start.id)));
+        let (starts, entities) = (starts.collect(), Entities::default());
+        let letters = VecDeque::new();
+        Self { rules, entities, now, letters, starts, decisions: 0, has_rested: false, is_unchecked: [false; 2] }
+    }
+
+    pub(in crate::testing) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
+        match step {
+            Step::Command { to, caller, name, body, .. } => {
+                let ((), effects) = self.decide(to, |runner, effects| runner.request(name, body, caller, effects))?;
+                let done = Done::of(&effects)?;
+                if done.rejections.is_empty() {
+                    self.entities.accepted.push((to.clone(), name.clone(), body.clone()));
+                    self.is_unchecked = [true; 2];
+                }
+                return self.conclude(to, effects).map(|()| done);
+            }
+            Step::Delete { to, caller } => {
+                let ((), effects) = self.decide(to, |runner, effects| runner.delete_for(caller, effects))?;
+                let done = Done::of(&effects)?;
+                return self.conclude(to, effects).map(|()| done);
+            }
+            Step::Start(key) => self.start(key),
+            Step::Wait(duration) => {
+                self.now = self.now + *duration;
+                Ok(())
+            }
+            Step::EndCall { of, answer, result, skipped } => self.end_call(of, answer, result, *skipped),
+            Step::Deliver { .. } => {
+                let found = self.deliveries().into_iter().find(|(_, possible)| possible == step);
+                self.deliver(found.ok_or_else(|| self.undeliverable())?.0)
+            }
+            Step::DeliverAll => self.deliver_all(),
+            Step::Ring(key) => self.ring(key),
+            Step::Receive { .. } | Step::Answer { .. } => impossible("only a scenario takes this step".to_owned()),
+        }?;
+        Ok(Done::default())
+    }
+
+    /// The places of the messages that can arrive next, with their steps. Between two entities, no message overtakes an earlier
+    /// one, unless that is postponed.
+    pub(in crate::testing) fn deliveries(&self) -> Vec<(usize, Step)> {
+        let (mut blocked, mut postponed, mut deliveries) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (place, Letter { from, to, message, postponed: at, .. }) in self.letters.iter().enumerate() {
+            if blocked.contains(&(from, to)) {
+                continue;
+            }
+            let name = (from, to, &message.command);
+            let skipped = postponed.iter().filter(|earlier| **earlier == name).count();
+            let command = message.command.clone();
+            deliveries.push((place, Step::Deliver { from: from.clone(), to: to.clone(), command, skipped }));
+            match at {
+                Some(_) => postponed.push(name),
+                None => drop(blocked.insert((from, to))),
+            }
+        }
+        deliveries
+    }
+
+    /// True if nothing is under way. Timers may be set.
+    pub(in crate::testing) fn is_at_rest(&self) -> bool {
+        let mut answers = self.entities.runners.values().flat_map(Runner::call_answers);
+        self.letters.is_empty() && self.starts.is_empty() && answers.all(str::is_empty)
+    }
+
+    fn start(&mut self, key: &EntityKey) -> Result<(), Stop> {
+        let Some(place) = self.starts.iter().position(|start| start == key) else {
+            return impossible(format!("START does not list {key}, or it has run already"));
+        };
+        self.starts.remove(place);
+        let ((), effects) = self.decide(key, |runner, effects| runner.start_listed(key.id(), effects))?;
+        self.conclude(key, effects)
+    }
+
+    fn ring(&mut self, key: &EntityKey) -> Result<(), Stop> {
+        let Some(at) = self.entities.runners.get(key).and_then(|runner| runner.timer) else {
+            return impossible(format!("the timer of {key} is not set"));
+        };
+        self.now = self.now.max(at);
+        let ((), effects) = self.decide(key, Runner::ring)?;
+        self.conclude(key, effects)
+    }
+
+    fn end_call(&mut self, key: &EntityKey, answer: &str, result: &CallResult, skipped: usize) -> Result<(), Stop> {
+        let runner = self.runner(key)?;
+        let place = runner.call_place(answer, skipped)?;
+        let (deadline, call) = runner.calls.remove(place);
+        if !matches!(result, CallResult::Response { .. }) {
+            self.now = self.now.max(deadline);
+        }
+        let ((), effects) = self.decide(key, |runner, effects| runner.answer_call(call, result, effects))?;
+        self.conclude(key, effects)
+    }
+
+    fn deliver_all(&mut self) -> Result<(), Stop> {
+        self.starts.clone().iter().try_for_each(|key| self.start(key))?;
+        let mut delivered = 0;
+        while let Some(place) = self.letters.iter().position(|letter| letter.postponed.is_none_or(|at| at <= self.now))
+        {
+            if delivered + self.letters.len() > MESSAGES_MAX {
+                let Letter { from, to, message, .. } = &self.letters[place];
+                let next = format!("the next is {} from {from} to {to}", message.command);
+                let text = format!("more than {MESSAGES_MAX} messages follow each other, as in a loop; {next}");
+                return Err(Stop::Fault(Fault { cause: "loop".to_owned(), text }));
+            }
+            self.deliver(place)?;
+            delivered += 1;
+        }
+        Ok(())
+    }
+
+    fn deliver(&mut self, place: usize) -> Result<(), Stop> {
+        let Some(Letter { from, to, message, details, postponed }) = self.letters.remove(place) else { return Ok(()) };
+        self.now = self.now.max(postponed.unwrap_or_default());
+        let (outcome, effects) =
+            self.decide(&to, |runner, effects| runner.handle(&from, &message, details, effects))?;
+        if let Some(answer) = message.answer {
+            let details = Some(Answer::new(message.tag.unwrap_or_default(), effects.detail_of(&outcome)));
+            let message = answer_message(&from, &answer, &outcome);
+            self.letters.push_back(Letter { from: to.clone(), to: from, message, details, postponed: None });
+        }
+        self.conclude(&to, effects)
+    }
+
+    /// Runs one decision of an entity at the present time.
+    fn decide<T>(
+        &mut self,
+        key: &EntityKey,
+        action: impl FnOnce(&mut Runner, &mut Effects) -> Result<T, Error>,
+    ) -> Result<(T, Effects), Stop> {
+        let (now, mut effects) = (self.now, Effects::default());
+        let runner = self.runner(key)?;
+        runner.now = now;
+        // Nobody learns when a call without an answering command ends, so it may take all its time.
+        runner.calls.retain(|(deadline, call)| call.answer.is_some() || *deadline >= now);
+        let version = runner.version;
+        let result = action(runner, &mut effects).map_err(|error| Stop::of(key, &error))?;
+        if runner.version > version {
+            self.is_unchecked = [true; 2];
+        }
+        Ok((result, effects))
+    }
+
+    /// Sends the messages of a decision, and checks the invariants.
+    fn conclude(&mut self, from: &EntityKey, effects: Effects) -> Result<(), Stop> {
+        for message in effects.messages.into_iter().chain(effects.about_values) {
+            let Ok(to) = EntityKey::new(&message.kind, &message.id) else { continue };
+            let postponed = message.at.filter(|at| *at > self.now);
+            self.letters.push_back(Letter { from: from.clone(), to, message, details: None, postponed });
+        }
+        (self.now, self.decisions) = (self.now + TICK, self.decisions + 1);
+        let is_changed = std::mem::take(&mut self.is_unchecked[0]);
+        let is_at_rest = self.is_at_rest() && std::mem::take(&mut self.is_unchecked[1]);
+        self.has_rested |= is_at_rest && !self.entities.accepted.is_empty();
+        let at_rest = self.rules.invariants_at_rest.iter().filter(|_| is_at_rest);
+        for invariant in self.rules.invariants.iter().filter(|_| is_changed).chain(at_rest) {
+            if let Err(Error::Broken { rule, detail }) = invariant.check(&self.entities, || self.entities.show()) {
+                return Err(Stop::Fault(Fault { text: format!("{rule}{detail}"), cause: rule }));
+            }
+        }
+        Ok(())
+    }
+
+    fn runner(&mut self, key: &EntityKey) -> Result<&mut Runner, Stop> {
+        let registry = &self.rules.registry;
+        match registry.get(key.kind()) {
+            None => return impossible(format!("the registry has no kind {}", key.kind())),
+            Some(kind) if kind.is_replicated() => {
+                let text = format!("{key}: a world runs no replicated kinds; leave out the commands that reach it");
+                return Err(Stop::Fault(Fault { cause: "replicated".to_owned(), text }));
+            }
+            Some(_) => {}
+        }
+        Ok(self.entities.runners.entry(key.clone()).or_insert_with(|| {
+            let mut runner = Runner::new(registry.clone(), key.clone(), self.now);
+            (runner.receivers, runner.watch) = (Some(registry.clone()), Some(Watch::new(Vec::new())));
+            // Each entity gets random values of its own.
+            runner.decisions = u128::from(key.hash64()) << 64;
+            runner
+        }))
+    }
+
+    fn undeliverable(&self) -> Stop {
+        let show = |(place, _): (usize, Step)| {
+            let Letter { from, to, message, .. } = &self.letters[place];
+            format!("{} from {from} to {to}", message.command)
+        };
+        let next: Vec<_> = self.deliveries().into_iter().map(show).collect();
+        Stop::Impossible(format!("no such message can arrive now; these can: [{}]", next.join(", ")))
+    }
+}
+
+/// The message that brings an outcome to the entity that has asked for it.
+pub(in crate::testing) fn answer_message(to: &EntityKey, command: &str, outcome: &Outcome) -> Message {
+    Message::new(to.kind(), to.id(), command, json!({ "outcome": outcome })).if_exists()
+}
+
+fn impossible<T>(text: String) -> Result<T, Stop> {
+    Err(Stop::Impossible(text))
+}
