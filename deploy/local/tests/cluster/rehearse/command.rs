@@ -43,7 +43,7 @@ async fn earlier_archives_pass_unless_they_are_damaged() {
         if Path::new(&key).exists() {
             arguments.extend(["--key-file", &key]);
         }
-        expect(&arguments, 0, "Passed: 0 errors, 0 to review and 0 notes, in 2 entities").await;
+        expect(&arguments, 0, "document: 1 entity, state version 0 as before").await;
     }
     let folder = sample("archives/a866063");
     let archive = path(&folder, "a");

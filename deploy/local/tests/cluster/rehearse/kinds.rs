@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use berth_node::entity::kinds::{Reminder, reminder};
 use berth_node::entity::{Allow, Call, CallResult, Context, Decision, Due, Entity, Message, Outcome, Retention, Who};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -109,6 +110,7 @@ impl Entity for Writer {
     const KIND: &'static str = "counter";
     const RETENTION: Retention = Retention::Last(2500);
     const ENDPOINTS: &'static [&'static str] = &["bank"];
+    const INTERNAL: &'static [&'static str] = &["called"];
     type State = State;
     type Command = Command;
     type Event = Event;
@@ -168,5 +170,31 @@ impl<const CHANGE: u8, C: Commands, E: Events> Entity for Counter<CHANGE, C, E> 
 
     fn upcast_state(_: u32, state: &Value) -> Option<State> {
         (CHANGE == RAISED).then(|| State { value: 2 * state["value"].as_i64().unwrap(), padding: String::new() })
+    }
+}
+
+/// A `reminder` that rings in another year than 2200.
+pub(super) struct Moved<const IS_LATER: bool>;
+
+impl<const IS_LATER: bool> Entity for Moved<IS_LATER> {
+    const KIND: &'static str = "reminder";
+    const INTERNAL: &'static [&'static str] = Reminder::INTERNAL;
+    type State = reminder::State;
+    type Command = reminder::Command;
+    type Event = reminder::Event;
+    type Reply = ();
+    type Rejection = Infallible;
+
+    fn decide(&self, _: &Self::State, _: &Self::Command, _: &Context<'_>) -> Result<Decision<Self::Event>, Infallible> {
+        panic!("a rehearsal decides nothing")
+    }
+
+    fn evolve(state: &mut Self::State, event: &Self::Event) {
+        Reminder::evolve(state, event);
+    }
+
+    fn due(state: &Self::State) -> Option<Due<Self::Command>> {
+        let time = if IS_LATER { "2201-01-01T00:00:00Z" } else { "2199-01-01T00:00:00Z" };
+        state.due_at.map(|_| Due::at(time.parse().unwrap(), reminder::Command::Ring))
     }
 }

@@ -124,6 +124,7 @@ async fn faults_are_named_and_nothing_is_touched() {
     unchanged_kinds_pass(&data).await;
     unreadable_data_fails(&data).await;
     other_states_need_a_version(&data).await;
+    only_earlier_timers_are_missed(&data).await;
     parked_messages_fail(&data).await;
     new_access_needs_acceptance(&data).await;
     assert!(files(data.0.path()) == before);
@@ -185,6 +186,13 @@ async fn other_states_need_a_version(data: &Data) {
     expect(&data.compared(), changed::<RAISED>(), Verdict::Passed, lines).await;
 }
 
+async fn only_earlier_timers_are_missed(data: &Data) {
+    let arguments = Arguments { kind: vec!["reminder".to_owned()], against_config: None, ..data.compared() };
+    let (earlier, later) = (Registry::new().add(kinds::Moved::<false>), Registry::new().add(kinds::Moved::<true>));
+    expect(&arguments, earlier.unwrap(), Verdict::Failed, &[&["timer would be missed", "(reminder/set)"]]).await;
+    expect(&arguments, later.unwrap(), Verdict::Passed, &[&["note", "the timer moves (reminder/set)"]]).await;
+}
+
 async fn parked_messages_fail(data: &Data) {
     let lines: &[&[&str]] = &[
         &[r#"1 message: the message "add" would be parked: its body lacks the field "reason""#, "counter/later"],
@@ -228,4 +236,18 @@ async fn new_access_needs_acceptance(data: &Data) {
     )
     .await;
     expect(&accept(&["counter"]), changed::<SHOWS>(), Verdict::Passed, &[&["note", "which is accepted"]]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_shards_are_named() {
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let data: Vec<PathBuf> = folders.iter().map(|folder| folder.path().to_owned()).collect();
+    let mut cluster = TestCluster::nodes(2).shards(2).configure(|config| config.cluster.replicas = 1).build();
+    cluster.machines.iter_mut().zip(&data).for_each(|(machine, folder)| machine.directory = Some(folder.clone()));
+    cluster.start().await;
+    cluster.shutdown().await;
+    let one = Arguments { data: data[..1].to_vec(), ..Arguments::default() };
+    expect(&one, Registry::new(), Verdict::Incomplete, &[&["Not checked: shard ", " of 2, which these folders lack"]])
+        .await;
+    expect(&Arguments { data, ..one }, Registry::new(), Verdict::Passed, &[]).await;
 }
