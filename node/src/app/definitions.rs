@@ -20,7 +20,7 @@ use crate::shard::kinds::{ConfiguredIndex, Program};
 const RUNTIMES_MIN: usize = 2;
 
 /// Fails if the settings or a reaction name a kind or a field that the program does not have. With scripts, settings wait for their kinds.
-pub(super) fn declare(config: &Config, mut registry: Registry) -> Result<Program, Error> {
+pub(crate) fn declare(config: &Config, mut registry: Registry) -> Result<Program, Error> {
     // Consumer groups and the ledgers of imports come with the feed, in every program.
     if !config.feed.kinds.is_empty() && registry.get(Consumer::KIND).is_none() {
         registry = registry.add(Consumer::with_planted_bug(|| planted::is(Bug::StaleSyncMovesCursor)))?;
