@@ -2,6 +2,7 @@
 
 import { objectOf, pathOf, sleep } from "./call.js";
 import { RefusedError, isolate } from "./errors.js";
+import { stringifyJson } from "./json.js";
 import { Failure } from "./retry.js";
 import { Recovery, listen, readStream } from "./stream.js";
 
@@ -23,7 +24,16 @@ import { Recovery, listen, readStream } from "./stream.js";
  * @property {string} [text] The message that `newest` came in.
  * @property {Parameters<Watcher["report"]>} [status] Connected only from a state or a result until the next outage.
  * @property {number} [staleIn] The number of the request that last reported it as stale, until its next state.
+ * @property {number} addedIn The number of the request that was open when it was added. That one may still send an old state.
+ * @property {OwnWrite} [own]
  */
+/**
+ * @typedef {object} OwnWrite A write of this client that the stream has not reached yet.
+ * @property {number} version
+ * @property {number} request The number of the request that was open when it was acknowledged. Later ones include it.
+ * @property {ReturnType<typeof setTimeout>} timer
+ */
+/** @typedef {import("./index.js").Update} Update */
 
 /** The most entities and queries that a gateway serves in one stream. */
 const ENTITIES_MAX = 256;
@@ -33,6 +43,8 @@ const REOPEN_GAP_MS = 200;
 /** The pause between two rounds of polled queries, and the time after which the gateway is asked to watch them again. */
 const POLL_PAUSE_MS = 2000;
 const POLLING_MS = 60_000;
+/** A stream that has not reached an own write after this time is opened again, because a recovery may have lost the write. */
+const CATCH_UP_MS = 5000;
 const STALE = "the gateway cannot read the entity, so its state may be out of date";
 
 /** Without entries it has no connection and no timer. */
@@ -73,7 +85,7 @@ export class Channel {
    */
   add(subject, watcher) {
     const key = keyOf(subject);
-    const entry = this.#entries.get(key) ?? { subject, name: String((this.#names += 1)), watchers: new Set() };
+    const entry = this.#entries.get(key) ?? { subject, name: String((this.#names += 1)), watchers: new Set(), addedIn: this.#requests };
     if (this.#entries.has(key)) {
       // The gateway will not repeat what the other watchers have been told.
       queueMicrotask(() => tell(entry, watcher));
@@ -88,6 +100,30 @@ export class Channel {
       this.#forget(entry);
       this.#changed();
     };
+  }
+
+  /**
+   * Returns true if the entity is watched here, and its watchers have not seen this version.
+   * @param {{ kind: string, id: string, version: number }} written
+   */
+  lacks(written) {
+    const entry = this.#entries.get(keyOf(written));
+    return entry !== undefined && written.version > Math.max(entry.newest?.version ?? 0, entry.own?.version ?? 0);
+  }
+
+  /**
+   * Shows an acknowledged write ahead of the stream, whose older states are then dropped.
+   * @param {Update} update
+   */
+  show(update) {
+    if (!this.lacks(update)) return;
+    const entry = /** @type {Entry} */ (this.#entries.get(keyOf(update)));
+    clearTimeout(entry.own?.timer);
+    entry.own = { version: update.version, request: this.#requests, timer: setTimeout(() => this.#changed(), CATCH_UP_MS) };
+    // To a caller who may not read it, the entity stays at version 0.
+    if (!update.exists && entry.newest?.exists === false) return;
+    [entry.newest, entry.text] = [update, undefined];
+    entry.watchers.forEach((watcher) => tell(entry, watcher));
   }
 
   #queries() {
@@ -137,10 +173,10 @@ export class Channel {
   #request() {
     this.#requests += 1;
     const [entities, queries] = /** @type {object[][]} */ ([[], []]);
-    for (const { subject, name, newest, status } of this.#streamed()) {
+    for (const { subject, name, newest, status, own } of this.#streamed()) {
       if (subject.call) queries.push({ name, path: pathOf(subject.call, this.#transport.session.isWhole) });
-      // After an outage the version is left out, because a recovery may have reused it.
-      else entities.push({ ...subject, version: status?.[0] ? newest.version : undefined });
+      // After an outage or an own write the version is left out, because a recovery may have reused it.
+      else entities.push({ ...subject, version: status?.[0] && !own ? newest.version : undefined });
     }
     return { method: "POST", path: ["watch"], body: JSON.stringify(queries.length > 0 ? { entities, queries } : { entities }) };
   }
@@ -150,7 +186,7 @@ export class Channel {
     const message = objectOf(data, "id", "query");
     const { kind, id, query, version, state, result, stale, cause, problem } = message;
     const entry = query === undefined ? this.#entries.get(keyOf({ kind, id })) : this.#queries().find(({ name }) => name === query);
-    if (entry === undefined) return;
+    if (entry === undefined || (query === undefined && entry.addedIn === this.#requests)) return;
     if (problem) {
       this.#end([entry], new RefusedError(problem));
       return;
@@ -163,11 +199,14 @@ export class Channel {
       if (this.#streamed().every(({ staleIn }) => staleIn === this.#requests)) throw failure;
       return;
     }
-    if (data !== entry.text) {
-      entry.text = data;
+    const isBehind = entry.own?.request === this.#requests && version < entry.own.version;
+    if (!isBehind && data !== entry.text) {
       // The newest message counts even if its version is lower, as after a restore from a backup.
-      entry.newest = result ?? ("state" in message ? { kind, id, version, exists: true, state } : { kind, id, version, exists: false });
+      const newest = result ?? ("state" in message ? { kind, id, version, exists: true, state } : { kind, id, version, exists: false });
+      if (!entry.own || stringifyJson(newest) !== stringifyJson(entry.newest)) entry.newest = newest;
+      entry.text = data;
     }
+    if (!isBehind) dropOwnWrite(entry);
     setStatus(entry, true);
   }
 
@@ -210,9 +249,16 @@ export class Channel {
 
   /** @param {Entry} entry */
   #forget(entry) {
+    dropOwnWrite(entry);
     const key = keyOf(entry.subject);
     if (this.#entries.get(key) === entry) this.#entries.delete(key);
   }
+}
+
+/** @param {Entry} entry */
+function dropOwnWrite(entry) {
+  clearTimeout(entry.own?.timer);
+  entry.own = undefined;
 }
 
 /**

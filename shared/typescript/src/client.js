@@ -35,7 +35,7 @@ export function connect(options) {
   /** @type {import("./index.js").Client} */
   const client = {
     entity,
-    createEntity: (kind, command, body, how) => create(transport, kind, command, body, how),
+    createEntity: (kind, command, body, how) => create(transport, watches, kind, command, body, how),
     async kinds(limits = {}) {
       checkOptions(limits, CALL_OPTIONS);
       return objectOf((await transport.call({ method: "GET", path: ["kinds"] }, limits)).text, "kinds").kinds;

@@ -8,6 +8,7 @@ import { FOLLOW_OPTIONS, poll } from "./stream.js";
 
 /** @typedef {import("./call.js").Call} Call */
 /** @typedef {import("./call.js").Transport} Transport */
+/** @typedef {import("./watch.js").Watches} Watches */
 /** @typedef {import("./index.js").EntityMethods} EntityMethods */
 /** @typedef {import("./index.js").WriteOptions} WriteOptions */
 /** @typedef {import("./index.js").CommandOptions} CommandOptions */
@@ -17,7 +18,7 @@ const ID_BYTES_MAX = 512;
 
 /**
  * @param {Transport} transport
- * @param {import("./watch.js").Watches} watches
+ * @param {Watches} watches
  * @param {string} kind
  * @param {string} id
  * @returns {EntityMethods}
@@ -27,8 +28,16 @@ export function entityOf(transport, watches, kind, id) {
   return {
     kind,
     id,
-    execute: (command, body, options = {}) => execute(transport, path, command, body, options),
-    delete: (options = {}) => remove(transport, path, options),
+    async execute(command, body, options = {}) {
+      const result = await execute(transport, path, command, body, options);
+      if (result.ok) await showWrite(transport, watches, { kind, id, ...result }, options);
+      return result;
+    },
+    async delete(options = {}) {
+      const written = await remove(transport, path, options);
+      watches.show({ kind, id, version: written.version, exists: false });
+      return written;
+    },
     async get(options = {}) {
       checkOptions(options, [...READ_OPTIONS, "version", "at", "until"]);
       const query = [...Object.entries({ version: options.version, at: timeText(options.at) }), ...conditions(options.until, "until")];
@@ -62,16 +71,40 @@ async function execute(transport, path, command, body, options) {
 
 /**
  * @param {Transport} transport
+ * @param {Watches} watches
  * @param {string} kind
  * @param {string} command
  * @param {unknown} body
  * @param {import("./index.js").CreateOptions} [options]
  * @returns {Promise<any>}
  */
-export async function create(transport, kind, command, body, options = {}) {
+export async function create(transport, watches, kind, command, body, options = {}) {
   checkOptions(options, [...CALL_OPTIONS, "idempotencyKey", "prefix", "until"]);
   const query = Object.entries({ command: checkName("command", command), prefix: options.prefix });
-  return send(transport, { path: ["entities", checkName("kind", kind)], query }, body, options);
+  const result = await send(transport, { path: ["entities", checkName("kind", kind)], query }, body, options);
+  if (result.ok) await showWrite(transport, watches, { kind, .../** @type {typeof result & { id: string }} */ (result) }, options);
+  return result;
+}
+
+/**
+ * Brings the entity's watches up to an accepted command. The answer lacks the state if it is replayed, if the command has deleted
+ * the entity, or if the caller may not read it. A read then tells which.
+ * @param {Transport} transport
+ * @param {Watches} watches
+ * @param {{ kind: string, id: string, version: number, state?: unknown }} written
+ * @param {import("./index.js").CallOptions} options
+ */
+async function showWrite(transport, watches, { kind, id, version, state }, { signal, attemptMs = transport.attemptMs }) {
+  if (!watches.lack({ kind, id, version })) return;
+  let found = { version, state };
+  try {
+    const limits = { signal, attemptMs, deadlineMs: attemptMs };
+    if (state === undefined) found = await read(transport, { method: "GET", path: ["entities", kind, id] }, limits, "version");
+  } catch {
+    // The command has succeeded all the same, and the stream will bring its state.
+    return;
+  }
+  watches.show(found ? { kind, id, version: found.version, exists: true, state: found.state } : { kind, id, version, exists: false });
 }
 
 /**

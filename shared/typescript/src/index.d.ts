@@ -35,6 +35,8 @@ export interface Options {
 export interface KindShape {
   state: unknown;
   reply: unknown;
+  /** The reasons with which the kind rejects commands, if it lists them. */
+  rejections?: string;
   /** The body of each command. */
   commands: object;
   /** The data of each type of event. */
@@ -59,6 +61,7 @@ export interface KindDescription {
   kind: string;
   state: JsonSchema;
   reply: JsonSchema;
+  rejections?: string[];
   commands: Record<string, JsonSchema>;
   events: Record<string, JsonSchema>;
 }
@@ -74,33 +77,43 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
   /** Names an entity. Nothing is sent. The same names give the same object. */
   entity<Name extends keyof Kinds & string>(kind: Name, id: string): Entity<Kinds[Name]>;
   /** Creates an entity with a first command. The result has the generated id, which all attempts share. */
-  createEntity<Name extends keyof Kinds & string, Command extends keyof Kinds[Name]["commands"] & string>(
+  createEntity<
+    Name extends keyof Kinds & string,
+    Command extends keyof Kinds[Name]["commands"] & string,
+    Until extends string = string,
+  >(
     kind: Name,
     command: Command,
     body: Kinds[Name]["commands"][Command],
-    options?: CreateOptions,
-  ): Promise<(Accepted<Kinds[Name]> & { id: string }) | Rejected>;
+    options?: CreateOptions<FieldOf<Kinds, Name, Until>>,
+  ): Promise<(Accepted<Kinds[Name]> & { id: string }) | Rejected<Reason<Kinds[Name]>>>;
   /** Describes the kinds that the caller may see. */
   kinds(options?: CallOptions): Promise<KindDescription[]>;
   /** Reads one page of a listing, or of a query if there is `where` or `order`. */
-  query<Name extends keyof Kinds & string>(kind: Name, query?: Query & ReadOptions): Promise<Page<Kinds[Name]>>;
-  /** Reads all pages of a listing or query. */
-  queryAll<Name extends keyof Kinds & string>(
+  query<Name extends keyof Kinds & string, Where extends string = string, Order extends string = string>(
     kind: Name,
-    query?: Query & ReadOptions,
+    query?: Query<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>> & ReadOptions,
+  ): Promise<Page<Kinds[Name]>>;
+  /** Reads all pages of a listing or query. */
+  queryAll<Name extends keyof Kinds & string, Where extends string = string, Order extends string = string>(
+    kind: Name,
+    query?: Query<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>> & ReadOptions,
   ): AsyncGenerator<Listed<Kinds[Name]>, void>;
   /** Reports the first page of a query whenever it changes. It shares the connection of watches. */
-  watchQuery<Name extends keyof Kinds & string>(
+  watchQuery<Name extends keyof Kinds & string, Where extends string = string, Order extends string = string>(
     kind: Name,
-    query: Omit<Query, "cursor" | "prefix">,
+    query: LiveQuery<FieldOf<Kinds, Name, Where>, OrderOf<Kinds, Name, Order>>,
     listener: (page: Page<Kinds[Name]>) => void,
     options?: WatchOptions,
   ): Stop;
-  totals(kind: keyof Kinds & string, query?: TotalsQuery & ReadOptions): Promise<Totals>;
+  totals<Name extends keyof Kinds & string, Named extends string = string>(
+    kind: Name,
+    query?: TotalsQuery<FieldOf<Kinds, Name, Named>> & ReadOptions,
+  ): Promise<Totals>;
   /** Reports totals whenever they change. They share the connection of watches. */
-  watchTotals(
-    kind: keyof Kinds & string,
-    query: TotalsQuery,
+  watchTotals<Name extends keyof Kinds & string, Named extends string = string>(
+    kind: Name,
+    query: TotalsQuery<FieldOf<Kinds, Name, Named>>,
     listener: (totals: Totals) => void,
     options?: WatchOptions,
   ): Stop;
@@ -120,8 +133,8 @@ export interface Client<Kinds extends KindsShape<Kinds> = AnyKinds> {
 
 /** An entity, with a shortcut for each command: `cart.addItem(body)` is `cart.execute("add-item", body)`. */
 export type Entity<Kind extends KindShape = AnyKind> = EntityMethods<Kind> & {
-  [Name in keyof Kind["commands"] & string as Shortcut<Name, keyof EntityMethods<Kind>>]: (
-    ...rest: CommandArguments<Kind["commands"][Name]>
+  [Name in keyof Kind["commands"] & string as Shortcut<Name, keyof EntityMethods<Kind>>]: <Until extends string = string>(
+    ...rest: CommandArguments<Kind["commands"][Name], CommandOptions<Field<Kind> | Computed<Until>>>
   ) => Promise<Result<Kind>>;
 };
 
@@ -129,19 +142,24 @@ export interface EntityMethods<Kind extends KindShape = AnyKind> {
   readonly kind: string;
   readonly id: string;
   /** Runs a command. All attempts share one idempotency key, so it has at most one effect. */
-  execute<Name extends keyof Kind["commands"] & string>(
+  execute<Name extends keyof Kind["commands"] & string, Until extends string = string>(
     command: Name,
-    ...rest: CommandArguments<Kind["commands"][Name]>
+    ...rest: CommandArguments<Kind["commands"][Name], CommandOptions<Field<Kind> | Computed<Until>>>
   ): Promise<Result<Kind>>;
   /** Reads the current state, or a past one. The result is null if the entity does not exist or is deleted. */
-  get(options?: ReadOptions & UntilOptions & { version?: number; at?: Date | string }): Promise<Snapshot<Kind> | null>;
+  get<Until extends string = string>(
+    options?: ReadOptions & UntilOptions<Field<Kind> | Computed<Until>> & { version?: number; at?: Date | string },
+  ): Promise<Snapshot<Kind> | null>;
   /** Deletes the entity. `erase` also removes its history. `force` overrules the kind, and needs the role `admin`. */
   delete(options?: WriteOptions & { erase?: boolean; force?: boolean }): Promise<Written>;
   /** Reads one page of the history. */
   history(options?: ReadOptions & UpcastOptions & { after?: number; limit?: number }): Promise<HistoryPage<Kind>>;
   /** Yields each event after the version `after` once, including future ones. It takes a connection of its own. */
   follow(options?: FollowOptions & UpcastOptions & { after?: number }): AsyncGenerator<HistoryEvent<Kind>, void>;
-  /** Reports the current state, and then newer ones. Versions may be skipped. Up to 256 entities share a connection. */
+  /**
+   * Reports the current state, and then newer ones. Versions may be skipped. A command of this client is reported before it
+   * returns. Up to 256 entities share a connection.
+   */
   watch(listener: (update: Update<Kind>) => void, options?: WatchOptions): Stop;
 }
 
@@ -170,14 +188,14 @@ export interface WriteOptions extends CallOptions {
   ordered?: boolean;
 }
 
-export interface UntilOptions {
+export interface UntilOptions<Name extends string = string> {
   /** Waits for a state that meets all conditions, for at most `attemptMs`. If that time passes first, the result is `pending`. */
-  until?: readonly Condition[];
+  until?: readonly Condition<Name>[];
 }
 
-export interface CommandOptions extends WriteOptions, UntilOptions {}
+export interface CommandOptions<Name extends string = string> extends WriteOptions, UntilOptions<Name> {}
 
-export interface CreateOptions extends CallOptions, UntilOptions, Pick<WriteOptions, "idempotencyKey"> {
+export interface CreateOptions<Name extends string = string> extends CallOptions, UntilOptions<Name>, Pick<WriteOptions, "idempotencyKey"> {
   /** The beginning of the generated id. */
   prefix?: string;
 }
@@ -225,15 +243,22 @@ export interface Accepted<Kind extends KindShape = AnyKind> extends Written {
   pending?: true;
 }
 
-export interface Rejected {
+export interface Rejected<Code extends string = string> {
   ok: false;
   /** The kind's reason, such as "insufficient-funds". */
-  rejected: string;
+  rejected: Code;
   detail: string;
   idempotencyKey: string;
 }
 
-export type Result<Kind extends KindShape = AnyKind> = Accepted<Kind> | Rejected;
+export type Result<Kind extends KindShape = AnyKind> = Accepted<Kind> | Rejected<Reason<Kind>>;
+
+/** The reasons that the kind lists, and those that Berth adds. For a kind without a list, it is any text. */
+export type Reason<Kind extends KindShape = AnyKind> = Kind extends { rejections: infer Listed extends string }
+  ? Listed | BerthReason | ("berth-merged" extends keyof Kind["events"] ? "overflow" | "exhausted" : never)
+  : string;
+
+type BerthReason = "id-retired" | "invalid-call" | "invalid-message" | "not-deletable";
 
 /** An entity that has never existed has version 0. A deleted one has the version of its deletion. */
 export type Update<Kind extends KindShape = AnyKind> = { kind: string; id: string; version: number } & (
@@ -268,23 +293,42 @@ export interface HistoryPage<Kind extends KindShape = AnyKind> {
 // Queries
 
 export type Value = string | number | bigint | boolean | null;
-export type Condition = readonly [
-  field: string,
+export type Condition<Name extends string = string> = readonly [
+  field: Name,
   operator: "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "prefix",
   value: Value | Date,
-] | readonly [field: string, operator: "in", values: readonly (Value | Date)[]];
+] | readonly [field: Name, operator: "in", values: readonly (Value | Date)[]];
 
-export interface Query {
-  where?: readonly Condition[];
+/** The fields of a kind in conditions, orders and totals, such as "address.city", "tags[]" and "@updated". */
+export type Field<Kind extends KindShape = AnyKind> = "@updated" | "@tenant" | Paths<Kind["state"], "">;
+
+/** The fields of the kind `Name`. If the program computes the field that is `Given`, that passes too, and the gateway checks it. */
+export type FieldOf<Kinds extends KindsShape<Kinds>, Name extends keyof Kinds, Given extends string = never> =
+  | "@updated"
+  | "@tenant"
+  | { [Each in keyof Kinds]: Field<Kinds[Each]> }[Name] & string
+  | Computed<Given>;
+
+/** Like `FieldOf`, with or without a leading "-". */
+export type OrderOf<Kinds extends KindsShape<Kinds>, Name extends keyof Kinds, Given extends string = never> =
+  | `${"" | "-"}${"@updated" | "@tenant"}`
+  | { [Each in keyof Kinds]: `${"" | "-"}${Field<Kinds[Each]>}` }[Name] & string
+  | Computed<Given>;
+
+export interface LiveQuery<Name extends string = string, Order extends string = string> {
+  where?: readonly Condition<Name>[];
   /** A field, with a leading "-" for descending order. */
-  order?: string;
-  /** The beginning of the ids, in a listing without `where` and `order`. */
-  prefix?: string;
+  order?: Order;
   /** The size of a page: 1 to 1,000, by default 100. */
   limit?: number;
-  cursor?: string;
   /** Adds each entity's state. */
   states?: boolean;
+}
+
+export interface Query<Name extends string = string, Order extends string = string> extends LiveQuery<Name, Order> {
+  /** The beginning of the ids, in a listing without `where` and `order`. */
+  prefix?: string;
+  cursor?: string;
 }
 
 export interface Listed<Kind extends KindShape = AnyKind> {
@@ -303,12 +347,12 @@ export interface Page<Kind extends KindShape = AnyKind> {
   unreadable?: number;
 }
 
-export interface TotalsQuery {
-  where?: readonly Condition[];
-  group?: readonly string[];
-  sum?: readonly string[];
-  min?: readonly string[];
-  max?: readonly string[];
+export interface TotalsQuery<Name extends string = string> {
+  where?: readonly Condition<Name>[];
+  group?: readonly Name[];
+  sum?: readonly Name[];
+  min?: readonly Name[];
+  max?: readonly Name[];
 }
 
 export interface Totals {
@@ -397,11 +441,28 @@ export class UnknownOutcomeError extends BerthError {
 // Helpers of the types above
 
 /** The body may be left out if it has no required field. */
-type CommandArguments<Body> = [Record<string, never>] extends [Body]
+export type CommandArguments<Body, Options = CommandOptions> = [Record<string, never>] extends [Body]
   ? {} extends Body
-    ? [body?: Body, options?: CommandOptions]
-    : [body: Body, options?: CommandOptions]
-  : [body: Body, options?: CommandOptions];
+    ? [body?: Body, options?: Options]
+    : [body: Body, options?: Options]
+  : [body: Body, options?: Options];
+
+/** `Given` if it is `string` or a pattern, whose text the compiler does not know, and nothing if it is a literal. */
+export type Computed<Given extends string> = Given extends unknown ? ({} extends Record<Given, true> ? Given : never) : never;
+
+/** The paths from `Path` to the values within `Part`. Below six levels, as in a recursive type, any path passes. */
+type Paths<Part, Path extends string, Depth extends unknown[] = []> = unknown extends Part
+  ? `${Path}${string}`
+  : Depth["length"] extends 6
+    ? `${Path}${string}`
+    : Part extends readonly (infer Element)[]
+      ? Paths<Element, `${Path}[]`, [...Depth, 0]>
+      : Part extends object
+        ? { [Key in keyof Part]-?: Paths<Part[Key], Member<Path, Key>, [...Depth, 0]> }[keyof Part]
+        : Part extends null | undefined
+          ? never
+          : Path;
+type Member<Path extends string, Key> = Key extends string | number ? (Path extends "" ? `${Key}` : `${Path}.${Key}`) : never;
 
 /** The name in camel case, unless a method or JavaScript itself uses that. */
 type Shortcut<Name extends string, Taken> = string extends Name ? never : Exclude<Camel<Name>, Taken | Reserved>;

@@ -46,6 +46,22 @@ export class Watches {
     return () => scope.abort();
   }
 
+  /**
+   * Returns true if the entity has a watch that has not seen this version.
+   * @param {{ kind: string, id: string, version: number }} written
+   */
+  lack(written) {
+    return this.#channels.some((channel) => channel.lacks(written));
+  }
+
+  /**
+   * Shows a write of this client to the watches of its entity.
+   * @param {import("./index.js").Update} update
+   */
+  show(update) {
+    this.#channels.forEach((channel) => channel.show(update));
+  }
+
   /** @param {import("./channel.js").Subject} subject */
   #channelFor(subject) {
     const found = this.#channels.find((each) => each.has(subject)) ?? this.#channels.find((each) => each.hasRoomFor(subject));

@@ -68,6 +68,20 @@ test("commands, conditions, past states and deletion", async () => {
   for (const url of [`${cluster.url}/v1`, cluster.admin]) await assert.rejects(connect({ url }).counter("large").get(), { status: 404 });
 });
 
+test("a watch shows each own command when it returns", async () => {
+  const [counter, seen] = [berth.counter("own"), []];
+  const stop = counter.watch(({ version }) => seen.push(version));
+  for (let round = 0; round < 100; round += 1) {
+    const { version } = await (round % 10 === 9 ? counter.delete() : counter.add({ by: 1 }));
+    assert.equal(seen.at(-1), version);
+  }
+  await connect({ url: cluster.url }).counter("own").add({ by: 1 });
+  await until("another client's command", () => seen.at(-1) === 101);
+  stop();
+  assert.deepEqual(seen.filter(Boolean), Array.from({ length: 101 }, (_, index) => index + 1));
+  assert.ok(seen.lastIndexOf(0) <= 0);
+});
+
 test("listings, queries and totals", async () => {
   const [pages, totals] = [[], []];
   const where = [["status", "eq", "open"], ["totalCents", "gt", 100]];
@@ -152,6 +166,7 @@ test("commands whose answers are lost at random each take effect once", async (c
 /** Each line after `@ts-expect-error` must fail to compile. */
 const USES = `
 import { connect, RefusedError, type AnyKinds } from "berth-client";
+import { useEntity } from "berth-client/react";
 import type { Kinds } from "./kinds.js";
 import type { Kinds as Odd } from "./odd.js";
 
@@ -180,6 +195,13 @@ berth.cart("a").checkout({ now: true });
 result.reply;
 // @ts-expect-error
 (await berth.counter("a").get())?.state.total;
+// @ts-expect-error
+berth.query("cart", { where: [["totalCent", "gt", 1]] });
+// @ts-expect-error
+result.rejected === "insufficent-funds";
+result.rejected === "insufficient-funds";
+berth.query("document", { order: "any.path" });
+export const useBalance = () => useEntity(berth.account("a")).state?.balanceCents.toFixed();
 
 const odd = connect<Odd>({ url: "" });
 odd.entity("query", "a").execute("then", { [NAME]: NAME });

@@ -1,0 +1,210 @@
+// The hooks with the real React, always in StrictMode, against scripted answers.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as turn } from "node:timers/promises";
+import { Window } from "happy-dom";
+import { StrictMode, act, createElement } from "react";
+import { renderToString } from "react-dom/server";
+import { UnknownOutcomeError } from "../src/index.js";
+import { useCommand, useCreate, useEntity, useQuery, useTotals } from "../src/react.js";
+import { lost, problem, scripted, streaming } from "./client-scripts.js";
+import { until } from "../../../gateway/console/tests/harness.js";
+
+const window = new Window();
+Object.assign(globalThis, { window, document: window.document, IS_REACT_ACT_ENVIRONMENT: true });
+globalThis.navigator ??= window.navigator;
+const { createRoot, hydrateRoot } = await import("react-dom/client");
+
+const accepted = (version, state, more = {}) => () => Response.json({ version, reply: null, state, ...more });
+const strictly = (Component, props) => createElement(StrictMode, null, createElement(Component, props));
+const plus = { optimistic: (state, { by }) => state + by };
+
+/** A gateway whose streams and answers the test controls. Any warning of React fails the test. */
+function gateway(context) {
+  const [streams, waiting] = [[], []];
+  const hold = () => new Promise((resolve) => waiting.push(resolve)).then((answer) => answer());
+  const { berth, sent } = scripted([(init) => (init.body?.includes('"entities"') ? streaming(streams)(init) : hold())], { attemptsMax: 1 });
+  const warnings = context.mock.method(console, "error");
+  context.after(async () => {
+    await act(async () => berth.close());
+    assert.equal(warnings.mock.callCount(), 0);
+  });
+  const settle = (action) => act(async () => void (await turn(action())));
+  return {
+    berth,
+    sent,
+    streams,
+    settle,
+    opened: (count) => act(() => until(`stream ${count}`, () => streams.length === count)),
+    send: (message) => settle(() => streams.at(-1).send(message)),
+    answer: (answer) => settle(() => waiting.shift()(answer)),
+  };
+}
+
+/** Mounts a component that calls `hook`. `all` has its result of every render. */
+async function mount(hook, props) {
+  const [all, root] = [[], createRoot(document.createElement("div"))];
+  const Component = (props) => void all.push(hook(props));
+  const render = (props) => act(async () => root.render(strictly(Component, props)));
+  await render(props);
+  return { all, now: () => all.at(-1), render, unmount: () => act(async () => root.unmount()) };
+}
+
+const distinct = (values) => values.filter((value, index) => index === 0 || value !== values[index - 1]);
+
+test("an entity loads, changes and is released, with one request", async (context) => {
+  const { berth, streams, opened, send } = gateway(context);
+  const first = await mount(() => useEntity(berth.seat("a")));
+  assert.deepEqual(first.now(), { state: undefined, version: undefined, loading: true, optimistic: false, outage: undefined, error: undefined });
+  await opened(1);
+  await send({ id: "a", version: 0 });
+  assert.deepEqual([first.now().loading, first.now().version], [false, 0]);
+  await send({ id: "a", version: 1, state: "held" });
+  const second = await mount(() => useEntity(berth.seat("a")));
+  assert.deepEqual(distinct(second.all.map(({ state }) => state)), ["held"]);
+  await first.unmount();
+  assert.deepEqual(streams.map(({ signal }) => signal.aborted), [false]);
+  await second.unmount();
+  assert.ok(streams[0].signal.aborted);
+});
+
+test("another entity or none never shows the last one's state", async (context) => {
+  const { berth, streams, opened, send } = gateway(context);
+  const { all, now, render } = await mount(({ id }) => ({ id, ...useEntity(id && berth.seat(id)) }), { id: "a" });
+  await opened(1);
+  await send({ id: "a", version: 1, state: "of a" });
+  await render({ id: "b" });
+  await opened(2);
+  await render({ id: null });
+  assert.ok(all.every(({ id, state }) => id === "a" || state === undefined));
+  assert.deepEqual([now().loading, streams[1].entities, streams[1].signal.aborted], [false, [{ kind: "seat", id: "b" }], true]);
+});
+
+test("an outage passes, and an error stays until the next mount", async (context) => {
+  const { berth, streams, opened, send, settle } = gateway(context);
+  const { now } = await mount(() => useEntity(berth.seat("a")));
+  const seen = () => [now().state, now().outage?.name, now().error?.code ?? now().error?.message];
+  await opened(1);
+  await send({ id: "a", version: 1, state: "held" });
+  await settle(streams[0].end);
+  assert.deepEqual(seen(), ["held", "UnavailableError", undefined]);
+  await opened(2);
+  await send({ id: "a", version: 1, state: "held" });
+  assert.deepEqual(seen(), ["held", undefined, undefined]);
+  await send({ id: "a", problem: { status: 403, code: "forbidden" } });
+  assert.deepEqual(seen(), ["held", undefined, "forbidden"]);
+  await mount(() => useEntity(berth.seat("a")));
+  await opened(3);
+  await send({ id: "a", version: 2, state: "sold" });
+  assert.deepEqual(seen(), ["sold", undefined, undefined]);
+  await settle(berth.close);
+  assert.deepEqual(seen(), ["sold", undefined, "the client is closed"]);
+});
+
+test("queries that are written in place restart only when they change", async (context) => {
+  const { berth, streams, opened, send } = gateway(context);
+  const hook = ({ row }) => [useQuery(berth, "seat", { where: [["row", "eq", row]] }), useTotals(berth, "seat", {}), useQuery(berth, "seat", null)];
+  const { now, render } = await mount(hook, { row: 1n });
+  const seen = () => now().map(({ data, loading }) => data ?? loading);
+  await opened(1);
+  for (const { name, path } of streams[0].queries) await send({ query: name, result: path });
+  await render({ row: 1n });
+  assert.deepEqual(seen(), ["/v1/entities/seat?where=row%3Aeq%3A1", "/v1/totals/seat", false]);
+  await render({ row: 2n });
+  assert.deepEqual(seen(), [true, "/v1/totals/seat", false]);
+  await opened(2);
+  assert.equal(streams[1].queries.length, 2);
+  await send({ query: streams[1].queries[1].name, problem: { status: 400, code: "no-index" } });
+  assert.deepEqual([now()[0].loading, now()[0].error.code], [false, "no-index"]);
+});
+
+/** One component shows a number that is 10, and another adds to it. */
+async function counting(context) {
+  const server = gateway(context);
+  const shown = await mount(() => useEntity(server.berth.seat("a")));
+  const command = await mount(() => useCommand(server.berth.seat("a"), "add", plus));
+  await server.opened(1);
+  await server.send({ id: "a", version: 1, state: 10 });
+  const add = (by) => server.settle(() => void command.now().run({ by }));
+  return { ...server, shown, command, add, states: () => distinct(shown.all.map(({ state }) => state)).slice(1) };
+}
+
+test("an optimistic update counts once, even if the watch is faster than the answer", async (context) => {
+  const { shown, command, add, send, answer, states } = await counting(context);
+  await add(1);
+  await add(5);
+  assert.deepEqual([shown.now().optimistic, command.now().pending], [true, true]);
+  await send({ id: "a", version: 2, state: 11 });
+  await answer(accepted(2, 11));
+  assert.deepEqual([command.now().pending, command.now().outcome], [true, undefined]);
+  await answer(accepted(3, 16));
+  assert.deepEqual(states(), [10, 11, 16]);
+  assert.deepEqual([shown.now().optimistic, shown.now().version, command.now().pending, command.now().outcome.ok], [false, 3, false, true]);
+  assert.equal(new Set(command.all.map(({ run }) => run)).size, 1);
+});
+
+test("a rejection undoes only its own update", async (context) => {
+  const { command, add, answer, states, settle } = await counting(context);
+  await add(1);
+  await add(5);
+  await answer(problem(422, "rejected", { reason: "odd" }));
+  await answer(problem(422, "rejected", { reason: "large" }));
+  assert.deepEqual([states(), command.now().rejected], [[10, 11, 16, 15, 10], "large"]);
+  await settle(command.now().reset);
+  assert.deepEqual([command.now().rejected, await command.now().retry()], [undefined, undefined]);
+});
+
+test("an unknown outcome is undone, and retried with its key", async (context) => {
+  const { command, add, answer, states, settle, sent } = await counting(context);
+  await add(1);
+  await answer(lost);
+  assert.ok(command.now().error instanceof UnknownOutcomeError);
+  await settle(() => void command.now().retry());
+  await answer(accepted(2, 11));
+  assert.deepEqual([states(), command.now().error], [[10, 11, 10, 11], undefined]);
+  assert.equal(sent[2].headers.get("idempotency-key"), sent[1].headers.get("idempotency-key"));
+});
+
+test("a retry shows no effect twice that the watch already has", async (context) => {
+  const { command, add, answer, send, states, settle } = await counting(context);
+  await add(1);
+  await send({ id: "a", version: 2, state: 11 });
+  await answer(lost);
+  await settle(() => void command.now().retry());
+  await answer(accepted(2));
+  assert.deepEqual(states(), [10, 11]);
+});
+
+test("a creation returns its id, and a mistake its error", async (context) => {
+  const { berth, answer, settle } = gateway(context);
+  const { now } = await mount(() => useCreate(berth, "seat", "hold"));
+  await settle(() => void now().run());
+  await answer(accepted(1, "held", { id: "new" }));
+  assert.equal(now().outcome.id, "new");
+  await settle(() => void now().run({}, { untill: [] }));
+  assert.match(now().error.message, /unknown option "untill"/);
+});
+
+test("a server renders without a request, and the page hydrates", async (context) => {
+  const { berth, sent, opened, send } = gateway(context);
+  function Page() {
+    const seat = useEntity(berth.seat("a"), { initial: { version: 1, state: "free" } });
+    const absent = useEntity(berth.seat("b"), { initial: null });
+    const page = useQuery(berth, "seat", { order: "row" }, { initial: { entities: [{ id: "a" }] } });
+    const [totals, hold] = [useTotals(berth, "seat", {}), useCommand(berth.seat("a"), "hold")];
+    return createElement("p", null, [seat.state, absent.loading, page.data.entities[0].id, totals.loading, hold.pending].join());
+  }
+  const container = document.createElement("div");
+  container.innerHTML = renderToString(strictly(Page));
+  await new Promise((resolve) => setTimeout(resolve));
+  assert.deepEqual([container.textContent, sent], ["free,false,a,true,false", []]);
+
+  // Another part of the page already has a newer state.
+  await mount(() => useEntity(berth.seat("a")));
+  await opened(1);
+  await send({ id: "a", version: 2, state: "held" });
+  const [paragraph, mismatches] = [container.firstChild, []];
+  await act(async () => void hydrateRoot(container, strictly(Page), { onRecoverableError: (error) => mismatches.push(error) }));
+  assert.deepEqual([container.textContent, container.firstChild === paragraph, mismatches], ["held,false,a,true,false", true, []]);
+});

@@ -1,0 +1,53 @@
+// Correct programs, among them those that compute their fields or are generic in the kind.
+
+import { connect } from "../../src/index.js";
+import type * as Types from "../../src/index.js";
+import type { Kinds } from "./kinds.js";
+
+const berth = connect<Kinds>({ url: "" });
+declare const text: string;
+
+berth.query("cart", { where: [["status", "eq", "open"], ["address.city", "in", ["a"]], ["@updated", "gt", new Date()]], order: "-totalCents" });
+berth.query("cart", { where: [["tags[]", "eq", 1], ["lines[].sku", "eq", 1], ["items.tea.quantity", "gt", 1], ["extra.a.b", "eq", 1]] });
+berth.query("seat", { where: [["guest", "eq", "ann"], ["@tenant", "eq", "a"]], order: "-@updated" });
+berth.query("tree", { where: [["children[].name", "eq", "a"]], order: "left.right.left.right.left.right.left.name" });
+berth.query("document", { where: [["any.path", "eq", 1]], order: "-other" });
+berth.totals("cart", { group: ["status"], sum: ["totalCents"] });
+berth.cart("a").checkout({}, { until: [["status", "eq", "paid"]] });
+connect({ url: "" }).query("any", { where: [["any", "eq", 1]], order: "any" });
+
+declare const query: Types.Query;
+declare const where: Types.Condition[];
+declare const totals: Types.TotalsQuery;
+declare const options: Types.CommandOptions & Types.CreateOptions;
+const inferred = { order: "status", limit: 1 };
+berth.query("cart", query);
+berth.query<"cart">("cart", inferred);
+berth.query("cart");
+berth.queryAll("cart", { ...query, where: [...where, ["status", "eq", "open"]] });
+berth.query("cart", { where: [[text, "eq", 1], ["status", "eq", 1]], order: `-${text}` });
+berth.query("cart", { where: [[`items.${text}.quantity`, "eq", 1]], order: text ? "status" : undefined });
+berth.watchQuery("cart", query, ({ entities }) => entities[0].state?.status);
+berth.watchTotals("cart", totals, () => {});
+berth.totals(text ? "cart" : "seat", { group: [text], sum: ["status"] });
+berth.cart("a").addItem({ sku: "" }, options);
+berth.cart("a").execute<"checkout">("checkout", {}, { until: where });
+berth.cart("a").get({ until: where });
+berth.createEntity<"cart", "checkout">("cart", "checkout", {}, options);
+
+export const some = <Name extends "cart" | "seat">(kind: Name) => berth.query(kind, { where: [["status", "eq", 1]], order: "-status" });
+export const any = <Name extends keyof Kinds>(kind: Name) => [berth.query(kind, query), berth.totals(kind, { max: ["@updated"] })];
+export const sorted = <Order extends "status" | "totalCents">(order: Order) => berth.query("cart", { order });
+export const recent = <All extends Types.KindsShape<All>>(client: Types.Client<All>, kind: keyof All & string) =>
+  [client.query(kind, { order: "-@updated" }), client.query(kind, query)];
+export const read = <Kind extends Types.KindShape>(entity: Types.Entity<Kind>) => entity.get({ until: where });
+export const reason = <Kind extends Types.KindShape>(result: Types.Result<Kind>): string | undefined => result.rejected;
+export const widen = <Kind extends Types.KindShape>(result: Types.Result<Kind>): Types.Rejected | null => (result.ok ? null : result);
+export const body: Parameters<Types.Entity<Kinds["cart"]>["addItem"]> = [{ sku: "" }, options];
+read(berth.cart("a"));
+recent<Kinds>(berth, "cart");
+
+const result = await berth.cart("a").checkout();
+export const general: Types.Result = result;
+export const known = [result.rejected === "empty-cart", result.rejected === "id-retired", result.rejected === text];
+export const unlisted = (await berth.seat("a").hold({ guest: "" })).rejected === "anything";

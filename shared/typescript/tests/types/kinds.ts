@@ -1,0 +1,29 @@
+// Kinds as `berth types` writes them, for the files of this folder. Those are only compiled, as a part of `npm run lint`.
+
+export interface Kinds {
+  cart: {
+    state: {
+      status: "open" | "paid";
+      totalCents: number | bigint;
+      address?: { city: string } | null;
+      tags: string[];
+      lines: { sku: string }[];
+      items: { [key: string]: { quantity: number } };
+      extra: unknown;
+    };
+    reply: null;
+    rejections: "empty-cart" | "full";
+    commands: { "add-item": { sku: string }; checkout: { [key: string]: never } };
+    events: {};
+  };
+  seat: {
+    state: { status: "free" } | { status: "held"; guest: string };
+    reply: null;
+    commands: { hold: { guest: string } };
+    events: {};
+  };
+  tree: { state: Tree; reply: null; commands: {}; events: {} };
+  document: { state: unknown; reply: null; commands: {}; events: {} };
+}
+
+type Tree = { name: string; left: Tree | null; right: Tree | null; children: Tree[] };

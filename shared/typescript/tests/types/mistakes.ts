@@ -1,0 +1,71 @@
+// Each line after `@ts-expect-error` has one mistake, and must fail to compile.
+
+import { connect } from "../../src/index.js";
+import { useCommand, useCreate, useEntity, useQuery, useTotals } from "../../src/react.js";
+import type { Kinds } from "./kinds.js";
+
+const berth = connect<Kinds>({ url: "" });
+const cart = berth.cart("a");
+
+// @ts-expect-error
+berth.query("cart", { where: [["stauts", "eq", "open"]] });
+// @ts-expect-error
+berth.query("cart", { where: [["status", "eq", "open"], ["address.town", "in", ["a"]]] });
+// @ts-expect-error
+berth.query("cart", { where: [["guest", "eq", "ann"]] });
+// @ts-expect-error
+berth.query("cart", { where: [["tags", "eq", "tea"]] });
+// @ts-expect-error
+berth.query("cart", { wher: [] });
+// @ts-expect-error
+berth.queryAll("cart", { order: "-total" });
+// @ts-expect-error
+berth.query("tree", { order: "left.nam" });
+// @ts-expect-error
+berth.watchQuery("cart", { order: "updated" }, () => {});
+// @ts-expect-error
+berth.totals("cart", { group: ["status"], sum: ["total"] });
+// @ts-expect-error
+berth.watchTotals("cart", { group: ["state"] }, () => {});
+// @ts-expect-error
+cart.checkout({}, { until: [["state", "eq", "paid"]] });
+// @ts-expect-error
+cart.get({ until: [["state", "eq", "paid"]] });
+// @ts-expect-error
+berth.createEntity("cart", "checkout", {}, { until: [["state", "eq", "paid"]] });
+// @ts-expect-error
+void ((await cart.checkout()).rejected === "emtpy-cart");
+// @ts-expect-error
+void ((await berth.createEntity("cart", "checkout", {})).rejected === "ful");
+
+const add = useCommand(cart, "add-item", { optimistic: (state, { sku }) => state && { ...state, lines: [{ sku }] } });
+const create = useCreate(berth, "cart", "checkout");
+const created = await create.run();
+export const typed: (string | boolean | undefined)[] = [
+  useEntity(cart).state?.status,
+  useEntity(cart.id ? cart : null, { initial: await cart.get() }).state?.status,
+  useQuery(berth, "cart", { order: "-status" }, { initial: await berth.query("cart") }).data?.entities[0].state?.status,
+  useTotals(berth, "cart", { sum: ["totalCents"] }).loading,
+  add.rejected === "full",
+  created.ok ? created.id : created.error?.message,
+];
+// @ts-expect-error
+void useEntity(cart).state?.total;
+// @ts-expect-error
+useQuery(berth, "carts", {});
+// @ts-expect-error
+useQuery(berth, "cart", { where: [["stauts", "eq", "open"]] });
+// @ts-expect-error
+useTotals(berth, "cart", { sum: ["total"] });
+// @ts-expect-error
+useCommand(cart, "add");
+// @ts-expect-error
+useCommand(cart, "add-item", { optimistic: (state) => state && { ...state, status: "lost" } });
+// @ts-expect-error
+add.run();
+// @ts-expect-error
+add.run({ sku: 1 });
+// @ts-expect-error
+void (add.rejected === "ful");
+// @ts-expect-error
+create.run({}, { until: [["state", "eq", "paid"]] });
