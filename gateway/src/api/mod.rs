@@ -17,7 +17,7 @@ mod live;
 pub(crate) mod openapi;
 mod outgoing;
 mod past;
-mod path;
+pub(crate) mod path;
 pub(crate) mod prefer;
 mod problem;
 mod queries;

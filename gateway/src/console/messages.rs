@@ -1,7 +1,7 @@
 //! Collects the parked and pending messages of all owners of shards, and passes on retries and drops.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
@@ -18,21 +18,17 @@ use futures_util::stream::FuturesUnordered;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
+use super::asking::{self, NO_ANSWER, SURVEY_TIME, TOO_OLD, owners};
 use crate::api::Body;
-use crate::nodes::{Connections, Nodes};
+use crate::nodes::Connections;
 use crate::operations::problem::Problem;
 
 /// Limit on each list of the view. The counts include everything.
 const SHOWN_MAX: usize = 500;
-/// Time limit for the nodes' lists.
-const SURVEY_TIME: TimeLimit = TimeLimit::from_secs(2).plus_trips(3);
 /// Time limit for a retry or a drop.
 const SETTLE_TIME: TimeLimit = TimeLimit::from_secs(8).plus_trips(4);
 /// Limit on the length of an id, far above that of the longest valid one.
 const ID_BYTES_MAX: usize = 8 * 1024;
-
-const NO_ANSWER: &str = "the node did not answer in time";
-const TOO_OLD: &str = "the node runs an older release; update it, or use /v1/agenda on its own admin port";
 
 /// The answer of `GET /console/api/messages`.
 #[derive(Debug, Default, Serialize)]
@@ -68,7 +64,7 @@ pub(super) async fn survey(nodes: &Connections, seams: &Seams, is_listed: bool) 
     for (address, answer) in owners.iter().zip(answers) {
         match answer {
             Ok(Answer::Survey(agenda)) => view.add(address, agenda),
-            Ok(Answer::Settled(_) | Answer::Calls(_)) => view.unanswered.push(format!("{address}: {NO_ANSWER}")),
+            Ok(_) => view.unanswered.push(format!("{address}: {NO_ANSWER}")),
             Err(why) => view.unanswered.push(format!("{address}: {why}")),
         }
     }
@@ -139,16 +135,8 @@ fn merge(causes: Vec<CauseView>) -> Vec<CauseView> {
     merged
 }
 
-fn owners(nodes: &Connections) -> BTreeSet<String> {
-    nodes.table().owners().map(|owner| owner.address.clone()).collect()
-}
-
 async fn ask(nodes: &Connections, address: &str, ask: Ask, deadline: BootInstant) -> Result<Answer, &'static str> {
-    if nodes.version(address).ok_or("the node is not connected")? < ClusterVersion::AGENDA_REQUESTS {
-        return Err(TOO_OLD);
-    }
-    let payload = peer::encode(&Request::Agenda(ask)).map_err(|_| NO_ANSWER)?;
-    let frame = nodes.call(address, payload, deadline, std::future::pending()).await.map_err(|_| NO_ANSWER)?;
+    let frame = asking::ask(nodes, address, &Request::Agenda(ask), ClusterVersion::AGENDA_REQUESTS, deadline).await?;
     match peer::decode(&frame) {
         Ok(Reply::Agenda(answer)) => Ok(answer),
         Ok(Reply::Refused(_)) => Err(TOO_OLD),

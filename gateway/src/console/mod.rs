@@ -1,11 +1,14 @@
 //! The console on the admin port: its pages, and the calls that they make below `/console/api`. `access` decides who may make
 //! which call. Entities are served by the code of the public port, under the roles of `[auth]`, so the console adds no way to
-//! read or change one.
+//! read or change a state or a history.
 
 mod access;
+mod asking;
+mod capacity;
 mod files;
 mod messages;
 mod overview;
+mod pending;
 
 use std::sync::Arc;
 
@@ -26,11 +29,12 @@ pub(crate) use self::access::Access;
 pub(crate) use self::overview::Overview;
 
 use self::access::Right;
+use crate::api::path::decode;
 use crate::api::{Api, Body, json_response, redirect};
 use crate::forward::catalog::{Asked, Subject};
 use crate::nodes::Connections;
 use crate::operations::credential::Credential;
-use crate::operations::parse::check_kind;
+use crate::operations::parse::{check_kind, entity_key};
 use crate::operations::problem::Problem;
 use crate::operations::{DEADLINE_DEFAULT, guard};
 
@@ -98,11 +102,18 @@ impl Console {
             return self.settle(id, &parts).await;
         }
         check_read(&parts)?;
+        if let Some(entity) = call.strip_prefix("/pending/") {
+            return self.pending(entity, &parts).await;
+        }
         match call {
             "/access" => Ok(json(&self.access.describe(&parts).await)),
             "/overview" => {
                 self.access.require(Right::Cluster, &parts).await?;
                 Ok(json_response(self.overview.json().await))
+            }
+            "/capacity" => {
+                self.access.require(Right::Cluster, &parts).await?;
+                Ok(json(&capacity::survey(self.connections(), &self.api.operations.seams).await))
             }
             "/calls" => {
                 self.access.require(Right::Cluster, &parts).await?;
@@ -154,6 +165,19 @@ impl Console {
         }
         audit(&self.access.require(Right::Messages, parts).await?, parts);
         messages::settle(self.connections(), &self.api.operations.seams, id, parts.method == Method::DELETE).await
+    }
+
+    /// Shows the timer, messages and calls of the entity `{kind}/{id}`. The timer follows from its state, so the caller must be
+    /// allowed to read that.
+    async fn pending(&self, entity: &str, parts: &Parts) -> Result<Response<Body>, Problem> {
+        let operations = &self.api.operations;
+        self.access.require(Right::Entities, parts).await?;
+        let client = self.access.client(parts).await?;
+        let (kind, id) = entity.split_once('/').ok_or_else(unknown_path)?;
+        let key = entity_key(kind, &decode(id)?)?;
+        guard::authorize(&operations.guard, &client, Role::Read, Target::Entity(&key), &guard::about(parts))?;
+        let _permit = operations.admit()?;
+        Ok(json(&pending::survey(self.connections(), &operations.seams, &key, &client).await))
     }
 
     /// Lists the indexes of a kind, from which the console makes its search form.

@@ -32,6 +32,11 @@ impl Connections {
         self.gather_waiting(false).await
     }
 
+    /// The addresses of all known nodes.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.snapshot.load().clients.values().map(|client| client.address().to_owned()).collect()
+    }
+
     async fn gather_waiting(&self, awaits_connections: bool) -> Gathered {
         let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
         let asked = clients.iter().map(|client| async {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use berth_gateway::{Config, Handle};
 use berth_shared::auth;
+use berth_shared::part::Part;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{Metrics, Tracing};
-use berth_shared::views::agenda_view::{self, AgendaView, Ask, CauseView, ParkedView, Settled};
+use berth_shared::views::agenda_view::{self, AgendaView, Ask, CauseView, EntityAgenda, ParkedView, Settled};
 use serde_json::{Value, json};
 
 use crate::auth::{COUNTER, READER, WRITER, key};
@@ -28,7 +29,7 @@ const STATE: &str = "/console/api/v1/entities/counter/alice";
 const COMMAND: &str = "/console/api/v1/entities/counter/alice/add";
 
 /// Every call that shows or changes entities or names them.
-const GUARDED: [(&str, &str); 12] = [
+const GUARDED: [(&str, &str); 13] = [
     ("GET", STATE),
     ("POST", COMMAND),
     ("DELETE", STATE),
@@ -39,6 +40,7 @@ const GUARDED: [(&str, &str); 12] = [
     ("GET", "/console/api/v1/kinds"),
     ("POST", "/console/api/v1/watch"),
     ("GET", "/console/api/indexes/counter"),
+    ("GET", "/console/api/pending/counter/alice"),
     ("POST", "/console/api/messages/0-aa"),
     ("DELETE", "/console/api/messages/0-aa"),
 ];
@@ -314,6 +316,34 @@ async fn parked_messages_of_all_owners_are_listed_retried_and_dropped() {
         (&json!(1), &json!(["node-2:1: the node is not connected"]))
     );
     assert_eq!((settle("DELETE", "0-aa").await.status, settle("DELETE", "3-bb").await.status), (204, 503));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entitys_messages_need_its_read_role_and_name_missing_shards() {
+    let seams = Seams::simulated(1);
+    let auth = keys(vec![key("tenant", READER, "read:counter:a/"), key("eraser", WRITER, "admin")]);
+    let (node, _gateway) = local(&seams, Config { auth, ..Config::default() }).await;
+    // The node lacks one shard unless it is asked for the entity `a/all`.
+    node.does(Does::Say(Saying(Arc::new(|request| {
+        let Request::Agenda(Ask::Entity { id, .. }) = request else { panic!("{request:?}") };
+        let parts = Part::all(SHARDS, SHARDS).skip(usize::from(id != "a/all")).collect();
+        let agenda = EntityAgenda { parts, ..EntityAgenda::default() };
+        peer::encode(&Response::Agenda(agenda_view::Answer::Entity(agenda))).unwrap()
+    }))));
+    let pending = async |id, secret| {
+        let path = format!("/console/api/pending/counter/{id}");
+        ask(&seams, "GET", LOCAL, &path, &[HOST, ("berth-authorization", secret)], "").await
+    };
+    let (tenant, eraser) = (MONITOR.1, OPERATOR.1);
+    let view = parsed(&pending("a%2Fall", tenant).await);
+    assert_eq!(view["may"], json!({ "delete": false, "erase": false, "force": false }));
+    assert_eq!(view["unanswered"], json!([]));
+    let view = parsed(&pending("b", eraser).await);
+    assert_eq!(view["may"], json!({ "delete": true, "erase": true, "force": true }));
+    assert_eq!(view["unanswered"], json!(["a shard has no owner just now"]));
+    for (id, status) in [("b", 403), ("a%2F%ff", 400), ("", 400)] {
+        assert_eq!(pending(id, tenant).await.status, status, "{id}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

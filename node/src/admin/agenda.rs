@@ -4,8 +4,9 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::views::agenda_view::{Answer, Ask, NOT_HANDLED, PARKED_SENT_MAX, Settled};
+use berth_shared::views::agenda_view::{Answer, Ask, EntityAgenda, NOT_HANDLED, PARKED_SENT_MAX, Settled};
 use berth_shared::views::calls_view::{self, CallsReport, CallsView, EndpointView};
 use futures_util::future::BoxFuture;
 
@@ -31,6 +32,8 @@ pub struct DroppedCause {
 /// Operations behind the admin calls.
 pub trait Agendas: Send + Sync {
     fn survey(&self) -> BoxFuture<'static, AgendaView>;
+
+    fn of_entity(&self, entity: EntityKey) -> BoxFuture<'static, EntityAgenda>;
 
     /// Runs the message again, or drops it, which its sender learns as the rejection `failed`. `None` if this node has no such
     /// message, else whether it is done with.
@@ -63,6 +66,10 @@ pub(crate) async fn answer(agendas: impl Agendas, ask: Ask) -> Answer {
             Answer::Survey(view)
         }
         Ask::Calls(ask) => Answer::Calls(agendas.calls(ask).await),
+        Ask::Entity { kind, id } => Answer::Entity(match EntityKey::new(&kind, &id) {
+            Ok(entity) => agendas.of_entity(entity).await,
+            Err(_) => EntityAgenda::default(),
+        }),
         Ask::Settle { id, is_dropped } => Answer::Settled(match agendas.settle(id, is_dropped).await {
             Ok(Some(true)) => Settled::Done,
             Ok(Some(false)) => Settled::NotHandled,

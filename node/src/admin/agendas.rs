@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 use berth_shared::seam::Seams;
+use berth_shared::views::agenda_view::EntityAgenda;
 use berth_shared::views::calls_view::{self, CallsReport, CallsView};
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, StreamExt};
 
 use super::agenda::{self, AgendaView, CauseView, DroppedCause, Held, ParkedView};
+use super::entity_agenda;
 use crate::calls::operations::Operations;
 use crate::health::messages::{owned, totals, waiting};
 use crate::shard::messaging::agenda::{Agenda, Envelope, Rows, Tally, entity_of, is_parked};
@@ -55,6 +58,14 @@ impl agenda::Agendas for Agendas {
                 view.parked.extend(parked(&hosted).await);
             }
             view
+        })
+    }
+
+    fn of_entity(&self, entity: EntityKey) -> BoxFuture<'static, EntityAgenda> {
+        let table = self.shard_table();
+        Box::pin(async move {
+            let Some(table) = table else { return EntityAgenda::default() };
+            entity_agenda::survey(&table, entity).await
         })
     }
 

@@ -4,6 +4,7 @@
 pub mod agenda;
 pub(crate) mod agendas;
 mod calls;
+mod entity_agenda;
 mod guard;
 pub mod recovery;
 pub(crate) mod splits;

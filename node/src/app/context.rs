@@ -24,6 +24,7 @@ use crate::cluster::system;
 use crate::cluster::version::NodeVersions;
 use crate::config::Config;
 use crate::error::Error;
+use crate::health::capacity::Findings;
 use crate::health::gather::Gatherer;
 use crate::health::{clocks, observe};
 use crate::journal::Journal;
@@ -47,6 +48,7 @@ pub(super) struct NodeContext {
     pub(super) links: Links,
     pub(super) standing: Arc<Standing>,
     pub(super) readings: Readings,
+    pub(super) capacity: Findings,
     pub(super) journal: Journal,
     pub(super) store: Store,
     pub(super) stored_identity: Arc<StoredIdentity>,
@@ -151,6 +153,7 @@ impl NodeContext {
             links,
             standing,
             readings,
+            capacity: Findings::default(),
             journal,
             store,
             stored_identity,

@@ -21,13 +21,16 @@ use crate::backup::archiving::{self, Archiving};
 use crate::cluster::bootstrap::Answerer;
 use crate::cluster::plans;
 use crate::cluster::reconcile::{Departing, Reconciler};
-use crate::health::{clocks, conflicts, disk_space, free_pages, journal_marks, observe, round_trips, stored_size};
+use crate::health::capacity::Capacity;
+use crate::health::{
+    clocks, conflicts, disk_space, free_pages, journal_marks, observe, round_trips, shard_sizes, stored_size,
+};
 use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::{drain, readiness, regions};
 use crate::maintenance::backfill::Backfill;
 use crate::maintenance::{compaction, consumers, incarnations, recounting, renewal, retention, system_shard, version};
-use crate::service::Service;
 use crate::service::backlog::Backlog;
+use crate::service::{self, Service};
 
 /// Starts the tasks of a node that belongs to a cluster, and may not know its plan yet.
 pub(super) fn as_member(node: &Node, context: &NodeContext) {
@@ -81,7 +84,7 @@ fn watch_health(node: &Node, context: &NodeContext) {
         reserve: node.config.store.reserve.0,
         is_low: context.standing.disk_is_low.clone(),
         takes_removals: context.readings.disk_takes_removals.clone(),
-        trend: Arc::default(),
+        trend: context.capacity.trend.clone(),
     };
     context.standing.notices.of_disk(&watched);
     node.while_running(free_pages::count(watched.disk.clone(), watched.store.clone(), watched.reserve, seams.clone()));
@@ -92,6 +95,8 @@ fn watch_health(node: &Node, context: &NodeContext) {
             (context.readings.stored_size.clone(), context.store.clone(), context.links.shard_table.clone());
         node.while_running(stored_size::watch(size, store, table, node.config.cluster.clone(), seams.clone()));
     }
+    let (sizes, table) = (context.capacity.sizes.clone(), context.links.shard_table.clone());
+    node.while_running(shard_sizes::run(sizes, context.store.clone(), table, seams.clone()));
     let (found, gatherer) = (context.standing.conflicts.clone(), context.splits.gatherer.clone());
     node.while_running(conflicts::watch(context.links.clone(), found, gatherer, seams.clone()));
 }
@@ -157,6 +162,7 @@ pub(super) fn serve(
         },
         splits: Arc::new(move |ask| Box::pin(splits.clone().answer(ask))),
         agendas: Arc::new(move |ask| Box::pin(agenda::answer(agendas.clone(), ask))),
+        capacity: capacity(node, context),
         gossip: context.links.gossip.clone(),
         plans: context.links.plans.clone(),
         admit: Arc::new(move |shard, term, plan| {
@@ -178,6 +184,20 @@ pub(super) fn serve(
     let speaker = node.speaker(context.cluster);
     let (seams, closing) = (node.seams.clone(), node.closing.clone());
     node.seams.spawner.spawn(peer::serve(seams, config, listener, speaker, Arc::new(service), closing))
+}
+
+fn capacity(node: &Node, context: &NodeContext) -> service::Capacity {
+    let capacity = Arc::new(Capacity {
+        findings: context.capacity.clone(),
+        disk: Arc::downgrade(&node.disk),
+        store: context.store.clone(),
+        journal: context.journal.clone(),
+        residency: context.residency.clone(),
+        shard_table: context.links.shard_table.clone(),
+        config: node.config.clone(),
+        seams: node.seams.clone(),
+    });
+    Arc::new(move || Box::pin(capacity.clone().report()))
 }
 
 /// Starts the tasks that move shards to where the plan wants them, and delete replicas that have moved away.
@@ -283,6 +303,7 @@ fn archive(node: &Node, context: &NodeContext, archives: &Archives) -> Option<Ar
     let activity = Arc::new(Activity::default());
     observe::archive(&node.metrics, &lag);
     standing.notices.of_archive(&lag);
+    context.capacity.lag.get_or_init(|| Arc::downgrade(&lag));
     let (facts, changed) = (context.readings.archive.clone(), standing.facts_changed.clone());
     node.while_running(archiving::gossip(
         context.links.clone(),

@@ -33,20 +33,37 @@ impl Trend {
         let left = Duration::try_from_secs_f64(passed.as_secs_f64() * free as f64 / taken as f64).ok()?;
         (left <= FULL_WITHIN).then_some(left)
     }
+
+    /// The loss of free space per day, once that is known.
+    pub(crate) fn bytes_per_day(&self) -> Option<u64> {
+        let (&(begun, first), &(now, free)) = (self.0.front()?, self.0.back()?);
+        let passed = now.since(begun);
+        (passed >= OBSERVED_MIN).then(|| first.saturating_sub(free).saturating_mul(24 * 3600) / passed.as_secs())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Hours that are left of a disk of 100,000 bytes, after spans of minutes with their bytes per minute.
-    fn hours_left(spans: &[(usize, i64)]) -> Option<u64> {
+    /// The trend of a disk of 100,000 bytes, after spans of minutes with their bytes per minute.
+    fn after(spans: &[(usize, i64)]) -> Trend {
         let (mut trend, mut now, mut free) = (Trend::default(), BootInstant(0), 100_000_u64);
         for bytes in spans.iter().flat_map(|(minutes, bytes)| std::iter::repeat_n(*bytes, *minutes)) {
             (now, free) = (now + SAMPLE_INTERVAL, free.saturating_add_signed(-bytes));
             trend.note(now, free);
         }
-        trend.full_in().map(|left| left.as_secs() / 3600)
+        trend
+    }
+
+    fn hours_left(spans: &[(usize, i64)]) -> Option<u64> {
+        after(spans).full_in().map(|left| left.as_secs() / 3600)
+    }
+
+    #[test]
+    fn the_speed_is_known_after_an_hour() {
+        let speeds = [(59, 10), (61, 10), (400, -25)].map(|span| after(&[span]).bytes_per_day());
+        assert_eq!(speeds, [None, Some(14_400), Some(0)]);
     }
 
     #[test]

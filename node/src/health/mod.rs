@@ -1,5 +1,6 @@
 //! Watches a node's disk, clock and replicas, and reports what it finds as notices and gauges.
 
+pub(crate) mod capacity;
 pub(crate) mod clocks;
 pub(crate) mod conflicts;
 pub(crate) mod disk_space;
@@ -11,4 +12,5 @@ pub(crate) mod messages;
 pub(crate) mod notices;
 pub(crate) mod observe;
 pub(crate) mod round_trips;
+pub(crate) mod shard_sizes;
 pub(crate) mod stored_size;

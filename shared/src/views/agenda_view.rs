@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::calls_view;
+use crate::part::Part;
 
 /// Limit on the parked messages in one [`Answer::Survey`], which keeps it below the size of a frame.
 pub const PARKED_SENT_MAX: usize = 200;
@@ -22,6 +23,8 @@ pub enum Ask {
     Settle { id: String, is_dropped: bool },
     /// Answered with [`Answer::Calls`]. Since cluster version 15.
     Calls(calls_view::Ask),
+    /// Answered with [`Answer::Entity`]. Since cluster version 17.
+    Entity { kind: String, id: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +32,7 @@ pub enum Answer {
     Survey(AgendaView),
     Settled(Settled),
     Calls(calls_view::CallsReport),
+    Entity(EntityAgenda),
 }
 
 /// The result of retrying or dropping a parked message.
@@ -92,4 +96,54 @@ pub struct ParkedView {
     pub to: String,
     pub command: String,
     pub cause: String,
+}
+
+/// The timer of one entity, and the messages and calls from or to it, in the shards that a node owns.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityAgenda {
+    /// The shards that were searched.
+    pub parts: Vec<Part>,
+    /// True if the search or its result has reached a limit.
+    pub is_cut: bool,
+    pub timer: Option<TimerView>,
+    pub pending: Vec<PendingView>,
+}
+
+/// Times are as in RFC 3339.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimerView {
+    /// The time that the entity's state asks for.
+    pub due: String,
+    /// The time of the next call, which is later after a failure. `None` if the timer waits for the entity's next event.
+    pub next: Option<String>,
+}
+
+/// A message or a call that has not ended. Times are as in RFC 3339.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PendingView {
+    pub state: PendingState,
+    /// As in [`ParkedView::message`].
+    pub message: String,
+    pub from: String,
+    pub to: String,
+    /// For a call, the command that gets its result; empty if there is none.
+    pub command: String,
+    /// True for the answer to a message, and for the result of a call.
+    pub is_answer: bool,
+    /// Set for a call.
+    pub endpoint: Option<String>,
+    pub since: Option<String>,
+    /// The time of a postponed message, or the deadline of a call.
+    pub until: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PendingState {
+    /// The sender's shard has not recorded its delivery.
+    Sent,
+    Postponed,
+    Parked,
+    Calling,
 }

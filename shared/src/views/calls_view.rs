@@ -73,23 +73,29 @@ pub struct FailureView {
 impl CallsView {
     /// Merges the reports of nodes.
     pub fn of(reports: impl IntoIterator<Item = CallsReport>) -> Self {
-        let (mut view, mut hashes, mut endpoints) =
+        let (mut view, mut parts, mut endpoints) =
             (Self::default(), Vec::new(), BTreeMap::<String, EndpointView>::new());
         for report in reports {
-            hashes.extend(report.parts.iter().map(|part| part.hashes().into_inner()));
+            parts.extend(report.parts);
             view.held_shards += report.held_shards;
             view.ended += report.ended;
             for endpoint in report.endpoints {
                 endpoints.entry(endpoint.name.clone()).and_modify(|sum| sum.add(endpoint.clone())).or_insert(endpoint);
             }
         }
-        hashes.sort_unstable();
-        let covered = hashes.into_iter().fold(0, |next: u128, (first, last)| match u128::from(first) <= next {
-            true => next.max(u128::from(last) + 1),
-            false => next,
-        });
-        Self { is_complete: covered > u64::MAX.into(), endpoints: endpoints.into_values().collect(), ..view }
+        Self { is_complete: cover_all_keys(parts), endpoints: endpoints.into_values().collect(), ..view }
     }
+}
+
+/// True if every key is in one of these parts, so that no shard is missing in the reports which name them.
+pub fn cover_all_keys(parts: Vec<Part>) -> bool {
+    let mut hashes: Vec<_> = parts.into_iter().map(|part| part.hashes().into_inner()).collect();
+    hashes.sort_unstable();
+    let covered = hashes.into_iter().fold(0, |next: u128, (first, last)| match u128::from(first) <= next {
+        true => next.max(u128::from(last) + 1),
+        false => next,
+    });
+    covered > u64::MAX.into()
 }
 
 impl EndpointView {

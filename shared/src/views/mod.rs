@@ -2,6 +2,7 @@
 
 pub mod agenda_view;
 pub mod calls_view;
+pub mod capacity_view;
 pub mod cluster_view;
 pub mod recovery_view;
 pub mod region_view;

@@ -165,6 +165,7 @@ pub mod keys;
 mod layer;
 mod layout;
 mod list;
+mod measure;
 mod model;
 mod parts;
 mod place;
@@ -213,6 +214,7 @@ pub use error::Error;
 pub use layer::SequenceError;
 pub use layout::RowError;
 pub use list::{Span, Stretch};
+pub use measure::{Measured, Measuring};
 pub use model::{
     Changes, Checkpointed, EntityChange, EventsPage, HashMark, HashMarks, Lane, Membership, OutcomeIndexRow,
     OutcomeRow, Prefix, RowBounds, RowChange, ShardHead, Snapshot, StoredEntity, StoredEvent,

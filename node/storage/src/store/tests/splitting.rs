@@ -274,3 +274,29 @@ async fn a_prefix_that_another_half_names_is_never_reused() {
     assert!(store.entities(UPPER, &ids).unwrap().iter().all(Option::is_some));
     assert_eq!(rows_in_file(&store, Table::Entity), 3);
 }
+
+/// Measures in steps of one row.
+fn measured(store: &Store, shard: ShardId) -> (u64, u64) {
+    let mut measuring = store.begin_measuring(shard).unwrap();
+    while store.measure(&mut measuring, 1).unwrap() == Measured::Partly {}
+    (measuring.entities, measuring.bytes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_half_measures_only_its_own_entities() {
+    let store = filled(&SimulatedDisk::new(), 20, 1000).await;
+    let (entities, bytes) = measured(&store, SHARD);
+    assert!(entities == 40 && (40_000..48_000).contains(&bytes), "{entities} entities, {bytes} bytes");
+
+    let mut interrupted = store.begin_measuring(SHARD).unwrap();
+    assert_eq!(store.measure(&mut interrupted, 1).unwrap(), Measured::Partly);
+    split(&store, 2).await.publish();
+    assert_eq!(store.measure(&mut interrupted, 1).unwrap(), Measured::Replaced);
+    let (lower, upper) = (measured(&store, SHARD), measured(&store, UPPER));
+    assert_eq!((lower.0, upper.0, lower.1 + upper.1), (20, 20, bytes));
+
+    let deletion = EntityChange { deleted: true, ..added(&ids_in(parts()[1], "b").next().unwrap(), 2, 2, 1) };
+    store.write(next(&store, UPPER, vec![deletion])).await.unwrap();
+    store.in_file(UPPER).await;
+    assert_eq!((measured(&store, SHARD), measured(&store, UPPER).0), (lower, 19));
+}

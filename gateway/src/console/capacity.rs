@@ -1,0 +1,47 @@
+//! Collects the capacity reports of all nodes.
+
+use std::collections::BTreeMap;
+
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::protocol::message::{Request, Response};
+use berth_shared::protocol::peer;
+use berth_shared::seam::Seams;
+use berth_shared::views::capacity_view::CapacityReport;
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use super::asking::{self, NO_ANSWER, SURVEY_TIME};
+use crate::nodes::Connections;
+
+/// The answer of `GET /console/api/capacity`.
+#[derive(Debug, Serialize)]
+pub(super) struct View {
+    nodes: Vec<CapacityReport>,
+    /// The nodes without a report, each with the reason.
+    unanswered: Vec<String>,
+    /// False if `nodes` lacks the owner of a shard.
+    #[serde(rename = "isComplete")]
+    is_complete: bool,
+}
+
+pub(super) async fn survey(nodes: &Connections, seams: &Seams) -> View {
+    let (addresses, deadline) = (nodes.addresses(), seams.clock.now() + seams.time(SURVEY_TIME));
+    let ask = async |address: &String| {
+        let frame = asking::ask(nodes, address, &Request::Capacity, ClusterVersion::CONSOLE, deadline).await?;
+        match peer::decode(&frame) {
+            Ok(Response::Capacity(report)) => Ok(*report),
+            _ => Err(NO_ANSWER),
+        }
+    };
+    // A node may be connected both by its name and by an address from DNS.
+    let (mut reports, mut unanswered) = (BTreeMap::new(), Vec::new());
+    for (address, answer) in addresses.iter().zip(join_all(addresses.iter().map(ask)).await) {
+        match answer {
+            Ok(report) => drop(reports.insert(report.address.clone(), report)),
+            Err(why) => unanswered.push(format!("{address}: {why}")),
+        }
+    }
+    let owners = asking::owners(nodes);
+    let is_complete = !owners.is_empty() && owners.iter().all(|owner| reports.contains_key(owner));
+    View { nodes: reports.into_values().collect(), unanswered, is_complete }
+}

@@ -1,0 +1,78 @@
+//! Measures one shard by reading all its rows, in steps that each hold a transaction only briefly. So the result is not that of one
+//! moment, and lacks the changes that are not in the file yet. Blocking; changes nothing.
+
+use std::ops::Range;
+
+use berth_shared::ids::ShardId;
+
+use super::layout::{self, GENERATION_BYTES};
+use super::place::{Place, next_key};
+use super::tables::Table;
+use super::{Error, Store};
+
+/// A measurement in progress.
+#[derive(Debug)]
+pub struct Measuring {
+    /// Entities that are not deleted.
+    pub entities: u64,
+    /// Bytes of keys and rows. Index rows that the halves of a split still share count for both.
+    pub bytes: u64,
+    shard: ShardId,
+    place: Place,
+    /// The keys that are not read yet, the next ones last.
+    rest: Vec<(Table, Range<Vec<u8>>)>,
+}
+
+/// The result of one step of a measurement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Measured {
+    Partly,
+    Wholly,
+    /// A snapshot or a split has replaced the shard's content, or the shard has left. The numbers mean nothing.
+    Replaced,
+}
+
+impl Store {
+    /// Begins to measure a shard; `None` if nothing of it was ever written.
+    pub fn begin_measuring(&self, shard: ShardId) -> Option<Measuring> {
+        let place = self.shared.queue.lock().place(shard)?;
+        let ranges = |table| place.ranges(table, &[], None).into_iter().map(move |range| (table, range));
+        let rest = Table::of_generations().flat_map(ranges).collect();
+        Some(Measuring { entities: 0, bytes: 0, shard, place, rest })
+    }
+
+    /// Reads about `bytes_max` more, and at least one row. Blocks.
+    pub fn measure(&self, measuring: &mut Measuring, bytes_max: u64) -> Result<Measured, Error> {
+        let view = self.view(measuring.shard, |_| ())?.filter(|view| view.place == measuring.place);
+        let Some(view) = view else { return Ok(Measured::Replaced) };
+        let mut read = 0;
+        while let Some((table, keys)) = measuring.rest.pop() {
+            let rows = view.transaction.open_table(table.definition()).map_err(redb::Error::from)?;
+            for row in rows.range::<&[u8]>(keys.start.as_slice()..keys.end.as_slice())? {
+                let (key, row) = row?;
+                let (key, row) = (key.value(), row.value());
+                measuring.count(table, key, row)?;
+                read += (key.len() + row.len()) as u64;
+                if read >= bytes_max {
+                    measuring.rest.push((table, next_key(key)..keys.end.clone()));
+                    return Ok(Measured::Partly);
+                }
+            }
+        }
+        Ok(Measured::Wholly)
+    }
+}
+
+impl Measuring {
+    fn count(&mut self, table: Table, key: &[u8], row: &[u8]) -> Result<(), Error> {
+        if self.place.is_foreign(table, key.get(GENERATION_BYTES..).unwrap_or_default()) {
+            return Ok(());
+        }
+        self.bytes += (key.len() + row.len()) as u64;
+        if table == Table::Entity {
+            let head = layout::decode_entity(key, row).map_err(|error| Error::damaged(table.name(), key, error))?;
+            self.entities += u64::from(!head.deleted);
+        }
+        Ok(())
+    }
+}
