@@ -1,7 +1,7 @@
 // Draws where the shards are: as a picture of the nodes by region and zone, and as a table with the same facts for the
 // keyboard.
 
-import { describeMove, keyOf } from "./cluster-model.js";
+import { describeFailure, describeMove, keyOf, silentOf } from "./cluster-model.js";
 import { h } from "./dom.js";
 import { bytes, count, plural, rate, time } from "./format.js";
 import { badge, card, empty, paged, table } from "./notices.js";
@@ -88,7 +88,8 @@ function zoneSections(members, heading, draw) {
  * @param {Overview} overview
  * @param {Namer} name
  */
-export function shardTable({ shards }, name) {
+export function shardTable({ cluster, shards }, name) {
+  const silent = silentOf(cluster.members);
   const [node, number] = [current().params.get("node"), numberParam("shard")];
   const selected = shards.filter(
     ({ shard, replicas, learners }) =>
@@ -104,16 +105,15 @@ export function shardTable({ shards }, name) {
         { scope: "row" },
         h("a", { href: link(["cluster"], { shard: shard.shard }), "aria-label": `Shard ${shard.shard}` }, shard.shard),
       ),
-      h("td", null, shard.owner ? name(shard.owner) : badge("bad", "No owner")),
+      h("td", null, shard.owner ? name(shard.owner) : h("span.error", null, "No owner")),
       h(
         "td.muted",
         null,
         shard.replicas
           .filter((each) => each !== shard.owner)
-          .map(name)
-          .join(", "),
+          .map((each, index) => [index > 0 && ", ", h(silent.has(each) ? "s.name" : "span.name", null, name(each))]),
       ),
-      h("td", null, describeMove(shard, name) ?? (shard.owner && h("span.muted", null, "In place"))),
+      h("td", null, statusOf(shard, silent, name)),
       h("td.number", null, shard.term),
       h("td.number", null, shard.appliedIndex !== null && count(shard.appliedIndex)),
     ),
@@ -122,8 +122,19 @@ export function shardTable({ shards }, name) {
     node ? `On ${name(node)}` : `Shard ${number}`,
     h("a", { href: link(["cluster"]) }, "Show all"),
   ];
-  const columns = ["Shard", "Owner", "Followers", "Placement", ">Term", ">Applied"];
+  const columns = ["Shard", "Owner", "Followers", "Status", ">Term", ">Applied"];
   return card("Shards", filter, rows.length ? table("Shards", columns, rows) : empty("No shards to show"), pager);
+}
+
+/**
+ * @param {Shard} shard
+ * @param {Set<string>} silent
+ * @param {Namer} name
+ */
+function statusOf(shard, silent, name) {
+  const [failure, move] = [describeFailure(shard, silent, name), describeMove(shard, silent, name)];
+  if (!failure) return move ?? h("span.muted", null, "In place");
+  return [badge(failure.tone, failure.label), h("p.cause", null, failure.text), move && h("p.cause", null, move)];
 }
 
 /** @param {Shard[]} shards */
@@ -176,7 +187,13 @@ function nodeCard(member, replicas, view) {
     h(
       "p.node-facts",
       null,
-      h("span", null, `Owns ${count(owned)}, follows ${count(followed)}`),
+      h(
+        "span",
+        null,
+        member.answered
+          ? `Owns ${count(owned)}, follows ${count(followed)}`
+          : `Has ${plural(followed, "replica")} out of reach`,
+      ),
       h("span.load", null, loadOf(member)),
     ),
   );

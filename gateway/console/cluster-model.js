@@ -43,7 +43,7 @@ import { link } from "./routes.js";
 
 /**
  * Names each node by the first label of its host, such as `berth-node-0`, or by its address if that is ambiguous.
- * @param {Member[]} members
+ * @param {Pick<Member, "id" | "address">[]} members
  * @returns {Namer}
  */
 export function namer(members) {
@@ -55,19 +55,59 @@ export function namer(members) {
 
 /**
  * A member that has never answered is known only by its address.
- * @param {Member} member
+ * @param {Pick<Member, "id" | "address">} member
  */
 export function keyOf(member) {
   return member.id ?? member.address;
 }
 
 /**
- * Describes a shard's current step, or the fact that it still differs from the plan.
+ * The nodes that do not answer.
+ * @param {Member[]} members
+ */
+export function silentOf(members) {
+  return new Set(members.filter(({ answered }) => !answered).map(keyOf));
+}
+
+/**
+ * Describes what failed nodes mean for a shard. The result is null if it has an owner and all its replicas.
  * @param {Shard} shard
+ * @param {Set<string>} silent
+ * @param {Namer} name
+ * @returns {{ tone: "warn" | "bad", label: string, text: string } | null}
+ */
+export function describeFailure({ owner, replicas, planned }, silent, name) {
+  const down = replicas.filter((node) => silent.has(node));
+  const share = `${replicas.length - down.length} of ${replicas.length} replicas`;
+  const cause = down.length ? `${some(down.map(name))} ${down.length === 1 ? "does" : "do"} not answer` : "";
+  if (!owner) {
+    if (!replicas.length) return { tone: "bad", label: "Unreachable", text: "No node that answers has a replica" };
+    return hasQuorum(replicas, silent)
+      ? { tone: "warn", label: "Electing", text: cause || "Its replicas are choosing an owner" }
+      : { tone: "bad", label: "No quorum", text: `Only ${share}: ${cause}` };
+  }
+  if (!down.length) return null;
+  const isStandIn = planned !== null && down.includes(planned.owner);
+  return { tone: "warn", label: share, text: isStandIn ? `Failed over: ${cause}` : cause };
+}
+
+/**
+ * @param {string[]} replicas
+ * @param {Set<string>} silent
+ */
+function hasQuorum(replicas, silent) {
+  return replicas.filter((node) => !silent.has(node)).length > replicas.length / 2;
+}
+
+/**
+ * Describes a shard's current step, or the fact that it still differs from the plan. The plan names a dead node until that is
+ * replaced, but nothing moves there.
+ * @param {Shard} shard
+ * @param {Set<string>} silent
  * @param {Namer} name
  */
-export function describeMove({ move, planned, owner, replicas }, name) {
-  if (move) {
+export function describeMove({ move, planned, owner, replicas }, silent, name) {
+  if (move && (!silent.has(move.target) || /^(remove|finish)-/.test(move.step))) {
     const target = name(move.target);
     /** @type {Record<string, string>} */
     const steps = {
@@ -82,9 +122,9 @@ export function describeMove({ move, planned, owner, replicas }, name) {
     return steps[move.step] ?? `${move.step}: ${target}`;
   }
   if (!planned || !owner) return null;
-  const missing = planned.replicas.filter((node) => !replicas.includes(node));
+  const missing = planned.replicas.filter((node) => !replicas.includes(node) && !silent.has(node));
   if (missing.length) return `Waiting to move to ${some(missing.map(name))}`;
-  return planned.owner === owner ? null : `Waiting to hand over to ${name(planned.owner)}`;
+  return planned.owner === owner || silent.has(planned.owner) ? null : `Waiting to hand over to ${name(planned.owner)}`;
 }
 
 /**
@@ -94,13 +134,11 @@ export function describeMove({ move, planned, owner, replicas }, name) {
  */
 export function attention({ cluster, shards, conflicts }, { parked, failed, overloaded }) {
   const name = namer(cluster.members);
-  const silent = cluster.members.filter((member) => !member.answered).map(keyOf);
-  if (silent.length === cluster.members.length) {
+  const silent = silentOf(cluster.members);
+  if (silent.size === cluster.members.length) {
     const text = "No node answers. Check that the nodes are running, and the gateway's setting “nodes”.";
     return [/** @type {Finding} */ ({ tone: "bad", text })];
   }
-  const ownerless = shards.filter(({ owner }) => !owner).map(({ shard }) => shard);
-  const weakened = shards.filter(({ owner, replicas }) => owner && replicas.some((node) => silent.includes(node)));
   const lately = `in the last ${WINDOW_SECONDS} s`;
 
   /** @type {Finding[]} */
@@ -108,11 +146,8 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
   /** @type {(tone: Finding["tone"], text: string, href?: string) => void} */
   const add = (tone, text, href) => void findings.push({ tone, text, href });
   for (const conflict of conflicts) add("bad", conflict);
-  if (ownerless.length)
-    add("bad", `No owner for ${shardList(ownerless)}. Requests wait until a majority of replicas elects one.`);
-  if (silent.length) add("bad", `${some(silent.map(name))} ${silent.length === 1 ? "does" : "do"} not answer.`);
+  findings.push(...failures(shards, silent, name, cluster.members.length - silent.size));
   if (cluster.system && !cluster.system.owner) add("warn", "The system shard has no owner, so no moves are planned.");
-  if (weakened.length) add("warn", `A replica is out of reach for ${shardList(weakened.map(({ shard }) => shard))}.`);
   if (failed) add("warn", `${plural(failed, "request")} failed at this gateway ${lately}.`);
   if (overloaded) add("warn", `This gateway refused ${plural(overloaded, "request")} as overload ${lately}.`);
   if (parked) add("warn", `${plural(parked, "message is", "messages are")} parked.`, link(["messages"]));
@@ -120,6 +155,38 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
   if (cluster.version?.waitsFor.length)
     add("warn", `The next cluster version waits for ${some(cluster.version.waitsFor)}.`);
   return findings;
+}
+
+/**
+ * Says which nodes have failed, what that means for requests, and what happens next.
+ * @param {Shard[]} shards
+ * @param {Set<string>} silent
+ * @param {Namer} name
+ * @param {number} answering The number of other nodes.
+ * @returns {Finding[]}
+ */
+function failures(shards, silent, name, answering) {
+  const groups = Map.groupBy(shards, ({ owner, replicas }) => {
+    if (!owner) return hasQuorum(replicas, silent) ? "electing" : "stopped";
+    return replicas.some((node) => silent.has(node)) ? "weakened" : "whole";
+  });
+  /** @type {(group: "stopped" | "electing" | "weakened", tone: Finding["tone"], text: (shards: string) => string) => Finding[]} */
+  const about = (group, tone, text) => {
+    const numbers = groups.get(group)?.map(({ shard }) => shard);
+    return numbers ? [{ tone, text: text(shardList(numbers)) }] : [];
+  };
+  const hasSpare = groups.get("weakened")?.every(({ replicas }) => replicas.length <= answering);
+  const outlook = hasSpare
+    ? "Unless the node returns within cluster.replace_after, its replicas are rebuilt on other nodes."
+    : "There are too few nodes to rebuild the missing replicas, so start the node again or add one.";
+  const dead = `${some([...silent].map(name))} ${silent.size === 1 ? "does" : "do"} not answer.`;
+  const remedy = "Start the missing nodes. Only if their disks are lost, run “berth recover”.";
+  return [
+    ...(silent.size ? [/** @type {Finding} */ ({ tone: "bad", text: dead })] : []),
+    ...about("stopped", "bad", (list) => `No quorum for ${list}, so requests there fail. ${remedy}`),
+    ...about("electing", "bad", (list) => `No owner for ${list}. Requests wait until the replicas have elected one.`),
+    ...about("weakened", "warn", (list) => `A replica is missing for ${list}. Requests are still served. ${outlook}`),
+  ];
 }
 
 /**

@@ -2,10 +2,10 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { attention, changes, describeMove, keyOf, namer } from "./cluster-model.js";
+import { attention, changes, describeMove, namer, silentOf } from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
 import { count, duration, plural, rate, time } from "./format.js";
-import { badge, card, heading, progressOf, sentence } from "./notices.js";
+import { badge, card, heading, progressOf, sentence, stat } from "./notices.js";
 import { poll } from "./poll.js";
 import { READINGS_MAX, WINDOW_SECONDS, recent, record, series } from "./rates.js";
 import { link } from "./routes.js";
@@ -139,31 +139,10 @@ function traffic(sort, label) {
       label,
       now ? [rate(now.perSecond), h("small", null, " /s")] : "–",
       "at this gateway",
-      points.map((point) => point.perSecond),
+      sparkline(points.map((point) => point.perSecond)),
     ),
-    stat(
-      `${label.slice(0, -1)} latency`,
-      latency,
-      tail,
-      points.map((point) => point.median ?? 0),
-    ),
+    stat(`${label.slice(0, -1)} latency`, latency, tail, sparkline(points.map((point) => point.median ?? 0))),
   ];
-}
-
-/**
- * @param {string} label
- * @param {Child} value
- * @param {string} note
- * @param {number[]} [points]
- */
-function stat(label, value, note, points) {
-  return h(
-    "div.stat",
-    null,
-    h("dt", null, label),
-    h("dd.value", null, value),
-    h("dd.muted", null, note, points && sparkline(points)),
-  );
 }
 
 /** @param {number[]} values */
@@ -189,7 +168,7 @@ function attentionCard(findings) {
       href ? h("a", { href }, text) : h("span", null, sentence(text)),
     ),
   );
-  return card("Needs attention", null, h("ul.lines.findings", null, lines));
+  return card("Needs attention", null, h("ul.lines.findings", { tabindex: 0, "aria-label": "Findings" }, lines));
 }
 
 /**
@@ -197,10 +176,9 @@ function attentionCard(findings) {
  * @param {Namer} name
  */
 function movesCard({ cluster: { members, splits }, shards }, name) {
-  // The plan names a dead node as the owner until it is replaced, but nothing moves there.
-  const silent = new Set(members.filter(({ answered }) => !answered).map(keyOf));
+  const silent = silentOf(members);
   const moving = shards
-    .filter((shard) => shard.move || (describeMove(shard, name) && !silent.has(shard.planned?.owner ?? "")))
+    .filter((shard) => describeMove(shard, silent, name))
     .toSorted((a, b) => Number(!a.move) - Number(!b.move));
   const moves = moving.slice(0, LINES_MAX).map((shard) => {
     const { move } = shard;
@@ -212,7 +190,7 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
       "li",
       { key: shard.shard },
       title,
-      h("span", { class: !move && "muted" }, describeMove(shard, name)),
+      h("span", { class: !move && "muted" }, describeMove(shard, silent, name)),
       copied,
     );
   });
@@ -248,5 +226,9 @@ function activityCard() {
     h("li", { key }, h("span.dot", { class: tone }), h("span", null, text), time(at)),
   );
   const none = h("li.muted", null, "Failovers, moves and splits appear here while this view is open.");
-  return card("Activity", null, h("ul.lines.activity", null, lines.length ? lines : none));
+  return card(
+    "Activity",
+    null,
+    h("ul.lines.activity", { tabindex: lines.length > 0 && 0, "aria-label": "Changes" }, lines.length ? lines : none),
+  );
 }

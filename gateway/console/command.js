@@ -1,9 +1,9 @@
 // The card that runs a command of an entity, with a form made from the command's schema.
 
 import { berth } from "./api.js";
-import { RefusedError, UnknownOutcomeError, stringifyJson } from "./client/index.js";
+import { RefusedError, UnknownOutcomeError, parseJson, stringifyJson } from "./client/index.js";
 import { h, submitting } from "./dom.js";
-import { formOf, valueOf } from "./fields.js";
+import { draftOf, formOf, textsOf, valueOf } from "./fields.js";
 import { count, shorten } from "./format.js";
 import { card, empty, explain, failure, loading, sentence, verbatim } from "./notices.js";
 import { attempt } from "./poll.js";
@@ -15,6 +15,8 @@ import { current, linkHere } from "./routes.js";
  * @import { Field, Violation } from "./fields.js"
  * @import { Loaded } from "./poll.js"
  * @typedef {{ kind: string, execute(command: string, body: unknown, options: { idempotencyKey?: string }): Promise<Result> }} Target
+ * @typedef {{ command: string, isRaw: boolean, texts: Map<string, string>, fault?: string }} Draft
+ *   `texts` are those with which the controls begin after a switch between the form and JSON.
  * @typedef {Loaded<Result> & { command: string, body: unknown, violations: Violation[] }} Run
  */
 
@@ -30,7 +32,8 @@ export function commandCard({ entity, signal, draw }, title = "Run a command") {
   /** @type {Run | null} */
   let last = null;
   let isRunning = false;
-  let isRaw = false;
+  /** @type {Draft} */
+  let draft = { command: "", isRaw: false, texts: new Map() };
 
   async function load() {
     const described = berth.kinds({ signal }).then((kinds) => kinds.find(({ kind }) => kind === entity.kind));
@@ -57,7 +60,10 @@ export function commandCard({ entity, signal, draw }, title = "Run a command") {
     // None is chosen at first, because the first by name may well be one like "close".
     const command = names.find((name) => name === current().params.get("command"));
     if (command === undefined) return card(title, null, chooser(names));
-    const form = formOf(commands.data[command], isRaw);
+    const schema = commands.data[command];
+    if (draft.command !== command) draft = { command, isRaw: draft.isRaw, texts: new Map() };
+    const { isRaw, texts, fault } = draft;
+    const form = formOf(schema, isRaw);
     const shown = last?.command === command ? last : null;
 
     const onsubmit = submitting((values) => {
@@ -68,8 +74,9 @@ export function commandCard({ entity, signal, draw }, title = "Run a command") {
       last = { command, body, violations };
       return draw();
     });
-    const toggle = () => {
-      isRaw = !isRaw;
+    const toggle = (/** @type {Event} */ { currentTarget }) => {
+      const values = new FormData(/** @type {HTMLButtonElement} */ (currentTarget).form ?? undefined);
+      draft = switched(draft, schema, (pointer) => String(values.get(`body${pointer}`) ?? ""));
       draw();
     };
     const actions = [
@@ -79,19 +86,37 @@ export function commandCard({ entity, signal, draw }, title = "Run a command") {
     const content = h(
       "form.stack.padded",
       { key: command, onsubmit, onkeydown: ignoreRepetition },
-      control(form, shown?.violations ?? []),
+      control(form, shown?.violations ?? [], texts),
+      fault && h("p.error", { role: "alert" }, fault),
       h("div.row", null, actions),
     );
-    return card(
-      title,
-      null,
-      chooser(names, command),
-      content,
-      h("div.outcome", { role: "status" }, shown && outcomeOf(shown, run)),
-    );
+    const outcome = h("div.outcome", { role: "status" }, shown && outcomeOf(shown, run));
+    return card(title, null, chooser(names, command), content, outcome);
   }
 
   return { load, view };
+}
+
+/**
+ * Switches between the form and JSON, with what was typed. If the form cannot show the JSON, that stays.
+ * @param {Draft} draft
+ * @param {JsonSchema} schema
+ * @param {(pointer: string) => string} textOf
+ * @returns {Draft}
+ */
+function switched(draft, schema, textOf) {
+  const [{ command, isRaw }, form] = [draft, formOf(schema, false)];
+  if (form.control === "json") return { command, isRaw: !isRaw, texts: new Map([["", textOf("")]]) };
+  if (!isRaw) return { command, isRaw: true, texts: new Map([["", stringifyJson(draftOf(form, textOf) ?? {}, 2)]]) };
+  try {
+    const body = textOf("").trim() ? parseJson(textOf("")) : undefined;
+    return { command, isRaw: false, texts: new Map(textsOf(form, body)) };
+  } catch (error) {
+    return {
+      ...draft,
+      fault: error instanceof SyntaxError ? `This is not valid JSON: ${error.message}` : explain(error),
+    };
+  }
 }
 
 /**
@@ -116,20 +141,21 @@ function chooser(names, chosen) {
 /**
  * @param {Field} field
  * @param {Violation[]} violations
+ * @param {Map<string, string>} texts
  * @returns {Child}
  */
-function control(field, violations) {
+function control(field, violations, texts) {
   const { pointer, name, hint, isRequired, isNullable } = field;
   const isOptional = !isRequired || isNullable;
   const label = [name, isOptional && h("span.muted", null, " optional")];
   if (field.control === "group") {
     const content = [
-      hint && h("p.hint", null, hint),
+      hint && prose(hint),
       field.fields.length > 0 &&
         h(
           "div.fields",
           null,
-          field.fields.map((each) => control(each, violations)),
+          field.fields.map((each) => control(each, violations, texts)),
         ),
     ];
     return pointer ? h("fieldset", null, h("legend", null, label), content) : content;
@@ -139,6 +165,7 @@ function control(field, violations) {
   const props = {
     id,
     name: `body${pointer}`,
+    value: texts.get(pointer) ?? field.initial,
     "aria-describedby": `${id}-notes`,
     "aria-required": String(!isOptional),
     "aria-invalid": faults.length > 0 && "true",
@@ -150,15 +177,23 @@ function control(field, violations) {
   let input = h("input", { ...props, autocomplete: "off", spellcheck: "false", placeholder: field.control });
   if (field.control === "choice")
     input = h("select", props, h("option", { value: "" }, isOptional ? "Not set" : "Choose"), options);
-  if (field.control === "json")
-    input = h("textarea", { ...props, rows: pointer ? 3 : 6, spellcheck: "false", value: field.initial });
+  if (field.control === "json") input = h("textarea", { ...props, rows: pointer ? 3 : 6, spellcheck: "false" });
   const notes = h(
     "div",
     { id: `${id}-notes` },
-    hint && h("p.hint", null, hint),
+    hint && prose(hint),
     faults.map(({ detail }) => h("p.error", null, sentence(detail))),
   );
   return h("div.field", { class: field.control === "json" && "whole" }, h("label", { for: id }, label), input, notes);
+}
+
+/**
+ * Shows the description of a field, in which backticks enclose code.
+ * @param {string} hint
+ */
+function prose(hint) {
+  const parts = hint.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", null, part) : part));
+  return h("p.hint", null, parts);
 }
 
 /**

@@ -4,7 +4,7 @@ import { berth, gatewayNow } from "./api.js";
 import { RefusedError } from "./client/index.js";
 import { h, render } from "./dom.js";
 import { duration, plural, some } from "./format.js";
-import { badge, card, empty, heading, progressOf, step, table, verbatim } from "./notices.js";
+import { badge, card, empty, feedIsOff, heading, progressOf, step, table, verbatim } from "./notices.js";
 import { poll } from "./poll.js";
 import { current, link } from "./routes.js";
 
@@ -29,12 +29,7 @@ export function consumersView({ root, signal }) {
   function draw(loaded) {
     const { data: page, error } = loaded;
     if (error instanceof RefusedError && error.code === "unknown-kind") {
-      const advice = [
-        "Consumer groups need the change feed. Set ",
-        h("code", null, 'feed.kinds = ["*"]'),
-        " on all nodes.",
-      ];
-      return render(root, heading("Consumers"), h("div.card", null, empty("The feed is switched off", advice)));
+      return render(root, heading("Consumers"), feedIsOff("Consumer groups need the change feed."));
     }
     const rows = page?.entities.map(({ id, state }) => row(id, /** @type {Group | undefined} */ (state))) ?? [];
     const advice =
@@ -105,7 +100,7 @@ function row(id, group) {
     { key: id },
     h("th.id", { scope: "row" }, h("a", { href: link(["entities", KIND, id]) }, verbatim(id))),
     h("td", null, reads),
-    h("td", null, verbatim(some(live, 3))),
+    h("td", null, live.length ? verbatim(some(live, 3)) : h("span.muted", null, "None")),
     h(
       "td",
       null,

@@ -1,10 +1,12 @@
-// The search for entities of one kind, by the beginning of their ids or through an index. The URL has the API's parameters.
+// The search for entities of one kind, by the beginning of their ids and through an index. The URL has the API's parameters.
 
 import { berth, call } from "./api.js";
 import { commandCard } from "./command.js";
-import { h, render, submitting } from "./dom.js";
+import { h, render, submitting, withValue } from "./dom.js";
 import { count, plural } from "./format.js";
+import { conditionOf, filterable, sortable } from "./indexes.js";
 import { preview } from "./json.js";
+import { sortedKinds } from "./kinds.js";
 import { card, empty, failure, heading, loading, step, table, verbatim } from "./notices.js";
 import { attempt, coalesce } from "./poll.js";
 import { current, link, linkHere, queryOf } from "./routes.js";
@@ -12,20 +14,16 @@ import { current, link, linkHere, queryOf } from "./routes.js";
 /**
  * @import { KindDescription, Page } from "./client/index.js"
  * @import { Child } from "./dom.js"
+ * @import { Index } from "./indexes.js"
  * @import { Loaded } from "./poll.js"
- * @typedef {{ fields: string[], include: string[], ready: boolean }} Index
  */
 
 const PAGE_SIZE = 50;
 /** A query may return empty pages before its first match. This many are read before the user is asked to go on. */
-const EMPTY_PAGES_MAX = 8;
+const PAGES_MAX = 8;
+/** Most results of a query may lack the prefix, so its pages are larger then. */
+const SIEVED_PAGE_SIZE = 250;
 const OPERATORS = { eq: "=", ne: "≠", lt: "<", le: "≤", gt: ">", ge: "≥", prefix: "begins with", in: "is one of" };
-
-/** Berth's own kinds have views of their own, so they come last. */
-export async function sortedKinds(/** @type {AbortSignal} */ signal) {
-  const isOwn = (/** @type {KindDescription} */ { kind }) => Number(kind.startsWith("berth-"));
-  return (await berth.kinds({ signal })).toSorted((a, b) => isOwn(a) - isOwn(b));
-}
 
 /** @type {import("./main.js").View} */
 export function entitiesView({ root, signal, path }) {
@@ -118,21 +116,38 @@ function operand(operator, text) {
 }
 
 /**
- * Passes the conditions on as text, because only the gateway knows which type each field has.
+ * Passes the conditions on as text, because only the gateway knows which type each field has. A query takes no prefix, so
+ * that is applied to its results.
  * @param {string} kind
  * @param {AbortSignal} signal
  */
 async function search(kind, signal) {
   const { params } = current();
-  const filter = { prefix: params.get("prefix"), where: params.getAll("where"), order: params.get("order") };
+  const [prefix, where, order] = [params.get("prefix") ?? "", params.getAll("where"), params.get("order")];
+  const filter = where.length || order ? { where, order } : { prefix };
+  const isSieved = prefix !== "" && !("prefix" in filter);
   /** @type {Page} */
-  let page = { entities: [], next: params.get("cursor") };
-  for (let read = 0; read < EMPTY_PAGES_MAX; read++) {
-    const query = queryOf({ ...filter, cursor: page.next, limit: PAGE_SIZE, include: "state" });
-    page = await call(`v1/entities/${encodeURIComponent(kind)}?${query}`, { signal });
-    if (page.entities.length || !page.next) break;
+  let found = { entities: [], next: params.get("cursor") };
+  for (let read = 0; read < PAGES_MAX; read++) {
+    const limit = isSieved ? SIEVED_PAGE_SIZE : PAGE_SIZE;
+    const query = queryOf({ ...filter, cursor: found.next, limit, include: "state" });
+    /** @type {Page} */
+    const page = await call(`v1/entities/${encodeURIComponent(kind)}?${query}`, { signal });
+    found = { ...page, entities: [...found.entities, ...page.entities.filter(({ id }) => id.startsWith(prefix))] };
+    if (found.entities.length >= (isSieved ? PAGE_SIZE : 1) || !found.next) break;
   }
-  return page;
+  return found;
+}
+
+/**
+ * Links to the first page of the current search, with some of its parts changed.
+ * @param {string} kind
+ * @param {import("./routes.js").Params} changes
+ */
+function searchLink(kind, changes) {
+  const { params } = current();
+  const kept = { prefix: params.get("prefix"), where: params.getAll("where"), order: params.get("order") };
+  return link(["entities", kind], { ...kept, ...changes });
 }
 
 /** @param {string} kind */
@@ -141,7 +156,7 @@ function idForm(kind) {
     const id = String(values.get("id"));
     const opens = submitter?.getAttribute("name") === "open";
     if (opens && !id) document.getElementById("search-id")?.focus();
-    else location.hash = opens ? link(["entities", kind, id]) : link(["entities", kind], { prefix: id });
+    else location.hash = opens ? link(["entities", kind, id]) : searchLink(kind, { prefix: id });
   });
   const value = current().params.get("prefix") ?? "";
   return h(
@@ -168,56 +183,54 @@ function idForm(kind) {
 function queryForm(kind, indexes) {
   const { params } = current();
   const [where, order] = [params.getAll("where"), params.get("order") ?? ""];
-  const to = (/** @type {string[]} */ conditions, sorted = order) =>
-    link(["entities", kind], { where: conditions, order: sorted });
-  const chips = where.map((condition, index) => {
-    const [, field, operator = "", value] = /^([^:]*):([a-z]+):(.*)$/s.exec(condition) ?? [];
-    const symbol = Object.entries(OPERATORS).find(([name]) => name === operator)?.[1];
-    const text = symbol ? `${field} ${symbol} ${value}` : condition;
-    return h(
-      "a.chip",
-      { href: to(where.toSpliced(index, 1)), "aria-label": `Remove the condition ${text}` },
-      verbatim(text),
-      " ×",
-    );
-  });
+  // The order stays only if an index still has it. The id counts as it is typed, even if it was not searched for yet.
+  /** @type {(conditions: string[], sorted?: string, prefix?: string | null) => string} */
+  const to = (conditions, sorted = order, prefix = params.get("prefix")) => {
+    const isServed = sortable(indexes, conditions).includes(sorted.replace(/^-/, ""));
+    return searchLink(kind, { prefix, where: conditions, order: isServed ? sorted : null });
+  };
+  const typedId = () => /** @type {HTMLInputElement} */ (document.getElementById("search-id")).value;
+  const chips = where.map((condition, index) => chip(condition, to(where.toSpliced(index, 1))));
   const applied = chips.length > 0 && h("div.row", null, chips);
   if (!indexes.length) return applied;
 
-  const fields = [...new Set(indexes.flatMap((index) => [...index.fields, ...index.include]))];
-  const sortable = indexes.flatMap((index) => index.fields).filter((field) => !field.includes("[]"));
-  const orders = [...new Set(sortable)].flatMap((field) => [
-    h("option", { value: field }, `${field}, ascending`),
-    h("option", { value: `-${field}` }, `${field}, descending`),
+  const fields = filterable(indexes, where).map((field) => h("option", { key: field, value: field }, field));
+  const operators = Object.entries(OPERATORS).map(([value, text]) => h("option", { value }, text));
+  const orders = sortable(indexes, where).flatMap((field) => [
+    h("option", { key: field, value: field }, `${field}, ascending`),
+    h("option", { key: `-${field}`, value: `-${field}` }, `${field}, descending`),
   ]);
   const onsubmit = submitting((values) => {
     const [operator, text] = [String(values.get("operator")), String(values.get("value"))];
     const added = text === "" ? [] : [`${values.get("field")}:${operator}:${operand(operator, text)}`];
-    location.hash = to([...new Set([...where, ...added])], String(values.get("order") ?? ""));
+    location.hash = to([...new Set([...where, ...added])], order, typedId());
   });
+  const onchange = withValue((sorted) => (location.hash = to(where, sorted, typedId())));
+  const unsorted = h("option", { value: "" }, where.length ? "Order of the index" : "Order of the ids");
   const form = h(
     "form.row",
     { onsubmit, "aria-label": "Search by index" },
-    h(
-      "select",
-      { name: "field", "aria-label": "Field" },
-      fields.map((field) => h("option", { value: field }, field)),
-    ),
-    h(
-      "select",
-      { name: "operator", "aria-label": "Operator" },
-      Object.entries(OPERATORS).map(([value, text]) => h("option", { value }, text)),
-    ),
-    h("input.grow", { name: "value", "aria-label": "Value", placeholder: "Value", spellcheck: "false" }),
-    h(
-      "select",
-      { name: "order", "aria-label": "Order", value: order },
-      h("option", { value: "" }, "Order of the index"),
-      orders,
-    ),
-    h("button", null, "Filter"),
+    fields.length > 0 && [
+      h("select", { name: "field", "aria-label": "Field" }, fields),
+      h("select", { name: "operator", "aria-label": "Operator" }, operators),
+      h("input.grow", { name: "value", "aria-label": "Value", placeholder: "Value", spellcheck: "false" }),
+      h("button", null, "Filter"),
+    ],
+    orders.length > 0 && h("select", { "aria-label": "Order", value: order, onchange }, unsorted, orders),
   );
-  return [form, applied];
+  const isBuilding = indexes.some(({ ready }) => !ready);
+  return [form, applied, isBuilding && h("p.row.hint", null, "An index is still being built, and is not offered yet.")];
+}
+
+/**
+ * @param {string} condition
+ * @param {string} href Leads to the search without it.
+ */
+function chip(condition, href) {
+  const { field, operator, value } = conditionOf(condition);
+  const symbol = Object.entries(OPERATORS).find(([name]) => name === operator)?.[1];
+  const text = symbol ? `${field} ${symbol} ${value}` : condition;
+  return h("a.chip", { href, "aria-label": `Remove the condition ${text}` }, verbatim(text), " ×");
 }
 
 /**
@@ -254,7 +267,9 @@ function results(kind, { entities, next, unreadable }) {
     step("Next", next !== null && linkHere({ cursor: next })),
   ];
   return [
-    table("Entities", ["Id", ">Version", "State"], rows),
+    rows.length
+      ? table("Entities", ["Id", ">Version", "State"], rows)
+      : empty("No match so far", next && "Next searches further."),
     h("div.card-foot", null, h("span.muted", { role: "status" }, summary), steps),
   ];
 }

@@ -1,13 +1,16 @@
-// The view of one entity. It follows the live state, and passes it to the cards for states, events and commands.
+// The view of one entity. It follows the live state, and passes it to its cards.
 
 import { berth } from "./api.js";
+import { chainCard } from "./chain.js";
 import { commandCard } from "./command.js";
 import { h, render } from "./dom.js";
 import { count } from "./format.js";
 import { badge, empty, explain, failure, loading, verbatim } from "./notices.js";
 import { stateCard } from "./past.js";
-import { whileVisible } from "./poll.js";
-import { link } from "./routes.js";
+import { fetchPending, pendingCard } from "./pending.js";
+import { poll, whileVisible } from "./poll.js";
+import { removalButtons } from "./removal.js";
+import { link, numberParam } from "./routes.js";
 import { timelineCard } from "./timeline.js";
 
 /**
@@ -20,8 +23,12 @@ import { timelineCard } from "./timeline.js";
  * @typedef {{ load: () => unknown, view: () => import("./dom.js").Child }} Card
  */
 
+/** Each poll makes every node search its messages. */
+const PENDING_POLL_MS = 3000;
+
 /** @type {import("./main.js").View} */
-export function entityView({ root, signal, access, path: [kind = "", id = ""] }) {
+export function entityView(context) {
+  const [kind = "", id = ""] = context.path;
   const back = h("a", { href: link(["entities", kind]) }, verbatim(kind));
   const title = h("h1", null, back, h("span.muted", null, " / "), verbatim(id));
   let entity;
@@ -29,57 +36,74 @@ export function entityView({ root, signal, access, path: [kind = "", id = ""] })
     entity = berth.entity(kind, id);
   } catch (mistake) {
     render(
-      root,
+      context.root,
       h("div.heading", null, title),
       h("div.card", null, empty("No entity can have this name", explain(mistake))),
     );
     return () => {};
   }
+  return follow(context, entity, title);
+}
+
+/**
+ * @param {import("./main.js").Context} context
+ * @param {import("./client/index.js").Entity} entity
+ * @param {import("./dom.js").Child} title
+ */
+function follow({ root, signal, access }, entity, title) {
+  const key = `${entity.kind}/${entity.id}`;
   /** @type {unknown} */
   let error;
   let isConnected = true;
   let frame = 0;
+  /** @type {import("./poll.js").Loaded<import("./pending.js").Agenda>} */
+  let agenda = {};
   /** @type {Subject} */
   const subject = { entity, head: null, signal, draw, refresh };
-  const [state, timeline, command] = [stateCard(subject), timelineCard(subject, access), commandCard(subject)];
+  const [state, timeline] = [stateCard(subject), timelineCard(subject, access)];
+  const [command, chain] = [commandCard(subject), chainCard(subject, access)];
+
+  function cards() {
+    if (numberParam("chain") !== null) return chain.view();
+    const left = h("div.stack", null, state.view(), pendingCard(agenda, key), command.view());
+    return h("div.columns.even", null, left, timeline.view());
+  }
 
   function draw() {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
-      const status = head && !error && badges(head, isConnected);
-      const cards = h("div.columns.even", null, h("div.stack", null, state.view(), command.view()), timeline.view());
+      const status = head && !error && [badges(head, isConnected), removalButtons(entity, head, agenda.data?.may)];
       const waiting = isConnected
         ? loading("the entity")
         : empty("No answer yet", "The gateway or the entity's shard is unavailable. The console keeps trying.");
-      render(root, h("div.heading", null, title, status), error ? failure(error) : head ? cards : waiting);
+      render(root, h("div.heading", null, title, status), error ? failure(error) : head ? cards() : waiting);
     });
   }
 
   function refresh() {
-    state.load();
-    timeline.load();
+    for (const card of [state, timeline, chain]) card.load();
     draw();
   }
 
-  whileVisible(signal, (visible) => {
-    subject.entity.watch(
-      (update) => {
-        [subject.head, error] = [update, undefined];
-        refresh();
-      },
-      {
-        signal: visible,
-        onStatus: (connected) => {
-          isConnected = connected;
-          draw();
-        },
-        onError: (cause) => {
-          error = cause;
-          draw();
-        },
-      },
-    );
+  /** @param {import("./client/index.js").Update} update */
+  function onUpdate(update) {
+    [subject.head, error] = [update, undefined];
+    refresh();
+  }
+  const onStatus = (/** @type {boolean} */ connected) => {
+    isConnected = connected;
+    draw();
+  };
+  const onError = (/** @type {unknown} */ cause) => {
+    error = cause;
+    draw();
+  };
+  whileVisible(signal, (visible) => entity.watch(onUpdate, { signal: visible, onStatus, onError }));
+  const loadAgenda = (/** @type {AbortSignal} */ visible) => fetchPending(key, visible);
+  poll(signal, PENDING_POLL_MS, loadAgenda, (next) => {
+    agenda = next;
+    draw();
   });
   command.load();
   draw();

@@ -2,15 +2,15 @@
 // from which few events follow, and then polls from there.
 
 import { berth, gatewayNow } from "./api.js";
+import { causeOf } from "./causes.js";
 import { RefusedError } from "./client/index.js";
 import { h, isInUse, render, submitting } from "./dom.js";
-import { sortedKinds } from "./entities.js";
-import { count, time } from "./format.js";
+import { count, some, time } from "./format.js";
 import { preview } from "./json.js";
-import { badge, card, empty, heading, progressOf, table, verbatim } from "./notices.js";
+import { feedKinds, sortedKinds } from "./kinds.js";
+import { badge, card, empty, feedIsOff, heading, progressOf, table, verbatim } from "./notices.js";
 import { attempt, poll } from "./poll.js";
 import { current, link } from "./routes.js";
-import { causeOf } from "./timeline.js";
 
 /**
  * @import { FeedEvent, FeedQuery } from "./client/index.js"
@@ -32,16 +32,19 @@ const LOOKBACKS = [2, 60, 3600, 86_400, 30 * 86_400];
 
 /** @type {import("./main.js").View} */
 export function feedView({ root, signal }) {
-  /** @type {import("./poll.js").Loaded<Batch>} */
+  /** @type {import("./poll.js").Loaded<Batch | undefined>} */
   let loaded = {};
   /** @type {string[]} */
   let kinds = [];
+  /** @type {{ named?: string[] } | null | undefined} */
+  let served;
   let following = new AbortController();
   let isPaused = false;
   /** @type {FeedEvent[]} */
   let rows = [];
 
   function draw() {
+    if (served === null) return render(root, heading("Feed"), feedIsOff("This view shows the change feed."));
     // New rows would push out the one that the user has focused or selected.
     const isHeld = loaded.data !== undefined && (isPaused || isInUse(root.querySelector("tbody")));
     if (!isHeld) rows = loaded.data?.events ?? [];
@@ -56,26 +59,26 @@ export function feedView({ root, signal }) {
     const content =
       loaded.data &&
       (rows.length ? table("Events", ["Time", "Entity", ">Version", "Event", "Data"], rows.map(row)) : none);
-    render(
-      root,
-      heading("Feed", status),
-      card("Newest events", pause, filterForm(kinds), progressOf(loaded, "the newest events"), content),
-    );
+    const scope = served?.named && h("span.facts", null, `The feed has only ${some(served.named)}.`);
+    const form = filterForm(served?.named ?? kinds);
+    const events = card("Newest events", pause, form, progressOf(loaded, "the newest events"), content);
+    render(root, heading("Feed", status, scope), events);
+  }
+
+  /** @param {AbortSignal} visible */
+  async function load(visible) {
+    if (served === undefined) served = await feedKinds(visible);
+    return served ? advance(readerOf(served.named, visible), loaded.data) : undefined;
   }
 
   function follow() {
     following.abort();
     following = new AbortController();
     [loaded, rows, isPaused] = [{}, [], false];
-    poll(
-      AbortSignal.any([signal, following.signal]),
-      POLL_MS,
-      (visible) => advance(readerOf(visible), loaded.data),
-      (next) => {
-        loaded = next;
-        draw();
-      },
-    );
+    poll(AbortSignal.any([signal, following.signal]), POLL_MS, load, (next) => {
+      loaded = next;
+      draw();
+    });
     draw();
   }
 
@@ -88,13 +91,14 @@ export function feedView({ root, signal }) {
 }
 
 /**
+ * @param {string[] | undefined} served The kinds to name if the URL has none.
  * @param {AbortSignal} signal
  * @returns {Reader}
  */
-function readerOf(signal) {
+function readerOf(served, signal) {
   const { params } = current();
   const filter = {
-    kinds: params.has("kind") ? params.getAll("kind") : undefined,
+    kinds: params.has("kind") ? params.getAll("kind") : served,
     prefix: params.get("prefix") ?? undefined,
     limit: BATCH_MAX,
     signal,
@@ -196,7 +200,7 @@ function filterForm(kinds) {
 /** @param {FeedEvent} event */
 function row(event) {
   const { kind, id, version, type, data } = event;
-  const cause = causeOf(event);
+  const cause = causeOf(`${kind}/${id}`, event);
   return h(
     "tr",
     { key: `${kind}/${id}@${version}` },

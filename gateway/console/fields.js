@@ -14,6 +14,7 @@ import { isObject, member } from "./diff.js";
  * @property {boolean} isNullable
  * @property {string} hint
  * @property {string} initial
+ * @property {unknown} example A value of the right type.
  * @property {unknown[]} choices
  * @property {Field[]} fields The members of a group.
  * @typedef {{ pointer: string, detail: string }} Violation
@@ -71,6 +72,50 @@ export function valueOf(field, textOf, violations) {
 }
 
 /**
+ * Reads a form that may be unfinished, as the body to edit in JSON. A text that does not fit its field stays text, and an empty
+ * field is left out unless it is required.
+ * @param {Field} field
+ * @param {(pointer: string) => string} textOf
+ * @returns {unknown}
+ */
+export function draftOf(field, textOf) {
+  const { pointer, control, isRequired, isNullable } = field;
+  if (isBlank(field, textOf) && (!isRequired || isNullable)) return isRequired ? null : undefined;
+  if (control === "group") {
+    const members = field.fields.map((each) => [each.name, draftOf(each, textOf)]);
+    return Object.fromEntries(members.filter(([, value]) => value !== undefined));
+  }
+  const value = valueOf(field, textOf, []);
+  return value === undefined ? textOf(pointer) || field.example : value;
+}
+
+/**
+ * The reverse of `draftOf`: the text of each control, by its pointer. It throws if the form would lose a part of the body.
+ * @param {Field} field
+ * @param {unknown} value
+ * @returns {[string, string][]}
+ */
+export function textsOf(field, value) {
+  const { pointer, control, fields, choices, isNullable } = field;
+  const refuse = (/** @type {string} */ place) => {
+    throw new Error(`the form has no place for the value of ${place.slice(1) || "the body"}; correct or remove it`);
+  };
+  if (value === undefined || (value === null && (isNullable || control === "choice"))) return [];
+  if (control === "group") {
+    if (!isObject(value)) return refuse(pointer);
+    const stray = Object.keys(value).find((name) => !fields.some((each) => each.name === name));
+    if (stray !== undefined) return refuse(`${pointer}/${stray}`);
+    return fields.flatMap((each) => textsOf(each, member(value, each.name)));
+  }
+  const json = stringifyJson(value);
+  // A control of one line would drop line breaks.
+  if (control === "text")
+    return typeof value === "string" && !/[\r\n]/.test(value) ? [[pointer, value]] : refuse(pointer);
+  if (control === "choice" && !choices.some((choice) => stringifyJson(choice) === json)) return refuse(pointer);
+  return [[pointer, control !== "choice" && control !== "json" && typeof value === "string" ? value : json]];
+}
+
+/**
  * @param {Field} field
  * @param {(pointer: string) => string} textOf
  * @returns {boolean}
@@ -89,8 +134,19 @@ function isBlank(field, textOf) {
 function fieldOf(given, root, place, depth) {
   const { schema, type, isNullable } = simplify(given, root);
   const choices = choicesOf(schema, type, root);
+  // A choice is left open, so that nobody sends one without having made it.
+  const example = choices.length ? null : exampleOf(schema, root, 0);
   /** @type {Field} */
-  const field = { ...place, control: "json", isNullable, hint: hintOf(schema), initial: "", choices, fields: [] };
+  const field = {
+    ...place,
+    control: "json",
+    isNullable,
+    hint: hintOf(schema),
+    initial: "",
+    example,
+    choices,
+    fields: [],
+  };
   if (choices.length) return { ...field, control: "choice" };
   if (type === "string") return { ...field, control: "text" };
   if (type === "integer" || type === "number") return { ...field, control: type };
@@ -99,7 +155,6 @@ function fieldOf(given, root, place, depth) {
     ? !isObject(schema.additionalProperties)
     : schema.additionalProperties === false;
   if (type !== "object" || !isClosed || schema.oneOf || schema.anyOf || schema.allOf || depth >= DEPTH_MAX) {
-    const example = exampleOf(schema, root, 0);
     return place.isRequired && example !== null && !place.pointer
       ? { ...field, initial: stringifyJson(example, 2) }
       : withExample(field, example);

@@ -1,5 +1,6 @@
 // Formats numbers, times and lists for people. Values from entities never pass through here, because they must stay exact.
 
+import { gatewayNow } from "./api.js";
 import { h } from "./dom.js";
 
 const whole = new Intl.NumberFormat("en");
@@ -49,6 +50,35 @@ export function time(exact) {
   if (Number.isNaN(date.getTime())) return h("time", null, exact);
   const isToday = date.toDateString() === new Date().toDateString();
   return h("time", { datetime: exact, title: exact }, `${isToday ? "" : `${day.format(date)}, `}${clock.format(date)}`);
+}
+
+/**
+ * Says how far a time is from now, such as "in 5 min".
+ * @param {string} exact As in RFC 3339.
+ */
+export function relative(exact) {
+  const seconds = Math.round((Date.parse(exact) - gatewayNow()) / 1000);
+  if (seconds === 0) return "just now";
+  return seconds > 0 ? `in ${duration(seconds)}` : `${duration(-seconds)} ago`;
+}
+
+/**
+ * Turns a time of a link into the value of a control, which is in the browser's zone.
+ * @param {string | null} exact As in RFC 3339.
+ */
+export function localTime(exact) {
+  const date = new Date(exact ?? "");
+  if (Number.isNaN(date.getTime())) return "";
+  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+}
+
+/**
+ * The reverse of `localTime`.
+ * @param {string} local
+ */
+export function utcTime(local) {
+  const date = new Date(local);
+  return Number.isNaN(date.getTime()) ? null : date.toISOString().replace(".000", "");
 }
 
 /**

@@ -51,7 +51,15 @@ export function preview(value, most = 160) {
  * @param {unknown} value
  */
 export function download(name, value) {
-  const href = URL.createObjectURL(new Blob([stringifyJson(value, 2), "\n"], { type: "application/json" }));
+  save(name, new Blob([stringifyJson(value, 2), "\n"], { type: "application/json" }));
+}
+
+/**
+ * @param {string} name
+ * @param {Blob} file
+ */
+export function save(name, file) {
+  const href = URL.createObjectURL(file);
   Object.assign(document.createElement("a"), { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }

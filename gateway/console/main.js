@@ -1,6 +1,7 @@
 // Starts the console: draws the top bar, and shows the view that the URL names if the caller may see it.
 
 import { currentCredentials, fetchAccess } from "./api.js";
+import { capacityView } from "./capacity.js";
 import { clusterView } from "./cluster.js";
 import { consumersView } from "./consumers.js";
 import { h, render } from "./dom.js";
@@ -30,6 +31,7 @@ import { CREDENTIALS_CHANGED, signIn, signOut } from "./sign-in.js";
  */
 const SECTIONS = [
   { name: "cluster", title: "Cluster", needs: "cluster", views: [clusterView] },
+  { name: "capacity", title: "Capacity", needs: "cluster", views: [capacityView] },
   { name: "entities", title: "Entities", needs: "entities", views: [entitiesView, entitiesView, entityView] },
   { name: "feed", title: "Feed", needs: "entities", views: [feedView] },
   { name: "consumers", title: "Consumers", needs: "entities", views: [consumersView] },

@@ -7,7 +7,7 @@ import { isDenied } from "./poll.js";
 import { linkHere, numberParam } from "./routes.js";
 import { signIn } from "./sign-in.js";
 
-/** @import { Child } from "./dom.js" */
+/** @import { Child, Spec } from "./dom.js" */
 
 /**
  * @param {Child} title
@@ -44,19 +44,40 @@ export function verbatim(text) {
 }
 
 /**
+ * On a narrow screen each row becomes a block, in which every cell shows the name of its column.
  * @param {string} label
  * @param {string[]} columns A leading ">" aligns a column of numbers.
- * @param {Child} rows
+ * @param {Spec[]} rows
  */
 export function table(label, columns, rows) {
-  const heads = columns.map((name) =>
-    h("th", { scope: "col", class: name.startsWith(">") && "number" }, name.replace(/^>/, "")),
+  const names = columns.map((name) => name.replace(/^>/, ""));
+  const heads = columns.map((name, index) =>
+    h("th", { scope: "col", class: name.startsWith(">") && "number" }, names[index]),
   );
+  const labelled = rows.map((row) => {
+    const cells = /** @type {Spec[]} */ (row.children.filter(Boolean));
+    const children = cells.map((cell, index) => ({
+      ...cell,
+      props: { ...cell.props, "data-label": names[index] },
+      children: [h("div", null, cell.children)],
+    }));
+    return { ...row, children };
+  });
   return h(
     "div.scroll",
     null,
-    h("table", { "aria-label": label }, h("thead", null, h("tr", null, heads)), h("tbody", null, rows)),
+    h("table", { "aria-label": label }, h("thead", null, h("tr", null, heads)), h("tbody", null, labelled)),
   );
+}
+
+/**
+ * A figure in a `dl.stats`.
+ * @param {string} label
+ * @param {Child} value
+ * @param {Child[]} note
+ */
+export function stat(label, value, ...note) {
+  return h("div.stat", null, h("dt", null, label), h("dd.value", null, value), h("dd.muted", null, note));
 }
 
 /**
@@ -97,6 +118,12 @@ export function empty(title, ...advice) {
     h("p.empty-title", null, title),
     advice.map((line) => line && h("p", null, line)),
   );
+}
+
+/** @param {string} why Says what needs the feed. */
+export function feedIsOff(why) {
+  const advice = [why, " Set ", h("code", null, 'feed.kinds = ["*"]'), " on all nodes."];
+  return h("div.card", null, empty("The feed is switched off", advice));
 }
 
 /** @param {string} what */

@@ -1,11 +1,12 @@
-// The card with an entity's state: a slider through its versions, and what has changed between two of them.
+// The card with an entity's state: a slider through its versions, the state at a time, and what has changed between two of them.
 
+import { gatewayNow } from "./api.js";
 import { RefusedError } from "./client/index.js";
 import { difference, fold } from "./diff.js";
-import { h, withValue } from "./dom.js";
-import { count, plural, time } from "./format.js";
+import { h, submitting, withValue } from "./dom.js";
+import { count, localTime, plural, time, utcTime } from "./format.js";
 import { download, listing } from "./json.js";
-import { card, empty, failure, loading, step } from "./notices.js";
+import { card, empty, explain, failure, loading, step } from "./notices.js";
 import { attempt, coalesce } from "./poll.js";
 import { current, linkHere, numberParam } from "./routes.js";
 
@@ -33,10 +34,13 @@ export function stateCard(subject) {
   /** The slider's position until it is in the URL. Browsers limit how often a page may change that. */
   let dragged = /** @type {number | null} */ (null);
 
+  const moment = momentForm(subject);
+
   const load = coalesce(subject.signal, PAUSE_MS, async () => {
+    await moment.load();
     const { head } = subject;
     if (dragged !== null) {
-      history.replaceState(null, "", linkHere({ version: dragged === head?.version ? null : dragged }));
+      history.replaceState(null, "", linkHere({ version: dragged === head?.version ? null : dragged, at: null }));
       dragged = null;
       subject.refresh();
     }
@@ -78,10 +82,63 @@ export function stateCard(subject) {
         : loading("the state");
     if (version < 1 || version > newest)
       content = empty(`There is no version ${version}`, `Versions run from 1 to ${count(newest)}.`);
-    return card("State", save, controls(pinned, newest, slide), content);
+    return card("State", save, controls(pinned, newest, slide, moment.view()), content);
   }
 
   return { load, view };
+}
+
+/**
+ * The form for the state at a time. It turns the URL's `at` into the version that the entity had at the end of that second.
+ * @param {Subject} subject
+ * @returns {import("./entity.js").Card}
+ */
+function momentForm(subject) {
+  /** @type {{ at: string, fault: string } | null} */
+  let failed = null;
+
+  async function load() {
+    const at = current().params.get("at");
+    if (!at || numberParam("version") !== null || failed?.at === at) return;
+    const { data: version, error } = await attempt(versionAt(subject, at));
+    if (subject.signal.aborted || at !== current().params.get("at")) return;
+    failed = version ? null : { at, fault: error ? explain(error) : "The entity did not exist at that time." };
+    if (version) history.replaceState(null, "", linkHere({ version }));
+    subject.refresh();
+  }
+
+  function view() {
+    const at = current().params.get("at");
+    const onsubmit = submitting((values) => {
+      failed = null;
+      location.hash = linkHere({ at: utcTime(String(values.get("at"))), version: null, compare: null });
+      subject.refresh();
+    });
+    const input = h("input", { type: "datetime-local", name: "at", step: 1, required: true, value: localTime(at) });
+    return h(
+      "form.row",
+      { onsubmit },
+      h("label", null, "At the time", input),
+      h("button", null, "Show"),
+      failed?.at === at && h("p.error.whole", { role: "alert" }, `${failed.fault} This is its newest state.`),
+    );
+  }
+
+  return { load, view };
+}
+
+/**
+ * @param {Subject} subject
+ * @param {string} at
+ */
+async function versionAt({ entity, signal }, at) {
+  const start = Date.parse(at);
+  if (Number.isNaN(start)) throw new Error("the link's time is not like 2030-01-31T12:00:00Z.");
+  if (start > gatewayNow() + 1000) throw new Error("that time is in the future.");
+  const end = at.includes(".") ? at : new Date(start + 999).toISOString().replace("Z", "999Z");
+  // The API gives past states only for times that are over a second ago.
+  await new Promise((resolve) => setTimeout(resolve, Math.max(start + 2100 - gatewayNow(), 0)));
+  return (await entity.get({ at: end, signal }))?.version;
 }
 
 /**
@@ -113,12 +170,15 @@ async function compare({ entity, signal }, head, version, base) {
  * @param {number | null} pinned Null while the card follows the newest version.
  * @param {number} newest
  * @param {(value: string) => void} slide
+ * @param {Child} moment
  */
-function controls(pinned, newest, slide) {
+function controls(pinned, newest, slide, moment) {
   const version = Math.min(pinned ?? newest, newest);
   /** @type {(label: string, name: string, value: number | null, min: number, implied: number) => Child} */
   const field = (label, name, value, min, implied) => {
-    const onchange = withValue((text) => location.replace(linkHere({ [name]: text })));
+    const onchange = withValue((text) =>
+      location.replace(linkHere({ [name]: text, ...(name === "version" && { at: null }) })),
+    );
     // The implied value is a placeholder, so that a live update never overwrites what is being typed.
     return h(
       "label",
@@ -146,8 +206,9 @@ function controls(pinned, newest, slide) {
       field("Version", "version", pinned, 1, newest),
       field("compared with", "compare", numberParam("compare"), 0, Math.max(version - 1, 0)),
       h("span.grow", null),
-      step("Follow live", pinned !== null && linkHere({ version: null, compare: null })),
+      step("Follow live", pinned !== null && linkHere({ version: null, compare: null, at: null })),
     ),
+    moment,
   );
 }
 

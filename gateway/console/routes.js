@@ -65,8 +65,17 @@ export function numberParam(name) {
  * @param {Params} [params]
  */
 export function entityLink(key, params) {
+  return link(["entities", ...splitKey(key)], params);
+}
+
+/**
+ * Splits `kind/id`. The id may have further slashes.
+ * @param {string} key
+ * @returns {[string, string]}
+ */
+export function splitKey(key) {
   const slash = key.indexOf("/");
-  return link(["entities", key.slice(0, slash), key.slice(slash + 1)], params);
+  return [key.slice(0, slash), key.slice(slash + 1)];
 }
 
 /**

@@ -1,11 +1,10 @@
-// Tests of the console, in Chromium against real clusters. After each test, the page must have had no uncaught error and
-// no violation of the content security policy.
+// Tests of the console, in Chromium against real clusters.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { after, before, describe, test } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { full, launch, openPage, startBerth, startCluster, until } from "./harness.js";
+import { freePorts, full, launch, startBerth, startCluster, until } from "./harness.js";
+import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
 
 const MARKUP = `<img src=x onerror="alert(1)"><script>alert(2)</script>'&amp;/ ?#%41@1.0`;
 const LARGEST = 18446744073709551615n;
@@ -21,35 +20,6 @@ describe("the console", { concurrency: !full }, () => {
   describe("of four nodes", { concurrency: false }, ofFourNodes);
 });
 
-/**
- * Makes the function that defines the tests of one cluster. They share a page, because opening one costs more than most
- * tests. `visit` opens a route, with each part of the path escaped.
- */
-function scenarios(clusterOf) {
-  let opened;
-  return (name, body) =>
-    test(name, async (context) => {
-      const { page, problems } = (opened ??= await openPage(await browser));
-      const visit = (path, query = "") =>
-        page.goto(`${clusterOf().admin}/console/#/${path.map(encodeURIComponent).join("/")}${query}`);
-      try {
-        await body({ page, visit, problems, note: (text) => context.diagnostic(text) });
-        // This ends the polls of the last view.
-        await page.evaluate(() => (location.hash = "#/nowhere"));
-        assert.deepEqual(problems, []);
-      } catch (error) {
-        opened = undefined;
-        context.diagnostic(
-          `${page.url()}\n${problems.join("\n")}\n${(await page.locator("body").innerText()).slice(0, 3000)}`,
-        );
-        await page.context().close();
-        throw error;
-      }
-    });
-}
-
-const card = (page, name) => page.getByRole("region", { name, exact: true });
-const sees = (scope, text) => scope.getByText(text).first().waitFor();
 const focused = (page) =>
   page.evaluate(() => document.activeElement.getAttribute("aria-label") ?? document.activeElement.textContent);
 
@@ -87,7 +57,7 @@ async function withinASecond(page, note, what, action) {
 
 function ofOneNode() {
   let cluster, berth;
-  const it = scenarios(() => cluster);
+  const it = scenarios(() => browser, () => cluster);
   const turnstile = (id) => berth.entity("turnstile", id);
   const parked = async () => (await (await fetch(`${cluster.admin}/console/api/messages`)).json()).parked;
 
@@ -98,7 +68,10 @@ function ofOneNode() {
   }
 
   before(async () => {
-    const config = `node.zone = "<i>zone</i>"\nnode.indexes = [{ kind = "turnstile", on = ["turns"], with = ["sign.text"] }]`;
+    const config = `
+      node.zone = "<i>zone</i>"
+      node.indexes = [{ kind = "turnstile", on = ["turns"], with = ["sign.text"] }]
+      node.endpoints.guard.url = "http://127.0.0.1:${await freePorts(1)}"`;
     cluster = await startBerth({ program: "examples/browser-kinds", config });
     berth = connect({ url: cluster.url });
   });
@@ -414,7 +387,7 @@ function ofOneNode() {
     await visit(["consumers"]);
     const rows = await page.waitForFunction(() => document.querySelector("tbody")?.innerText);
     const text = await rows.jsonValue();
-    assert.match(text, /stopped\s+cart\s+\d+ s\s+No members/);
+    assert.match(text, /stopped\s+cart\s+None\s+\d+ s\s+No members/);
     assert.match(text, /slow\s+cart\s+a\s+3 h\s+Behind/);
     assert.match(text, /working\s+cart\s+a\s+\d+ s/);
     await visit(["nowhere"]);
@@ -430,7 +403,7 @@ function ofOneNode() {
         const [state, timeline] = [".line.added", ".timeline"].map(
           (selector) => document.querySelector(selector)?.textContent,
         );
-        return state === `added turns: ${text}` && timeline?.includes(`${Number(text).toLocaleString("en")}turned`);
+        return state === `added turns: ${text}` && timeline?.includes(`${Number(text).toLocaleString("en")} turned`);
       }, String(version));
     await withinASecond(page, note, "the newest state and events", async () => {
       await visit(["entities", "turnstile", "long"]);
@@ -558,23 +531,13 @@ function ofOneNode() {
 
 function withCredentials() {
   let cluster;
-  const it = scenarios(() => cluster);
-  const secret = (name) => `${name}-0123456789abcdef0123456789abcdef`;
-  const key = (name, role) =>
-    `{ name = "${name}", hash = "sha256:${createHash("sha256").update(secret(name)).digest("hex")}", roles = ["${role}"] }`;
-
-  async function signIn(page, admin, api) {
-    await page.getByRole("button", { name: "Enter credentials" }).click();
-    await page.getByLabel("Admin credential").fill(secret(admin));
-    if (api) await page.getByLabel("API credential").fill(secret(api));
-    await page.keyboard.press("Enter");
-  }
+  const it = scenarios(() => browser, () => cluster);
 
   before(async () => {
     const config = `
       node.shard.agenda = false
-      gateway.admin_auth.keys = [${key("monitor", "read")}, ${key("operator", "admin")}]
-      gateway.auth.keys = [${key("shop", "admin")}, ${key("carts", "read:cart")}]`;
+      gateway.admin_auth.keys = [${keyOf("monitor", "read")}, ${keyOf("operator", "admin")}]
+      gateway.auth.keys = [${keyOf("shop", "admin")}, ${keyOf("carts", "read:cart")}]`;
     cluster = await startBerth({ config, token: secret("monitor") });
     const berth = connect({ url: cluster.url, token: secret("shop") });
     await berth.entity("transfer", "private").execute("start", { from: "private-a", to: "private-b", amountCents: 1 });
@@ -648,7 +611,7 @@ function withCredentials() {
 
 function ofFourNodes() {
   let cluster;
-  const it = scenarios(() => cluster);
+  const it = scenarios(() => browser, () => cluster);
   const overview = async () => (await fetch(`${cluster.admin}/console/api/overview`)).json();
 
   before(async () => (cluster = await startCluster({ nodes: 4, shards: 4, node: `cluster.replace_after = "1s"` })));

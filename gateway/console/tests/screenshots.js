@@ -1,5 +1,5 @@
-// Takes screenshots of every view of the console, in light and dark, from a real cluster with a small shop's traffic.
-// They go to screenshots/, and the one for the README to gateway/console.png. BERTH_PROGRAMS names the programs' folder.
+// Takes screenshots of every view of the console, in light and dark and on a phone, from a real cluster with a small shop's traffic.
+// They go to screenshots/, and those of the manual to gateway/. BERTH_PROGRAMS names the programs' folder.
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -12,12 +12,15 @@ indexes = [{ kind = "cart", on = ["status", "totalCents"] }]
 cluster.replace_after = "8s"`;
 const PRICES = { tea: 450, cups: 1200, kettle: 3900, honey: 680, scones: 320 };
 const VIEWS = {
+  capacity: "capacity",
   entities: "entities/cart",
   entity: "entities/cart/cart-1?version=6",
   causes: "entities/account/account-4?command=deposit",
   feed: "feed",
   consumers: "consumers",
 };
+const DESKTOP = { width: 1280, height: 760 };
+const PHONE = { width: 375, height: 740 };
 const folder = join(root, "gateway/console/tests/screenshots");
 
 const cluster = await startCluster({
@@ -28,7 +31,7 @@ const cluster = await startCluster({
 });
 const berth = connect({ url: cluster.url });
 const browser = await launch();
-const { page } = await openPage(browser, { viewport: { width: 1280, height: 760 } });
+const { page } = await openPage(browser, { viewport: DESKTOP });
 const closing = new AbortController();
 
 for (let number = 0; number < 20; number++) {
@@ -49,6 +52,8 @@ await page.getByText("Healthy").waitFor();
 await shoot("cluster");
 await page.screenshot({ path: join(root, "gateway/console.png"), clip: { x: 0, y: 0, width: 1280, height: 652 } });
 for (const [name, route] of Object.entries(VIEWS)) await visit(cluster.admin, name, route);
+await visit(cluster.admin, "chain", "entities/transfer/transfer-8?chain=2");
+await page.screenshot({ path: join(root, "gateway/console-chain.png"), clip: { x: 0, y: 0, width: 1280, height: 600 } });
 await page.goto(`${cluster.admin}/console/#/cluster`);
 await sleep(2000);
 await victim.kill();
@@ -74,7 +79,7 @@ await Promise.all([browser.close(), stuck.stop()]);
  */
 async function visit(admin, name, route) {
   await page.goto(`${admin}/console/#/${route}`);
-  await sleep(1500);
+  await sleep(2500);
   await shoot(name);
 }
 
@@ -84,6 +89,9 @@ async function shoot(name) {
     await page.emulateMedia({ colorScheme });
     await page.screenshot({ path: join(folder, `${name}-${colorScheme}.png`) });
   }
+  await page.setViewportSize(PHONE);
+  await page.screenshot({ path: join(folder, `${name}-phone.png`), fullPage: true });
+  await page.setViewportSize(DESKTOP);
 }
 
 async function trade() {
