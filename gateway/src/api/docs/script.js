@@ -5,6 +5,8 @@ const PLACES = ["path", "query", "header", "cookie"];
 const METHODS = ["get", "post", "put", "patch", "delete"];
 // Maximum number of characters shown of a response; of one that does not end, these are the last.
 const SHOWN_CHARACTERS_MAX = 65536;
+// A schema shows its fields down to this depth.
+const FIELDS_DEPTH_MAX = 12;
 let api = null;
 
 const byId = (id) => document.getElementById(id);
@@ -83,7 +85,7 @@ function indent(json) {
 
 function fieldOf(parameter) {
   const schema = resolve(parameter.schema);
-  const placeholder = parameter.example !== undefined ? String(parameter.example) : "";
+  const placeholder = String(parameter.example ?? (["where", "until"].includes(parameter.name) ? "field:eq:value" : ""));
   const attributes = { name: `${parameter.in}:${parameter.name}`, required: parameter.required === true };
   let field;
   if (schema.enum) {
@@ -96,7 +98,25 @@ function fieldOf(parameter) {
   const where = parameter.in === "path" ? "" : ` (${parameter.in})`;
   // The description tells programs to percent-encode an id, which here would encode it twice.
   const about = attributes.name === "path:id" ? "Any text. This form encodes it." : parameter.description;
-  return element("label", {}, element("span", {}, parameter.name + where), field, element("small", {}, ...prose(about)));
+  const label = element("label", {}, element("span", {}, parameter.name + where), field);
+  const more = schema.type === "array" ? moreButton(field, parameter.name, schema.maxItems) : null;
+  return element("div", {}, label, more, element("small", {}, ...prose(about)));
+}
+
+// Makes the button that adds a further field for a parameter which may be repeated.
+function moreButton(first, name, most = Infinity) {
+  const button = element("button", { type: "button", class: "more" }, `Add another ${name}`);
+  let count = 1;
+  button.addEventListener("click", () => {
+    const field = first.cloneNode();
+    count += 1;
+    field.value = "";
+    field.setAttribute("aria-label", `${name} ${count}`);
+    button.before(field);
+    button.hidden = count >= most;
+    field.focus();
+  });
+  return button;
 }
 
 // Builds the request from the fields of a form.
@@ -130,7 +150,7 @@ async function send(request, output, controller) {
     `${response.status} ${response.statusText} after ${time} ms`);
   const headers = element("dl");
   response.headers.forEach((value, name) => headers.append(element("dt", {}, name), element("dd", {}, value)));
-  const shown = element("pre", { tabindex: "0", "aria-label": "Body of the answer" });
+  const shown = element("pre", { tabindex: "0", role: "group", "aria-label": "Body of the answer" });
   output.replaceChildren(status, shown, element("details", {}, element("summary", {}, "Response headers"), headers));
   const isJson = /json/.test(response.headers.get("content-type") || "");
   const decoder = new TextDecoder();
@@ -149,10 +169,49 @@ async function send(request, output, controller) {
   shown.textContent = isJson ? indent(text).slice(0, SHOWN_CHARACTERS_MAX) : text;
 }
 
-function schemaBlock(title, schema) {
+const choicesOf = (schema) => schema.oneOf || schema.anyOf || [];
+const isSchema = (thing) => typeof thing === "object" && thing !== null;
+
+// Names the type of a schema in words, with the values that it lists.
+function typeOf(given, depth = 0) {
+  const schema = resolve(given);
+  if (schema.const !== undefined) return JSON.stringify(schema.const);
+  if (schema.enum) return schema.enum.map((value) => JSON.stringify(value)).join(" | ");
+  if (depth > 3) return "…";
+  if (choicesOf(schema).length > 0) return [...new Set(choicesOf(schema).map((choice) => typeOf(choice, depth + 1)))].join(" | ");
+  return [schema.type ?? (schema.properties ? "object" : "any JSON")].flat().map((type) => {
+    if (type === "array" && isSchema(schema.items)) return `array of ${typeOf(schema.items, depth + 1)}`;
+    if (type === "object" && isSchema(schema.additionalProperties)) return `map of ${typeOf(schema.additionalProperties, depth + 1)}`;
+    return schema.format && type !== "null" ? `${type} (${schema.format})` : type;
+  }).join(" | ");
+}
+
+// Lists the fields of a schema, or of the elements of an array or a map, with all references resolved. `within` has the schemas around
+// it, at which a recursive one ends.
+function fieldsOf(given, within = []) {
+  const schema = resolve(given);
+  if (within.includes(schema)) return [element("p", { class: "about" }, "It has the same fields as above.")];
+  if (within.length > FIELDS_DEPTH_MAX && schema.properties) return [element("p", { class: "about" }, "Deeper fields are in openapi.json.")];
+  const inside = (inner) => fieldsOf(inner, [...within, schema]);
+  const rows = Object.entries(schema.properties || {}).map(([name, field]) => {
+    const about = field.description || resolve(field).description;
+    return element("li", {}, element("code", { class: "name" }, name), " ", element("span", { class: "type" }, typeOf(field)),
+      (schema.required || []).includes(name) ? null : element("span", { class: "about" }, "optional"),
+      about ? element("p", {}, ...prose(about)) : null, ...inside(field));
+  });
+  const forms = choicesOf(schema).map((choice) => [resolve(choice).description, inside(choice)]).filter(([, fields]) => fields.length > 0);
+  const alternatives = forms.flatMap(([about, fields], place) => (forms.length === 1 ? fields
+    : [element("p", { class: "about" }, place === 0 ? "Either: " : "Or: ", ...prose(about)), ...fields]));
+  const contents = [schema.items, schema.additionalProperties, ...(schema.allOf || [])].filter(isSchema).flatMap(inside);
+  return [...(rows.length > 0 ? [element("ul", { class: "schema" }, ...rows)] : []), ...alternatives, ...contents];
+}
+
+function schemaBlock(title, schema, open = false) {
   const name = schema.$ref ? schema.$ref.split("/").pop() : "";
-  return element("details", {}, element("summary", {}, name ? `${title}: ${name}` : title),
-    element("pre", { tabindex: "0" }, JSON.stringify(resolve(schema), null, 2)));
+  const fields = fieldsOf(schema);
+  const plain = typeOf(schema) === "object" ? "An object without declared fields." : typeOf(schema);
+  return element("details", { open }, element("summary", {}, name ? `${title}: ${name}` : title),
+    ...(fields.length > 0 ? fields : [element("p", { class: "type" }, plain)]));
 }
 
 // Builds the form that sends a call, with the response below it. Headers are folded away, because few calls need any.
@@ -171,7 +230,7 @@ function formOf(path, method, operation, shared) {
   if (content) {
     body = element("textarea", { spellcheck: "false" });
     body.value = JSON.stringify(example(content.schema || {}), null, 2);
-    form.append(element("label", {}, "Body", body), schemaBlock("Schema of the body", content.schema || {}));
+    form.append(element("label", {}, "Body", body), schemaBlock("Fields of the body", content.schema || {}));
     body.rows = Math.min(body.value.split("\n").length, 16);
   }
   if (headers.length > 0) {
@@ -202,9 +261,9 @@ function fill(container, path, method, operation, shared) {
   container.append(element("h3", {}, "Request"), formOf(path, method, operation, shared), element("h3", {}, "Answers"));
   const list = element("dl");
   for (const [status, answer] of answers) {
-    const schema = Object.values(answer.content || {})[0];
+    const schema = (answer.content || {})["application/json"] || Object.values(answer.content || {})[0];
     list.append(element("dt", {}, status), element("dd", {}, ...prose(answer.description),
-      schema && status.startsWith("2") ? schemaBlock("Schema", schema.schema || {}) : ""));
+      schema && status.startsWith("2") ? schemaBlock("Fields", schema.schema || {}, status === "200") : ""));
   }
   container.append(list);
 }
@@ -228,7 +287,7 @@ function firstCall() {
   const path = commands.find((one) => one.endsWith("/counter/{id}/add")) || commands[0] || "/v1/kinds";
   const method = commands.length > 0 ? "post" : "get";
   const form = formOf(path, method, api.paths[path][method], api.paths[path].parameters || []);
-  const curl = element("pre", { tabindex: "0", "aria-label": "The same call with curl" });
+  const curl = element("pre", { tabindex: "0", role: "group", "aria-label": "The same call with curl" });
   const update = () => { curl.textContent = curlOf(form, path, method); };
   form.addEventListener("input", update);
   update();
@@ -245,6 +304,9 @@ function curlOf(form, path, method) {
   const quoted = (word) => `'${word.replaceAll("'", "'\\''")}'`;
   const id = form.elements["path:id"], body = form.querySelector("textarea");
   const url = new URL(`.${id ? path.replace("{id}", encodeURIComponent(id.value)) : path}`, document.baseURI);
+  for (const field of form.querySelectorAll("[name^='query:']")) {
+    if (field.value !== "") url.searchParams.append(field.name.slice("query:".length), field.value);
+  }
   const words = [`curl -X ${method.toUpperCase()} ${quoted(url.href)}`];
   if (byId("credential").value) words.push('-H "authorization: Bearer $TOKEN"');
   for (const field of form.querySelectorAll("[name^='header:']")) {
