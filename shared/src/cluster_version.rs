@@ -16,6 +16,7 @@
 //! | 13 | 0.1.1 | replicated kinds, with their events, tombstones and requests, and the messages of a cluster in several regions |
 //! | 14 | 0.2.0 | marks for deferred removals and renewed timers, index ranges of split shards, groups of keys, and requests for upcast events |
 //! | 15 | 0.2.0 | requests of end users, creation, message tags, self-deletion, unique values, array indexes, and calls |
+//! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
 
 use std::fmt;
 use std::sync::Arc;
@@ -97,15 +98,19 @@ impl ClusterVersion {
     pub const CREATION: Self = Self(15);
     /// Kinds may tag messages, delete their own entities, start entities, and claim unique values.
     pub const LIFECYCLE: Self = Self(15);
+    /// Nodes answer requests about their capacity, and about the timer and the messages of one entity.
+    pub const CONSOLE: Self = Self(17);
+    /// Owners tell gateways which keys of their indexes have changed.
+    pub const INDEX_CHANGES: Self = Self(17);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(15);
+    pub const NEWEST: Self = Self(17);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
             8..=13 => "release 0.1.1 or later".to_owned(),
-            14..=15 => "release 0.2.0 or later".to_owned(),
+            14..=17 => "release 0.2.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -78,6 +78,10 @@ pub enum Bug {
     BackfillOverwritesNewerRow,
     /// A deletion leaves the entity's index rows.
     DeletedEntityKeepsIndexRow,
+    /// An owner reports only the new index keys of a changed entity.
+    ChangesLackOldKeys,
+    /// A gateway does not run its live queries again when changes may be missing.
+    GapInChangesIgnored,
     /// An index answers queries before its backfill has ended.
     IncompleteIndexAnswers,
     /// A query combines the store's layers with a file that was written after them.
@@ -157,7 +161,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 73] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -191,6 +195,8 @@ impl Bug {
         Self::ResumeSkipsOtherShards,
         Self::BackfillOverwritesNewerRow,
         Self::DeletedEntityKeepsIndexRow,
+        Self::ChangesLackOldKeys,
+        Self::GapInChangesIgnored,
         Self::IncompleteIndexAnswers,
         Self::QueryCombinesLayersWithNewerFile,
         Self::StaleSyncMovesCursor,
@@ -268,6 +274,8 @@ impl Bug {
             Self::ResumeSkipsOtherShards => "resume-skips-other-shards",
             Self::BackfillOverwritesNewerRow => "backfill-overwrites-newer-row",
             Self::DeletedEntityKeepsIndexRow => "deleted-entity-keeps-index-row",
+            Self::ChangesLackOldKeys => "changes-lack-old-keys",
+            Self::GapInChangesIgnored => "gap-in-changes-ignored",
             Self::IncompleteIndexAnswers => "incomplete-index-answers",
             Self::QueryCombinesLayersWithNewerFile => "query-combines-layers-with-newer-file",
             Self::StaleSyncMovesCursor => "stale-sync-moves-cursor",

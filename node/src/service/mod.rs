@@ -4,6 +4,7 @@
 mod answering;
 pub mod backlog;
 mod callers;
+mod changes;
 mod commands;
 pub mod deliveries;
 mod feed;
@@ -32,6 +33,7 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{self, RequestSpan, TraceContext, Tracing};
 use berth_shared::views::agenda_view;
+use berth_shared::views::capacity_view::CapacityReport;
 use berth_shared::views::split_view;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -101,6 +103,7 @@ pub struct Service {
     pub holdings: Holdings,
     pub splits: Splits,
     pub agendas: Agendas,
+    pub capacity: Capacity,
     /// Limits concurrent long polls.
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
@@ -123,6 +126,9 @@ pub type Splits = Arc<dyn Fn(split_view::Ask) -> BoxFuture<'static, split_view::
 
 /// Lists the messages of the shards that this node owns, or retries or drops a parked one.
 pub type Agendas = Arc<dyn Fn(agenda_view::Ask) -> BoxFuture<'static, agenda_view::Answer> + Send + Sync>;
+
+/// Reports how full the node is.
+pub type Capacity = Arc<dyn Fn() -> BoxFuture<'static, CapacityReport> + Send + Sync>;
 
 /// Opens a replica of the shard, if the plan assigns it to this node.
 pub type Admit = Arc<dyn Fn(ShardId, Term, Option<Arc<Plan>>) -> BoxFuture<'static, Admission> + Send + Sync>;
@@ -219,6 +225,7 @@ impl Service {
             Request::ListStates(list) => self.list(&list, Content::States, rights.user, deadline, reply),
             Request::ListReplicas(list) => self.list(&list, Content::Replicas, None, deadline, reply),
             Request::Query(request) => self.query(request, rights.user, deadline, reply),
+            Request::Changes(ask) => self.changes(&ask, reply),
             Request::Feed(read) => {
                 self.span("feed", read.traceparent).in_scope(|| self.feed(read, upcasts, deadline, reply));
             }
@@ -230,6 +237,7 @@ impl Service {
                 let answer = (self.agendas)(ask);
                 self.seams.spawner.spawn(async move { send(reply, &Response::Agenda(answer.await)) });
             }
+            Request::Capacity => self.capacity(reply),
             Request::Kinds => send(reply, &Response::Kinds { json: &self.registry.descriptions() }),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
@@ -243,6 +251,11 @@ impl Service {
                 refuse(reply, Code::InvalidRequest, "the request does not decode");
             }
         }
+    }
+
+    fn capacity(&self, reply: Reply) {
+        let report = (self.capacity)();
+        self.seams.spawner.spawn(async move { send(reply, &Response::Capacity(Box::new(report.await))) });
     }
 
     /// Span of a request; disabled if traces are not exported.

@@ -16,6 +16,7 @@ use crate::ids::{LogIndex, RequestId, ShardId, Term, Version};
 use crate::part::{Part, PartId};
 use crate::problem::Code;
 use crate::protocol::access;
+use crate::protocol::changes;
 use crate::protocol::feed;
 use crate::protocol::peer;
 use crate::protocol::query;
@@ -25,6 +26,7 @@ use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
 use crate::round_trip::RoundTrip;
 use crate::views::agenda_view;
+use crate::views::capacity_view::CapacityReport;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
 use crate::views::split_view;
@@ -115,6 +117,10 @@ pub enum Request<'a> {
     /// Reads an entity for the watches of end users, inside a [`Request::As`]; answered with [`Response::Followed`]. With `only`,
     /// the answer lists no other principal.
     Follow { shard: ShardId, kind: &'a str, id: &'a str, only: Option<&'a str> },
+    /// Answered with [`Response::Changes`]. Since version 17.
+    Changes(changes::Ask),
+    /// Answered with [`Response::Capacity`]. Since version 17.
+    Capacity,
 }
 
 impl Request<'_> {
@@ -158,7 +164,7 @@ pub struct List<'a> {
 
 /// Consistency level of a read. The first two see everything that was acknowledged before the read began, and only the owner
 /// provides them. Any replica provides the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Consistency {
     /// The owner answers from memory, under its lease: it relies on the clocks of the nodes running at nearly the same speed.
     #[default]
@@ -290,6 +296,8 @@ pub enum Response<'a> {
     Origins(replicas::Origins),
     Regions(RegionReport),
     Followed(access::Followed<'a>),
+    Changes(changes::Answer),
+    Capacity(Box<CapacityReport>),
 }
 
 /// Response to [`List`].
@@ -329,7 +337,7 @@ pub struct Executed<'a> {
 }
 
 /// Position in a shard's history up to which a response includes it. It becomes part of the session token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReadPosition {
     pub incarnation: u32,
     pub index: LogIndex,

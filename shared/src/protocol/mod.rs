@@ -1,6 +1,7 @@
 //! What gateways and nodes say to each other: the peer protocol, its messages, and the tokens and keys that travel in them.
 
 pub mod access;
+pub mod changes;
 pub mod feed;
 pub mod idempotency_key;
 pub mod message;

@@ -234,6 +234,10 @@ impl Shard {
                 let indexes = derived.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref());
                 if let Some(indexes) = indexes.filter(|_| is_current) {
                     let keys = indexes.replace(&key, old.as_ref(), rows, range, &mut derived.unwritten);
+                    // The entity may have become readable in an index that queries already use.
+                    if keys != old && old.as_ref().is_some_and(IndexKeys::has_unreadable) {
+                        derived.recent.forget(key.kind());
+                    }
                     entities.set_index_keys(&key, keys);
                 }
             }

@@ -19,6 +19,7 @@ use bytes::{BufMut, Bytes};
 use berth_node_storage::store::{RowChange, RowError, Table};
 use berth_shared::ids::{LogId, Version};
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::query::row::UNREADABLE;
 
 const FEED: u8 = 1;
 pub(super) const INDEX: u8 = 2;
@@ -244,6 +245,16 @@ impl IndexKeys {
             rest = after;
             Some(self.0.slice_ref(key))
         })
+    }
+
+    /// The entity's own keys in the index with this hash, in whichever part's range they are.
+    pub(crate) fn of_index(&self, hash: u64) -> impl Iterator<Item = Bytes> {
+        let prefix = all_ranges_prefix(hash);
+        self.iter().filter(move |key| key.starts_with(&prefix)).map(|key| key.slice(INDEX_PREFIX_BYTES..))
+    }
+
+    pub(super) fn has_unreadable(&self) -> bool {
+        self.iter().any(|key| key.get(INDEX_PREFIX_BYTES) == Some(&UNREADABLE))
     }
 
     pub(crate) fn bytes(&self) -> usize {

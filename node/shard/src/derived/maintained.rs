@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 
 use berth_node_entity::indexes::{Indexes, Row};
 use berth_node_storage::store::{self, EntityChange, RowChange, Rows, Scan, StoredEvent, Table};
-use berth_shared::ids::LogId;
+use berth_shared::ids::{LogId, LogIndex};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
@@ -18,6 +18,7 @@ use berth_shared::planted::{self, Bug};
 use super::definitions::Definitions;
 use super::history::{self, Commands};
 use super::layout::{self, FeedRow, IndexKeys, Status};
+use super::recent::{Change, Recent};
 use super::view::damaged;
 use crate::state::entities::Entities;
 
@@ -43,6 +44,7 @@ pub(crate) struct Maintained {
     pub(crate) erasures: u64,
     /// The histories of entities that the next batch may erase.
     pub(super) erasable: HashMap<EntityKey, Commands>,
+    pub(crate) recent: Recent,
     /// Set when the replica is closed. Another one may then use the same rows.
     pub(crate) is_closed: bool,
 }
@@ -188,8 +190,8 @@ impl Maintained {
         self.feed(kind).filter(|feed| feed.is_complete).map(|feed| feed.horizon_micros)
     }
 
-    /// Derives the rows of one batch. `entities` has the states after it.
-    pub(crate) fn derive(&mut self, changes: &[EntityChange], entities: &mut Entities) {
+    /// Derives the rows of the batch in the entry `index`. `entities` has the states after it.
+    pub(crate) fn derive(&mut self, index: LogIndex, changes: &[EntityChange], entities: &mut Entities) {
         if self.definitions.is_empty() {
             return;
         }
@@ -213,6 +215,12 @@ impl Maintained {
                     false => indexes.declared.rows(key.id(), change.version, first.time_micros, state),
                 };
                 let keys = indexes.replace(key, resident.index_keys.as_ref(), rows, range, &mut self.unwritten);
+                self.recent.note(key.kind(), || Change {
+                    index,
+                    time_micros: first.time_micros,
+                    old: resident.index_keys.clone().filter(|_| !planted::is(Bug::ChangesLackOldKeys)),
+                    new: keys.clone(),
+                });
                 entities.set_index_keys(key, keys);
             }
             match (status.is_some_and(|status| status.feed.is_some()), erasure) {

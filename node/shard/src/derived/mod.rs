@@ -27,6 +27,7 @@ pub mod fuzz;
 pub(crate) mod history;
 mod layout;
 mod maintained;
+pub(crate) mod recent;
 mod removal;
 mod separation;
 mod view;

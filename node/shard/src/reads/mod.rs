@@ -1,6 +1,7 @@
 //! Reads of states, histories, listings, the feed and indexes, and the requests that wait for more to be applied.
 
 pub mod breaks;
+pub mod changes;
 pub mod end_user;
 pub mod event_check;
 pub mod feed;

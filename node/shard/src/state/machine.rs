@@ -260,7 +260,7 @@ impl Machine {
         self.window.segments.finish(time, &mut key_rows);
         self.advance(log_id);
         let applied = Applied { log_id, incarnation: self.head.incarnation, verdicts };
-        self.derived.derive(&entities, &mut self.entities);
+        self.derived.derive(log_id.index, &entities, &mut self.entities);
         let mut changes = self.changes(entities, outcomes, expired);
         key_rows.append(&mut changes.rows);
         (applied, Changes { agenda: rows, rows: key_rows, ..changes })

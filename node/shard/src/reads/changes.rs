@@ -1,0 +1,112 @@
+//! Reads the index keys that recent writes have touched in the shards that this node owns, and waits for more. It never reads the
+//! store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use berth_node_entity::indexes::Indexes;
+use berth_shared::key::EntityKey;
+use berth_shared::part::PartId;
+use berth_shared::protocol::changes::{Answer, KEY_BYTES_MAX, Touched};
+use berth_shared::protocol::message::ReadPosition;
+use berth_shared::protocol::query::row::UNREADABLE;
+use berth_shared::seam::Seams;
+
+use crate::derived::IndexKeys;
+use crate::derived::recent::Change;
+use crate::reads::reader::Reader;
+
+/// A request for the changes of one kind.
+#[derive(Debug)]
+pub struct Request {
+    pub kind: Arc<str>,
+    pub indexes: Option<Arc<Indexes>>,
+    pub parts: Vec<Source>,
+}
+
+/// One part of a request.
+#[derive(Debug)]
+pub struct Source {
+    /// `None` if this node has no replica of the shard.
+    pub reader: Option<Reader>,
+    pub part: PartId,
+    pub after: Option<ReadPosition>,
+}
+
+impl Request {
+    /// Reads the changes. While there is nothing to tell, waits for one, but no longer than `wait`. The caller fills in the
+    /// answer's declarations and owners.
+    pub async fn read(&self, wait: Duration, seams: &Seams) -> Answer {
+        let (until, changed) = (seams.clock.now() + wait, Arc::new(Notify::new()));
+        let watch = |reader: &Reader| {
+            let kind = self.kind.clone();
+            reader.shard.waiting().watch(Box::new(move |key: &EntityKey| key.kind() == &*kind), changed.clone())
+        };
+        // From here on no change is missed.
+        let _watchers: Vec<_> = self.parts.iter().filter_map(|source| source.reader.as_ref()).map(watch).collect();
+        loop {
+            let (answer, left) = (self.pass(), until.since(seams.clock.now()));
+            if left.is_zero() || answer.has_gap || !answer.indexes.is_empty() || answer.positions.contains(&None) {
+                return answer;
+            }
+            seams.spawner.timeout(left, changed.notified()).await;
+        }
+    }
+
+    fn pass(&self) -> Answer {
+        let (mut answer, mut changes) = (Answer::default(), Vec::new());
+        for source in &self.parts {
+            let found = source.read(&self.kind);
+            answer.positions.push(found.as_ref().map(|(position, _)| *position));
+            match found {
+                Some((_, Some(found))) => changes.extend(found),
+                Some((_, None)) => answer.has_gap = true,
+                None => {}
+            }
+        }
+        let (mut touched, mut bytes) = (BTreeMap::<_, BTreeSet<_>>::new(), 0);
+        for (on, key) in changes.iter().flat_map(|change| self.keys(change)) {
+            bytes += key.len();
+            if bytes > KEY_BYTES_MAX {
+                answer.has_gap = true;
+                break;
+            }
+            touched.entry(on).or_default().insert(key);
+        }
+        let touched = touched.into_iter().map(|(on, keys)| Touched { on: on.to_vec(), keys: Vec::from_iter(keys) });
+        Answer { indexes: touched.collect(), ..answer }
+    }
+
+    /// The keys that a change has touched, each with the fields that its index is sorted by.
+    fn keys(&self, change: &Change) -> Vec<(&[String], Vec<u8>)> {
+        let mut keys = Vec::new();
+        for index in self.indexes.iter().flat_map(|indexes| indexes.iter()) {
+            let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
+            let (old, new) = (of(&change.old), of(&change.new));
+            // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
+            if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
+                keys.extend(old.iter().chain(&new).map(|key| (&index.definition.on[..], key.to_vec())));
+            }
+        }
+        keys
+    }
+}
+
+impl Source {
+    /// Returns the shard's position, and the changes up to it unless some are missing. `None` if this node does not own the part.
+    ///
+    /// One check of the lease is enough. A former owner reports only committed changes, and the next one continues from its position.
+    fn read(&self, kind: &str) -> Option<(ReadPosition, Option<Vec<Change>>)> {
+        let reader = self.reader.as_ref().filter(|reader| reader.owned_in().is_some())?;
+        let mut machine = reader.shard.machine();
+        if machine.part().id() != self.part {
+            return None;
+        }
+        let (incarnation, index) = (machine.head().incarnation, machine.head().applied.map_or(0, |entry| entry.index));
+        let after = self.after.filter(|after| after.incarnation == incarnation).map(|after| after.index);
+        Some((ReadPosition { incarnation, index }, machine.derived.recent.read(kind, after, index)))
+    }
+}
