@@ -36,6 +36,7 @@ use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
 use crate::operations::bypass::warn_of_bypasses;
+use crate::operations::query::LiveQueries;
 use crate::operations::streams::Streams;
 use crate::operations::watch::Watches;
 use crate::readiness::Readiness;
@@ -124,6 +125,7 @@ async fn begin(
     let operations = Arc::new(Operations {
         watches: Watches::new(forward.clone(), seams.clone(), config.watched_entities_max, config.watch_polls_max()),
         forward,
+        live_queries: LiveQueries::new(),
         callers: Callers::new(config.caller_limits),
         admission,
         rates: config.rate_limit.rates(),
@@ -181,6 +183,8 @@ fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Con
         &[],
         operations.watches.counter(),
     );
+    let (help, count) = ("Different live queries. Clients share equal ones.", operations.live_queries.counter());
+    operations.metrics.registry().observed_gauge("berth_gateway_distinct_live_queries", help, &[], count);
     Arc::new(Api {
         operations,
         origins: Origins::new(&config.origins()),
@@ -345,7 +349,8 @@ fn nodes_config(config: &Config) -> nodes::Config {
         zone: config.zone.clone(),
         region: config.region.clone(),
         installation: config.cluster_id.as_deref().map(ClusterId::of_installation),
-        polls_max: config.streams_max + config.watch_polls_max(),
+        // Live queries take one long poll per kind.
+        polls_max: config.streams_max + config.watch_polls_max() + config.live_queries_max,
         client,
     }
 }

@@ -48,7 +48,7 @@ pub struct Config {
     pub entity_share: Option<usize>,
     /// Maximum number of live histories and long polls; excess requests get 429.
     pub streams_max: usize,
-    /// Maximum number of waiting feeds and live queries, which also count towards `streams_max`; excess requests get 429.
+    /// Maximum number of live queries, in watches and in streams of their own; excess requests get 429.
     pub live_queries_max: usize,
     /// Maximum number of different entities that clients of `POST /v1/watch` follow; excess requests get 429.
     pub watched_entities_max: usize,
@@ -145,8 +145,8 @@ impl Default for Config {
             latency_target: HumanDuration::from_millis(500),
             in_flight_per_entity_max: 256,
             entity_share: None,
-            streams_max: 4096,
-            live_queries_max: 256,
+            streams_max: 8192,
+            live_queries_max: 16_384,
             watched_entities_max: 32_768,
             connections_max: 16_384,
             header_timeout: HumanDuration::from_secs(30),

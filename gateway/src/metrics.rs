@@ -96,6 +96,7 @@ pub(crate) struct Metrics {
     pub(crate) streams_cut: Counter,
     /// Refusals of an index that was chosen for a query.
     pub(crate) index_misses: Counter,
+    pub(crate) live_query_runs: Counter,
     /// Commands and deletions, for the console.
     pub(crate) commands: Traffic,
     /// Reads that never wait for news, likewise.
@@ -169,10 +170,10 @@ impl Metrics {
         let least = move || least.least_node_limit() as f64;
         registry.observed_gauge("berth_gateway_node_in_flight_limit_least", help, &[], least);
         let (streams, queries, watches) = (streams.clone(), streams.clone(), streams.clone());
-        let help = "Waiting feeds and live queries.";
-        registry.observed_gauge("berth_gateway_live_queries", help, &[], move || queries.watches() as f64);
+        let help = "Live queries of clients.";
+        registry.observed_gauge("berth_gateway_live_queries", help, &[], move || queries.live_queries() as f64);
         let help = "The earlier name of berth_gateway_live_queries.";
-        registry.observed_gauge("berth_gateway_watches", help, &[], move || watches.watches() as f64);
+        registry.observed_gauge("berth_gateway_watches", help, &[], move || watches.live_queries() as f64);
         let help = "Event streams and long polls.";
         registry.observed_gauge("berth_gateway_streams", help, &[], move || streams.taken() as f64);
         Self {
@@ -197,6 +198,7 @@ impl Metrics {
                 "Attempts at queries and totals whose index some owner lacked or was still building.",
                 &[],
             ),
+            live_query_runs: registry.counter("berth_gateway_live_query_runs_total", "Runs of live queries.", &[]),
             commands: Traffic::default(),
             reads: Traffic::default(),
             registry,

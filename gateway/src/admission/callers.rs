@@ -1,4 +1,4 @@
-//! Limits per caller, so that one user cannot use up what all share. Streams and watched entities are counted while they are held.
+//! Limits per caller, so that one user cannot use up what all share. Streams, watched entities and live queries count while they are held.
 //! Idempotency keys and creations are limited by rate, which also bounds the stored keys, because those expire. Each gateway counts
 //! for itself.
 
@@ -33,10 +33,12 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// Watches, live histories, live queries, long polls and requests with `until`.
+    /// Event streams, long polls and requests with `until`. A watch is one, whatever it has.
     pub streams: u32,
     /// Entities in all watches together.
     pub watched_entities: u32,
+    /// Live queries and live totals, in watches and in streams of their own.
+    pub live_queries: u32,
     /// Commands with the caller's own key. As many commands without one are allowed in two minutes, which is how long their keys last.
     pub idempotency_keys_per_day: u32,
     /// Commands that write the first event of an entity.
@@ -48,6 +50,7 @@ pub struct Limits {
 pub(crate) enum Held {
     Streams,
     WatchedEntities,
+    LiveQueries,
 }
 
 /// A resource that a caller spends, and that is restored at a steady rate.
@@ -75,7 +78,7 @@ pub(crate) struct Exceeded {
 #[derive(Debug)]
 pub(crate) struct Callers {
     config: Config,
-    /// Has no zeros, so there are at most two entries per stream of the gateway.
+    /// Has no zeros, so there are at most three entries per stream of the gateway.
     held: Arc<Counts>,
     /// By a hash, because names may be long.
     spent: Mutex<LruCache<[u8; 16], Account>>,
@@ -101,8 +104,13 @@ pub(crate) struct Hold {
 
 impl Default for Config {
     fn default() -> Self {
-        let users =
-            Limits { streams: 32, watched_entities: 512, idempotency_keys_per_day: 20_000, creations_per_minute: 60 };
+        let users = Limits {
+            streams: 32,
+            watched_entities: 512,
+            live_queries: 128,
+            idempotency_keys_per_day: 20_000,
+            creations_per_minute: 60,
+        };
         Self { users, others: Limits::default() }
     }
 }
@@ -124,6 +132,7 @@ impl Callers {
             Held::WatchedEntities => {
                 (limits.watched_entities, "caller-watched-entities", "watched entities (watched_entities)")
             }
+            Held::LiveQueries => (limits.live_queries, "caller-live-queries", "live queries (live_queries)"),
         };
         if limit == 0 || count == 0 {
             return Ok(None);

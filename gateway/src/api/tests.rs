@@ -45,6 +45,7 @@ use crate::admission::{Admission, Config as Bounds};
 use crate::forward::Forward;
 use crate::metrics::Metrics;
 use crate::nodes::CallError;
+use crate::operations::query::LiveQueries;
 use crate::operations::streams::Streams;
 use crate::operations::watch::Watches;
 use crate::router::Table;
@@ -247,6 +248,7 @@ fn api_within(bounds: Bounds, owners: Vec<ShardOwner>, script: AddressedScript) 
     let operations = Operations {
         watches: Watches::new(forward.clone(), seams.clone(), WATCHED_MAX, WATCH_POLLS_MAX),
         forward,
+        live_queries: LiveQueries::new(),
         callers: Callers::new(callers::Config::default()),
         admission,
         rates: None,

@@ -3,6 +3,7 @@
 
 mod acting;
 pub(crate) mod catalog;
+pub(crate) mod changes;
 mod command;
 pub(crate) mod feed;
 pub(crate) mod idempotency_key;
@@ -58,8 +59,6 @@ pub(crate) struct Forward<N> {
     attempt_timeout: Duration,
     /// Limits concurrent listings, queries and totals.
     pub(crate) listings: Turnstile,
-    /// Limits concurrent repetitions of live queries.
-    repetitions: Semaphore,
     /// Limits concurrent pages of the feed.
     pub(crate) feed_pages: Turnstile,
     /// Limits concurrent requests with replicas in their bodies.
@@ -126,21 +125,10 @@ impl<N: Nodes> Forward<N> {
         metrics: Arc<Metrics>,
         admission: Admission,
     ) -> Self {
-        let (listings, repetitions) = (Turnstile::new(scatter::LISTINGS_MAX), Semaphore::new(scatter::REPETITIONS_MAX));
+        let listings = Turnstile::new(scatter::LISTINGS_MAX);
         let (feed_pages, catalogs) = (Turnstile::new(feed::PAGES_MAX), catalog::Cache::default());
         let replications = Semaphore::new(replicas::REQUESTS_MAX);
-        Self {
-            nodes,
-            seams,
-            attempt_timeout,
-            listings,
-            repetitions,
-            feed_pages,
-            replications,
-            catalogs,
-            metrics,
-            admission,
-        }
+        Self { nodes, seams, attempt_timeout, listings, feed_pages, replications, catalogs, metrics, admission }
     }
 
     pub(crate) fn nodes(&self) -> &N {

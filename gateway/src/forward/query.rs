@@ -44,6 +44,14 @@ pub(crate) struct Page {
     pub(crate) more_after: Option<Vec<u8>>,
 }
 
+/// The first page of a live query.
+#[derive(Debug)]
+pub(crate) struct FullPage {
+    pub(crate) page: Page,
+    /// The key of the first entity after the page, if it was read. No row beyond it affects the page, or whether there is a next one.
+    pub(crate) next_key: Option<Vec<u8>>,
+}
+
 /// What a result says about the shards that it was read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sources {
@@ -113,8 +121,9 @@ impl<N: Nodes> Forward<N> {
 
     /// Reads pages until they add up to a full one, for a caller that cannot ask for the next. The result ends at its last entity
     /// rather than at the last row read, so that it does not change with writes to other entities.
-    pub(crate) async fn full_page(&self, rows: Rows<'_>, mut paging: Paging) -> Result<(Page, Sources), Failure> {
+    pub(crate) async fn full_page(&self, rows: Rows<'_>, mut paging: Paging) -> Result<(FullPage, Sources), Failure> {
         let (limit, mut bytes) = (paging.limit as usize, 0);
+        paging.limit += 1;
         let (mut entities, mut ids, mut all) = (Vec::new(), BTreeSet::new(), Sources::new());
         for _ in 0..READS_MAX {
             let (page, Sources { seen, lag_micros, unreadable }) = self.query(rows, &paging).await?;
@@ -125,13 +134,16 @@ impl<N: Nodes> Forward<N> {
                 bytes += entity.key.len() + entity.state.as_ref().map_or(0, String::len);
                 entities.push(entity);
             }
+            let is_overfull = entities.len() > limit;
             match page.more_after {
                 Some(end) if entities.len() < limit && bytes < PAGE_BYTES_MAX => {
-                    (paging.after, paging.limit) = (end, (limit - entities.len()) as u32);
+                    (paging.after, paging.limit) = (end, (limit + 1 - entities.len()) as u32);
                 }
                 end => {
-                    let more_after = end.and(entities.last()).map(|last| last.key.clone());
-                    return Ok((Page { entities, more_after }, all));
+                    let next_key = entities.pop_if(|_| is_overfull).map(|next| next.key);
+                    let more_after =
+                        entities.last().filter(|_| end.is_some() || is_overfull).map(|last| last.key.clone());
+                    return Ok((FullPage { page: Page { entities, more_after }, next_key }, all));
                 }
             }
         }

@@ -18,7 +18,6 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::SemaphorePermit;
 
 use super::target::{is_at_replica, of_attempt};
 use super::verdict::Attempt;
@@ -27,9 +26,6 @@ use crate::nodes::{CallError, Nodes};
 
 /// Maximum number of concurrent listings, queries and totals, each of which buffers up to a page of every node. More wait.
 pub(super) const LISTINGS_MAX: usize = 32;
-/// Maximum number of concurrent repetitions of live queries. They have a limit of their own, so that they cannot crowd out other
-/// requests. Excess ones queue, one per live query.
-pub(super) const REPETITIONS_MAX: usize = 16;
 /// Silence after which a node is given up if some of the requested shards have another owner.
 const SILENCE_MAX: TimeLimit = TimeLimit::from_millis(200).plus_trips(2);
 /// Interval between checks for that.
@@ -88,11 +84,6 @@ struct Round {
 }
 
 impl<N: Nodes> Forward<N> {
-    /// Waits for a permit to repeat a live query.
-    pub(crate) async fn enter_repetition(&self) -> Option<SemaphorePermit<'_>> {
-        self.repetitions.acquire().await.ok()
-    }
-
     /// Asks until every key is included in exactly one response that `gather` has taken. Shards that any replica may answer for
     /// alternate between a replica and the owner, as single reads do.
     pub(super) async fn scatter(&self, request: Scatter<'_>, gather: Gather<'_>) -> Result<(), Failure> {

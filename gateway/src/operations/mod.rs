@@ -39,8 +39,9 @@ use berth_shared::telemetry::Tracing;
 use tokio::sync::SemaphorePermit;
 
 use self::problem::Problem;
+use self::query::LiveQueries;
 use self::session::Session;
-use self::streams::{StreamPermit, Streams};
+use self::streams::{QueryPermit, StreamPermit, Streams};
 use self::watch::Watches;
 use crate::admission::callers::{Callers, Held};
 use crate::admission::rate::{Quota, Rates};
@@ -74,6 +75,7 @@ pub(crate) struct Operations<N> {
     /// Limits long polls and live histories.
     pub(crate) streams: Streams,
     pub(crate) watches: Watches<N>,
+    pub(crate) live_queries: LiveQueries,
     /// Time limit for receiving a body.
     pub(crate) body_timeout: Duration,
     pub(crate) seams: Seams,
@@ -126,7 +128,7 @@ impl<N: Nodes> Operations<N> {
         (caller, Some(quota))
     }
 
-    /// A permit for a long poll or a live history.
+    /// A permit for a long poll or an event stream.
     pub(crate) fn enter_stream(&self, principal: &Principal) -> Result<StreamPermit, Problem> {
         let overloaded =
             "this gateway has reached its limit of long polls and live histories (streams_max); try again later";
@@ -145,11 +147,12 @@ impl<N: Nodes> Operations<N> {
         Ok(permit.with(hold.map_err(|exceeded| self.refuse_caller(exceeded))?))
     }
 
-    /// A permit for a waiting feed or a live query.
-    pub(crate) fn enter_watch(&self, principal: &Principal) -> Result<StreamPermit, Problem> {
-        let overloaded =
-            "this gateway has reached its limit of waiting feeds and live queries (live_queries_max); try again later";
-        self.streams.watch(self.enter_stream(principal)?).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
+    /// A permit for a live query. The stream that carries it has one of its own.
+    pub(crate) fn enter_live_query(&self, principal: &Principal) -> Result<QueryPermit, Problem> {
+        let overloaded = "this gateway has reached its limit of live queries (live_queries_max); try again later";
+        let hold =
+            self.callers.hold(principal, Held::LiveQueries, 1).map_err(|exceeded| self.refuse_caller(exceeded))?;
+        self.streams.enter_live_query(hold).ok_or_else(|| Problem::new(Code::Overloaded, overloaded))
     }
 
     fn refuse(&self, limit: LimitReached) -> Problem {

@@ -19,11 +19,11 @@ use crate::forward::Acting;
 use crate::forward::scatter::Failure;
 
 /// A refusal for the client. Boxed to keep results small, because refusals are rare.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Problem(Box<Content>);
 
 /// Content of a problem, independent of the protocol.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Content {
     pub(crate) code: ProblemCode,
     pub(crate) detail: Cow<'static, str>,
@@ -349,7 +349,7 @@ impl ProblemCode {
 }
 
 /// A violation and its place in the body.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 pub(crate) struct Violation {
     /// A JSON Pointer (RFC 6901); empty for the body itself.
     pub(crate) pointer: String,

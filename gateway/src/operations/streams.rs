@@ -12,8 +12,8 @@ use crate::admission::callers::Hold;
 pub(crate) struct Streams {
     permits: Arc<Semaphore>,
     most: usize,
-    /// For waiting feeds and live queries, which keep asking every node and so cost far more than a live history.
-    watches: Arc<Semaphore>,
+    /// Separate from `permits`, because one stream may carry many live queries.
+    live_queries: Arc<Semaphore>,
     live_queries_max: usize,
     ending: CancellationToken,
 }
@@ -22,36 +22,48 @@ pub(crate) struct Streams {
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     _permit: OwnedSemaphorePermit,
-    _watch: Option<OwnedSemaphorePermit>,
     /// Its parts of the limits of its caller.
     holds: Vec<Hold>,
     ending: CancellationToken,
 }
 
+/// Permit for one live query, released on drop.
+#[derive(Debug)]
+pub(crate) struct QueryPermit {
+    _permit: OwnedSemaphorePermit,
+    /// Its part of the limit of its caller.
+    _hold: Option<Hold>,
+}
+
 impl Streams {
     pub(crate) fn new(most: usize) -> Self {
         let permits = || Arc::new(Semaphore::new(most));
-        Self { permits: permits(), most, watches: permits(), live_queries_max: most, ending: CancellationToken::new() }
+        Self {
+            permits: permits(),
+            most,
+            live_queries: permits(),
+            live_queries_max: most,
+            ending: CancellationToken::new(),
+        }
     }
 
-    /// Limits how many of the permits may be for waiting feeds and live queries.
     pub(crate) fn with_live_queries_max(self, live_queries_max: usize) -> Self {
-        Self { watches: Arc::new(Semaphore::new(live_queries_max)), live_queries_max, ..self }
+        Self { live_queries: Arc::new(Semaphore::new(live_queries_max)), live_queries_max, ..self }
     }
 
     /// A permit, unless all are taken.
     pub(crate) fn enter(&self) -> Option<StreamPermit> {
         let permit = self.permits.clone().try_acquire_owned().ok()?;
-        Some(StreamPermit { _permit: permit, _watch: None, holds: Vec::new(), ending: self.ending.clone() })
+        Some(StreamPermit { _permit: permit, holds: Vec::new(), ending: self.ending.clone() })
     }
 
-    /// Makes `permit` one for a waiting feed or a live query, unless there are too many of those.
-    pub(crate) fn watch(&self, permit: StreamPermit) -> Option<StreamPermit> {
-        Some(StreamPermit { _watch: Some(self.watches.clone().try_acquire_owned().ok()?), ..permit })
+    /// A permit for a live query, unless all are taken.
+    pub(crate) fn enter_live_query(&self, hold: Option<Hold>) -> Option<QueryPermit> {
+        Some(QueryPermit { _permit: self.live_queries.clone().try_acquire_owned().ok()?, _hold: hold })
     }
 
-    pub(crate) fn watches(&self) -> usize {
-        self.live_queries_max - self.watches.available_permits()
+    pub(crate) fn live_queries(&self) -> usize {
+        self.live_queries_max - self.live_queries.available_permits()
     }
 
     pub(crate) fn taken(&self) -> usize {

@@ -428,7 +428,7 @@ fn answer(incoming: Incoming) {
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
-        Request::Splits(_) | Request::Agenda(_) | Request::Regions => return,
+        Request::Splits(_) | Request::Agenda(_) | Request::Regions | Request::Capacity | Request::Changes(_) => return,
         Request::Report | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
         Request::Replica { .. }

@@ -46,8 +46,8 @@ impl<T: DeserializeOwned + Send + 'static> Live<T> {
         self
     }
 
-    /// Returns the current result at first, and then each one that differs from the one before. The gateway looks for changes
-    /// every second. Dropping the future loses nothing.
+    /// Returns the current result at first, and then each one that differs from the one before. Dropping the future
+    /// loses nothing.
     ///
     /// An error means that the cluster refused, or that no stream could be opened before the deadline. A later call tries again.
     pub async fn next(&mut self) -> Result<T, Error> {

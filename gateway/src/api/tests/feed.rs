@@ -149,17 +149,18 @@ async fn pages_beyond_the_limit_wait_their_turn() {
 #[tokio::test(start_paused = true)]
 async fn waiting_readers_are_limited_and_end_with_the_gateway() {
     let api = gateway(|range| events(range, "", &[]));
-    let polls = futures_util::future::join_all((0..WATCHES_MAX).map(|_| page(&api, "from=now&wait=30")));
+    let polls = futures_util::future::join_all((0..16).map(|_| page(&api, "from=now&wait=30")));
     let others = async {
         api.operations.seams.spawner.sleep(Duration::from_secs(1)).await;
         assert_eq!(ask(&api, "GET", "/v1/feed?wait=1", &[], "").await.status, 429);
+        assert_eq!((api.operations.streams.taken(), api.operations.streams.live_queries()), (16, 0));
         assert_eq!(page(&api, "").await.0, "a1 a2");
         api.operations.streams.end();
     };
     let both = futures_util::future::join(polls, others);
     let (pages, ()) = api.operations.seams.spawner.timeout(Duration::from_secs(2), both).await.unwrap();
     assert!(pages.iter().all(|(events, is_caught_up, _)| events.is_empty() && *is_caught_up));
-    assert_eq!(api.operations.streams.watches(), 0);
+    assert_eq!(api.operations.streams.taken(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -92,7 +92,7 @@ impl<N: Nodes> Api<N> {
                 reports.map(move |report| report.map(|found| answer::found(&kind, found))).boxed()
             }
             Asked::Totals(request) => {
-                operations.watch_totals(request, caller).map(|report| report.map(answer::totals)).boxed()
+                operations.watch_totals(request, caller).map(|report| report.map(|it| answer::totals(it))).boxed()
             }
         })
     }

@@ -1878,7 +1878,7 @@ pub mod queries_client {
             req.extensions_mut().insert(GrpcMethod::new("berth.v1.Queries", "Totals"));
             self.inner.unary(req, path, codec).await
         }
-        /// Sends the first page of a query at once, and again whenever it differs; the gateway checks every second. Takes no cursor.
+        /// Sends the first page of a query at once, and again whenever it differs. Takes no cursor.
         /// After UNAVAILABLE, call again: a stream ends when its gateway shuts down, and after 5 minutes if credentials are required.
         pub async fn watch_query(
             &mut self,
@@ -1965,7 +1965,7 @@ pub mod queries_server {
             >
             + std::marker::Send
             + 'static;
-        /// Sends the first page of a query at once, and again whenever it differs; the gateway checks every second. Takes no cursor.
+        /// Sends the first page of a query at once, and again whenever it differs. Takes no cursor.
         /// After UNAVAILABLE, call again: a stream ends when its gateway shuts down, and after 5 minutes if credentials are required.
         async fn watch_query(
             &self,

@@ -65,7 +65,7 @@ impl<N: Nodes> Operations<N> {
             let (_turn, _permit, time) = self.admit_in_turn(&self.forward.feed_pages, time).await?;
             follower.page(Patience { time, ..patience }, &CancellationToken::new()).await
         } else {
-            follower.page(patience, self.enter_watch(principal)?.ending()).await
+            follower.page(patience, self.enter_stream(principal)?.ending()).await
         };
         page.map_err(|failure| follower.problem(failure))
     }
@@ -80,7 +80,7 @@ impl<N: Nodes> Operations<N> {
         traceparent: &str,
     ) -> Result<(Page, Follower<N>, StreamPermit), Problem> {
         let mut follower = self.follower(parameters, principal, about, traceparent)?;
-        let permit = self.enter_watch(principal)?;
+        let permit = self.enter_stream(principal)?;
         let patience = Patience { wait: Duration::ZERO, time, ends_caught_up: true };
         let first = follower.page(patience, permit.ending()).await.map_err(|failure| follower.problem(failure))?;
         (follower.cursor, follower.is_caught_up) = (first.cursor.clone(), first.is_caught_up);

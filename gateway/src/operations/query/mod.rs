@@ -25,7 +25,7 @@ use berth_shared::seam::BootInstant;
 use futures_util::future::BoxFuture;
 
 pub(crate) use self::answer::{Answer, Entity, FoundPage, Group, Totals};
-pub(crate) use self::live::{Live, Report};
+pub(crate) use self::live::{Live, LiveQueries, Report};
 pub(crate) use self::request::{
     CONDITIONS_MAX, Caller, Condition, LIMIT_DEFAULT, ListRequest, Operator, Order, Paging, QueryRequest, TotalsRequest,
 };
@@ -33,12 +33,13 @@ pub(crate) use self::request::{
 pub(crate) use self::until::Until;
 
 use self::cursor::Cursor;
+use self::live::End;
 use self::plan::{Plan, Question};
 use super::Operations;
 use super::problem::{Problem, ProblemCode};
 use super::staleness::Lag;
 use crate::forward::catalog::{Asked, Subject};
-use crate::forward::query::{Rows, Sources};
+use crate::forward::query::{FullPage, Rows, Sources};
 use crate::forward::scatter::Failure;
 use crate::forward::{Acting, Forward};
 use crate::nodes::Nodes;
@@ -77,14 +78,21 @@ impl Request for QueryRequest {
         question: &'a Question<'a>,
     ) -> BoxFuture<'a, Result<(FoundPage, Sources), Failure>> {
         Box::pin(async move {
+            let is_descending = self.order.as_ref().is_some_and(|order| order.is_descending);
             let paging = wire::Paging {
-                descending: self.order.as_ref().is_some_and(|order| order.is_descending),
+                descending: is_descending,
                 after: question.cursor.as_ref().map(|cursor| cursor.key.clone()).unwrap_or_default(),
                 limit: self.paging.limit,
                 wants_state: self.paging.includes_state,
             };
             let (page, sources) = match question.is_live {
-                true => forward.full_page(rows, paging).await?,
+                true => {
+                    let (FullPage { page, next_key }, sources) = forward.full_page(rows, paging).await?;
+                    if let Some((interest, key)) = question.interest.zip(next_key) {
+                        interest.end_at(End { key, is_descending });
+                    }
+                    (page, sources)
+                }
                 false => forward.query(rows, &paging).await?,
             };
             let found = FoundPage {
@@ -176,13 +184,8 @@ impl<N: Nodes> Operations<N> {
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
         let deadline = self.seams.clock.now() + caller.time;
-        let (grants, kind) =
-            (&caller.principal.grants, Subject { name: question.kind, is_for_users: acting.is_checked() });
-        let scope = tenant::Scope::of(if kind.is_for_users {
-            grants.usable(kind.name, "")
-        } else {
-            grants.readable(kind.name, "")
-        });
+        let kind = Subject { name: question.kind, is_for_users: acting.is_checked() };
+        let scope = tenant::Scope::of_caller(caller.principal, kind.name, acting);
         let (mut cached, mut asked) = (self.forward.cached_catalog(kind), Asked::Owners);
         loop {
             let is_fresh = cached.is_none();
@@ -237,6 +240,9 @@ impl<N: Nodes> Operations<N> {
                 traceparent,
                 deadline,
             };
+            if let Some(interest) = question.interest {
+                interest.set_range(index, &plan.conditions);
+            }
             match request.read(&self.forward, rows, question).await {
                 Ok((content, sources)) => {
                     let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));

@@ -7,6 +7,7 @@ use berth_shared::protocol::message::Consistency;
 use berth_shared::protocol::query::{self as wire, Definition, FIELDS_MAX, Operator, TENANT, check_field};
 
 use super::cursor::Cursor;
+use super::live::Interest;
 use super::request::{CONDITIONS_MAX, Condition};
 use super::tenant::Scope;
 use super::{arrays, choices, time, value};
@@ -32,6 +33,8 @@ pub(super) struct Question<'a> {
     pub(super) consistency: Consistency,
     /// The caller cannot ask for a next page, so the first must be full.
     pub(super) is_live: bool,
+    /// Is told which rows the answer depends on.
+    pub(super) interest: Option<&'a Interest>,
 }
 
 #[derive(Debug)]
@@ -68,6 +71,7 @@ impl<'a> Question<'a> {
             cursor: None,
             consistency,
             is_live: false,
+            interest: None,
         }
     }
 

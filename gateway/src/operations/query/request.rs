@@ -28,7 +28,7 @@ pub(crate) struct ListRequest {
 }
 
 /// A page of the entities that meet all conditions, in the order of an index.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct QueryRequest {
     pub(crate) kind: String,
     pub(crate) conditions: Vec<Condition>,
@@ -38,7 +38,7 @@ pub(crate) struct QueryRequest {
 }
 
 /// Counts and aggregates of the entities that meet all conditions. The four lists name fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct TotalsRequest {
     pub(crate) kind: String,
     pub(crate) conditions: Vec<Condition>,
@@ -49,7 +49,7 @@ pub(crate) struct TotalsRequest {
     pub(crate) consistency: Consistency,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Paging {
     /// From 1 to [`LIMIT_MAX`], which the operation checks.
     pub(crate) limit: u32,
@@ -58,7 +58,7 @@ pub(crate) struct Paging {
     pub(crate) includes_state: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Condition {
     pub(crate) field: String,
     pub(crate) operator: Operator,
@@ -66,7 +66,7 @@ pub(crate) struct Condition {
     pub(crate) value: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Order {
     pub(crate) field: String,
     pub(crate) is_descending: bool,

@@ -1,12 +1,14 @@
 //! Confines the queries of a caller that may read only some ids to one of its tenants. Filtering the results would not be enough:
 //! cursors hold the values of rows that were merely read, and response times show how many there are. Pure.
 
+use berth_shared::auth::Principal;
 use berth_shared::protocol::query::{Condition, Operator, TENANT, Value};
 
+use crate::forward::Acting;
 use crate::operations::problem::Problem;
 
 /// The entities of a kind that a caller may read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Scope {
     All,
     /// The ids with one of these prefixes.
@@ -14,8 +16,10 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    /// The ids that begin with one of `prefixes`.
-    pub(super) fn of(prefixes: Vec<String>) -> Self {
+    /// The ids that the caller may use if nodes check it, and otherwise those that it may read.
+    pub(super) fn of_caller(principal: &Principal, kind: &str, acting: Acting<'_>) -> Self {
+        let grants = &principal.grants;
+        let prefixes = if acting.is_checked() { grants.usable(kind, "") } else { grants.readable(kind, "") };
         if prefixes == [""] { Self::All } else { Self::Prefixes(prefixes) }
     }
 

@@ -31,8 +31,10 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const STALE_AFTER: Duration = Duration::from_secs(30);
 /// Likewise for the first read, which follows no wait.
 const STALE_AFTER_FIRST: Duration = Duration::from_secs(5);
-/// Minimum time between the starts of two reads, which bounds the cost of a busy entity.
+/// Minimum average time between the starts of two reads, which bounds the cost of a busy entity.
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// Reads that may follow each other without that interval after a quiet spell, as the steps of a short workflow do.
+const READS_AT_ONCE: u32 = 4;
 /// Back-off after failed reads: doubles up to the maximum.
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -191,6 +193,8 @@ pub(super) async fn follow<N: Nodes>(
 
 async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<N>, waits: &Waits, seams: &Seams) {
     let (mut version, mut backoff, mut poll) = (0, Backoff::new(PAUSE_FIRST, PAUSE_MAX), None);
+    // The time at which the reads so far would have ended, had each taken the interval.
+    let mut paced_until = seams.clock.now();
     loop {
         let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
         // Boxed, because most followers wait most of the time, and should be small then.
@@ -211,7 +215,8 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
             () = board.read_wanted.notified() => {}
             () = await_event(key, version, &mut poll, board, reader, waits, seams), if !is_refused => {}
         }
-        let rest = READ_INTERVAL_MIN.saturating_sub(seams.clock.now().since(began));
+        paced_until = paced_until.max(began) + READ_INTERVAL_MIN;
+        let rest = paced_until.since(seams.clock.now()).saturating_sub(READ_INTERVAL_MIN * (READS_AT_ONCE - 1));
         if !rest.is_zero() {
             seams.spawner.sleep(rest).await;
         }

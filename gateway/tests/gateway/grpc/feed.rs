@@ -167,7 +167,7 @@ async fn invalid_requests_for_the_feed_name_their_cause() {
 #[tokio::test(start_paused = true)]
 async fn streams_of_the_feed_are_authorized_limited_and_renewed() {
     let seams = Seams::simulated(1);
-    let (node, _gateway) = node_and_gateway(&seams, Config { live_queries_max: 1, ..with_role("read:counter") }).await;
+    let (node, _gateway) = node_and_gateway(&seams, Config { streams_max: 1, ..with_role("read:counter") }).await;
     has_feed(&node, 1, None);
     let as_reader = async |asked| read(&seams, with(asked, &["reader-key"])).await;
     assert_eq!(code_of(read(&seams, counters()).await).0, GrpcCode::Unauthenticated);

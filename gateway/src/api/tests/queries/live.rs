@@ -1,4 +1,4 @@
-//! Live queries.
+//! Live queries at nodes that report no changes, and so are asked once a second.
 
 use super::*;
 
@@ -58,7 +58,7 @@ async fn a_live_query_waits_through_a_failover_and_ends_with_its_index() {
     let last = messages(&api, &mut body).await.concat();
     assert!(last.starts_with("event: problem\ndata: {") && last.contains(r#""code":"no-index""#), "{last}");
     assert!(body.frame().await.is_none());
-    assert_eq!(api.operations.streams.watches(), 0);
+    assert_eq!(api.operations.streams.live_queries(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -73,6 +73,7 @@ async fn live_queries_are_limited_and_stop_asking_when_their_clients_leave() {
     assert_eq!(get(&api, TOTALS).await.status, 200);
 
     drop(bodies);
+    api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
     let asked = api.operations.forward.nodes().asked();
     api.operations.seams.spawner.sleep(Duration::from_secs(10)).await;
     assert_eq!((api.operations.forward.nodes().asked(), api.operations.streams.taken()), (asked, 0));
@@ -102,7 +103,7 @@ async fn a_slow_live_query_is_repeated_less_often() {
         messages(&api, &mut body).await;
         repetitions.push(world.lock().asked.len() / 3 - 1);
     }
-    assert!(matches!(repetitions[..], [29 | 30, 4..=8]), "{repetitions:?}");
+    assert!(matches!(repetitions[..], [30 | 31, 4..=8]), "{repetitions:?}");
 }
 
 #[tokio::test(start_paused = true)]

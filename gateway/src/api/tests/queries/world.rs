@@ -54,7 +54,10 @@ impl World {
             let node = address["node-".len()..].split_once(':').unwrap().0.parse().unwrap();
             world.lock().answer(node, question)
         };
-        api_of(16, owners, Box::new(script))
+        let api = api_of(16, owners, Box::new(script));
+        // Requests for changes are tested with real nodes.
+        *api.operations.forward.nodes().version.lock() = ClusterVersion::ARRAYS_AND_IN;
+        api
     }
 
     /// The `on` of the index that the latest request named.

@@ -1,0 +1,135 @@
+//! Follows the changes of each kind that has live queries, and makes those queries due that a change may affect.
+//!
+//! A query sets its range before it reads. So a change that the read has missed arrives afterwards, and finds the range.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::query::{Condition, Definition};
+use berth_shared::seam::Seams;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::due::{Due, Urgency};
+use super::ranges::{End, Ranges};
+use crate::forward::Forward;
+use crate::forward::changes::{Changes, News};
+use crate::nodes::Nodes;
+
+/// Interval at which all queries run although nothing has changed, so that they move to indexes that were built meanwhile.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(10);
+
+/// The kinds that have live queries. Those without any are removed whenever one is added.
+#[derive(Debug, Default)]
+pub(super) struct Kinds(Mutex<BTreeMap<String, Weak<Kind>>>);
+
+/// The registration of one query with its kind. Dropping it ends the registration.
+#[derive(Debug)]
+pub(in crate::operations::query) struct Interest {
+    kind: Arc<Kind>,
+    number: u64,
+}
+
+#[derive(Debug)]
+struct Kind {
+    queries: Arc<Mutex<Queries>>,
+    /// Lets the task begin once a query has a range, which shows that the kind exists.
+    has_range: Arc<Notify>,
+    /// Ends the task.
+    _stop: DropGuard,
+}
+
+#[derive(Debug, Default)]
+struct Queries {
+    due: BTreeMap<u64, Arc<Due>>,
+    ranges: Ranges,
+    made: u64,
+}
+
+impl Kinds {
+    pub(super) fn register<N: Nodes>(
+        &self,
+        name: &str,
+        due: Arc<Due>,
+        forward: &Arc<Forward<N>>,
+        seams: &Seams,
+    ) -> Interest {
+        let mut kinds = self.0.lock();
+        let kind = kinds.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let kind = Arc::new(Kind::start(name.to_owned(), forward.clone(), seams.clone()));
+            kinds.retain(|_, kind| kind.strong_count() > 0);
+            kinds.insert(name.to_owned(), Arc::downgrade(&kind));
+            kind
+        });
+        let mut queries = kind.queries.lock();
+        queries.made += 1;
+        let number = queries.made;
+        queries.due.insert(number, due);
+        Interest { kind: kind.clone(), number }
+    }
+}
+
+impl Interest {
+    /// To be called before the query reads these rows.
+    pub(in crate::operations::query) fn set_range(&self, index: &Definition, conditions: &[Condition]) {
+        self.kind.queries.lock().ranges.set(self.number, index, conditions);
+        self.kind.has_range.notify_one();
+    }
+
+    /// To be called once the read has shown where the page ends.
+    pub(in crate::operations::query) fn end_at(&self, end: End) {
+        self.kind.queries.lock().ranges.end_at(self.number, end);
+    }
+}
+
+impl Drop for Interest {
+    fn drop(&mut self) {
+        let mut queries = self.kind.queries.lock();
+        queries.due.remove(&self.number);
+        queries.ranges.remove(self.number);
+    }
+}
+
+impl Kind {
+    fn start<N: Nodes>(name: String, forward: Arc<Forward<N>>, seams: Seams) -> Self {
+        let (stop, spawner) = (CancellationToken::new(), seams.spawner);
+        let kind = Self { queries: Arc::default(), has_range: Arc::default(), _stop: stop.clone().drop_guard() };
+        let (queries, has_range) = (kind.queries.clone(), kind.has_range.clone());
+        spawner.spawn(stop.run_until_cancelled_owned(async move {
+            has_range.notified().await;
+            let mut changes = Changes::new(forward, name);
+            loop {
+                let following = async {
+                    loop {
+                        let news = changes.next().await;
+                        queries.lock().take(&news);
+                    }
+                };
+                seams.spawner.timeout(REFRESH_INTERVAL, following).await;
+                queries.lock().take(&News::Gap(Vec::new()));
+            }
+        }));
+        kind
+    }
+}
+
+impl Queries {
+    fn take(&self, news: &News) {
+        let (News::Keys(indexes) | News::Gap(indexes)) = news;
+        let mut concerns_all = matches!(news, News::Gap(_));
+        for index in indexes {
+            for key in &index.keys {
+                // Every answer counts the unreadable entities.
+                let numbers = self.ranges.having(&index.on, key);
+                concerns_all |= numbers.is_none();
+                numbers.iter().flatten().filter_map(|it| self.due.get(it)).for_each(|due| due.raise(Urgency::High));
+            }
+        }
+        if concerns_all && !planted::is(Bug::GapInChangesIgnored) {
+            self.due.values().for_each(|due| due.raise(Urgency::Low));
+        }
+    }
+}

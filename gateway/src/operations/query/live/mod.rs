@@ -1,0 +1,223 @@
+//! Live queries: a query or totals that run again whenever a change may affect them.
+//!
+//! A client's `subscription` joins the `shared` query of all clients that have the same request and `viewer`. Owners report the
+//! index keys that writes have touched to the task of each `kind`, which finds the queries with those keys in their `ranges` and
+//! makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
+
+mod due;
+mod kind;
+mod ranges;
+mod shared;
+mod subscription;
+mod viewer;
+
+use std::fmt;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_shared::protocol::message::Consistency;
+use berth_shared::seam::BootInstant;
+use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+pub(super) use self::kind::Interest;
+pub(super) use self::ranges::End;
+
+use self::due::{Due, Urgency};
+use self::kind::Kinds;
+use self::shared::Table;
+use self::subscription::Subscription;
+use super::plan::Question;
+use super::{Answer, Caller, Condition, FoundPage, QueryRequest, Request, Totals, TotalsRequest};
+use crate::nodes::Nodes;
+use crate::operations::Operations;
+use crate::operations::problem::Problem;
+use crate::operations::streams::StreamPermit;
+
+/// Limit on concurrent runs. It is separate from that of other queries, so that live ones cannot crowd them out. Excess runs
+/// queue, one per query.
+const RUNS_MAX: usize = 32;
+/// Limit on those of them with a low urgency, so that a failover delays neither commands nor the queries that have changes.
+const UNHURRIED_RUNS_MAX: usize = 8;
+/// Pause after a temporary failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The running live queries of a gateway.
+pub(crate) struct LiveQueries {
+    pages: Table<QueryRequest>,
+    totals: Table<TotalsRequest>,
+    kinds: Kinds,
+    turns: Semaphore,
+    unhurried_turns: Semaphore,
+    /// When any of them last got an answer.
+    answered_at: Mutex<Option<BootInstant>>,
+}
+
+/// A live query that has its first answer.
+pub(crate) struct Live<T> {
+    pub(crate) first: Answer<T>,
+    pub(crate) permit: StreamPermit,
+    /// Each later answer that differs from the one before. It waits through failovers, and ends after an error.
+    pub(crate) changes: BoxStream<'static, Result<T, Problem>>,
+}
+
+/// What a watch tells about one of its queries.
+pub(crate) enum Report<T> {
+    Answer(T),
+    /// The query cannot be run for a while. An answer follows when it can, even if it is unchanged.
+    Stale(Problem),
+    /// A retry makes no sense, and no report follows.
+    Refused(Problem),
+}
+
+/// A request that equal ones can share.
+trait Shareable: Request + Clone + Eq + Hash {
+    fn table(all: &LiveQueries) -> &Table<Self>;
+    fn kind(&self) -> &str;
+    fn conditions(&self) -> &[Condition];
+    fn consistency(&mut self) -> &mut Consistency;
+}
+
+impl<T> Report<T> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(&T) -> U) -> Report<U> {
+        match self {
+            Self::Answer(content) => Report::Answer(convert(&content)),
+            Self::Stale(cause) => Report::Stale(cause),
+            Self::Refused(problem) => Report::Refused(problem),
+        }
+    }
+}
+
+impl<N: Nodes> Operations<N> {
+    pub(crate) async fn live_query(
+        self: &Arc<Self>,
+        request: QueryRequest,
+        caller: Caller<'_>,
+    ) -> Result<Live<FoundPage>, Problem> {
+        check_first_page(&request)?;
+        self.begin_live_query(request, caller).await
+    }
+
+    pub(crate) async fn live_totals(
+        self: &Arc<Self>,
+        request: TotalsRequest,
+        caller: Caller<'_>,
+    ) -> Result<Live<Totals>, Problem> {
+        self.begin_live_query(request, caller).await
+    }
+
+    /// Begins a live query that shares its stream with others, and so outlasts outages of any length.
+    pub(crate) fn watch_query(
+        self: &Arc<Self>,
+        request: QueryRequest,
+        caller: Caller<'_>,
+    ) -> Result<BoxStream<'static, Report<Arc<FoundPage>>>, Problem> {
+        check_first_page(&request)?;
+        Ok(Subscription::new(self, request, caller).into_reports())
+    }
+
+    /// Likewise for totals.
+    pub(crate) fn watch_totals(
+        self: &Arc<Self>,
+        request: TotalsRequest,
+        caller: Caller<'_>,
+    ) -> BoxStream<'static, Report<Arc<Totals>>> {
+        Subscription::new(self, request, caller).into_reports()
+    }
+
+    /// The first answer is the caller's own, because it comes with a session token and a lag.
+    async fn begin_live_query<R: Shareable>(
+        self: &Arc<Self>,
+        request: R,
+        caller: Caller<'_>,
+    ) -> Result<Live<R::Content>, Problem> {
+        let (permit, place) = (self.enter_stream(caller.principal)?, self.enter_live_query(caller.principal)?);
+        let first = self.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
+        let changes = Subscription::new(self, request, caller).into_changes(place, first.content.clone());
+        Ok(Live { first, permit, changes })
+    }
+}
+
+impl LiveQueries {
+    pub(crate) fn new() -> Self {
+        Self {
+            pages: Table::default(),
+            totals: Table::default(),
+            kinds: Kinds::default(),
+            turns: Semaphore::new(RUNS_MAX),
+            unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
+            answered_at: Mutex::default(),
+        }
+    }
+
+    /// Returns a function that counts the different queries.
+    pub(crate) fn counter(&self) -> impl Fn() -> f64 + Send + Sync + 'static {
+        let (pages, totals) = (self.pages.clone(), self.totals.clone());
+        move || (pages.lock().len() + totals.lock().len()) as f64
+    }
+
+    /// Waits for a turn to run. A query that becomes urgent meanwhile overtakes those that are not.
+    async fn turn(&self, due: &Due) -> [Option<SemaphorePermit<'_>>; 2] {
+        let unhurried = tokio::select! {
+            biased;
+            () = due.reaches(Urgency::High) => None,
+            turn = self.unhurried_turns.acquire() => turn.ok(),
+        };
+        [unhurried, self.turns.acquire().await.ok()]
+    }
+}
+
+impl fmt::Debug for LiveQueries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LiveQueries").field("turns", &self.turns).finish_non_exhaustive()
+    }
+}
+
+impl Shareable for QueryRequest {
+    fn table(all: &LiveQueries) -> &Table<Self> {
+        &all.pages
+    }
+
+    fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    fn conditions(&self) -> &[Condition] {
+        &self.conditions
+    }
+
+    fn consistency(&mut self) -> &mut Consistency {
+        &mut self.consistency
+    }
+}
+
+impl Shareable for TotalsRequest {
+    fn table(all: &LiveQueries) -> &Table<Self> {
+        &all.totals
+    }
+
+    fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    fn conditions(&self) -> &[Condition] {
+        &self.conditions
+    }
+
+    fn consistency(&mut self) -> &mut Consistency {
+        &mut self.consistency
+    }
+}
+
+fn check_first_page(request: &QueryRequest) -> Result<(), Problem> {
+    match request.paging.cursor {
+        Some(_) => Err(Problem::invalid("a live query shows the first page, and takes no cursor")),
+        None => Ok(()),
+    }
+}
+
+fn is_temporary(problem: &Problem) -> bool {
+    problem.retry_after().is_some()
+}

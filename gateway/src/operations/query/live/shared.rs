@@ -1,0 +1,233 @@
+//! Runs one live query for all its subscribers, whenever it is due. Subscribers share a query only if nodes would answer each of
+//! them alike, and nodes check the rights at every run.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use berth_shared::auth::Principal;
+use berth_shared::problem::Code;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::due::{Due, Round, Urgency};
+use super::kind::Interest;
+use super::viewer::Viewer;
+use super::{RETRY_PAUSE, Shareable, is_temporary};
+use crate::nodes::Nodes;
+use crate::operations::Operations;
+use crate::operations::live::OUTAGE_MAX;
+use crate::operations::problem::Problem;
+use crate::operations::query::Caller;
+use crate::operations::query::plan::Question;
+use crate::operations::query::tenant::Scope;
+use crate::operations::session::Session;
+
+/// Minimum time between the starts of two runs, which bounds the cost of a query on busy entities.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// A slow query pauses this many times as long as it takes, so that a few large totals cannot keep the nodes scanning all the time.
+const PAUSE_FACTOR: u32 = 4;
+
+/// The running queries of one type. It is never iterated, so its order cannot affect a simulation.
+pub(super) type Table<R> = Arc<Mutex<HashMap<Arc<Key<R>>, Weak<Shared<R>>>>>;
+
+/// Everything that an answer depends on, besides the entities.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Key<R> {
+    pub(super) request: Arc<R>,
+    pub(super) viewer: Viewer,
+    pub(super) scope: Scope,
+    /// The time limit of a run.
+    pub(super) time: Duration,
+}
+
+/// A running query. It ends when its last subscriber leaves.
+pub(super) struct Shared<R: Shareable> {
+    key: Arc<Key<R>>,
+    table: Table<R>,
+    due: Arc<Due>,
+    outcome: watch::Receiver<Option<Outcome<R::Content>>>,
+    _stop: DropGuard,
+}
+
+/// One subscriber's hold on a running query.
+pub(super) struct Membership<R: Shareable> {
+    _query: Arc<Shared<R>>,
+    outcome: watch::Receiver<Option<Outcome<R::Content>>>,
+    /// The runs up to this number may be older than what the client has seen.
+    outdated_round: u64,
+}
+
+/// The result of the latest run.
+#[derive(Clone)]
+pub(super) struct Outcome<T> {
+    round: u64,
+    pub(super) result: Result<Arc<T>, Problem>,
+    /// True if the query has been due for [`OUTAGE_MAX`] without an answer.
+    pub(super) is_overdue: bool,
+}
+
+struct Runner<N, R: Shareable> {
+    operations: Arc<Operations<N>>,
+    key: Arc<Key<R>>,
+    /// The first subscriber. Only what the key has of it affects the answers.
+    principal: Principal,
+    traceparent: String,
+    due: Arc<Due>,
+    interest: Interest,
+    /// Receivers are woken only by a difference, or for a new subscriber.
+    outcome: watch::Sender<Option<Outcome<R::Content>>>,
+}
+
+impl<R: Shareable> Membership<R> {
+    /// Joins the query with this key, and starts it if it does not run.
+    pub(super) fn new<N: Nodes>(
+        operations: &Arc<Operations<N>>,
+        key: Key<R>,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Self {
+        let mut table = R::table(&operations.live_queries).lock();
+        let query = table.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let query = Arc::new(Shared::start(operations, Arc::new(key), principal, traceparent));
+            table.insert(query.key.clone(), Arc::downgrade(&query));
+            query
+        });
+        drop(table);
+        let mut outcome = query.outcome.clone();
+        outcome.mark_unchanged();
+        Self { outdated_round: query.due.ask(), outcome, _query: query }
+    }
+
+    /// Waits for another outcome. Answers and refusals are from runs that began after the subscriber had joined.
+    pub(super) async fn next(&mut self) -> Outcome<R::Content> {
+        loop {
+            if self.outcome.changed().await.is_err() {
+                let result = Err(Problem::new(Code::Internal, "the live query has failed; begin it again"));
+                return Outcome { round: 0, result, is_overdue: false };
+            }
+            let is_current = |outcome: &Outcome<_>| outcome.round > self.outdated_round || outcome.is_overdue;
+            if let Some(outcome) = self.outcome.borrow_and_update().clone().filter(is_current) {
+                return outcome;
+            }
+        }
+    }
+}
+
+impl<R: Shareable> Shared<R> {
+    fn start<N: Nodes>(
+        operations: &Arc<Operations<N>>,
+        key: Arc<Key<R>>,
+        principal: &Principal,
+        traceparent: &str,
+    ) -> Self {
+        let Operations { live_queries, forward, seams, .. } = &**operations;
+        let (due, stop, (sender, outcome)) = (Arc::<Due>::default(), CancellationToken::new(), watch::channel(None));
+        let runner = Runner {
+            operations: operations.clone(),
+            key: key.clone(),
+            principal: principal.clone(),
+            traceparent: traceparent.to_owned(),
+            due: due.clone(),
+            interest: live_queries.kinds.register(key.request.kind(), due.clone(), forward, seams),
+            outcome: sender,
+        };
+        seams.spawner.spawn(stop.clone().run_until_cancelled_owned(Box::pin(runner.run())));
+        Self { key, table: R::table(live_queries).clone(), due, outcome, _stop: stop.drop_guard() }
+    }
+}
+
+impl<R: Shareable> Drop for Shared<R> {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        // A new subscriber may already have started the query again.
+        if table.get(&self.key).is_some_and(|query| query.strong_count() == 0) {
+            table.remove(&self.key);
+        }
+    }
+}
+
+impl<N: Nodes, R: Shareable> Runner<N, R> {
+    async fn run(self) {
+        let mut previous = Duration::ZERO;
+        loop {
+            self.due.reaches(Urgency::Low).await;
+            // Boxed, because most queries wait most of the time, and should be small then.
+            let duration = Box::pin(self.settle()).await;
+            // The shorter of two durations counts, because a single slow answer may have waited for a failover.
+            let pause = PAUSE_FACTOR * duration.min(std::mem::replace(&mut previous, duration));
+            self.operations.seams.spawner.sleep(pause.max(INTERVAL_MIN.saturating_sub(duration))).await;
+        }
+    }
+
+    /// Runs the query until it has an answer or a refusal, and returns how long that run took.
+    async fn settle(&self) -> Duration {
+        let spawner = self.operations.seams.spawner;
+        let mut attempts = pin!(async {
+            loop {
+                let (round, result, duration) = self.attempt().await;
+                let is_settled = !result.as_ref().is_err_and(is_temporary);
+                self.publish(round, result);
+                if is_settled {
+                    return duration;
+                }
+                spawner.sleep(RETRY_PAUSE).await;
+            }
+        });
+        loop {
+            match spawner.timeout(OUTAGE_MAX, &mut attempts).await {
+                Some(duration) => return duration,
+                None => self.mark_overdue(),
+            }
+        }
+    }
+
+    async fn attempt(&self) -> (Round, Result<R::Content, Problem>, Duration) {
+        let Operations { live_queries, seams, metrics, .. } = &*self.operations;
+        let _turn = live_queries.turn(&self.due).await;
+        let (round, began) = (self.due.begin(), seams.clock.now());
+        metrics.live_query_runs.increment();
+        let result = self.read().await;
+        if result.is_ok() {
+            *live_queries.answered_at.lock() = Some(seams.clock.now());
+        }
+        (round, result, seams.clock.now().since(began))
+    }
+
+    async fn read(&self) -> Result<R::Content, Problem> {
+        let (Key { request, viewer, time, .. }, principal) = (&*self.key, &self.principal);
+        let question = Question { is_live: true, interest: Some(&self.interest), ..request.question()? };
+        let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: &self.traceparent };
+        Ok(self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await?.content)
+    }
+
+    fn publish(&self, round: Round, result: Result<R::Content, Problem>) {
+        self.outcome.send_if_modified(|outcome| {
+            let was_overdue = outcome.as_ref().is_some_and(|outcome| outcome.is_overdue);
+            let is_overdue = was_overdue && result.as_ref().is_err_and(is_temporary);
+            let (result, is_new) = match (outcome.take().map(|outcome| outcome.result), result) {
+                (Some(Ok(old)), Ok(new)) if *old == new => (Ok(old), false),
+                (_, new) => (new.map(Arc::new), true),
+            };
+            *outcome = Some(Outcome { round: round.number, result, is_overdue });
+            is_new || round.is_awaited
+        });
+    }
+
+    /// A query that merely waits for its turn is not overdue while others get answers.
+    fn mark_overdue(&self) {
+        let Operations { live_queries, seams, .. } = &*self.operations;
+        let is_queued = live_queries.answered_at.lock().is_some_and(|at| seams.clock.now().since(at) < OUTAGE_MAX / 2);
+        self.outcome.send_if_modified(|outcome| {
+            let cause = match outcome.as_ref().map(|outcome| &outcome.result) {
+                Some(Err(cause)) if is_temporary(cause) => cause.clone(),
+                _ if is_queued => return false,
+                _ => Problem::new(Code::Unavailable, "the nodes have not answered the query for 30 s; try again later"),
+            };
+            *outcome = Some(Outcome { round: 0, result: Err(cause), is_overdue: true });
+            true
+        });
+    }
+}

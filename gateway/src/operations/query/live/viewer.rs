@@ -1,0 +1,54 @@
+//! Decides on whose behalf a live query runs, and so with whom it is shared. Pure.
+//!
+//! Nodes allow or refuse a user's query as a whole, and show the same fields to all users of a kind. So users can share a query
+//! that nodes answer for an anonymous caller. Any other query of a user is shared only by that user's own streams.
+
+use std::sync::Arc;
+
+use berth_shared::auth::{Principal, Role, Target};
+
+use crate::forward::Acting;
+use crate::operations::problem::Problem;
+use crate::operations::query::Condition;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Viewer {
+    /// Callers with the role `read`.
+    Trusted,
+    /// All end users.
+    Anyone,
+    User {
+        name: Arc<str>,
+        claims: String,
+    },
+}
+
+impl Viewer {
+    /// The viewers that `principal` may be, in the order in which they are tried. Never empty.
+    pub(super) fn all_of(principal: &Principal, kind: &str, conditions: &[Condition]) -> Vec<Self> {
+        let allows = |role| principal.grants.allow(role, Target::Kind(kind));
+        if !allows(Role::Use) {
+            return vec![Self::Trusted];
+        }
+        // A query that names its user may use an index that only that user may use.
+        let name = principal.name.clone();
+        let is_personal = !name.is_empty() && conditions.iter().any(|condition| condition.value.contains(&*name));
+        let own = Self::User { name, claims: principal.claims.as_json().to_owned() };
+        let viewers = [allows(Role::Read).then_some(Self::Trusted), (!is_personal).then_some(Self::Anyone), Some(own)];
+        viewers.into_iter().flatten().collect()
+    }
+
+    /// True if the next viewer is tried after this refusal.
+    pub(super) fn yields_after(&self, refusal: &Problem) -> bool {
+        *self == Self::Anyone || refusal.is_forbidden()
+    }
+
+    /// `principal` is any of those that are this viewer.
+    pub(super) fn acting<'a>(&self, principal: &'a Principal) -> Acting<'a> {
+        match self {
+            Self::Trusted => Acting::Trusted,
+            Self::Anyone => Acting::ANY_USER,
+            Self::User { .. } => Acting::user(principal),
+        }
+    }
+}
