@@ -16,6 +16,8 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
         ("seeds with a split", has_split.into()),
         ("seeds with a failover", has_failover(history).into()),
         ("seeds with erased members or payers", (seen.erasures + erased_payers > 0).into()),
+        ("live queries compared", history.derived.live.len()),
+        ("messages of live queries", history.derived.live.iter().map(|query| query.messages).sum()),
         ("names claimed", seen.wishes),
         ("names seen held", seen.holdings.len()),
         ("members erased", seen.erasures),

@@ -53,6 +53,9 @@ struct Arguments {
     /// Adds payers that call an unreliable provider.
     #[arg(long, conflicts_with = "planted")]
     calls: bool,
+    /// Adds live queries, which must end equal to fresh ones.
+    #[arg(long, conflicts_with = "planted")]
+    live: bool,
     /// Changes a number that a plan reads with `knob`.
     #[arg(long, value_name = "NAME=NUMBER", value_parser = parse_knob, value_delimiter = ',')]
     set: Vec<(String, u64)>,
@@ -237,6 +240,7 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
             (arguments.no_regions, " --no-regions"),
             (arguments.lifecycle, " --lifecycle"),
             (arguments.calls, " --calls"),
+            (arguments.live, " --live"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         lines.push(format!("again: {}{plan}{flags}", command(seed)));
@@ -261,6 +265,9 @@ fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
     }
     if arguments.calls {
         plan = plan.with_calls();
+    }
+    if arguments.live {
+        plan = plan.with_live_queries();
     }
     leave_out(&mut plan.actions, &arguments.without);
     if let Some(replication) = &mut plan.replication {

@@ -20,7 +20,7 @@ use crate::check::calls::COMMITTED;
 use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
 use crate::check::replicated::{DELETED, ECHOES, EQUAL, ERASED, IDLE, KEPT, MERGED};
-use crate::check::{consumed, feed, queried, sequences};
+use crate::check::{consumed, feed, live, queried, sequences};
 use crate::history::Violation;
 use crate::plan::{Flaw, Plan};
 use crate::simulate_plan;
@@ -119,6 +119,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::ResumeSkipsOtherShards => (plan!(replicated::restore_behind_a_reader), feed::RESUMED),
         Bug::BackfillOverwritesNewerRow => (plan!(writes_during_backfills), queried::REPLICAS),
         Bug::DeletedEntityKeepsIndexRow => (plan!(small_pages), queried::CURRENT),
+        Bug::ChangesLackOldKeys | Bug::GapInChangesIgnored => (plan!(live_failover), live::FRESH),
         Bug::IncompleteIndexAnswers => (plan!(queries_during_backfills), queried::CURRENT),
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),

@@ -13,6 +13,7 @@ pub(crate) mod feed;
 pub(crate) mod lifecycle;
 mod linearizable;
 mod listed;
+pub(crate) mod live;
 mod money;
 mod ordered;
 mod placed;
@@ -64,6 +65,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         answered::check,
         feed::check,
         queried::check,
+        live::check,
         consumed::check,
     ];
     let violations: Vec<Violation> = checks.iter().flat_map(|check| check(history)).collect();

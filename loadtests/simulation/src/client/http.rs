@@ -93,6 +93,33 @@ impl Connection {
             None => Err("no answer in time".to_owned()),
         }
     }
+
+    /// Posts `body` on a new connection, and passes the messages of the event stream to `take` until that returns `None`, or the
+    /// stream ends or is silent for `patience`.
+    pub(super) async fn listen(
+        &self,
+        path: &str,
+        body: String,
+        patience: Duration,
+        take: impl Fn(Value) -> Option<()>,
+    ) -> Option<()> {
+        let request =
+            http::Request::post(path).header("host", &self.address).header("content-type", "application/json");
+        let (request, spawner) = (request.body(Full::new(body.into())).ok()?, self.seams.spawner);
+        let mut sender = spawner.timeout(patience, connect(&self.seams, &self.address)).await?.ok()?;
+        spawner.timeout(patience, sender.ready()).await?.ok()?;
+        let mut body = spawner.timeout(patience, sender.send_request(request)).await?.ok()?.into_body();
+        let mut unread = Vec::new();
+        loop {
+            unread.extend(spawner.timeout(patience, body.frame()).await??.ok()?.into_data().ok()?);
+            while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = unread.drain(..=end).collect();
+                if let Some(data) = line.strip_prefix(b"data: ") {
+                    take(serde_json::from_slice(data).ok()?)?;
+                }
+            }
+        }
+    }
 }
 
 /// Retries until it is connected.

@@ -16,6 +16,7 @@ pub struct Derived {
     pub readings: Vec<Reading>,
     pub queries: Vec<Query>,
     pub totals: Vec<Totals>,
+    pub live: Vec<LiveQuery>,
     pub syncs: Vec<Sync>,
     /// Key and version of the events that members of the consumer group have processed.
     pub delivered: BTreeSet<(String, u64)>,
@@ -136,6 +137,18 @@ pub struct TeamTotal {
     pub weights: u64,
 }
 
+/// One query in the watch at one gateway.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LiveQuery {
+    pub path: String,
+    pub gateway: usize,
+    pub messages: usize,
+    /// The latest result; `None` while the query is stale or refused.
+    pub shown: Option<Value>,
+    /// The answer to the same query after all writes.
+    pub fresh: Option<Value>,
+}
+
 /// One `sync` of a member of the consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sync {
@@ -177,6 +190,12 @@ pub struct ReplicaIndex {
 impl Change {
     pub fn is_erasure(&self) -> bool {
         self.name == super::TOMBSTONE && self.data["erased"] == true
+    }
+}
+
+impl LiveQuery {
+    pub fn agrees(&self) -> bool {
+        self.fresh.is_some() && self.shown == self.fresh
     }
 }
 

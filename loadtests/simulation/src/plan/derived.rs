@@ -30,6 +30,9 @@ pub struct Derived {
     pub readers: Vec<Reader>,
     /// The members of a consumer group that reads the tickets.
     pub members: Vec<Member>,
+    /// Set if each gateway has a watch of live queries. Users then stop at this time since the clients began, so that no later
+    /// write repairs a query that has missed a change.
+    pub live_until: Option<Duration>,
 }
 
 /// A reader of the feed, which stores its cursor after each page.
@@ -76,7 +79,19 @@ impl Default for Derived {
             deletions_percent: 10,
             readers: Vec::new(),
             members: Vec::new(),
+            live_until: None,
         }
+    }
+}
+
+impl Plan {
+    /// Adds live queries to a plan with indexes. The last writes come just after one of its actions.
+    pub fn with_live_queries(mut self) -> Self {
+        if let Some(derived) = &mut self.derived {
+            let action = self.actions.get(self.seed as usize / 10 % self.actions.len().max(1));
+            derived.live_until = Some(action.map_or(self.heal_at, |action| action.at) + millis(self.seed % 7 * 150));
+        }
+        self
     }
 }
 

@@ -317,6 +317,15 @@ pub(super) fn queries_during_flushes(seed: u64) -> Plan {
     plan
 }
 
+/// Live queries follow tickets. The last writes wait for a new owner, which has kept no changes from before it was asked.
+pub(super) fn live_failover(seed: u64) -> Plan {
+    let derived = Derived { users: 8, queries_percent: 0, live_until: Some(millis(900)), ..Derived::default() };
+    let mut plan = with_feed(seed, 2500, derived);
+    plan.at(700, Action::AssignRoles);
+    plan.stop(700..2500, OWNER, Stop::Kill);
+    plan
+}
+
 /// A member of a group is silent until another one has taken its partitions, and then reports its cursors.
 pub(super) fn frozen_member(seed: u64) -> Plan {
     let frozen = Member { freeze: Some((millis(0), millis(11_500))), ..Member::default() };

@@ -36,6 +36,13 @@ fn replicating_regions_repeat_their_trace() {
     assert_eq!((first.trace_hash, first.violations), (second.trace_hash, Vec::new()));
 }
 
+#[test]
+fn live_queries_outlast_a_failover() {
+    let report = simulate_plan(planted::directed_plans()["live_failover"].of_seed(1), false).unwrap();
+    assert_eq!(report.violations, []);
+    assert!(report.history.derived.live.iter().any(|query| query.messages > 2));
+}
+
 /// The stores are due for a vacuum while the disks are down to their reserve.
 #[test]
 fn small_disks_keep_their_reserve() {

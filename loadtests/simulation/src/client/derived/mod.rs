@@ -1,10 +1,11 @@
 //! Clients of the feed and the indexes. `user` writes and queries, `reader` follows the feed, `member` takes part in a consumer
-//! group, and `inspector` asks each replica at the end. They record what they get, and judge nothing.
+//! group, `watcher` has live queries, and `inspector` asks each replica at the end. They record what they get, and judge nothing.
 
 mod inspector;
 mod member;
 mod reader;
 mod user;
+mod watcher;
 
 use std::time::Duration;
 
@@ -29,8 +30,13 @@ impl Client {
             self.add_reading(*reader);
         }
         let readings = self.history.lock().derived.readings.len();
-        let users =
-            (0..plan.users).map(|user| async move { self.sibling(user as usize).use_until(user, plan, end).await });
+        let mut writes_end = end;
+        if let Some(after) = plan.live_until {
+            self.start_watchers();
+            writes_end = end.min((self.history.lock().begun + after).as_nanos() as u64);
+        }
+        let users = (0..plan.users)
+            .map(|user| async move { self.sibling(user as usize).use_until(user, plan, writes_end).await });
         let readers = (0..readings).map(|number| async move { self.sibling(number).follow_until(number, end).await });
         let members = plan.members.iter().enumerate();
         let members =
@@ -51,6 +57,7 @@ impl Client {
         if !plan.members.is_empty() {
             self.consume_rest(deadline).await;
         }
+        self.finish_watchers(deadline).await;
     }
 
     /// Writes what will survive a loss of all quorums, and adds a reader that has exactly that.
