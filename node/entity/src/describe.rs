@@ -18,7 +18,7 @@ use super::{Entity, Replicated, event, indexes, replicated};
 /// The description of a kind for its callers.
 pub(super) struct Description {
     /// `{"kind","state":schema,"commands":{name:schema},"events":{type:schema},"reply":schema}`; each schema stands alone.
-    /// A replicated kind also has `"replicated":true`.
+    /// A replicated kind also has `"replicated":true`, and a kind that lists its codes has `"rejections":[code]`.
     pub(super) json: Bytes,
     /// The schema of the state, as in `json`.
     pub(super) state: Value,
@@ -45,6 +45,10 @@ pub enum Error {
         "its endpoint '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
     )]
     EndpointName(&'static str),
+    #[error(
+        "its REJECTIONS has '{0}', which is not a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
+    )]
+    RejectionCode(&'static str),
     #[error("it has a reaction, but is not added to the registry as {0} kind; add it, or remove the reaction")]
     Reaction(&'static str),
     #[error("its START cannot create the entity {id:?}: {cause}")]
@@ -79,18 +83,22 @@ pub(super) fn entity<E: Entity>(rules: Rules) -> Result<(Description, Commands<E
         event::check_type(name.as_bytes()).map_err(|source| Error::Event { name: name.clone(), source })?;
     }
     let known = json!({ "kind": E::KIND, "commands": public, "events": events });
-    Ok((description::<E::State, E::Reply>(known)?, commands))
+    Ok((description::<E::State, E::Reply>(known, E::REJECTIONS)?, commands))
 }
 
 pub(super) fn replicated<R: Replicated>(rules: Rules) -> Result<(Description, Commands<R::Command>), Error> {
     let (public, commands) = commands(rules)?;
     let known =
         json!({ "kind": R::KIND, "commands": public, "events": replicated::event_schemas(), "replicated": true });
-    Ok((description::<R::View, R::Reply>(known)?, commands))
+    Ok((description::<R::View, R::Reply>(known, R::REJECTIONS)?, commands))
 }
 
-/// Adds the schemas of the state and the reply to the other members of a description.
-fn description<S: JsonSchema, R: JsonSchema>(mut members: Value) -> Result<Description, Error> {
+/// Adds the schemas of the state and the reply, and the codes of the rejections, to the other members of a description.
+fn description<S: JsonSchema, R: JsonSchema>(mut members: Value, codes: &[&'static str]) -> Result<Description, Error> {
+    codes.iter().try_for_each(|code| key::check_kind(code).map_err(|_| Error::RejectionCode(code)))?;
+    if !codes.is_empty() {
+        members["rejections"] = json!(codes);
+    }
     let state = schema_of::<S>(Direction::Written).standing_alone();
     members["state"] = state.clone();
     members["reply"] = schema_of::<R>(Direction::Written).standing_alone();

@@ -154,6 +154,10 @@ pub trait Entity: Send + Sync + 'static {
     /// 404 (`unknown-command`). The names are those of URLs, and a node refuses to start if one is no command.
     const INTERNAL: &'static [&'static str] = &[];
 
+    /// Every [code](Rejection::code) with which `decide` rejects a command. `berth types` makes a type of them, so that a misspelt
+    /// one does not compile, and a [`Scenario`](testing::Scenario) fails on any other. Without the list, clients expect any code.
+    const REJECTIONS: &'static [&'static str] = &[];
+
     /// The HTTP endpoints that decisions may [call](Call), by their names in the node's `[endpoints]`. A name is a lower-case
     /// letter followed by up to 63 lower-case letters, digits or hyphens.
     const ENDPOINTS: &'static [&'static str] = &[];

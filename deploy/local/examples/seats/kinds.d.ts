@@ -5,6 +5,7 @@ export interface Kinds {
   seat: {
     state: SeatState;
     reply: SeatReply;
+    rejections: "taken" | "not-held";
     commands: {
       /** Buys a seat that the guest holds. */
       buy: SeatBuyCommand;

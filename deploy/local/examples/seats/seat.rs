@@ -73,6 +73,7 @@ impl Rejection for Refusal {
 
 impl Entity for Seat {
     const KIND: &'static str = "seat";
+    const REJECTIONS: &'static [&'static str] = &["taken", "not-held"];
     const INTERNAL: &'static [&'static str] = &["expire"];
     type State = State;
     type Command = Command;

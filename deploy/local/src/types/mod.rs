@@ -46,6 +46,8 @@ struct Kind {
     reply: Value,
     commands: BTreeMap<String, Value>,
     events: BTreeMap<String, Value>,
+    /// Absent if the kind does not list its codes.
+    rejections: Option<Vec<String>>,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {

@@ -76,8 +76,12 @@ impl<'a> Writer<'a> {
             format!("{{\n{}    }}", lines.collect::<String>())
         };
         let (commands, events) = (members("command", &kind.commands), members("event", &kind.events));
+        let rejections = kind.rejections.as_ref().map_or_else(String::new, |codes| {
+            let codes = Type::union(codes.iter().map(|code| Type::plain(literal(code))).collect());
+            format!("    rejections: {};\n", codes.text)
+        });
         format!(
-            "  {}: {{\n    state: {state};\n    reply: {reply};\n    commands: {commands};\n    events: {events};\n  }};\n",
+            "  {}: {{\n    state: {state};\n    reply: {reply};\n{rejections}    commands: {commands};\n    events: {events};\n  }};\n",
             property(&kind.name)
         )
     }
@@ -321,6 +325,14 @@ mod tests {
             assert!(source.contains(&format!("export type AState = {expected};")), "{expected} is not in {source}");
         }
         assert!(written(wide, json!(true), false).contains("AState = number;"));
+    }
+
+    #[test]
+    fn listed_rejections_become_a_union() {
+        let kind = json!({ "kind": "a", "state": true, "reply": true, "commands": {}, "events": {}, "rejections": ["b", "c\""] });
+        let source = module(&[serde_json::from_value(kind).unwrap()], false);
+        assert!(source.contains(r#"rejections: "b" | "c\"";"#), "{source}");
+        assert!(!written(json!(true), json!(true), false).contains("rejections"));
     }
 
     #[test]

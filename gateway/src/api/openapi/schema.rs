@@ -111,6 +111,9 @@ struct Kind {
     events: BTreeMap<String, JsonSchemaDocument>,
     /// The `reply` in a command's answer.
     reply: JsonSchemaDocument,
+    /// The `reason`s with which the kind rejects commands. Absent if it does not list them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rejections: Option<Vec<String>>,
     /// True for a kind whose states merge between clusters, and absent otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     replicated: Option<bool>,

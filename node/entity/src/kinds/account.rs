@@ -67,6 +67,8 @@ pub enum Refusal {
 
 impl Entity for Account {
     const KIND: &'static str = "account";
+    const REJECTIONS: &'static [&'static str] =
+        &["already-open", "not-open", "insufficient-funds", "overflow", "not-empty"];
     type State = State;
     type Command = Command;
     type Event = Event;

@@ -87,6 +87,8 @@ pub const SKU_BYTES_MAX: usize = 128;
 
 impl Entity for Cart {
     const KIND: &'static str = "cart";
+    const REJECTIONS: &'static [&'static str] =
+        &["checked-out", "invalid-sku", "price-conflict", "overflow", "unknown-sku", "not-enough-items", "empty-cart"];
     type State = State;
     type Command = Command;
     type Event = Event;

@@ -41,6 +41,7 @@ pub enum Refusal {
 
 impl Entity for Counter {
     const KIND: &'static str = "counter";
+    const REJECTIONS: &'static [&'static str] = &["overflow"];
     type State = State;
     type Command = Command;
     type Event = Event;

@@ -35,6 +35,7 @@ pub enum Refusal {
 
 impl Replicated for CrdtCounter {
     const KIND: &'static str = "crdt-counter";
+    const REJECTIONS: &'static [&'static str] = &["overflow"];
     const RETENTION: Retention = Retention::Last(1_000);
     type View = View;
     type Command = Command;

@@ -90,6 +90,9 @@ pub trait Replicated: Send + Sync + 'static {
     /// Commands that only [messages](crate::Message) may run. Clients get 404 (`unknown-command`).
     const INTERNAL: &'static [&'static str] = &[];
 
+    /// The codes of all rejections, as [`Entity::REJECTIONS`](crate::Entity::REJECTIONS).
+    const REJECTIONS: &'static [&'static str] = &[];
+
     /// Indexes on the view, as [`Entity::INDEXES`](crate::Entity::INDEXES).
     const INDEXES: &'static [Index] = &[];
 

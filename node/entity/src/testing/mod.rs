@@ -70,7 +70,8 @@ impl<E: Entity> Scenario<E> {
     #[track_caller]
     pub fn new(entity: E) -> Self {
         let registry = or_panic(Registry::new().add(entity));
-        let runner = Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start());
+        let mut runner = Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start());
+        runner.rejections = E::REJECTIONS;
         let step = "before the first step".to_owned();
         Self { runner, caller: Caller::trusted(""), step, effects: Effects::default(), entity: PhantomData }
     }

@@ -30,6 +30,8 @@ pub(super) struct Runner {
     pub(super) registry: Registry,
     /// Kinds against which outgoing messages are checked.
     pub(super) receivers: Option<Registry>,
+    /// The kind's `REJECTIONS`.
+    pub(super) rejections: &'static [&'static str],
     pub(super) key: EntityKey,
     pub(super) now: Timestamp,
     pub(super) version: Version,
@@ -89,6 +91,8 @@ pub(super) enum Error {
     NotCalled { command: String, pending: Vec<String> },
     #[error("a node would park this command or put it off: {0}")]
     InvalidCall(String),
+    #[error("the kind rejects with {0}, which its REJECTIONS lacks; add it there")]
+    Unlisted(String),
     #[error(
         "the timer and the entity's own messages ran more than {COMMANDS_MAX} commands; end the loop, or let less time pass"
     )]
@@ -103,6 +107,7 @@ impl Runner {
         Self {
             registry,
             receivers: None,
+            rejections: &[],
             key,
             now,
             version: 0,
@@ -119,6 +124,10 @@ impl Runner {
             unanswered,
             calls: Vec::new(),
         }
+    }
+
+    fn may_reject_with(&self, code: &str) -> bool {
+        self.rejections.is_empty() || self.rejections.contains(&code)
     }
 
     pub(super) fn state_json(&self) -> Result<Bytes, Error> {
@@ -297,6 +306,9 @@ impl Runner {
         }
         let mut accepted = match ambient.around(|| self.kind.decide(&self.state, command, &context)) {
             Ok(Verdict::Accepted(accepted)) => accepted,
+            Ok(Verdict::Rejected(rejected)) if !self.may_reject_with(rejected.reason) => {
+                return Err(Error::Unlisted(rejected.reason.to_owned()));
+            }
             Ok(Verdict::Rejected(rejected)) => return Ok(effects.reject(rejected.reason, rejected.detail)),
             Err(error @ erased::Error::TooLarge { .. }) => return Ok(effects.reject("too-large", error.to_string())),
             Err(error) => return Err(error.into()),

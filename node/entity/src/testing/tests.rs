@@ -136,6 +136,13 @@ fn a_failed_check_shows_step_expected_and_actual() {
 }
 
 #[test]
+fn a_rejection_must_be_listed() {
+    let mut full = add(i64::MAX);
+    full.runner.rejections = &["other"];
+    assert_fails(|| full.when("add", json!({})), &["rejects with overflow, which its REJECTIONS lacks"]);
+}
+
+#[test]
 fn a_refusal_fails_the_test_unless_it_is_expected() {
     let overflow = || add(i64::MAX).when("add", json!({}));
     overflow().then_rejected("overflow").then_events([]).then_version(1);

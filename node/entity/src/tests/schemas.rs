@@ -49,6 +49,7 @@ fn schemas_say_types_limits_and_names() {
     assert!(counter["commands"]["reset"]["description"].as_str().unwrap().contains("Sets the value to 0"));
     assert_eq!(counter["state"]["properties"]["value"]["type"], "integer");
     assert_eq!(counter["reply"]["type"], "integer");
+    assert_eq!(counter["rejections"], json!(["overflow"]));
 
     let cart = description("cart");
     let add = &cart["commands"]["add-item"];
