@@ -109,15 +109,15 @@ export async function startBerth({ nodes = 1, shards = 2, config = "", args = []
 /**
  * Starts nodes and a gateway as processes of their own. `node` and `gateway` are further TOML for them. The nodes take
  * turns among `zones`.
- * @param {{ nodes?: number, shards?: number, node?: string, gateway?: string, zones?: string[], token?: string }} [options]
+ * @param {{ nodes?: number, shards?: number, node?: string, gateway?: string, zones?: string[], token?: string, program?: string }} [options]
  * @returns {Promise<Cluster>}
  */
-export async function startCluster({ nodes: count = 3, shards = 3, node = "", gateway = "", zones = [], token } = {}) {
+export async function startCluster({ nodes: count = 3, shards = 3, node = "", gateway = "", zones = [], token, program: name = "berth-node" } = {}) {
   const folder = mkdtempSync(join(scratch, "cluster-"));
   const [listen, adminListen, ...addresses] = (await freePorts(2 + 2 * count)).map((port) => `127.0.0.1:${port}`);
   const peers = addresses.splice(0, count);
   const nodes = peers.map((address, index) => {
-    const program = run("berth-node", ["--config", save(folder, "node", node)], {
+    const program = run(name, ["--config", save(folder, "node", node)], {
       BERTH_DATA_DIR: join(folder, `node-${index}`),
       BERTH_LISTEN: address,
       BERTH_ADMIN_LISTEN: addresses[index],

@@ -62,6 +62,7 @@ export interface KindDescription {
   state: JsonSchema;
   reply: JsonSchema;
   rejections?: string[];
+  replicated?: boolean;
   commands: Record<string, JsonSchema>;
   events: Record<string, JsonSchema>;
 }

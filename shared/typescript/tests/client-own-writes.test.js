@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
 import { problem, scripted, streaming } from "./client-scripts.js";
-import { until } from "../../../gateway/console/tests/harness.js";
 
 const accepted = (version, state, more = {}) => () => Response.json({ version, reply: null, state, ...more });
 const deleted = (version) => () => new Response(null, { status: 204, headers: { etag: `"${version}"` } });
@@ -12,12 +11,13 @@ const absent = problem(404, "not-found", { detail: "the entity has no events" })
 
 /** Watches a seat whose stream has sent `first`. All other requests get `answers` in turn. */
 async function watched(context, answers, first = { version: 1, state: "first" }) {
+  context.mock.timers.enable({ apis: ["setTimeout"] });
   const [streams, heard] = [[], []];
   const { berth, sent } = scripted([(init) => (init.body?.includes('"entities"') ? streaming(streams) : answers.shift())(init)]);
   context.after(() => berth.close());
   const watch = () => berth.seat("a").watch(({ version, state }) => heard.push(`${version} ${state}`));
   const stop = watch();
-  await until("a stream", () => streams.length === 1);
+  await turn(context.mock.timers.tick(200));
   const send = (message) => turn(streams.at(-1).send({ id: "a", ...message }));
   if (first) await send(first);
   heard.length = 0;
@@ -64,7 +64,6 @@ test("an entity without a watch is not read", async (context) => {
 
 test("a write that a recovery has lost is taken back", async (context) => {
   const { seat, streams, heard, send } = await watched(context, [accepted(3, "mine")]);
-  context.mock.timers.enable({ apis: ["setTimeout"] });
   await seat.hold();
   await send({ version: 2, state: "survived" });
   for (const ms of [5000, 200]) await turn(context.mock.timers.tick(ms));
@@ -74,10 +73,9 @@ test("a write that a recovery has lost is taken back", async (context) => {
 });
 
 test("a new watch takes nothing from a stream that is older than it", async (context) => {
-  const { berth, seat, streams, heard, send, watch, stop } = await watched(context, [accepted(3, "mine")]);
+  const { berth, seat, heard, send, watch, stop } = await watched(context, [accepted(3, "mine")]);
   berth.seat("other").watch(() => {});
-  await until("a stream with both", () => streams.length === 2);
-  context.mock.timers.enable({ apis: ["setTimeout"] });
+  await turn(context.mock.timers.tick(200));
   stop();
   await seat.hold();
   watch();

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -218,7 +218,7 @@ test("the packed client passes tsc --strict with generated types, and runs the m
   const folder = await mkdtemp(join(tmpdir(), "berth-client-"));
   context.after(() => rm(folder, { recursive: true }));
   const write = (name, text) => writeFile(join(folder, name), text);
-  const types = (url) => run(folder, join(programs, "berth"), "types", "--address", url);
+  const types = (url, ...more) => run(folder, join(programs, "berth"), "types", "--address", url, ...more);
   await write("package.json", '{"type":"module"}');
   const packed = (await run(folder, "npm", "pack", "--silent", PACKAGE)).trim();
   await run(folder, "npm", "install", "--offline", "--no-audit", `./${packed}`);
@@ -238,4 +238,12 @@ test("the packed client passes tsc --strict with generated types, and runs the m
   await write("readme.ts", example.replace("http://127.0.0.1:8080", cluster.url));
   await run(folder, TSC, "--strict", "--module", "nodenext", "--target", "es2022", "uses.ts", "readme.ts");
   assert.match(await run(folder, process.execPath, "readme.js"), /^900$.*checked-out/ms);
+
+  // Up to here, React was not installed.
+  for (const name of ["react", "@types"]) await symlink(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
+  const guide = await readFile(join(PACKAGE, "../manual/build/react.md"), "utf8");
+  await write("kinds.d.ts", await types(cluster.url, "--bigint"));
+  await write("guide.tsx", guide.match(/(?<=```tsx\n).*?(?=```)/gs).join(""));
+  await run(folder, TSC, "--strict", "--module", "nodenext", "--target", "es2022", "--jsx", "react-jsx", "guide.tsx");
+  await run(folder, process.execPath, "guide.js");
 });
