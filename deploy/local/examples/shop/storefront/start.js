@@ -24,8 +24,9 @@ shop.on("error", (error) => {
 });
 shop.on("exit", (code) => process.exit(code ?? 1));
 process.on("exit", () => shop.kill());
-// The shop removes its data before it ends.
-for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => shop.kill());
+// Ctrl-C reaches the shop too. This waits until that has removed its data.
+process.on("SIGINT", () => {});
+process.on("SIGTERM", () => shop.kill());
 
 // Its own message, unlike an open port, cannot come from another program.
 shop.stdout.pipe(process.stdout);
