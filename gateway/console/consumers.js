@@ -29,7 +29,11 @@ export function consumersView({ root, signal }) {
   function draw(loaded) {
     const { data: page, error } = loaded;
     if (error instanceof RefusedError && error.code === "unknown-kind") {
-      return render(root, heading("Consumers"), feedIsOff("Consumer groups need the change feed."));
+      return render(
+        root,
+        heading("Consumers"),
+        h("div.card", null, feedIsOff("Consumer groups need the change feed.")),
+      );
     }
     const rows = page?.entities.map(({ id, state }) => row(id, /** @type {Group | undefined} */ (state))) ?? [];
     const advice =

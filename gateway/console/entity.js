@@ -73,7 +73,8 @@ function follow({ root, signal, access }, entity, title) {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
-      const status = head && !error && [badges(head, isConnected), removalButtons(entity, head, agenda.data?.may)];
+      const removals = head && numberParam("chain") === null && removalButtons(entity, head, agenda.data?.may);
+      const status = head && !error && [badges(head, isConnected), removals];
       const waiting = isConnected
         ? loading("the entity")
         : empty("No answer yet", "The gateway or the entity's shard is unavailable. The console keeps trying.");

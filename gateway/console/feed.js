@@ -34,7 +34,7 @@ const LOOKBACKS = [2, 60, 3600, 86_400, 30 * 86_400];
 export function feedView({ root, signal }) {
   /** @type {import("./poll.js").Loaded<Batch | undefined>} */
   let loaded = {};
-  /** @type {string[]} */
+  /** @type {import("./client/index.js").KindDescription[]} */
   let kinds = [];
   /** @type {{ named?: string[] } | null | undefined} */
   let served;
@@ -43,8 +43,17 @@ export function feedView({ root, signal }) {
   /** @type {FeedEvent[]} */
   let rows = [];
 
+  const isOff = () => served === null && !current().params.has("kind");
+
   function draw() {
-    if (served === null) return render(root, heading("Feed"), feedIsOff("This view shows the change feed."));
+    const offered = kinds.filter(
+      ({ kind, replicated }) => replicated || (served !== null && (served?.named?.includes(kind) ?? true)),
+    );
+    const form = filterForm(offered.map(({ kind }) => kind));
+    if (isOff()) {
+      const off = feedIsOff("This view shows the change feed.");
+      return render(root, heading("Feed"), card("Newest events", null, offered.length > 0 && form, off));
+    }
     // New rows would push out the one that the user has focused or selected.
     const isHeld = loaded.data !== undefined && (isPaused || isInUse(root.querySelector("tbody")));
     if (!isHeld) rows = loaded.data?.events ?? [];
@@ -60,7 +69,6 @@ export function feedView({ root, signal }) {
       loaded.data &&
       (rows.length ? table("Events", ["Time", "Entity", ">Version", "Event", "Data"], rows.map(row)) : none);
     const scope = served?.named && h("span.facts", null, `The feed has only ${some(served.named)}.`);
-    const form = filterForm(served?.named ?? kinds);
     const events = card("Newest events", pause, form, progressOf(loaded, "the newest events"), content);
     render(root, heading("Feed", status, scope), events);
   }
@@ -68,7 +76,7 @@ export function feedView({ root, signal }) {
   /** @param {AbortSignal} visible */
   async function load(visible) {
     if (served === undefined) served = await feedKinds(visible);
-    return served ? advance(readerOf(served.named, visible), loaded.data) : undefined;
+    return isOff() ? undefined : advance(readerOf(served?.named, visible), loaded.data);
   }
 
   function follow() {
@@ -83,7 +91,7 @@ export function feedView({ root, signal }) {
   }
 
   void attempt(sortedKinds(signal)).then(({ data = [] }) => {
-    kinds = data.map(({ kind }) => kind).filter((kind) => !kind.startsWith("berth-"));
+    kinds = data.filter(({ kind }) => !kind.startsWith("berth-"));
     draw();
   });
   follow();

@@ -25,8 +25,8 @@ export async function feedKinds(signal) {
       (error) => (error instanceof RefusedError && error.code === "no-feed" ? false : Promise.reject(error)),
     );
   if (await isServed(undefined)) return {};
-  // Replicated kinds are always in the feed, and Berth's own are of no interest.
-  const kinds = (await sortedKinds(signal)).filter((each) => !each.kind.startsWith("berth-"));
+  // Even a feed of all kinds has replicated ones only for readers that name them.
+  const kinds = (await sortedKinds(signal)).filter((each) => !each.kind.startsWith("berth-") && !each.replicated);
   const served = await Promise.all(kinds.map(({ kind }) => isServed([kind])));
   const named = kinds.filter((_, index) => served[index]).map(({ kind }) => kind);
   return named.length ? { named: named.slice(0, FEED_KINDS_MAX) } : null;

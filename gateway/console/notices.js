@@ -123,7 +123,7 @@ export function empty(title, ...advice) {
 /** @param {string} why Says what needs the feed. */
 export function feedIsOff(why) {
   const advice = [why, " Set ", h("code", null, 'feed.kinds = ["*"]'), " on all nodes."];
-  return h("div.card", null, empty("The feed is switched off", advice));
+  return empty("The feed is switched off", advice);
 }
 
 /** @param {string} what */

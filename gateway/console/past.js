@@ -102,7 +102,7 @@ function momentForm(subject) {
     if (!at || numberParam("version") !== null || failed?.at === at) return;
     const { data: version, error } = await attempt(versionAt(subject, at));
     if (subject.signal.aborted || at !== current().params.get("at")) return;
-    failed = version ? null : { at, fault: error ? explain(error) : "The entity did not exist at that time." };
+    failed = version ? null : { at, fault: error ? explain(error) : "The entity did not exist at that time" };
     if (version) history.replaceState(null, "", linkHere({ version }));
     subject.refresh();
   }
@@ -120,7 +120,7 @@ function momentForm(subject) {
       { onsubmit },
       h("label", null, "At the time", input),
       h("button", null, "Show"),
-      failed?.at === at && h("p.error.whole", { role: "alert" }, `${failed.fault} This is its newest state.`),
+      failed?.at === at && h("p.error.whole", { role: "alert" }, `${failed.fault}. This is the newest state.`),
     );
   }
 
@@ -133,8 +133,8 @@ function momentForm(subject) {
  */
 async function versionAt({ entity, signal }, at) {
   const start = Date.parse(at);
-  if (Number.isNaN(start)) throw new Error("the link's time is not like 2030-01-31T12:00:00Z.");
-  if (start > gatewayNow() + 1000) throw new Error("that time is in the future.");
+  if (Number.isNaN(start)) throw new Error("the link's time is not like 2030-01-31T12:00:00Z");
+  if (start > gatewayNow() + 1000) throw new Error("that time is in the future");
   const end = at.includes(".") ? at : new Date(start + 999).toISOString().replace("Z", "999Z");
   // The API gives past states only for times that are over a second ago.
   await new Promise((resolve) => setTimeout(resolve, Math.max(start + 2100 - gatewayNow(), 0)));

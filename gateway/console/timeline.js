@@ -82,7 +82,8 @@ export function timelineCard(subject, access) {
     }
     const sent = new Set(events.map(({ causation }) => causation?.replace(/\.\d+$/, "")));
     const entries = events.toReversed().map((event) => entry(key, event, event.version === selected, sent));
-    const { aside, notes } = data.oldest === undefined ? pageFrame(data, newest) : searchFrame(data, data.oldest);
+    const { aside, notes } =
+      data.oldest === undefined ? pageFrame(data, newest) : searchFrame(data, data.oldest, newest);
     const lacksCauses = access.principal !== null && events.length > 0 && !events.some((each) => causeOf(key, each));
     notes.push(lacksCauses && "To see the causes of events, the API credential needs the role audit.");
     return card(
@@ -117,13 +118,13 @@ function pageFrame({ top, events }, newest) {
 /**
  * @param {Window} window
  * @param {number} oldest
+ * @param {number} newest
  * @returns {Frame}
  */
-function searchFrame({ top, events }, oldest) {
-  const isLater = numberParam("before") !== null;
+function searchFrame({ top, events }, oldest, newest) {
   const found = `${plural(events.length, "match", "matches")} in versions ${count(Math.min(oldest, top))}–${count(top)}`;
-  const steps = (isLater || oldest > 1) && [
-    step("Newest", isLater && linkHere({ before: null })),
+  const steps = (top < newest || oldest > 1) && [
+    step("Newest", top < newest && linkHere({ before: newest + 1 })),
     step("Search older", oldest > 1 && linkHere({ before: oldest })),
   ];
   return {

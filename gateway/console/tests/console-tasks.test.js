@@ -51,7 +51,7 @@ async function transfer(berth, id, to) {
   await berth.entity("account", `${id}-payer`).execute("open");
   await berth.entity("account", `${id}-payer`).execute("deposit", { amountCents: 500 });
   await berth.entity("transfer", id).execute("start", { from: `${id}-payer`, to, amountCents: 70 });
-  await berth.entity("transfer", id).get({ until: { phase: { in: ["completed", "refused"] } } });
+  await berth.entity("transfer", id).get({ until: [["phase", "in", ["completed", "refused"]]] });
 }
 
 function withEntities() {
@@ -143,6 +143,10 @@ function withEntities() {
     await isAccessible(page);
     await pending.getByRole("link", { name: "turnstile/a/stuck" }).click();
     await shows(lines, ["Parked", "Message turn from turnstile/pusher"]);
+
+    await Promise.all(Array.from({ length: 101 }, () => turnstile("fan").execute("book", { id: "idol", at: inHours(3) })));
+    await visit(["entities", "turnstile", "idol"]);
+    await sees(pending, "too many timers or messages to show all");
   });
 
   it("deleting and erasing need a confirmation", async ({ page, visit }) => {
@@ -311,7 +315,7 @@ function withEntities() {
     await transfer(berth, long, "payee");
     await turnstile(long).execute("jam", { jammed: true });
     await turnstile("sender").execute("push", { other: long });
-    await berth.entity("berth-consumer", long).execute("sync", { member: long, filter: { kinds: ["cart"] } });
+    await berth.entity("berth-consumer", long).execute("sync", { member: long.slice(0, 64), filter: { kinds: ["cart"] } });
     const entity = ["entities", "transfer", long];
     for (const [path, query, text, opens] of [
       [["cluster"], "", /messages? (is|are) parked/],

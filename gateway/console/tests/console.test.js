@@ -1,7 +1,7 @@
 // Tests of the console, in Chromium against real clusters.
 
 import assert from "node:assert/strict";
-import { after, before, describe, test } from "node:test";
+import { after, before, describe } from "node:test";
 import { connect } from "../../../shared/typescript/src/index.js";
 import { freePorts, full, launch, startBerth, startCluster, until } from "./harness.js";
 import { card, keyOf, scenarios, secret, sees, signIn } from "./scenarios.js";
