@@ -68,7 +68,10 @@ export function useCommand<Kind extends KindShape, Name extends keyof Kind["comm
      * Returns the expected state, without changing its argument, which is undefined if the entity does not exist. Each `useEntity`
      * of the entity shows it until the command ends. It may run several times. A `retry` has no optimistic update.
      */
-    optimistic?: (state: Kind["state"] | undefined, body: Kind["commands"][Name]) => Kind["state"] | undefined;
+    optimistic?: NoInfer<
+      // Without `NoInfer` around the whole function, a literal in its result would widen to `string`.
+      (state: Kind["state"] | undefined, body: Kind["commands"][Name]) => Kind["state"] | undefined
+    >;
   },
 ): CommandState<Kind, Accepted<Kind>> & {
   /** Runs the command. It never throws, and stays the same function while the entity and the command do. */
