@@ -89,7 +89,8 @@ pub fn main_with_settings<S: DeserializeOwned>(kinds: impl FnOnce(S) -> Result<R
 
 /// Runs the subcommand `rehearse` for a program with these kinds and settings.
 pub fn run_rehearsal(arguments: &rehearse::Arguments, program: anyhow::Result<(Registry, Config)>) -> ExitCode {
-    let declared = program.and_then(|(kinds, config)| Ok((app::declare(&config, kinds)?.0, config)));
+    let declared =
+        program.and_then(|(kinds, config)| Ok(((*app::declare(&config, kinds)?.own().registry).clone(), config)));
     let (kinds, config) = match declared {
         Ok(declared) => declared,
         Err(error) => return Verdict::cannot_start(&*error).into(),

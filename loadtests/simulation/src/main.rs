@@ -56,6 +56,9 @@ struct Arguments {
     /// Adds a scripted kind that is deployed and migrated again and again.
     #[arg(long, conflicts_with = "planted")]
     deployments: bool,
+    /// Adds live queries, which must end equal to fresh ones.
+    #[arg(long, conflicts_with = "planted")]
+    live: bool,
     /// Changes a number that a plan reads with `knob`.
     #[arg(long, value_name = "NAME=NUMBER", value_parser = parse_knob, value_delimiter = ',')]
     set: Vec<(String, u64)>,
@@ -241,6 +244,7 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
             (arguments.lifecycle, " --lifecycle"),
             (arguments.calls, " --calls"),
             (arguments.deployments, " --deployments"),
+            (arguments.live, " --live"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         lines.push(format!("again: {}{plan}{flags}", command(seed)));
@@ -268,6 +272,9 @@ fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
     }
     if arguments.deployments {
         plan = plan.with_deployments();
+    }
+    if arguments.live {
+        plan = plan.with_live_queries();
     }
     leave_out(&mut plan.actions, &arguments.without);
     if let Some(replication) = &mut plan.replication {

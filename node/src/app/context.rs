@@ -25,6 +25,7 @@ use crate::cluster::version::NodeVersions;
 use crate::config::Config;
 use crate::deployments::Deployments;
 use crate::error::Error;
+use crate::health::capacity::Findings;
 use crate::health::gather::Gatherer;
 use crate::health::{clocks, observe};
 use crate::journal::Journal;
@@ -48,6 +49,7 @@ pub(super) struct NodeContext {
     pub(super) links: Links,
     pub(super) standing: Arc<Standing>,
     pub(super) readings: Readings,
+    pub(super) capacity: Findings,
     pub(super) journal: Journal,
     pub(super) store: Store,
     pub(super) stored_identity: Arc<StoredIdentity>,
@@ -153,6 +155,7 @@ impl NodeContext {
             links,
             standing,
             readings,
+            capacity: Findings::default(),
             journal,
             store,
             stored_identity,

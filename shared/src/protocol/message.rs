@@ -16,6 +16,7 @@ use crate::ids::{LogIndex, RequestId, ShardId, Term, Version};
 use crate::part::{Part, PartId};
 use crate::problem::Code;
 use crate::protocol::access;
+use crate::protocol::changes;
 use crate::protocol::feed;
 use crate::protocol::peer;
 use crate::protocol::query;
@@ -25,6 +26,7 @@ use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
 use crate::round_trip::RoundTrip;
 use crate::views::agenda_view;
+use crate::views::capacity_view::CapacityReport;
 use crate::views::deployment_view;
 use crate::views::region_view::RegionReport;
 use crate::views::report::{Member, NodeReport};
@@ -118,6 +120,10 @@ pub enum Request<'a> {
     Follow { shard: ShardId, kind: &'a str, id: &'a str, only: Option<&'a str> },
     /// Answered with [`Response::Deployment`]. Since version 16.
     Deployment(deployment_view::Ask),
+    /// Answered with [`Response::Changes`]. Since version 17.
+    Changes(changes::Ask),
+    /// Answered with [`Response::Capacity`]. Since version 17.
+    Capacity,
 }
 
 impl Request<'_> {
@@ -161,7 +167,7 @@ pub struct List<'a> {
 
 /// Consistency level of a read. The first two see everything that was acknowledged before the read began, and only the owner
 /// provides them. Any replica provides the others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Consistency {
     /// The owner answers from memory, under its lease: it relies on the clocks of the nodes running at nearly the same speed.
     #[default]
@@ -294,6 +300,8 @@ pub enum Response<'a> {
     Regions(RegionReport),
     Followed(access::Followed<'a>),
     Deployment(deployment_view::Answer),
+    Changes(changes::Answer),
+    Capacity(Box<CapacityReport>),
 }
 
 /// Response to [`List`].
@@ -333,7 +341,7 @@ pub struct Executed<'a> {
 }
 
 /// Position in a shard's history up to which a response includes it. It becomes part of the session token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReadPosition {
     pub incarnation: u32,
     pub index: LogIndex,

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -66,6 +66,20 @@ test("commands, conditions, past states and deletion", async () => {
   assert.equal((await counter.delete({ erase: true })).version, 2);
   assert.equal(await counter.get(), null);
   for (const url of [`${cluster.url}/v1`, cluster.admin]) await assert.rejects(connect({ url }).counter("large").get(), { status: 404 });
+});
+
+test("a watch shows each own command when it returns", async () => {
+  const [counter, seen] = [berth.counter("own"), []];
+  const stop = counter.watch(({ version }) => seen.push(version));
+  for (let round = 0; round < 100; round += 1) {
+    const { version } = await (round % 10 === 9 ? counter.delete() : counter.add({ by: 1 }));
+    assert.equal(seen.at(-1), version);
+  }
+  await connect({ url: cluster.url }).counter("own").add({ by: 1 });
+  await until("another client's command", () => seen.at(-1) === 101);
+  stop();
+  assert.deepEqual(seen.filter(Boolean), Array.from({ length: 101 }, (_, index) => index + 1));
+  assert.ok(seen.lastIndexOf(0) <= 0);
 });
 
 test("listings, queries and totals", async () => {
@@ -152,6 +166,7 @@ test("commands whose answers are lost at random each take effect once", async (c
 /** Each line after `@ts-expect-error` must fail to compile. */
 const USES = `
 import { connect, RefusedError, type AnyKinds } from "berth-client";
+import { useEntity } from "berth-client/react";
 import type { Kinds } from "./kinds.js";
 import type { Kinds as Odd } from "./odd.js";
 
@@ -180,6 +195,13 @@ berth.cart("a").checkout({ now: true });
 result.reply;
 // @ts-expect-error
 (await berth.counter("a").get())?.state.total;
+// @ts-expect-error
+berth.query("cart", { where: [["totalCent", "gt", 1]] });
+// @ts-expect-error
+result.rejected === "insufficent-funds";
+result.rejected === "insufficient-funds";
+berth.query("document", { order: "any.path" });
+export const useBalance = () => useEntity(berth.account("a")).state?.balanceCents.toFixed();
 
 const odd = connect<Odd>({ url: "" });
 odd.entity("query", "a").execute("then", { [NAME]: NAME });
@@ -196,7 +218,7 @@ test("the packed client passes tsc --strict with generated types, and runs the m
   const folder = await mkdtemp(join(tmpdir(), "berth-client-"));
   context.after(() => rm(folder, { recursive: true }));
   const write = (name, text) => writeFile(join(folder, name), text);
-  const types = (url) => run(folder, join(programs, "berth"), "types", "--address", url);
+  const types = (url, ...more) => run(folder, join(programs, "berth"), "types", "--address", url, ...more);
   await write("package.json", '{"type":"module"}');
   const packed = (await run(folder, "npm", "pack", "--silent", PACKAGE)).trim();
   await run(folder, "npm", "install", "--offline", "--no-audit", `./${packed}`);
@@ -216,4 +238,12 @@ test("the packed client passes tsc --strict with generated types, and runs the m
   await write("readme.ts", example.replace("http://127.0.0.1:8080", cluster.url));
   await run(folder, TSC, "--strict", "--module", "nodenext", "--target", "es2022", "uses.ts", "readme.ts");
   assert.match(await run(folder, process.execPath, "readme.js"), /^900$.*checked-out/ms);
+
+  // Up to here, React was not installed.
+  for (const name of ["react", "@types"]) await symlink(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
+  const guide = await readFile(join(PACKAGE, "../manual/build/react.md"), "utf8");
+  await write("kinds.d.ts", await types(cluster.url, "--bigint"));
+  await write("guide.tsx", guide.match(/(?<=```tsx\n).*?(?=```)/gs).join(""));
+  await run(folder, TSC, "--strict", "--module", "nodenext", "--target", "es2022", "--jsx", "react-jsx", "guide.tsx");
+  await run(folder, process.execPath, "guide.js");
 });

@@ -84,7 +84,8 @@ impl<E: Entity> Scenario<E> {
         Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start()))
     }
 
-    fn of(runner: Runner) -> Self {
+    fn of(mut runner: Runner) -> Self {
+        runner.rejections = E::REJECTIONS;
         let step = "before the first step".to_owned();
         Self { runner, caller: Caller::trusted(""), step, effects: Effects::default(), entity: PhantomData }
     }

@@ -33,6 +33,8 @@ pub(super) struct Runner {
     pub(super) registry: Registry,
     /// Kinds against which outgoing messages are checked.
     pub(super) receivers: Option<Registry>,
+    /// The kind's `REJECTIONS`.
+    pub(super) rejections: &'static [&'static str],
     pub(super) key: EntityKey,
     pub(super) now: Timestamp,
     pub(super) version: Version,
@@ -98,6 +100,8 @@ pub(super) enum Error {
     InvalidCall(String),
     #[error("{rule}{detail}")]
     Broken { rule: String, detail: String },
+    #[error("the kind rejects with {0}, which its REJECTIONS lacks; add it there")]
+    Unlisted(String),
     #[error(
         "the timer and the entity's own messages ran more than {COMMANDS_MAX} commands; end the loop, or let less time pass"
     )]
@@ -112,6 +116,7 @@ impl Runner {
         Self {
             registry,
             receivers: None,
+            rejections: &[],
             key,
             now,
             version: 0,
@@ -129,6 +134,10 @@ impl Runner {
             calls: Vec::new(),
             watch: None,
         }
+    }
+
+    fn may_reject_with(&self, code: &str) -> bool {
+        self.rejections.is_empty() || self.rejections.contains(&code)
     }
 
     pub(super) fn state_json(&self) -> Result<Bytes, Error> {
@@ -314,6 +323,9 @@ impl Runner {
         }
         let mut accepted = match ambient.around(|| self.kind.decide(&self.state, command, &context)) {
             Ok(Verdict::Accepted(accepted)) => accepted,
+            Ok(Verdict::Rejected(rejected)) if !self.may_reject_with(rejected.reason) => {
+                return Err(Error::Unlisted(rejected.reason.to_owned()));
+            }
             Ok(Verdict::Rejected(rejected)) => return Ok(effects.reject(rejected.reason, rejected.detail)),
             Err(error @ erased::Error::TooLarge { .. }) => return Ok(effects.reject("too-large", error.to_string())),
             Err(error) => return Err(error.into()),
