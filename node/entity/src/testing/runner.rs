@@ -275,11 +275,13 @@ impl Runner {
             self.own.insert(at, messages);
         }
         self.answer = details.map(Box::new);
+        // The answer goes before the messages that the command sends.
+        let place = self.own.get(&self.now).map_or(0, VecDeque::len);
         let outcome = self.receive(&self.key.clone(), &message, effects)?;
         if let Some(answer) = &message.answer {
             let answer = answer_message(&self.key, answer, &outcome);
             let details = Answer::new(message.tag.unwrap_or_default(), effects.detail_of(&outcome));
-            self.own.entry(self.now).or_default().push_back((answer, Some(details)));
+            self.own.entry(self.now).or_default().insert(place, (answer, Some(details)));
         }
         Ok(())
     }
@@ -319,7 +321,9 @@ impl Runner {
             Err(error) => return Err(error.into()),
         };
         if !self.exists && accepted.events.first().is_some_and(|event| is_tombstone(&event.event_type)) {
+            // There is nothing to delete, so nothing is written and no call is made.
             accepted.events.clear();
+            accepted.calls.clear();
         }
         let json = self.kind.state_json(&accepted.state)?;
         if json.len() > STATE_BYTES_MAX {

@@ -3,6 +3,7 @@
 //! Every sequence has a temper of its own: few or many entities, prompt or late messages, some commands left out. Equal chances
 //! in all sequences would hardly ever reach the states that need many steps of one sort.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -31,6 +32,12 @@ pub struct Generator<'a> {
     commands: Vec<(&'a Sent, Vec<EntityKey>)>,
     callers: &'a [Caller],
     seen: Vec<Leaf>,
+    /// The entities that have accepted a command.
+    used: BTreeSet<EntityKey>,
+    /// For each kind and accepted command, true while it has been only the first command of its entities, as a checkout is.
+    is_creation: BTreeMap<(String, String), bool>,
+    /// The last step, if it was an accepted command.
+    last: Option<Step>,
     temper: Temper,
 }
 
@@ -45,6 +52,8 @@ struct Temper {
     time: usize,
     deletion: usize,
     extremes: usize,
+    /// That a command is sent again at once, mostly to another entity. Most races are between two equal commands.
+    twin: usize,
 }
 
 impl<'a> Generator<'a> {
@@ -64,10 +73,12 @@ impl<'a> Generator<'a> {
             time: random.one_of([0, 3, 10, 30]),
             deletion: if plan.deletes { random.one_of([0, 0, 3, 10]) } else { 0 },
             extremes: random.one_of([0, 0, 5, 25]),
+            twin: random.one_of([0, 20, 50]),
         };
         let callers = &plan.callers[..plan.callers.len().min(2 + random.below(plan.callers.len()))];
         let seen = plan.commands.iter().flat_map(|sent| &sent.examples).flat_map(leaves).collect();
-        Self { plan, random, commands, callers, seen, temper }
+        let (used, is_creation) = Default::default();
+        Self { plan, random, commands, callers, seen, used, is_creation, last: None, temper }
     }
 
     /// For half of the sequences, the beginning of an earlier one. Later ones are preferred, because they have come further.
@@ -79,8 +90,9 @@ impl<'a> Generator<'a> {
 
     /// A step that is possible now, except that the body of a command may be invalid.
     pub fn next(&mut self, subject: &Subject) -> Step {
-        let Temper { delivery, call, time, deletion, .. } = self.temper;
-        let step = self.maybe(delivery, |this| this.delivery(subject));
+        let Temper { delivery, call, time, deletion, twin, .. } = self.temper;
+        let step = self.maybe(twin, Self::twin);
+        let step = step.or_else(|| self.maybe(delivery, |this| this.delivery(subject)));
         let step = step.or_else(|| self.maybe(call, |this| this.call_end(subject)));
         let step = step.or_else(|| self.maybe(time, |this| Some(this.time(subject))));
         let step = step.or_else(|| self.maybe(deletion, |this| this.deletion(subject)));
@@ -102,9 +114,13 @@ impl<'a> Generator<'a> {
 
     /// Remembers the values of a step that was accepted, so that later ones can use them.
     pub fn learn(&mut self, step: &Step, done: &Done) {
-        if let Step::Command { body, .. } = step
+        self.last = None;
+        if let Step::Command { to, name, body, .. } = step
             && done.rejections.is_empty()
         {
+            let is_first = self.used.insert(to.clone());
+            *self.is_creation.entry((to.kind().to_owned(), name.clone())).or_insert(true) &= is_first;
+            self.last = Some(step.clone());
             self.remember([body].into_iter().chain(&done.reply).flat_map(leaves).collect());
         }
     }
@@ -120,6 +136,29 @@ impl<'a> Generator<'a> {
 
     fn maybe(&mut self, percent: usize, step: impl FnOnce(&mut Self) -> Option<Step>) -> Option<Step> {
         self.random.chance(percent).then(|| step(self)).flatten()
+    }
+
+    fn twin(&mut self) -> Option<Step> {
+        let mut step = self.last.take()?;
+        let Step::Command { to, name, .. } = &mut step else { return None };
+        let (sent, entities) = self.commands.iter().find(|(sent, _)| sent.kind == to.kind() && sent.name == *name)?;
+        let (sent, listed) = (*sent, self.random.pick(entities)?.clone());
+        *to = self.receiver(sent, listed);
+        Some(step)
+    }
+
+    /// The listed entity, or often a new one if the command creates entities and this one exists already.
+    fn receiver(&mut self, sent: &Sent, listed: EntityKey) -> EntityKey {
+        let is_creation = self.is_creation.get(&(sent.kind.clone(), sent.name.clone())) == Some(&true);
+        if !(is_creation
+            && self.used.contains(&listed)
+            && self.plan.allows_new_ids(&sent.kind)
+            && self.random.chance(70))
+        {
+            return listed;
+        }
+        let mut numbered = (1..=self.used.len()).flat_map(|number| EntityKey::new(&sent.kind, &number.to_string()));
+        numbered.find(|key| !self.used.contains(key)).unwrap_or(listed)
     }
 
     fn delivery(&mut self, subject: &Subject) -> Option<Step> {
@@ -209,7 +248,8 @@ impl<'a> Generator<'a> {
 
     fn command(&mut self, subject: &Subject) -> Option<Step> {
         let (sent, entities) = self.random.pick(&self.commands)?;
-        let (sent, to) = (*sent, self.random.pick(entities)?.clone());
+        let (sent, listed) = (*sent, self.random.pick(entities)?.clone());
+        let to = self.receiver(sent, listed);
         let (name, caller) = (sent.name.clone(), self.caller(&to));
         let own = subject.state(&to).map(|state| leaves(&state)).unwrap_or_default();
         let example = self.random.pick(&sent.examples);

@@ -152,7 +152,7 @@ impl Explore<World> {
     }
 
     /// Sets the ids of a kind's entities that get commands. The default is those in `START`, the names of the users, and as many
-    /// of `a`, `b` and `c` as users are missing to three.
+    /// of `a`, `b` and `c` as users are missing to three. Without this, commands that create entities also use `1`, `2` and so on.
     #[track_caller]
     pub fn ids<'a>(self, kind: &str, ids: impl IntoIterator<Item = &'a str>) -> Self {
         self.with(|plan| plan.set_ids(kind, ids.into_iter().map(str::to_owned).collect()))

@@ -161,6 +161,11 @@ impl Plan {
         ids.into_iter().flat_map(|id| EntityKey::new(kind, id)).collect()
     }
 
+    /// True if commands may also go to entities of this kind that [`Self::entities`] does not list.
+    pub(super) fn allows_new_ids(&self, kind: &str) -> bool {
+        self.alone.is_none() && !self.ids.contains_key(kind)
+    }
+
     /// The entity of a search about one.
     pub(super) fn entity(&self) -> Option<EntityKey> {
         self.entities(self.alone.as_ref()?).into_iter().next()

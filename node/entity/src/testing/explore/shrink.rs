@@ -58,7 +58,15 @@ fn rank(run: &Run) -> (usize, usize, usize, usize, String) {
     };
     let text: String = steps().map(|step| user(step) + &world_step(step)).collect();
     let users = steps().filter(|step| !user(step).is_empty()).count();
-    (run.steps.len(), steps().filter(|step| is_delivery(step)).count(), users, text.len(), text)
+    (run.steps.len(), steps().filter(|step| is_delivery(step)).count(), users, text.len(), lower_first(&text))
+}
+
+/// Swaps the case of letters, so that lower-case ones sort first.
+fn lower_first(text: &str) -> String {
+    let swap = |letter: char| {
+        if letter.is_ascii_lowercase() { letter.to_ascii_uppercase() } else { letter.to_ascii_lowercase() }
+    };
+    text.chars().map(swap).collect()
 }
 
 fn is_delivery(step: &Step) -> bool {
@@ -229,10 +237,10 @@ impl Shrinker<'_> {
         keys
     }
 
-    /// The entities of the same kind that the plan lists before this one.
+    /// The entities of the same kind that the plan lists before this one, or at all.
     fn earlier(&self, key: &EntityKey) -> impl Iterator<Item = EntityKey> + use<> {
         let mut listed = self.plan.entities(key.kind());
-        listed.truncate(listed.iter().position(|listed| listed == key).unwrap_or(0));
+        listed.truncate(listed.iter().position(|listed| listed == key).unwrap_or(usize::MAX));
         listed.into_iter()
     }
 }
@@ -294,7 +302,7 @@ fn simpler_values(value: &Value, plan: &Plan) -> Vec<Value> {
             members.keys().map(without).collect()
         }
     };
-    let size = |value: &Value| (value.to_string().len(), value.to_string());
+    let size = |value: &Value| (value.to_string().len(), lower_first(&value.to_string()));
     simpler.retain(|new| size(new) < size(value));
     simpler
 }

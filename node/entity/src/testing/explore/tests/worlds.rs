@@ -148,7 +148,7 @@ fn only_possible_orders_are_tried() {
 
     let is_prompt = |all: &Entities| all.accepted("peer", "tell").all(|(_, body)| body["later"] == false);
     one_sender().invariant("in order", move |all| !is_prompt(all) || is_in_order(all)).run();
-    let two_senders = only("tell").without_deletions();
+    let two_senders = only("tell").example("tell", json!({ "later": false })).without_deletions().sequences(512);
     let failure = two_senders.invariant("in order", move |all| !is_prompt(all) || is_in_order(all)).try_run();
     assert!(failure.unwrap_err().steps() <= 5);
 }

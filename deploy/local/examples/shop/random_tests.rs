@@ -1,0 +1,139 @@
+//! All kinds together, in random orders. A copy of the checkout with a race shows what this finds.
+
+use berth_node::entity::testing::{Entities, Explore, World};
+use berth_node::entity::{Context, Decision, Entity, Message, Outcome, Registry};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::kinds::{Refusal, cart::Cart, customer::Customer, order, order::Order, product, product::Product};
+use super::settings::Settings;
+
+fn shop(kinds: Registry) -> Explore<World> {
+    Explore::kinds(kinds)
+        .user("ann")
+        .user("bob")
+        .example("register", json!({ "email": "ann@example.com" }))
+        .example("register", json!({ "email": "bob@example.com" }))
+        .response("charged", 200, json!({}))
+        .response("charged", 402, json!({}))
+        .response("charged", 400, json!({}))
+        .response("inquired", 200, json!({ "status": "charged" }))
+        .response("inquired", 404, json!({}))
+        .response("refunded", 200, json!({ "status": "refunded" }))
+        .response("refunded", 200, json!({ "status": "voided" }))
+        .invariant("stock is never oversold", is_covered)
+}
+
+/// True if orders hold no more of any product than staff have put into stock.
+fn is_covered(shop: &Entities) -> bool {
+    let holds = |order: &Value| ["placed", "charging", "paid"].iter().any(|status| order["status"] == *status);
+    let orders: Vec<Value> = shop.json("order").map(|(_, order)| order).filter(holds).collect();
+    shop.json("product").all(|(product, _)| {
+        let sold: u64 = orders.iter().filter_map(|order| order["items"][product].as_u64()).sum();
+        let restocks = shop.accepted("product", "restock").filter(|(id, _)| *id == product);
+        sold <= restocks.filter_map(|(_, body)| body["quantity"].as_u64()).sum()
+    })
+}
+
+#[test]
+fn stock_is_never_oversold() {
+    shop(Settings::default().kinds().unwrap()).sequences(128).run();
+}
+
+/// A product whose `reserve` only looks at the stock, and whose `take` lowers it.
+struct HastyProduct;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+enum HastyCommand {
+    Describe { name: String, cents: u32, tags: Vec<String> },
+    Restock { quantity: u32 },
+    Reserve { quantity: u32 },
+    Take { quantity: u32 },
+}
+
+impl Entity for HastyProduct {
+    const KIND: &'static str = Product::KIND;
+    const INTERNAL: &'static [&'static str] = &["reserve", "take"];
+    type State = product::State;
+    type Command = HastyCommand;
+    type Event = product::Event;
+    type Reply = u64;
+    type Rejection = Refusal;
+
+    fn decide(
+        &self,
+        state: &Self::State,
+        command: &HastyCommand,
+        context: &Context<'_>,
+    ) -> Result<Decision<Self::Event, u64>, Refusal> {
+        let decide = |command| Product.decide(state, &command, context);
+        match *command {
+            HastyCommand::Describe { ref name, cents, ref tags } => {
+                decide(product::Command::Describe { name: name.clone(), cents, tags: tags.clone() })
+            }
+            HastyCommand::Restock { quantity } => decide(product::Command::Restock { quantity }),
+            HastyCommand::Reserve { quantity } => {
+                let (_, cents) = decide(product::Command::Reserve { quantity })?.into_parts();
+                Ok(Decision::no_change().reply(cents))
+            }
+            HastyCommand::Take { quantity } => decide(product::Command::Reserve { quantity }),
+        }
+    }
+
+    fn evolve(state: &mut Self::State, event: &Self::Event) {
+        Product::evolve(state, event);
+    }
+}
+
+/// An order that takes a product after it has heard that there is enough.
+struct HastyOrder(Order);
+
+impl Entity for HastyOrder {
+    const KIND: &'static str = Order::KIND;
+    const ACCESS: &'static [berth_node::entity::Allow] = Order::ACCESS;
+    const SHOWN_STATE: &'static [&'static str] = Order::SHOWN_STATE;
+    const INTERNAL: &'static [&'static str] = Order::INTERNAL;
+    const ENDPOINTS: &'static [&'static str] = Order::ENDPOINTS;
+    type State = order::State;
+    type Command = order::Command;
+    type Event = order::Event;
+    type Reply = ();
+    type Rejection = Refusal;
+
+    fn decide(
+        &self,
+        state: &Self::State,
+        command: &Self::Command,
+        context: &Context<'_>,
+    ) -> Result<Decision<Self::Event>, Refusal> {
+        let decision = self.0.decide(state, command, context)?;
+        let order::Command::Reserved { outcome: Outcome::Accepted(_) } = command else { return Ok(decision) };
+        let wanted = json!(state)["wanted"].take();
+        let (product, quantity) =
+            wanted.as_object().and_then(|wanted| wanted.iter().min_by_key(|(id, _)| *id)).unwrap();
+        Ok(decision.send(Message::new("product", product, "take", json!({ "quantity": quantity }))))
+    }
+
+    fn evolve(state: &mut Self::State, event: &Self::Event) {
+        Order::evolve(state, event);
+    }
+
+    fn deletable(state: &Self::State) -> bool {
+        Order::deletable(state)
+    }
+}
+
+fn hasty_shop() -> Explore<World> {
+    let (cart, order) = (Cart(Settings::default()), HastyOrder(Order(Settings::default())));
+    shop(Registry::new().add(Customer).and_then(|kinds| kinds.add(HastyProduct)?.add(cart)?.add(order)).unwrap())
+}
+
+#[test]
+fn a_race_in_the_checkout_is_found() {
+    let failure = hasty_shop().try_run().unwrap_err();
+    println!("{failure}");
+    assert!(failure.to_string().starts_with(r#"the invariant "stock is never oversold" does not hold"#));
+    assert!(failure.steps() <= 12);
+}
