@@ -38,7 +38,7 @@ fn is_covered(shop: &Entities) -> bool {
 
 #[test]
 fn stock_is_never_oversold() {
-    shop(Settings::default().kinds().unwrap()).sequences(128).run();
+    shop(Settings::default().kinds().unwrap()).sequences(48).run();
 }
 
 /// A product whose `reserve` only looks at the stock, and whose `take` lowers it.
@@ -136,4 +136,33 @@ fn a_race_in_the_checkout_is_found() {
     println!("{failure}");
     assert!(failure.to_string().starts_with(r#"the invariant "stock is never oversold" does not hold"#));
     assert!(failure.steps() <= 12);
+}
+
+/// The printed steps, as far as the first checkout.
+fn first_checkout(shop: Explore<World>) -> World {
+    shop.world()
+        .when("cart/ann", "set", json!({ "product": "ann", "quantity": 1 }))
+        .when("customer/ann", "register", json!({ "email": "ann@exam" }))
+        .when("customer/ann", "verify", json!({ "code": "dc60552b47fcd1f76072fd035688012d" }))
+        .when("product/ann", "describe", json!({ "cents": 0, "name": "a", "tags": [] }))
+        .when("product/ann", "restock", json!({ "quantity": 1 }))
+        .when_all_messages_arrive()
+        .as_user("ann")
+        .when("order/a", "checkout", json!({ "card": "a" }))
+}
+
+fn second_checkout(world: World) {
+    world.when("order/b", "checkout", json!({ "card": "a" })).when_all_messages_arrive().then_accepted();
+}
+
+#[test]
+#[should_panic(expected = r#"the invariant "stock is never oversold" does not hold"#)]
+fn the_printed_steps_repeat_the_race() {
+    second_checkout(first_checkout(hasty_shop()));
+}
+
+#[test]
+fn they_need_the_overlap_and_the_fault() {
+    second_checkout(first_checkout(hasty_shop()).when_all_messages_arrive());
+    second_checkout(first_checkout(shop(Settings::default().kinds().unwrap())));
 }

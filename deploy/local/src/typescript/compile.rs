@@ -29,8 +29,23 @@ impl Compiler {
 
     /// The program's kinds, and those of the modules.
     pub(super) fn load(&self, modules: &Modules) -> Result<Registry, Mistake> {
+        self.run_on(&self.host, &self.deployment(modules)?)
+    }
+
+    /// The result of [`Self::load`], and the same kinds for random tests. Those run each command once, as a node does, because a
+    /// second run in a fresh context takes many times as long.
+    pub(super) fn load_for_tests(&self, modules: &Modules) -> Result<(Registry, Registry), Mistake> {
+        let deployment = self.deployment(modules)?;
+        let quick = berth_node::scripts_host(Options { time_max: TIME_MAX, ..Options::default() });
+        Ok((self.run_on(&self.host, &deployment)?, self.run_on(quick.as_ref().unwrap_or(&self.host), &deployment)?))
+    }
+
+    fn deployment(&self, modules: &Modules) -> Result<Deployment, Mistake> {
         let manifest = Manifest::compute(&self.host, modules, &self.own, None, &[]).map_err(mistake::of_failure)?;
-        let deployment = Deployment { number: 1, time_micros: 0, modules: modules.clone(), manifest };
-        self.own.with_deployment(&deployment, Some(&self.host)).map_err(|error| Mistake::new(error.to_string()))
+        Ok(Deployment { number: 1, time_micros: 0, modules: modules.clone(), manifest })
+    }
+
+    fn run_on(&self, host: &Arc<Host>, deployment: &Deployment) -> Result<Registry, Mistake> {
+        self.own.with_deployment(deployment, Some(host)).map_err(|error| Mistake::new(error.to_string()))
     }
 }

@@ -3,6 +3,7 @@
 
 mod compile;
 pub(crate) mod deploy;
+mod exploring;
 mod folder;
 mod mistake;
 pub(crate) mod project;
@@ -26,6 +27,12 @@ mod strip {
     pub(super) fn strip(_: &str, _: &str) -> Result<String, Mistake> {
         Err(Mistake::new(super::SWITCHED_OFF))
     }
+}
+
+/// Like [`read_modules`]. The error is the text of the mistake for a terminal.
+pub(crate) fn read_and_show(folder: &Path) -> Result<BTreeMap<String, String>, String> {
+    let sources = Sources::read(folder).map_err(|mistake| Sources::default().show(folder, &mistake))?.without_tests();
+    sources.modules().map_err(|mistake| sources.show(folder, &mistake))
 }
 
 /// The modules that `berth deploy` uploads for this folder.

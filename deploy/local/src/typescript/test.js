@@ -1,6 +1,9 @@
 // The module "berth/test". `berth test` runs the steps of scenarios behind `__host`, and this module checks their results.
 // Its interface is documented in template/kinds/berth.d.ts.
 
+import { finishWorlds, forgetWorlds } from "berth/explore";
+
+export { explore, world } from "berth/explore";
 export const start = Date.UTC(2026, 0, 1);
 
 const tests = [];
@@ -32,10 +35,12 @@ Reflect.set(globalThis, "__main", () => {
   for (const { name, run } of tests) {
     if (!ask({ begin: name })) continue;
     scenarios = [];
+    forgetWorlds();
     let failure = null;
     try {
       if (run() instanceof Promise) throw new Error("a test cannot be async; scenarios need no await");
       for (const each of scenarios) each[finish]();
+      finishWorlds();
     } catch (error) {
       const message = error instanceof Error && error.name === "Error" ? error.message : String(error);
       failure = { message, stack: String(error?.stack ?? "") };

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::compile::Compiler;
+use super::exploring::{self, Explorations};
 use super::folder::Sources;
 use super::mistake;
 use crate::output;
@@ -44,6 +45,7 @@ enum Request {
         id: String,
     },
     Step(usize, Value),
+    Explore(exploring::Request),
 }
 
 #[derive(Deserialize)]
@@ -57,6 +59,7 @@ struct Run {
     arguments: Arguments,
     sources: Sources,
     kinds: Registry,
+    explorations: Explorations,
     file: String,
     /// The name of the running test, and its scenarios.
     running: Option<(String, Vec<Session>)>,
@@ -66,11 +69,12 @@ struct Run {
 
 pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
     let (folder, compiler) = (&arguments.folder, Compiler::new(kinds)?);
-    let Some((sources, modules, kinds)) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
+    let Some((sources, modules, (kinds, quick_kinds))) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
     let files: Vec<String> = sources.tests().map(str::to_owned).collect();
     ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
-    let (arguments, file) = (arguments.clone(), String::new());
-    let run = Arc::new(Mutex::new(Run { arguments, sources, kinds, file, running: None, passed: 0, failed: 0 }));
+    let (arguments, explorations, file) = (arguments.clone(), Explorations::new(quick_kinds), String::new());
+    let run = Run { arguments, sources, kinds, explorations, file, running: None, passed: 0, failed: 0 };
+    let run = Arc::new(Mutex::new(run));
     for file in files {
         run.lock().file.clone_from(&file);
         let shared = run.clone();
@@ -87,13 +91,13 @@ pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<Exi
 }
 
 /// Returns all files, all modules and the kinds, or else prints the mistake.
-fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, Modules, Registry)> {
+fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, Modules, (Registry, Registry))> {
     let tell = |sources: &Sources, mistake| eprintln!("{}", sources.show(folder, &mistake));
     let sources = Sources::read(folder).map_err(|mistake| tell(&Sources::default(), mistake)).ok()?;
     let modules = sources.modules().map_err(|mistake| tell(&sources, mistake)).ok()?;
     let mut deployed = modules.clone();
     deployed.retain(|file, _| super::folder::is_deployed(file));
-    let kinds = compiler.load(&deployed).map_err(|mistake| tell(&sources, mistake)).ok()?;
+    let kinds = compiler.load_for_tests(&deployed).map_err(|mistake| tell(&sources, mistake)).ok()?;
     Some((sources, modules, kinds))
 }
 
@@ -116,6 +120,8 @@ impl Run {
             (Request::Step(number, step), Some((_, sessions))) if number < sessions.len() => {
                 sessions[number].step(step).map_err(anyhow::Error::msg)?
             }
+            (Request::Explore(request), Some(_)) => self.explorations.handle(request).map_err(anyhow::Error::msg)?,
+            (Request::Explore(_), None) => anyhow::bail!("run random tests and worlds inside a test"),
             _ => anyhow::bail!("the scenario belongs to no running test"),
         };
         Ok(answer.to_string())
@@ -124,6 +130,7 @@ impl Run {
     /// Reports the running test, or the whole file if none runs.
     fn end(&mut self, failure: Option<Mistake>) -> anyhow::Result<()> {
         let name = self.running.take().map_or_else(|| self.file.clone(), |(name, _)| format!("{}: {name}", self.file));
+        self.explorations.end_all();
         *if failure.is_some() { &mut self.failed } else { &mut self.passed } += 1;
         let text = match failure {
             Some(mistake) => format!("FAIL  {name}\n{}\n", self.sources.show(&self.arguments.folder, &mistake)),
@@ -147,7 +154,8 @@ mod engine {
         file: &str,
         host: impl FnMut(&str) -> Result<String, String> + Send + 'static,
     ) -> Result<(), Failure> {
-        berth_node::script::run_program(modules, file, &[("berth/test", include_str!("test.js"))], TIME_MAX, host)
+        let built_in = [("berth/test", include_str!("test.js")), ("berth/explore", include_str!("explore.js"))];
+        berth_node::script::run_program(modules, file, &built_in, TIME_MAX, host)
     }
 }
 

@@ -378,6 +378,88 @@ declare module "berth/test" {
     readonly now: number;
   }
 
+  /** Begins a random test of one entity. Its messages run the other kinds of the folder. */
+  export function explore<Types extends KindTypes>(kind: Kind<Types>): Explore<Types["state"]>;
+  /** Begins a random test in which clients send commands to these kinds, in any order that a cluster could produce. */
+  export function explore(kinds: readonly Kind[]): Explore<Entities>;
+  /** Begins a test of several entities, in which nothing happens until a step says so. */
+  export function world(): World;
+
+  /** Generates commands from the schemas. Commands are named "command", "kind/command" or "kind/*", and entities "kind/id". */
+  export interface Explore<Subject> {
+    /** Adds a condition that must hold after every change. */
+    invariant(name: string, holds: (subject: Subject) => boolean): this;
+    /** Adds a condition that must hold whenever no message is under way, and no call waits for its result. */
+    invariantAtRest(name: string, holds: (subject: Subject) => boolean): this;
+    /** Sets the ids of a kind's entities that get commands. */
+    ids(kind: Kind, ids: readonly string[]): this;
+    /** Runs a client's command before every sequence. */
+    given(entity: string, command: string, body?: JsonObject): this;
+    /** Adds a body, such as one that must match a pattern. Generated bodies reuse its values. */
+    example(command: string, body: JsonObject): this;
+    /** Lets the test pass although this command is never accepted. */
+    exempt(command: string): this;
+    /** Keeps clients from sending this command. Messages still run it. */
+    without(command: string): this;
+    withoutDeletions(): this;
+    /** Adds a caller with the role `use`. There is always one with `write` too. */
+    user(name: string, claims?: JsonObject): this;
+    /** Adds a response for the calls with this answering command. The default is 200 with `{}`, or 400. */
+    response(command: string, status: number, body?: Json): this;
+    /** The default is 128. */
+    sequences(count: number): this;
+    /** Sets the length of the longest sequences. The default is 150. */
+    steps(count: number): this;
+    /** The default is 0. The variable BERTH_SEED replaces it. */
+    seed(seed: number): this;
+    /** Runs the test. A failure is shrunk, and thrown with the steps that repeat it. */
+    run(): void;
+    /** Returns a world that has run the given commands, and checks the invariants. */
+    world(): World;
+  }
+
+  /** All entities at one moment. */
+  export interface Entities {
+    /** The ids and states of a kind's entities, ordered by id. Deleted ones are left out. */
+    all<Types extends KindTypes>(kind: Kind<Types>): [id: string, state: Types["state"]][];
+    get<Types extends KindTypes>(kind: Kind<Types>, id: string): Types["state"] | undefined;
+    /** The receiver and the body of each such command that a client has had accepted, oldest first. */
+    accepted<Types extends KindTypes, Command extends Name<Types>>(
+      kind: Kind<Types>,
+      command: Command,
+    ): [id: string, body: Types["commands"][Command]][];
+  }
+
+  /** Entities are written as "kind/id". A rejection of a client that is not checked fails the test. */
+  export interface World {
+    asUser(name: string, claims?: JsonObject): this;
+    /** Acts from now on as this caller, with the roles `read` and `write`. */
+    as(principal: string): this;
+
+    when(entity: string, command: string, body?: JsonObject): this;
+    whenDeleted(entity: string): this;
+    /** Runs an entry of `start`. */
+    whenStarted(entity: string): this;
+    /** Delivers the oldest such message or answer. For a postponed one, the clock moves to its time. */
+    whenMessageArrives(from: string, to: string, command: string): this;
+    /** Runs the entries of `start`, and delivers messages in order until only postponed ones are left. */
+    whenAllMessagesArrive(): this;
+    /** Runs the timer's command. The clock moves to its time, if that is later. */
+    whenTimerRings(entity: string): this;
+    /** Ends the oldest call that waits for this command. Without a response, the clock moves to its deadline. */
+    whenCallEnds(entity: string, command: string, result: Ending): this;
+    /** Lets the next step pass over this many older calls or postponed messages that also match it. */
+    skipping(count: number): this;
+    /** Advances the clock, and runs nothing. */
+    whenClockMoves(duration: number): this;
+
+    thenAccepted(): this;
+    thenRejected(code: string): this;
+
+    readonly entities: Entities;
+    readonly now: number;
+  }
+
   export interface MadeCall {
     endpoint: string;
     method: string;

@@ -5,6 +5,8 @@
 mod kinds;
 #[path = "../../examples/shop/provider/mod.rs"]
 mod provider;
+#[path = "../../examples/shop/random_tests.rs"]
+mod random;
 #[path = "../../examples/shop/tests.rs"]
 mod scenarios;
 #[path = "../../examples/shop/settings.rs"]

@@ -99,7 +99,43 @@ async fn deploys_migrates_and_removes(local: &Local, source: &str) {
 #[tokio::test]
 async fn the_shop_passes_its_tests() {
     let output = printed(&["test", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/shop/typescript")]).await;
-    assert!(output.ends_with("14 passed, 0 failed"), "{output}");
+    assert!(output.ends_with("15 passed, 0 failed"), "{output}");
+}
+
+#[tokio::test]
+async fn random_failures_repeat_when_pasted() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("seat.ts"), include_str!("../../template/kinds/seat.ts")).unwrap();
+    let run = async |tests: &[String]| {
+        let tests: String = tests.iter().map(|test| format!("test(\"random\", () => {{ {test} }});\n")).collect();
+        let head = r#"import { explore, test, world } from "berth/test"; import seat from "./seat.ts";"#;
+        fs::write(folder.path().join("a.test.ts"), format!("{head}\n{tests}")).unwrap();
+        let mut process = berth(&["test", text(folder.path())], &[]);
+        assert_eq!(process.ended().await.code(), Some(1));
+        process.output()
+    };
+    let unsold = r#"explore(seat).invariant("unsold", (one) => one.status !== "sold")"#;
+    let output = run(&[
+        format!("{unsold}.run();"),
+        r#"explore([seat]).invariant("quiet", () => {}).run();"#.to_owned(),
+        r#"explore(seat).without("hold").sequences(4).run();"#.to_owned(),
+        r#"world().when("seat/a", "buy", { guest: "ann" });"#.to_owned(),
+        r#"world().when("seat/a", "hold", { guest: "ann" }).whenTimerRings("seat/a").whenTimerRings("seat/a");"#
+            .to_owned(),
+        r#"explore(seat).invariant("named", (one) => one.status === "free" || !!one.guest).sequences(8).run();"#
+            .to_owned(),
+    ])
+    .await;
+    let causes =
+        ["steps to 2.", "must return true or false", "buy: ", "rejected with not-held", "timer of seat/a is not set"];
+    for ((line, cause), failure) in (2..).zip(causes).zip(output.split("FAIL").skip(1)) {
+        assert!(failure.contains(cause) && failure.contains(&format!("a.test.ts:{line}:")), "{cause}: {failure}");
+    }
+    assert!(output.ends_with("1 passed, 5 failed\n"), "{output}");
+
+    let printed: String = output.lines().filter(|line| line.starts_with("    .")).take(3).collect();
+    let output = run(&[format!("{unsold}{printed}")]).await;
+    assert!(output.contains(r#"the invariant "unsold" does not hold"#), "{output}");
 }
 
 /// Each continues a scenario in which a guest has held a seat, and has a part of its failure's text.

@@ -1,7 +1,7 @@
 // Mistakes that the types of "berth" and "berth/test" must catch. `tsc` fails if a marked line compiles, or any other does not.
 
 import { allow, kind, reject, t } from "berth";
-import { equal, scenario } from "berth/test";
+import { equal, explore, scenario } from "berth/test";
 
 const shape = {
   name: "book",
@@ -135,3 +135,10 @@ test.thenRejected("lost");
 test.thenEvents([{ type: "lost" }]);
 // @ts-expect-error: there is no such status
 equal(test.state.status, "lost");
+
+explore(book).invariant("has a reader", ({ status, reader }) => status === "in" || reader !== null);
+explore([book]).invariant("few loans", (all) => all.accepted(book, "lend").every(([, body]) => body.reader !== ""));
+// @ts-expect-error: there is no such status
+explore(book).invariant("not lost", ({ status }) => status !== "lost");
+// @ts-expect-error: an invariant returns true or false
+explore([book]).invariant("exists", (all) => all.get(book, "a"));

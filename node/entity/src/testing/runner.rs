@@ -353,6 +353,10 @@ impl Runner {
         self.claim_values((&accepted.events, &accepted.state), false, effects)?;
         self.commit(&json, &accepted.events)?;
         self.make_calls(accepted.calls, effects);
+        if !self.exists {
+            // They still finish, but do not concern a new entity with this id.
+            self.calls.clear();
+        }
         self.send(messages, effects)?;
         effects.events.extend(accepted.events.into_iter().filter(|event| !is_tombstone(&event.event_type)));
         let outcome = Outcome::Accepted(parsed(&accepted.reply));

@@ -51,7 +51,8 @@ impl Executor {
     /// The row that tells an entity's calls about its deletion or erasure, if it has any.
     pub(super) fn removal_row(&self, entity: &EntityKey, verdict: &Verdict, time_micros: u64) -> Option<AgendaChange> {
         let last = verdict.events.last().filter(|_| verdict.deleted)?;
-        let has_calls = self.call_keys(entity, 1).iter().any(|key| CallKey::read(key).is_some())
+        let has_calls = !verdict.calls.is_empty()
+            || self.call_keys(entity, 1).iter().any(|key| CallKey::read(key).is_some())
             || self.shard.machine().agenda.has_parked_result(entity)
             || self
                 .speculation

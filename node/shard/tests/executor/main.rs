@@ -35,13 +35,3 @@ mod split_reads;
 mod terms;
 mod timers;
 mod unknown;
-// TEMPORARY
-extern crate self as berth_node;
-pub(crate) use berth_node_entity as entity;
-#[path = "../../../../deploy/local/examples/shop/kinds/mod.rs"]
-mod kinds;
-#[path = "../../../../deploy/local/examples/shop/random_tests.rs"]
-mod random_tests;
-#[path = "../../../../deploy/local/examples/shop/settings.rs"]
-#[allow(dead_code)]
-mod settings;

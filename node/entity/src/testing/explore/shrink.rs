@@ -142,12 +142,18 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Drops two steps that cancel each other, such as closing and reopening.
+    /// Drops two steps that cancel each other, such as closing and reopening, or adds up two that are alike.
     fn drop_pairs(&mut self) {
         for second in (1..self.len()).rev().filter(|_| self.len() <= PAIRED_STEPS_MAX).collect::<Vec<_>>() {
             for first in 0..second {
-                if second < self.len() {
-                    self.attempt(|steps| drop((steps.remove(second), steps.remove(first))));
+                if second >= self.len() || self.attempt(|steps| drop((steps.remove(second), steps.remove(first)))) {
+                    continue;
+                }
+                if let Some(sum) = sum(&self.best.steps[first].0, &self.best.steps[second].0) {
+                    self.attempt(|steps| {
+                        steps[second] = sum;
+                        steps.remove(first);
+                    });
                 }
             }
         }
@@ -243,6 +249,25 @@ impl Shrinker<'_> {
         listed.truncate(listed.iter().position(|listed| listed == key).unwrap_or(usize::MAX));
         listed.into_iter()
     }
+}
+
+/// One step with the durations, or the integers, of two.
+fn sum(first: &Step, second: &Step) -> Option<Step> {
+    let mut sum = second.clone();
+    match (first, &mut sum) {
+        (Step::Wait(earlier), Step::Wait(later)) => *later = later.checked_add(*earlier)?,
+        (Step::Command { name: one, body: earlier, .. }, Step::Command { name, body, copies, .. }) if one == name => {
+            for pointer in pointers(earlier, "") {
+                let integer = |body: &Value| body.pointer(&pointer)?.as_i64();
+                if let Some((one, other)) = integer(earlier).zip(integer(body)) {
+                    *body.pointer_mut(&pointer)? = one.checked_add(other)?.into();
+                    copies.retain(|copied| copied.to != pointer);
+                }
+            }
+        }
+        _ => return None,
+    }
+    Some(sum)
 }
 
 /// Lets `new` take the place of `old`.

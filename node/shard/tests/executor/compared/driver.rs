@@ -289,10 +289,6 @@ impl Driver {
             // An outdated row may stay. The executor corrects it when it is due.
             self.timers.remove(&record.key);
         }
-        // The calls of a decision that deletes its entity still count for a later self-deletion, but no earlier ones do.
-        if record.events.last().is_some_and(|last| is_tombstone(&last.event_type)) {
-            self.calls.retain(|(key, _)| agenda::entity_of(key).as_ref() != Some(&record.key));
-        }
         for AgendaChange { key, row } in record.agenda.iter().flat_map(|agenda| &agenda.rows) {
             let Some(row) = row else { continue };
             self.has_failed |= agenda::is_parked(key);
@@ -303,6 +299,10 @@ impl Driver {
             } else if key[0] == CALL_LANE && CallKey::read(key).is_some() {
                 self.calls.push((key.clone(), row.clone()));
             }
+        }
+        // The rows of a deleted entity's calls stay, and the executor must ignore them.
+        if record.events.last().is_some_and(|last| is_tombstone(&last.event_type)) {
+            self.calls.retain(|(key, _)| agenda::entity_of(key).as_ref() != Some(&record.key));
         }
     }
 

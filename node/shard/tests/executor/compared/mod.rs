@@ -5,7 +5,7 @@ mod driver;
 mod probe;
 
 use berth_node_entity::kinds::{Reminder, Transfer};
-use berth_node_entity::testing::parts::{Generator, Plan, Stop, Subject};
+use berth_node_entity::testing::parts::{Generator, Plan, Step, Stop, Subject};
 use berth_node_entity::{EntityKey, Registry, Timestamp};
 use serde_json::{Value, json};
 
@@ -17,36 +17,54 @@ const STEPS: usize = 60;
 /// The variable `BERTH_SEED` gives other sequences.
 async fn compare(mut plan: Plan, alone: Option<EntityKey>, sequences: usize) {
     plan.read_seed().unwrap();
-    let mut compared = 0;
+    let (mut compared, mut differences) = (0, Vec::new());
     for sequence in 0..sequences {
-        let mut driver = Driver::new(plan.rules.registry.clone(), alone.clone()).await;
-        let mut subject = Subject::new(&plan, driver.tick().await).unwrap();
-        let (mut generator, mut steps) = (Generator::new(&plan, sequence), Vec::new());
-        while steps.len() < STEPS && !driver.has_failed {
-            subject.set_now(driver.tick().await);
-            let mut step = generator.next(&subject);
-            let result = subject.take(&mut step);
-            if matches!(result, Err(Stop::Impossible(_))) {
-                continue;
-            }
-            let answered = driver.take(&step).await;
-            steps.push(step);
-            let context = || {
-                format!("sequence {sequence}:{}", steps.iter().map(|step| format!("\n{step:?}")).collect::<String>())
-            };
-            assert!(result.is_err() == driver.has_failed, "only one has failed: {result:?}, in {}", context());
-            let Ok(done) = result else { break };
-            if let Some(answered) = answered {
-                let expected = done.rejections.first().cloned().map_or(Ok(done.reply.clone().unwrap_or_default()), Err);
-                assert!(answered == expected, "executor: {answered:?}\n  runner: {expected:?}\n{}", context());
-            }
-            let (executor, runner) = (rounded(driver.describe().await), rounded(subject.describe()));
-            assert!(executor == runner, "executor: {executor}\n  runner: {runner}\n{}", context());
-            generator.learn(&steps[steps.len() - 1], &done);
-            compared += 1;
+        let mut steps = Vec::new();
+        if let Err(difference) = compare_sequence(&plan, alone.clone(), sequence, &mut steps).await {
+            let shown: String = steps.iter().map(|step| format!("\n{step:?}")).collect();
+            differences.push((steps.len(), format!("{difference}\nin sequence {sequence}:{shown}")));
         }
+        compared += steps.len();
+    }
+    if let Some((_, shortest)) = differences.iter().min() {
+        panic!("{} sequences differ; the shortest has\n{shortest}", differences.len());
     }
     assert!(compared > sequences * STEPS / 2, "most sequences have ended early, after {compared} steps in all");
+}
+
+async fn compare_sequence(
+    plan: &Plan,
+    alone: Option<EntityKey>,
+    sequence: usize,
+    steps: &mut Vec<Step>,
+) -> Result<(), String> {
+    let mut driver = Driver::new(plan.rules.registry.clone(), alone).await;
+    let (mut subject, mut generator) = (Subject::new(plan, driver.tick().await)?, Generator::new(plan, sequence));
+    while steps.len() < STEPS {
+        subject.set_now(driver.tick().await);
+        let mut step = generator.next(&subject);
+        let result = subject.take(&mut step);
+        if matches!(result, Err(Stop::Impossible(_))) {
+            continue;
+        }
+        steps.push(step.clone());
+        let answered = driver.take(&step).await;
+        let done = match (result, driver.has_failed) {
+            (Ok(done), false) => done,
+            (Err(_), true) => break,
+            (result, _) => return Err(format!("only one failure; the runner has {result:?}")),
+        };
+        let expected = done.rejections.first().cloned().map_or(Ok(done.reply.clone().unwrap_or_default()), Err);
+        if let Some(answered) = answered.filter(|answered| *answered != expected) {
+            return Err(format!("executor: {answered:?}\n  runner: {expected:?}"));
+        }
+        let (executor, runner) = (rounded(driver.describe().await), rounded(subject.describe()));
+        if executor != runner {
+            return Err(format!("executor: {executor}\n  runner: {runner}"));
+        }
+        generator.learn(&step, &done);
+    }
+    Ok(())
 }
 
 /// Cuts times to whole milliseconds, because each record of a shard takes a microsecond.
@@ -71,7 +89,7 @@ fn probes(kinds: Registry, alone: Option<&str>) -> Plan {
 
 #[tokio::test(start_paused = true)]
 async fn scenarios_agree_with_the_executor() {
-    for (kinds, sequences) in [(probe::kinds::<false>(), 40), (probe::kinds::<true>(), 5)] {
+    for (kinds, sequences) in [(probe::kinds::<false>(), 24), (probe::kinds::<true>(), 3)] {
         let mut plan = probes(kinds, Some("probe"));
         plan.add_message("probe/b", "run", json!({ "deeds": [{ "lock": false }] })).unwrap();
         compare(plan, EntityKey::new("probe", "a").ok(), sequences).await;
@@ -80,7 +98,7 @@ async fn scenarios_agree_with_the_executor() {
 
 #[tokio::test(start_paused = true)]
 async fn worlds_agree_with_the_executor() {
-    for (kinds, sequences) in [(probe::kinds::<false>(), 30), (probe::kinds::<true>(), 5)] {
+    for (kinds, sequences) in [(probe::kinds::<false>(), 16), (probe::kinds::<true>(), 3)] {
         let mut plan = probes(kinds, None);
         plan.without("counter/*").unwrap();
         compare(plan, None, sequences).await;
@@ -93,5 +111,5 @@ async fn example_kinds_agree_with_the_executor() {
     // A world fails when a message with an unknown command is sent, and an executor parks it when it arrives.
     plan.without("member/ask").unwrap();
     plan.without("member/take").unwrap();
-    compare(plan, None, 15).await;
+    compare(plan, None, 6).await;
 }

@@ -1,0 +1,263 @@
+// Random tests and worlds of the module "berth/test". `berth test` runs them behind `__host`, and asks back for each invariant.
+// Their interface is documented in template/kinds/berth.d.ts.
+
+/** The worlds of the running test. */
+let worlds = [];
+/** A method that tests cannot call. */
+const finish = Symbol("finish");
+
+export function explore(kinds) {
+  if (Array.isArray(kinds)) return new Explore(kinds.map(nameOf), (holds) => holds);
+  const each = (holds) => (entities) => entities.all(kinds).every(([, state]) => verdict(holds(state)));
+  return new Explore([nameOf(kinds)], each).ids(kinds, ["test"]);
+}
+
+export function world() {
+  return new World([], []);
+}
+
+export function forgetWorlds() {
+  worlds = [];
+}
+
+/** Fails if the last step of one of the test's worlds has a rejection that the test did not check. */
+export function finishWorlds() {
+  for (const each of worlds) each[finish]();
+}
+
+class Explore {
+  #settings;
+  #invariants = [];
+  /** Turns the user's function into one of all entities. */
+  #widen;
+
+  constructor(kinds, widen) {
+    this.#settings = [{ kinds }];
+    this.#widen = widen;
+  }
+
+  invariant(name, holds) {
+    return this.#set({ invariant: [name, this.#add(holds)] });
+  }
+
+  invariantAtRest(name, holds) {
+    return this.#set({ invariantAtRest: [name, this.#add(holds)] });
+  }
+
+  ids(kind, ids) {
+    return this.#set({ ids: [nameOf(kind), ids] });
+  }
+
+  given(entity, command, body = {}) {
+    return this.#set({ given: [entity, command, body] });
+  }
+
+  example(command, body) {
+    return this.#set({ example: [command, body] });
+  }
+
+  exempt(command) {
+    return this.#set({ exempt: command });
+  }
+
+  without(command) {
+    return this.#set({ without: command });
+  }
+
+  withoutDeletions() {
+    return this.#set("withoutDeletions");
+  }
+
+  user(name, claims = {}) {
+    return this.#set({ user: [name, claims] });
+  }
+
+  response(command, status, body = null) {
+    return this.#set({ response: [command, status, body] });
+  }
+
+  sequences(count) {
+    return this.#set({ sequences: count });
+  }
+
+  steps(count) {
+    return this.#set({ steps: count });
+  }
+
+  seed(seed) {
+    return this.#set({ seed });
+  }
+
+  run() {
+    converse(ask({ open: this.#settings }), "run", this.#invariants);
+  }
+
+  world() {
+    return new World(this.#settings, this.#invariants);
+  }
+
+  #add(holds) {
+    if (typeof holds !== "function") throw new TypeError("an invariant takes a name and a function");
+    return this.#invariants.push(this.#widen(holds)) - 1;
+  }
+
+  #set(setting) {
+    this.#settings.push(setting);
+    return this;
+  }
+}
+
+class World {
+  #number;
+  #invariants;
+  #caller = { principal: "" };
+  #skipped = 0;
+  /** Has the stack of the last step, for a rejection that is noticed later. */
+  #origin;
+  /** The rejection of the last step, and the time and the entities after it. */
+  #last;
+
+  constructor(settings, invariants) {
+    this.#number = ask({ open: settings });
+    this.#invariants = invariants;
+    this.#last = converse(this.#number, { step: null }, invariants);
+    worlds.push(this);
+  }
+
+  asUser(name, claims = {}) {
+    this.#caller = { name, claims };
+    return this;
+  }
+
+  as(principal) {
+    this.#caller = { principal };
+    return this;
+  }
+
+  when(entity, command, body = {}) {
+    return this.#run({ step: "command", entity, caller: this.#caller, command, body });
+  }
+
+  whenDeleted(entity) {
+    return this.#run({ step: "delete", entity, caller: this.#caller });
+  }
+
+  whenStarted(entity) {
+    return this.#run({ step: "start", entity });
+  }
+
+  whenMessageArrives(from, to, command) {
+    return this.#run({ step: "message-arrives", from, to, command, skipped: this.#skipped });
+  }
+
+  whenAllMessagesArrive() {
+    return this.#run({ step: "all-messages-arrive" });
+  }
+
+  whenTimerRings(entity) {
+    return this.#run({ step: "timer-rings", entity });
+  }
+
+  whenCallEnds(entity, command, result) {
+    return this.#run({ step: "call-ends", entity, command, result, skipped: this.#skipped });
+  }
+
+  skipping(count) {
+    this.#skipped = count;
+    return this;
+  }
+
+  whenClockMoves(ms) {
+    return this.#run({ step: "clock-moves", ms });
+  }
+
+  thenAccepted() {
+    if (this.#last.rejection !== null) throw new Error(this.#unexpected(null));
+    return this;
+  }
+
+  thenRejected(code) {
+    if (this.#last.rejection !== code) throw new Error(this.#unexpected(code));
+    this.#last.rejection = null;
+    return this;
+  }
+
+  get entities() {
+    return new Entities(this.thenAccepted().#last.entities);
+  }
+
+  get now() {
+    return this.#last.now;
+  }
+
+  [finish]() {
+    if (this.#last.rejection !== null) throw Object.assign(this.#origin, { message: this.#unexpected(null) });
+  }
+
+  #run(step) {
+    this[finish]();
+    [this.#origin, this.#skipped] = [new Error(), 0];
+    this.#last = converse(this.#number, { step }, this.#invariants);
+    return this;
+  }
+
+  #unexpected(expected) {
+    const show = (code) => (code === null ? "accepted" : `rejected with ${code}`);
+    return `unexpected outcome\n  expected: ${show(expected)}\n    actual: ${show(this.#last.rejection)}`;
+  }
+}
+
+class Entities {
+  #states;
+  #accepted;
+
+  constructor({ states, accepted }) {
+    [this.#states, this.#accepted] = [states, accepted];
+  }
+
+  all(kind) {
+    const name = nameOf(kind);
+    return this.#states.filter(([of]) => of === name).map(([, id, state]) => [id, state]);
+  }
+
+  get(kind, id) {
+    return this.all(kind).find(([found]) => found === id)?.[1];
+  }
+
+  accepted(kind, command) {
+    const name = nameOf(kind);
+    return this.#accepted.filter(([of, , sent]) => of === name && sent === command).map(([, id, , body]) => [id, body]);
+  }
+}
+
+/** Gives an exploration an order, and answers its questions about invariants until it has a result. */
+function converse(number, order, invariants) {
+  let reply = ask({ order: [number, order] });
+  while (reply.question) {
+    const [invariant, entities] = reply.question;
+    let answer;
+    try {
+      answer = { Ok: verdict(invariants[invariant](new Entities(entities))) };
+    } catch (error) {
+      answer = { Err: String(error) };
+    }
+    reply = ask({ order: [number, { answer }] });
+  }
+  if ("Err" in reply.result) throw new Error(reply.result.Err);
+  return reply.result.Ok;
+}
+
+/** A forgotten `return` would otherwise look like a broken invariant, and a promise like one that holds. */
+function verdict(result) {
+  if (typeof result !== "boolean") throw new TypeError(`an invariant must return true or false, not ${String(result)}`);
+  return result;
+}
+
+function nameOf(kind) {
+  if (typeof kind?.name !== "string" || !kind.decide) throw new TypeError("a kind is the result of kind({…})");
+  return kind.name;
+}
+
+function ask(request) {
+  return JSON.parse(Reflect.get(globalThis, "__host")(JSON.stringify({ explore: request })));
+}
