@@ -22,7 +22,8 @@ use crate::config::Config;
 use crate::disk::DirectoryDisk;
 use crate::entity::Registry;
 use crate::entity::registry;
-use crate::rehearse::{self, Release, Verdict};
+use crate::entity::script::{Modules, Options};
+use crate::rehearse::{self, Release, Scripts, Verdict};
 use crate::threads::Threads;
 
 /// Runs a Berth node, which owns shards of entities and stores them on its disk.
@@ -87,15 +88,29 @@ pub fn main_with_settings<S: DeserializeOwned>(kinds: impl FnOnce(S) -> Result<R
     parse_and_run(|file| Ok(kinds(config::load_app(file, config::PREFIX)?)?))
 }
 
-/// Runs the subcommand `rehearse` for a program with these kinds and settings.
-pub fn run_rehearsal(arguments: &rehearse::Arguments, program: anyhow::Result<(Registry, Config)>) -> ExitCode {
-    let declared =
-        program.and_then(|(kinds, config)| Ok(((*app::declare(&config, kinds)?.own().registry).clone(), config)));
-    let (kinds, config) = match declared {
-        Ok(declared) => declared,
-        Err(error) => return Verdict::cannot_start(&*error).into(),
+/// Runs the subcommand `rehearse` for a program with these kinds and settings. With `modules`, it rehearses their deployment.
+pub fn run_rehearsal(
+    arguments: &rehearse::Arguments,
+    program: anyhow::Result<(Registry, Config)>,
+    modules: Option<Modules>,
+) -> Verdict {
+    let prepare = |(kinds, config): (Registry, Config)| {
+        let seams = Seams::system_with_dns(config.dns_servers());
+        Ok((release(kinds, config, modules)?, seams))
     };
-    let seams = Seams::system_with_dns(config.dns_servers());
+    match program.and_then(prepare) {
+        Ok((release, seams)) => rehearse::run(arguments, &release, &seams),
+        Err(error) => Verdict::cannot_start(&*error),
+    }
+}
+
+fn release(kinds: Registry, mut config: Config, modules: Option<Modules>) -> anyhow::Result<Release> {
+    config.scripts.enabled |= modules.is_some();
+    let program = app::declare(&config, kinds)?;
+    let options =
+        Options { time_max: config.scripts.time_max.0, runtimes: rehearse::THREADS_MAX, is_development: false };
+    let host = || crate::scripts_host(options).ok_or(app::Error::NoEngine);
+    let scripts = modules.map(|modules| anyhow::Ok(Scripts { modules, host: host()?, previous_host: host()? }));
     let archive = rehearse::Archive {
         from: config.archive.url,
         at: None,
@@ -103,7 +118,8 @@ pub fn run_rehearsal(arguments: &rehearse::Arguments, program: anyhow::Result<(R
         old_key_file: config.archive.old_key_files,
         read_unencrypted: config.archive.read_unencrypted,
     };
-    rehearse::run(arguments, &Release { kinds, archive }, &seams).into()
+    let (kinds, indexes) = (Registry::clone(&program.own().registry), program.indexes().to_vec());
+    Ok(Release { kinds, indexes, scripts: scripts.transpose()?, archive })
 }
 
 fn parse_and_run(kinds: impl FnOnce(Option<&Path>) -> anyhow::Result<Registry>) -> ExitCode {
@@ -114,7 +130,7 @@ fn parse_and_run(kinds: impl FnOnce(Option<&Path>) -> anyhow::Result<Registry>) 
     if let Some(Command::Rehearse(arguments)) = &arguments.command {
         let file = arguments.config.clone().or_else(|| config::file_from_environment(config::PREFIX));
         let with_config = |kinds| Ok((kinds, config::load(file.as_deref(), config::PREFIX)?));
-        return run_rehearsal(arguments, kinds(file.as_deref()).and_then(with_config));
+        return run_rehearsal(arguments, kinds(file.as_deref()).and_then(with_config), None).into();
     }
     match run(&arguments, kinds) {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,6 +1,6 @@
 //! The command line of `berth`: its subcommands, the variables that stand in for their options, and shell completions.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use berth_shared::process::config;
 use clap::error::ErrorKind;
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     Secure(secure::Arguments),
     Restore(archive::RestoreArguments),
     Verify(archive::VerifyArguments),
-    Rehearse(Box<berth_node::rehearse::Arguments>),
+    Rehearse(Box<crate::rehearse::Arguments>),
     /// Prints a script that completes commands and options, as in `source <(berth completions bash)`.
     Completions {
         shell: Shell,
@@ -52,6 +52,14 @@ impl CommandLine {
         let matches = Self::command().mut_subcommands(with_variables).try_get_matches()?;
         check_paths(&matches).map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{error}\n")))?;
         Self::from_arg_matches(&matches)
+    }
+
+    /// The configuration file of the program's kinds.
+    pub(crate) fn config(&self) -> Option<&Path> {
+        match &self.command {
+            Some(Command::Rehearse(arguments)) => arguments.common.config.as_deref(),
+            _ => self.cluster.config.as_deref(),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ mod entities;
 mod names;
 mod output;
 mod recover;
+mod rehearse;
 mod replay;
 mod secure;
 mod settings;
@@ -105,12 +106,7 @@ fn parse_and_run(
         return code;
     }
     let ended = match CommandLine::of_process() {
-        Ok(CommandLine { command: Some(Command::Rehearse(arguments)), cluster }) => {
-            let cluster = Arguments { config: arguments.config.clone(), ..cluster };
-            let with_settings = |kinds| Ok((kinds, Settings::load(&cluster, indexes)?.node));
-            Ok(berth_node::run_rehearsal(&arguments, kinds(cluster.config.as_deref()).and_then(with_settings)))
-        }
-        Ok(line) => run(&line, || kinds(line.cluster.config.as_deref()), indexes, page),
+        Ok(line) => run(&line, || kinds(line.config()), indexes, page),
         Err(mistake) if mistake.use_stderr() => mistake.exit(),
         Err(help) => output::judge(help.print()).map(|_| ExitCode::SUCCESS),
     };
@@ -138,7 +134,7 @@ fn run(
                 let _log = runtime.block_on(log_of_subcommand("test", LOG_FILTER.to_owned(), &Seams::system()))?;
                 typescript::testing::run(arguments, &kinds()?)
             }
-            Command::Deploy(arguments) => runtime.block_on(typescript::deploy::run(arguments)),
+            Command::Deploy(arguments) => typescript::deploy::run(arguments, kinds, &runtime),
             Command::Entities(command) => runtime.block_on(entities::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => command_line::print_completions(*shell).map(|()| ExitCode::SUCCESS),
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),
@@ -147,7 +143,7 @@ fn run(
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
             Command::Types(arguments) => runtime.block_on(types::run(arguments)).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
-            Command::Rehearse(_) => unreachable!("it has exit codes of its own, so the caller runs it"),
+            Command::Rehearse(command) => Ok(rehearse::run(command, arguments, kinds, indexes).into()),
             Command::Restore(_) | Command::Verify(_) => {
                 // Only `berth` itself has indexes here.
                 runtime.block_on(read_archive(command, kinds()?, indexes.is_empty())).map(|()| ExitCode::SUCCESS)

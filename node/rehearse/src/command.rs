@@ -6,19 +6,24 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use berth_node_entity::Registry;
+use berth_node_shard::kinds::ConfiguredIndex;
 use berth_shared::process::cause::in_one_line;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry;
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{Archive, Arguments, Error, Verdict, rehearse, serve};
+use crate::{Archive, Arguments, Error, Scripts, Verdict, rehearse, serve};
 
 /// The release that is rehearsed.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Release {
     /// The kinds and indexes that its nodes would have.
     pub kinds: Registry,
+    /// The indexes in its configuration, whose kinds may be deployed ones.
+    pub indexes: Vec<ConfiguredIndex>,
+    /// Set to rehearse a deployment instead of the program. Only the kinds of scripts are then checked.
+    pub scripts: Option<Scripts>,
     /// The archive in its configuration.
     pub archive: Archive,
 }
@@ -37,6 +42,18 @@ pub fn run(arguments: &Arguments, release: &Release, seams: &Seams) -> Verdict {
     let verdict = ended.unwrap_or(Ok(Verdict::Incomplete));
     hook.into_iter().for_each(std::panic::set_hook);
     verdict.unwrap_or_else(|error| Verdict::cannot_start(&error))
+}
+
+/// Waits for a signal that would end the process. After [`run`], none of them does that by itself.
+pub async fn interrupted() -> Error {
+    match [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(signal) {
+        [Ok(mut interrupt), Ok(mut terminate), Ok(mut hang_up)] => tokio::select! {
+            _ = interrupt.recv() => Error::Interrupted,
+            _ = terminate.recv() => Error::Interrupted,
+            _ = hang_up.recv() => Error::Interrupted,
+        },
+        [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => Error::system("listen for signals")(error),
+    }
 }
 
 impl Verdict {
@@ -60,14 +77,9 @@ fn run_and_print(arguments: &Arguments, release: &Release, seams: &Seams) -> Res
         // A restore warns if it leaves writes out. This fails only if the caller has set up logs already.
         let logs = telemetry::Config { filter: "warn".to_owned(), ..telemetry::Config::default() };
         let _logs = telemetry::init(&logs, "berth", "rehearse", seams).await;
-        let listen = |kind| signal(kind).map_err(Error::system("listen for signals"));
-        let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-        let mut hang_up = listen(SignalKind::hangup())?;
         tokio::select! {
             biased;
-            _ = interrupt.recv() => Err(Error::Interrupted),
-            _ = terminate.recv() => Err(Error::Interrupted),
-            _ = hang_up.recv() => Err(Error::Interrupted),
+            error = interrupted() => Err(error),
             outcome = rehearse(arguments, release, seams) => outcome,
         }
     });

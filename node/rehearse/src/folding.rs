@@ -1,6 +1,7 @@
 //! Folds a history as nodes do, and words its faults so that they quote no stored value. Pure.
 
 use berth_node_entity::erased::{self, Kind, State};
+use berth_node_entity::script::{Cause, Failure};
 use berth_node_shard::state::summary;
 use berth_node_storage::record::SUMMARY;
 use berth_node_storage::store::StoredEvent;
@@ -52,6 +53,12 @@ impl Fault {
         let event_type = self.event.as_ref().map(|(name, _)| String::from_utf8_lossy(name)).unwrap_or_default();
         let is_summary = self.event.as_ref().is_some_and(|(name, _)| *name == SUMMARY);
         let text = match &self.error {
+            erased::Error::Script { failure, .. } => script_fault(failure),
+            erased::Error::TooLarge { .. } => "the migrated state would exceed 1 MiB".to_owned(),
+            erased::Error::StateUnreadable { .. } if event_type.is_empty() => {
+                "the history cannot be replayed, because a retention has removed events; write migrate as a function"
+                    .to_owned()
+            }
             erased::Error::Panicked { action, .. } if event_type.is_empty() => format!("the kind fails in {action}"),
             erased::Error::Panicked { action, .. } => {
                 format!("the kind fails in {action}, at the event {event_type:?}")
@@ -72,6 +79,17 @@ impl Fault {
         let finding = Finding::new(Level::Error, Check::History, text).with_values(self.error.to_string());
         Finding { version: self.event.as_ref().map(|(_, version)| *version), ..finding }
     }
+}
+
+fn script_fault(Failure { cause, place, .. }: &Failure) -> String {
+    let fault = match cause {
+        Cause::Thrown => "the script throws an exception",
+        Cause::Invalid => "a state or timer does not fit its schema",
+        Cause::Time => "the script runs longer than scripts.time_max",
+        Cause::Memory => "the script runs out of memory",
+        Cause::Busy | Cause::Disabled => "the script cannot be run",
+    };
+    place.as_ref().map_or_else(|| fault.to_owned(), |place| format!("{fault}, at {place}"))
 }
 
 /// Says why JSON does not fit a type. Of serde's messages, only that of a missing field is sure to quote no data.

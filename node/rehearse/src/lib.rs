@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | `copy` | restores an archive, or copies the stores of stopped nodes |
 //! | `previous` | runs the previous release's program, and is that program for a later release |
+//! | `deployed` | adds the scripts that are deployed, or are about to be |
 //! | `outline` | the declarations of a release that can be compared with another's |
 //! | `check` | compares declarations, and walks the histories, timers and messages of each shard |
 //! | `findings` | groups what the checks find, and writes the report |
@@ -21,6 +22,7 @@ mod arguments;
 mod check;
 mod command;
 mod copy;
+mod deployed;
 mod difference;
 mod error;
 mod findings;
@@ -34,8 +36,9 @@ mod rehearsal;
 mod schema;
 
 pub use arguments::{Archive, Arguments};
-pub use command::{Release, run};
+pub use command::{Release, interrupted, run};
+pub use deployed::Scripts;
 pub use error::Error;
 pub use previous::export::export_if_asked;
 pub use previous::serve::serve;
-pub use rehearsal::{Outcome, Verdict, rehearse};
+pub use rehearsal::{Outcome, THREADS_MAX, Verdict, rehearse};

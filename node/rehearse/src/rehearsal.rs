@@ -15,10 +15,10 @@ use crate::copy::Copy;
 use crate::findings::{Findings, Level, counted};
 use crate::previous::{Previous, Started};
 use crate::progress::Progress;
-use crate::{Arguments, Error, Release};
+use crate::{Arguments, Error, Release, deployed};
 
 /// Limit on the shards that are checked at once. Each has a process of the previous program.
-const THREADS_MAX: usize = 8;
+pub const THREADS_MAX: usize = 8;
 const SKIPPED: [&str; 4] = [
     "whether states and index values stay the same, except for entities with a snapshot",
     "whether timers change, and whether new ones are overdue",
@@ -51,7 +51,9 @@ struct Workspace {
 
 /// Dropping the future stops the work, and removes the copy.
 pub async fn rehearse(arguments: &Arguments, release: &Release, seams: &Seams) -> Result<Outcome, Error> {
-    if let Some(kind) = arguments.removed.iter().find(|kind| release.kinds.get(kind).is_some()) {
+    if let Some(kind) =
+        arguments.removed.iter().find(|kind| release.scripts.is_none() && release.kinds.get(kind).is_some())
+    {
         return Err(Error::NotRemoved(kind.clone()));
     }
     let folder =
@@ -75,13 +77,23 @@ impl Workspace {
         let mut lack = None;
         match Previous::start(arguments, self.folder.path(), seams).await? {
             Started::Running(previous) => self.previous = Some(previous),
-            Started::Lacking(why) => lack = Some(why),
+            // The data has the previous scripts.
+            Started::Lacking(why) => lack = Some(why).filter(|_| release.scripts.is_none()),
         }
         let copy = match arguments.data.is_empty() {
             true => Copy::of_archive(&archive, self.folder.path(), seams).await?,
             false => Copy::of_folders(&arguments.data, self.folder.path(), seams).await?,
         };
-        let checks = Arc::new(Checks::new(arguments, &release.kinds, self.previous.clone(), findings));
+        let (own, shards, removed) = (release.clone(), copy.shards.clone(), arguments.removed.clone());
+        let combine = move || deployed::newest(&shards).map(|stored| deployed::combine(&own, stored, &removed));
+        let combined = match seams.spawner.blocking(combine).await? {
+            Ok(combined) => combined,
+            Err(failure) => {
+                let text = format!("Failed: the cluster would refuse these kinds: {failure}\n");
+                return Ok(Outcome { verdict: Verdict::Failed, text });
+            }
+        };
+        let checks = Arc::new(Checks::new(arguments, &release.kinds, combined, self.previous.clone(), findings));
         self.progress.begin_checks(copy.shards.len());
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
         let shards = stream::iter(copy.shards.clone()).map(|shard| {
@@ -98,6 +110,7 @@ impl Workspace {
 
     fn sum_up(&self, checks: &Checks, gaps: &[String], lack: Option<&str>) -> Outcome {
         let mut text = checks.findings.text(|kind| checks.heading(kind));
+        checks.combined.kinds.notices.iter().for_each(|notice| _ = writeln!(text, "Note: {notice}."));
         if let Some(why) = lack {
             let _ = writeln!(text, "Skipped, because {why}:");
             SKIPPED.iter().for_each(|check| _ = writeln!(text, "  {check}"));

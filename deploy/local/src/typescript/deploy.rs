@@ -2,15 +2,20 @@
 //! settled. Pure functions write the output.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use berth_node::config::Config;
+use berth_node::entity::Registry;
+use berth_node::entity::script::Modules;
+use berth_node::rehearse::{self, Verdict};
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
 use berth_shared::views::deployment_view::{DeploymentView, KindView, MigrationView, Mistake, Upload};
 use clap::Args;
+use tokio::runtime::Runtime;
 
 use super::folder::Sources;
 use crate::admin_port::{Access, Address, Asking, Error, ask, ask_within};
@@ -36,6 +41,8 @@ pub(crate) struct Arguments {
     /// Return when all shards have the code, without waiting for migrations and new indexes.
     #[arg(long)]
     no_wait: bool,
+    #[command(flatten)]
+    rehearsal: Rehearsal,
     /// The admin port of a gateway. Its credential needs the role admin.
     #[arg(long = "url", alias = "address", value_name = "URL", default_value = "http://127.0.0.1:8090")]
     address: Address,
@@ -43,17 +50,38 @@ pub(crate) struct Arguments {
     access: Access,
 }
 
+#[derive(Clone, Debug, Args)]
+struct Rehearsal {
+    /// First rehearse the deployment on this archive of the cluster, and deploy only if that passes. The exit codes of a failure
+    /// are those of `rehearse`, which has further options.
+    #[arg(long, value_name = "ARCHIVE")]
+    rehearse: Option<String>,
+    /// New access for end users that is intended, by the name in the rehearsal's report. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "rehearse")]
+    accept: Vec<String>,
+    /// File with the secret that the archive is encrypted with.
+    #[arg(long, value_name = "FILE", requires = "rehearse")]
+    key_file: Option<PathBuf>,
+    /// File with an earlier secret, for objects from before the key was changed. May be repeated.
+    #[arg(long, value_name = "FILE", requires = "rehearse")]
+    old_key_file: Vec<PathBuf>,
+    /// Accept unencrypted objects, which were written before a key was set.
+    #[arg(long, requires = "rehearse")]
+    read_unencrypted: bool,
+}
+
 /// The latest report of each migration, by kind and shard. The view leaves out those that have ended well.
 #[derive(Default)]
 struct Migrations(BTreeMap<String, BTreeMap<ShardId, MigrationView>>);
 
-pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let Arguments { folder, remove, address, access, .. } = arguments;
-    let seams = Seams::system();
-    let refuse = |sources: &Sources, mistake: &Mistake| {
-        eprintln!("{}\nNothing was deployed.", sources.show(folder, mistake));
-        Ok(ExitCode::FAILURE)
-    };
+/// Only a rehearsal needs the program's `kinds`.
+pub(crate) fn run(
+    arguments: &Arguments,
+    kinds: impl FnOnce() -> anyhow::Result<Registry>,
+    runtime: &Runtime,
+) -> anyhow::Result<ExitCode> {
+    let Arguments { folder, remove, rehearsal, .. } = arguments;
+    let refuse = |sources: &Sources, mistake: &Mistake| Ok(refuse(folder, sources, mistake));
     let sources = match Sources::read(folder) {
         Ok(sources) => sources.without_tests(),
         Err(mistake) => return refuse(&Sources::default(), &mistake),
@@ -63,10 +91,43 @@ pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         Err(mistake) => return refuse(&sources, &mistake),
     };
     ensure!(!modules.is_empty() || !remove.is_empty(), "{} has no .ts or .js files besides tests", folder.display());
+    if let Some(options) = rehearsal.options(remove) {
+        let program = kinds().map(|kinds| (kinds, Config::default()));
+        let verdict = berth_node::run_rehearsal(&options, program, Some(modules.clone()));
+        if verdict != Verdict::Passed {
+            eprintln!("Nothing was deployed.");
+            return Ok(verdict.into());
+        }
+    }
+    runtime.block_on(async {
+        tokio::select! {
+            biased;
+            error = rehearse::interrupted(), if rehearsal.rehearse.is_some() => bail!("{error}; the deployment may have taken effect"),
+            ended = upload(arguments, &sources, modules) => ended,
+        }
+    })
+}
+
+fn refuse(folder: &Path, sources: &Sources, mistake: &Mistake) -> ExitCode {
+    eprintln!("{}\nNothing was deployed.", sources.show(folder, mistake));
+    ExitCode::FAILURE
+}
+
+impl Rehearsal {
+    /// The options of `rehearse`; `None` if none is wanted.
+    fn options(&self, removed: &[String]) -> Option<rehearse::Arguments> {
+        let Self { rehearse, accept, key_file, old_key_file, read_unencrypted } = self.clone();
+        let archive = rehearse::Archive { from: Some(rehearse?), at: None, key_file, old_key_file, read_unencrypted };
+        Some(rehearse::Arguments { archive, accept, removed: removed.to_vec(), ..rehearse::Arguments::default() })
+    }
+}
+
+async fn upload(arguments: &Arguments, sources: &Sources, modules: Modules) -> anyhow::Result<ExitCode> {
+    let (Arguments { folder, remove, address, access, .. }, seams) = (arguments, Seams::system());
     let body = serde_json::to_vec(&Upload { modules, remove: remove.clone() })?;
     let put = async |asking: &mut Asking<'_>| asking.put(PATH, body).await;
     let view: DeploymentView = match ask_within(UPLOAD_MAX, &seams, address, access, HINT, put).await {
-        Err(Error::Mistake(mistake)) => return refuse(&sources, &mistake),
+        Err(Error::Mistake(mistake)) => return Ok(refuse(folder, sources, &mistake)),
         Err(Error::Refused { address, status, .. }) => bail!(
             "{address} answers {PATH} with {status}: is it the admin port of a gateway of this release? By default, that is 8090"
         ),

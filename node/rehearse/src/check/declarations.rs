@@ -8,7 +8,7 @@ use crate::outline::{Outline, names};
 impl Plan {
     pub(super) fn compare_declarations(&mut self, arguments: &Arguments, findings: &Findings) {
         let (kind, nothing) = (self.kind.name(), Outline::default());
-        for text in self.before.iter().flat_map(|before| notes(before, &self.outline)) {
+        for text in self.before.iter().flat_map(|before| notes(before, &self.outline, self.kind.script().is_some())) {
             findings.add_to_kind(kind, Finding::new(Level::Note, Check::Declaration, text));
         }
         for exposure in exposure::between(self.before.as_ref().unwrap_or(&nothing), &self.outline) {
@@ -30,13 +30,14 @@ pub(super) fn access_finding(text: &str, name: &str, arguments: &Arguments) -> F
     Finding::new(Level::Review, Check::Access, format!("{text}; if that is intended, pass --accept {name}"))
 }
 
-fn notes(before: &Outline, after: &Outline) -> Vec<String> {
+fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     let only_in = |one: &Outline, other: &Outline, part: &str| -> Vec<String> {
         let all = names(&one.description[part]);
         all.filter(|name| other.description[part].get(name).is_none()).map(str::to_owned).collect()
     };
     let mut notes = Vec::new();
-    for name in only_in(after, before, "events") {
+    // Replicas need no script to apply its events.
+    for name in only_in(after, before, "events").into_iter().filter(|_| !is_script) {
         notes.push(format!(
             "the previous release cannot read the new event {name:?}; deploy twice, and write it only the second time"
         ));

@@ -1,6 +1,7 @@
 //! Reads the histories of one kind in batches, and has both releases fold them.
 
 use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::script;
 use berth_node_storage::record::SUMMARY;
 use berth_node_storage::store::{ShardView, Snapshot, Span, StoredEvent};
 use berth_shared::ids::Version;
@@ -10,6 +11,7 @@ use super::exposure::{self, Subject};
 use super::states::{Before, Entity, FromSnapshot};
 use super::{PAGE_BYTES, PAGE_ROWS, Plan, Walk};
 use crate::Error;
+use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
 use crate::previous::protocol::{self, Event, History, Request};
 
@@ -60,6 +62,10 @@ impl Walk<'_> {
             for key in keys {
                 let is_deleted = view.version(&key)?.is_some_and(|(_, is_deleted)| is_deleted);
                 match plan {
+                    Some(plan) if checks.is_deploying() && plan.replaced.is_none() => {
+                        let text = "the deployment would be refused, because a kind in Rust has written these entities; rename yours";
+                        checks.findings.add(&key, Finding::new(Level::Error, Check::Kind, text));
+                    }
                     Some(plan) => self.read(plan, &view, (&key, is_deleted), &mut batch)?,
                     None if is_deleted => {}
                     None => checks.add_orphan(&key),
@@ -98,7 +104,7 @@ impl Walk<'_> {
         let parts = std::mem::take(&mut batch.parts);
         batch.bytes = 0;
         self.progress.add(0, parts.iter().map(|part| part.events.len() as u64).sum())?;
-        let mut previous = self.previous.as_mut().filter(|_| plan.before.is_some());
+        let mut previous = self.previous.as_mut().filter(|_| plan.before.is_some() && plan.kind.script().is_none());
         if let Some(previous) = &mut previous {
             let histories = parts.iter().map(Part::history).collect();
             previous.send(&Request { kind: plan.kind.name().into(), histories, commands: Vec::new() })?;
@@ -137,7 +143,7 @@ impl super::Checks {
             let Subject::Event(event_type, path) = &exposure.subject else { continue };
             let events = part.events.iter().filter(|event| event.event_type == *event_type);
             let mut shown = events.take_while(|_| !reported.contains(&place)).filter_map(|event| {
-                let data = serde_json::from_slice(&event.data).ok()?;
+                let data = serde_json::from_slice(script::shown_slice(&event.data)).ok()?;
                 exposure::value_at(&data, path).map(|value| (event.version, exposure::quoted(path, value)))
             });
             if let Some((version, values)) = shown.next() {
@@ -165,9 +171,10 @@ impl Part {
 impl Folding {
     fn begin(kind: &dyn Kind, first: &Part) -> Self {
         let begins = first.events.first().map_or(0, |event| event.version);
-        // Nodes ignore all other snapshots.
-        let is_used =
-            |snapshot: &&Snapshot| snapshot.state_version == kind.state_version() && snapshot.version >= begins;
+        // Nodes ignore all other snapshots. That of a script has exactly the bytes that its deltas lead to.
+        let is_used = |snapshot: &&Snapshot| {
+            kind.script().is_none() && snapshot.state_version == kind.state_version() && snapshot.version >= begins
+        };
         let from_snapshot =
             first.snapshot.as_ref().filter(is_used).map(|snapshot| match kind.state_from_json(&snapshot.state) {
                 Ok(state) => (snapshot.version, FromSnapshot::Folded(Ok(state))),

@@ -61,7 +61,9 @@ impl Walk<'_> {
     fn decode(&mut self, Expected { what, key, command, body }: Expected<'_>) -> Result<(), Error> {
         self.progress.add(0, 0)?;
         let checks = self.checks;
-        let Some(key) = key.filter(|key| checks.arguments.includes(key)) else { return Ok(()) };
+        let Some(key) = key.filter(|key| checks.arguments.includes(key) && checks.includes_kind(key.kind())) else {
+            return Ok(());
+        };
         let (mut level, mut pointer) = (Level::Error, None);
         let (cause, values) = match checks.plans.get(key.kind()) {
             None => {
@@ -72,6 +74,9 @@ impl Walk<'_> {
             }
             Some(plan) => {
                 let Err(error) = plan.kind.decode(command, body.as_bytes()) else { return Ok(()) };
+                if plan.kind.script().is_some_and(|script| script.definition().is_removed) {
+                    level = Level::Note;
+                }
                 pointer = place_of(plan, command, &error);
                 (cause_of(&error, pointer.as_deref()), format!("{error}; the body is {body}"))
             }
@@ -84,6 +89,10 @@ impl Walk<'_> {
 
     /// True unless the previous release is known to park it too.
     fn was_decoded(&mut self, kind: &str, command: &str, body: &str) -> Result<bool, Error> {
+        if let Some(plan) = self.checks.plans.get(kind).filter(|plan| plan.kind.script().is_some()) {
+            let running = if self.checks.is_deploying() { plan.replaced.as_ref() } else { Some(&plan.kind) };
+            return Ok(running.is_some_and(|kind| kind.decode(command, body.as_bytes()).is_ok()));
+        }
         let Some(previous) = &mut self.previous else { return Ok(true) };
         let commands = vec![Command { name: command.into(), body: protocol::raw(body.as_bytes()) }];
         previous.send(&Request { kind: kind.into(), histories: Vec::new(), commands })?;

@@ -4,6 +4,7 @@ mod declarations;
 pub(crate) mod exposure;
 mod histories;
 mod messages;
+mod scripts;
 mod states;
 mod timers;
 
@@ -17,6 +18,7 @@ use berth_shared::key::EntityKey;
 use bytes::Bytes;
 
 use crate::copy::CopiedShard;
+use crate::deployed::Combined;
 use crate::findings::{Check, Finding, Findings, Level};
 use crate::outline::{Outline, is_system_kind};
 use crate::previous::{Connection, Previous};
@@ -35,6 +37,7 @@ pub(crate) struct Checks {
     arguments: Arguments,
     plans: BTreeMap<String, Plan>,
     previous: Option<Arc<Previous>>,
+    pub(crate) combined: Combined,
     pub(crate) findings: Findings,
 }
 
@@ -45,6 +48,8 @@ struct Plan {
     outline: Outline,
     /// `None` if there is no previous program, or it lacks the kind.
     before: Option<Outline>,
+    /// The script that a rehearsed deployment replaces.
+    replaced: Option<Arc<dyn Kind>>,
     /// Each with its finding, for which entities are the examples.
     exposures: Vec<(Exposure, Finding)>,
 }
@@ -59,36 +64,53 @@ struct Walk<'a> {
 }
 
 impl Checks {
-    /// Also compares the declarations of the two releases.
+    /// Also compares the declarations of the two releases. `own` are the program's kinds.
     pub(crate) fn new(
         arguments: &Arguments,
-        kinds: &Registry,
+        own: &Registry,
+        combined: Combined,
         previous: Option<Arc<Previous>>,
         findings: Findings,
     ) -> Self {
-        let mut plans = BTreeMap::new();
-        for kind in kinds.iter() {
-            let (name, outline) = (kind.name(), Outline::of(&**kind, kinds));
-            let compared = previous.as_ref().filter(|_| !is_system_kind(name));
-            let before = compared.and_then(|previous| previous.outline(name)).cloned();
-            let mut plan = Plan { kind: kind.clone(), outline, before, exposures: Vec::new() };
-            if arguments.includes_kind(name) {
-                findings.count(name, 0);
-                if compared.is_some() {
-                    plan.compare_declarations(arguments, &findings);
-                }
+        let mut checks = Self { arguments: arguments.clone(), plans: BTreeMap::new(), previous, combined, findings };
+        let kinds = checks.combined.kinds.registry.clone();
+        for kind in kinds.iter().filter(|kind| arguments.includes_kind(kind.name())) {
+            let (name, is_script) = (kind.name(), kind.script().is_some());
+            if checks.is_deploying() && !is_script {
+                continue;
             }
-            plans.insert(name.to_owned(), plan);
+            let replaced = checks.combined.replaced.as_ref();
+            let replaced =
+                replaced.and_then(|kinds| Some((kinds.get(name).filter(|kind| kind.script().is_some())?, kinds)));
+            let before = match is_script {
+                true => replaced.map(|(kind, kinds)| Outline::of(&**kind, kinds)),
+                false => checks
+                    .previous
+                    .as_ref()
+                    .filter(|_| !is_system_kind(name))
+                    .and_then(|previous| previous.outline(name))
+                    .cloned(),
+            };
+            let (outline, replaced) = (Outline::of(&**kind, &kinds), replaced.map(|(kind, _)| kind.clone()));
+            let mut plan = Plan { kind: kind.clone(), outline, before, replaced, exposures: Vec::new() };
+            checks.findings.count(name, 0);
+            if checks.compares(&plan) {
+                plan.compare_declarations(arguments, &checks.findings);
+            }
+            if is_script && own.get(name).is_some() && !own.is_example(name) {
+                let text = "the program's kind would not be served, because a deployed kind has its name; rename it";
+                checks.findings.add_to_kind(name, Finding::new(Level::Error, Check::Kind, text));
+            }
+            checks.plans.insert(name.to_owned(), plan);
         }
-        Self { arguments: arguments.clone(), plans, previous, findings }
+        checks
     }
 
     pub(crate) fn shard(&self, shard: &CopiedShard, progress: &Progress) -> Result<(), Error> {
         let previous = self.previous.as_deref().map(Previous::connect).transpose()?;
         let timers = Timers::new(shard, &self.findings)?;
         let mut walk = Walk { checks: self, shard, progress, previous, timers };
-        for kind in shard.store.shard_view(shard.id)?.kinds()?.iter().filter(|kind| self.arguments.includes_kind(kind))
-        {
+        for kind in shard.store.shard_view(shard.id)?.kinds()?.iter().filter(|kind| self.includes_kind(kind)) {
             walk.kind(kind)?;
         }
         walk.timers.finish()?;
@@ -110,16 +132,33 @@ impl Checks {
 
     /// The end of a kind's first line in the summary.
     pub(crate) fn heading(&self, kind: &str) -> Option<String> {
-        let Some(Plan { outline, before, .. }) = self.plans.get(kind) else {
+        let Some(plan @ Plan { outline, before, .. }) = self.plans.get(kind) else {
             return (!is_system_kind(kind)).then(|| ", not in this release".to_owned());
         };
         let compared = match before {
             Some(before) if before.state_version == outline.state_version => " as before".to_owned(),
             Some(before) => format!(" instead of {}", before.state_version),
-            None if self.previous.is_some() => ", new in this release".to_owned(),
+            None if self.compares(plan) => ", new in this release".to_owned(),
             None => String::new(),
         };
         (!is_system_kind(kind)).then(|| format!(", state version {}{compared}", outline.state_version))
+    }
+
+    fn is_deploying(&self) -> bool {
+        self.combined.replaced.is_some()
+    }
+
+    /// A deployment changes no kind in Rust, and the program that deploys may not even have them.
+    fn includes_kind(&self, kind: &str) -> bool {
+        self.arguments.includes_kind(kind) && (!self.is_deploying() || self.plans.contains_key(kind))
+    }
+
+    /// True if it is known what the previous release has in place of this kind.
+    fn compares(&self, plan: &Plan) -> bool {
+        match plan.kind.script() {
+            Some(_) => self.is_deploying(),
+            None => self.previous.is_some() && !is_system_kind(plan.kind.name()),
+        }
     }
 
     /// Reports an existing entity of a kind that this release lacks.

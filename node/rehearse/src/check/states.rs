@@ -37,7 +37,16 @@ pub(super) enum Before {
 
 impl Walk<'_> {
     pub(super) fn judge(&mut self, plan: &Plan, entity: Entity<'_>) -> Result<(), Error> {
-        let (Entity { key, is_deleted, state, from_snapshot, before }, checks) = (entity, self.checks);
+        let (Entity { key, is_deleted, mut state, from_snapshot, mut before }, checks) = (entity, self.checks);
+        let mut is_migrated = false;
+        if let (Some(script), Ok(stored)) = (plan.kind.script(), &state) {
+            // Without a new deployment, the same scripts get the same states.
+            if is_deleted || !checks.is_deploying() {
+                return Ok(());
+            }
+            (before, is_migrated) = (self.before_deployment(plan, key, stored)?, script.is_outdated(stored));
+            state = self.migrated(script, key, stored.clone())?;
+        }
         let now = match state.and_then(|state| folding::finish(&*plan.kind, &state, is_deleted)) {
             Ok(now) => now,
             Err(fault) => {
@@ -59,10 +68,13 @@ impl Walk<'_> {
             .into_iter()
             .for_each(|from_snapshot| checks.compare_with_snapshot(plan, key, &now, from_snapshot));
         if let Some((old, outline)) = before.zip(plan.before.as_ref()).filter(|(old, _)| old.state != now.state) {
-            checks.compare_with_previous(plan, outline, key, [&parse(old), &parse(&now)]);
+            let is_same_version = outline.state_version == plan.outline.state_version && !is_migrated;
+            checks.compare_with_previous((plan, outline, is_same_version), key, [&parse(old), &parse(&now)]);
         }
         checks.find_exposed_state(plan, key, &now);
-        self.timers.check(&*plan.kind, key, now.due_micros, before.map(|old| old.due_micros))
+        let is_renewed =
+            if plan.kind.script().is_some() { is_migrated } else { self.timers.is_renewed(&*plan.kind, key) };
+        self.timers.check((&*plan.kind, is_renewed), key, now.due_micros, before.map(|old| old.due_micros))
     }
 }
 
@@ -99,8 +111,12 @@ impl Checks {
         }
     }
 
-    fn compare_with_previous(&self, plan: &Plan, before: &Outline, key: &EntityKey, [old, new]: [&Value; 2]) {
-        let is_same_version = before.state_version == plan.outline.state_version;
+    fn compare_with_previous(
+        &self,
+        (plan, before, is_same_version): (&Plan, &Outline, bool),
+        key: &EntityKey,
+        [old, new]: [&Value; 2],
+    ) {
         let sides = (Side::new(old, before.state_schema()), Side::new(new, plan.outline.state_schema()));
         for ((change, pointer), values) in difference::between(&sides.0, &sides.1) {
             let place = named(&pointer);

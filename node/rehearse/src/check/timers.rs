@@ -1,7 +1,8 @@
 //! Compares the times that `due` names with the timers that a shard has stored.
 //!
 //! Nodes set a timer at an entity's event, and for all entities when the kind's state version differs from the shard's
-//! [`TimerMark`](agenda::TimerMark). A timer that is too early corrects itself. One that is missing or too late does not.
+//! [`TimerMark`](agenda::TimerMark). A script's entity gets it with its migration.
+//! A timer that is too early corrects itself. One that is missing or too late does not.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -39,6 +40,7 @@ struct Wanted {
     micros: u64,
     /// The previous release's time, if that release is known.
     before: Before,
+    is_script: bool,
 }
 
 /// `Some(None)` if the previous release names no time.
@@ -55,9 +57,15 @@ impl<'a> Timers<'a> {
         Ok(Self { shard, findings, marks, now_micros, unchecked: Vec::new(), suspects: BTreeMap::new() })
     }
 
+    /// True if nodes would set the timer of this entity of a Rust kind anew.
+    pub(super) fn is_renewed(&self, kind: &dyn Kind, key: &EntityKey) -> bool {
+        let mark = self.marks.timer_mark(kind.name());
+        mark.state_version != kind.state_version() || mark.after.as_deref().is_some_and(|after| key.id() > after)
+    }
+
     pub(super) fn check(
         &mut self,
-        kind: &dyn Kind,
+        (kind, is_renewed): (&dyn Kind, bool),
         key: &EntityKey,
         due: Option<u64>,
         before: Before,
@@ -69,10 +77,7 @@ impl<'a> Timers<'a> {
             }
             return Ok(());
         };
-        let mark = self.marks.timer_mark(kind.name());
-        let is_renewed =
-            mark.state_version != kind.state_version() || mark.after.as_deref().is_some_and(|after| key.id() > after);
-        let wanted = Wanted { micros, before };
+        let wanted = Wanted { micros, before, is_script: kind.script().is_some() };
         if is_renewed && micros <= self.now_micros && before != Some(due) {
             self.note(key, "the timer is overdue, and runs at once", due, before);
         } else if is_renewed {
@@ -119,15 +124,16 @@ impl<'a> Timers<'a> {
             }
             Ok(())
         })?;
-        for (key, Wanted { micros, before }) in suspects {
-            let text = "the timer would be missed, because none is stored for that time; raise STATE_VERSION";
+        for (key, Wanted { micros, before, is_script }) in suspects {
+            let version = if is_script { "stateVersion" } else { "STATE_VERSION" };
+            let text = format!("the timer would be missed, because none is stored for that time; raise {version}");
             let finding = Finding::new(Level::Error, Check::Timer, text).with_values(times(Some(micros), before));
             self.findings.add(&key, finding.unless_old(before == Some(Some(micros))));
         }
         Ok(())
     }
 
-    fn note_change(&self, key: &EntityKey, Wanted { micros, before }: Wanted) {
+    fn note_change(&self, key: &EntityKey, Wanted { micros, before, .. }: Wanted) {
         match before {
             Some(None) => self.note(key, "a timer is set", Some(micros), before),
             Some(Some(old)) if old != micros => self.note(key, "the timer moves", Some(micros), before),

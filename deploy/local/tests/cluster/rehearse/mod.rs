@@ -3,6 +3,7 @@
 
 mod command;
 mod kinds;
+mod scripts;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -106,7 +107,7 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Each of `lines` has the parts of one line of the output. There is no other error, and nothing else to review.
 async fn expect(arguments: &Arguments, kinds: Registry, verdict: Verdict, lines: &[&[&str]]) -> String {
-    let release = Release { kinds, archive: Archive::default() };
+    let release = Release { kinds, ..Release::default() };
     let Outcome { verdict: found, text } = rehearse(arguments, &release, &Seams::simulated(1)).await.unwrap();
     let is = |line: &str, parts: &[&str]| parts.iter().all(|part| line.contains(part));
     assert_eq!(found, verdict, "{text}");

@@ -1,0 +1,113 @@
+//! `rehearse --kinds` and `deploy --rehearse`, on the archive of a running cluster.
+
+use std::fs;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::SECRET;
+use crate::program::{Local, berth, eventually};
+
+const KIND: &str = r#"
+import { allow, kind, t } from "berth";
+export default kind({
+  name: "cart",
+  state: t.object({ cents: t.integer(), note: t.string() }),
+  initial: { cents: 0, note: "" },
+  access: [allow.read("id")],
+  shownState: ["cents"],
+  commands: { add: t.object({ cents: t.integer() }), remind: t.object({}) },
+  events: { added: t.object({ cents: t.integer() }) },
+  decide: {
+    add: (_, data, { id, now }) => ({
+      events: [{ type: "added", data }],
+      messages: [{ kind: "cart", id, command: "remind", at: now + 86_400_000 }],
+    }),
+    remind: () => ({}),
+  },
+  evolve: { added: (cart, { cents }) => ({ cents: cart.cents + cents, note: `${cents}` }) },
+  /* more */
+});
+"#;
+const MORE: &str = "/* more */";
+const DUE: &str = r#"due: () => ({ at: 7_000_000_000_000, command: "remind" }),"#;
+
+struct Project(TempDir);
+
+impl Project {
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    /// Runs a command on the kind with these replacements, and returns its exit code and output.
+    async fn run(&self, changes: &[(&str, &str)], arguments: &[&str]) -> (i32, String) {
+        let source = changes.iter().fold(KIND.to_owned(), |source, (from, to)| source.replace(from, to));
+        fs::create_dir_all(self.path("kinds")).unwrap();
+        fs::write(self.path("kinds/cart.ts"), source).unwrap();
+        let mut process = berth(arguments, &[]);
+        (process.ended().await.code().unwrap(), process.output() + &process.errors())
+    }
+
+    async fn expect(&self, changes: &[(&str, &str)], arguments: &[&str], code: i32, parts: &[&str]) {
+        let (found, text) = self.run(changes, arguments).await;
+        assert!(found == code && parts.iter().all(|part| text.contains(part)), "{changes:?}: {found}\n{text}");
+        assert!(!text.contains(SECRET) && !text.contains("Skipped"), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_deployment_that_passes_is_deployed() {
+    let project = Project(tempfile::tempdir().unwrap());
+    let [kinds, archive, config] = ["kinds", "archive", "berth.toml"].map(|name| project.path(name));
+    fs::write(&config, format!("[node.scripts]\nenabled = true\n[node.archive]\nurl = '{archive}'\ninterval = '1s'\n"))
+        .unwrap();
+    let local = Local::start(&["--ephemeral", "--nodes", "1", "--config", &config]).await;
+    let (deploy, rehearse) =
+        (["deploy", &kinds, "--url", &local.greeting.admin], ["rehearse", "--from", &archive, "--kinds", &kinds]);
+    local.client().entity("counter", "a").execute("add", ()).await.unwrap();
+    project.expect(&[], &deploy, 0, &["Deployment 1"]).await;
+    local.client().entity("cart", "ann").execute("add", json!({ "cents": 424_242 })).await.unwrap();
+    let other_body = [("remind: t.object({})", "remind: t.object({ why: t.string() })")];
+    eventually(async || match project.run(&other_body, &rehearse).await {
+        (1, text) if text.contains(r#"the message "remind" would be parked"#) => Ok(()),
+        (_, text) => Err(text),
+    })
+    .await;
+
+    project.expect(&[], &rehearse, 0, &["cart: 1 entity, state version 0 as before", "0 notes, in 1 entity"]).await;
+    let (code, text) = project.run(&[], &rehearse[..3]).await;
+    assert!(code == 0 && text.contains("cart: 1 entity") && text.contains("counter: 1 entity"), "{text}");
+    let throws = "stateVersion: 1, migrate: (old) => { throw new Error(old.note); },";
+    let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
+    for (changes, code, parts) in [
+        (&[(MORE, DUE)][..], 1, &["timer would be missed", "raise stateVersion (cart/ann)"][..]),
+        (&[(MORE, throws)], 1, &["throws an exception, at cart.ts:19:", "cart/ann"]),
+        (
+            &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, cents: old.note }),")],
+            1,
+            &["does not fit its schema"],
+        ),
+        (&[(MORE, &replays), ("+ cents", "- cents")], 0, &["the state changes at /cents (cart/ann)", "a timer is set"]),
+        (&[("note: t.string()", "note: t.string({ maxLength: 1 })")], 1, &["would refuse", "cart.ts:"]),
+        (&[(r#"name: "cart""#, r#"name: "counter""#)], 1, &["would refuse", "--remove cart"]),
+    ] {
+        project.expect(changes, &rehearse, code, parts).await;
+    }
+    let renamed = [(r#"name: "cart""#, r#"name: "counter""#)];
+    project
+        .expect(
+            &renamed,
+            &[&rehearse[..], &["--removed", "cart"]].concat(),
+            1,
+            &["a kind in Rust has written", "counter/a"],
+        )
+        .await;
+
+    let (shown, deploy) =
+        ([(r#"["cents"]"#, r#"["cents", "note"]"#)], [&deploy[..], &["--rehearse", &archive]].concat());
+    project.expect(&shown, &deploy, 1, &["--accept cart/state/note (cart/ann)", "Nothing was deployed."]).await;
+    project
+        .expect(&shown, &[&deploy[..], &["--accept", "cart/state/note"]].concat(), 0, &["Passed", "Deployment 2"])
+        .await;
+    local.kill();
+}

@@ -1,0 +1,66 @@
+//! Takes the stored state of a script's entity through a new deployment: its `migrate`, its schema and its `due`. No script folds
+//! stored events, so only a migration changes a state.
+
+use berth_node_entity::erased::{self, Kind, State};
+use berth_node_entity::script::{Migrate, ScriptKind};
+use berth_node_storage::record::{EventBody, SUMMARY};
+use berth_shared::key::EntityKey;
+
+use super::states::Before;
+use super::{Plan, Walk};
+use crate::Error;
+use crate::folding::{self, Fault, Folded};
+
+/// Limits on the events of one call of a script, as on nodes.
+const SLICE_EVENTS: usize = 32;
+const SLICE_BYTES: usize = 256 * 1024;
+
+impl Walk<'_> {
+    /// The state that the new deployment would work with.
+    pub(super) fn migrated(
+        &self,
+        script: &ScriptKind,
+        key: &EntityKey,
+        stored: State,
+    ) -> Result<Result<State, Fault>, Error> {
+        self.progress.add(0, 0)?;
+        let state = match script.definition().migrate {
+            _ if script.definition().is_removed => Ok(stored),
+            _ if !script.is_outdated(&stored) => script.check_state(&stored).map(|()| stored),
+            Migrate::Replay => return self.replayed(script, key),
+            Migrate::Function | Migrate::None => script.migrate(&stored).map(|accepted| accepted.state),
+        };
+        Ok(state.map_err(Fault::from))
+    }
+
+    /// What the running deployment makes of the stored state.
+    pub(super) fn before_deployment(&self, plan: &Plan, key: &EntityKey, stored: &State) -> Result<Before, Error> {
+        let Some(script) = plan.replaced.as_ref().and_then(|kind| kind.script()) else { return Ok(Before::Unknown) };
+        let state = self.migrated(script, key, stored.clone())?;
+        let folded: Result<Folded, Fault> = state.and_then(|state| folding::finish(script, &state, false));
+        Ok(folded.map_or(Before::Failed, Before::Folded))
+    }
+
+    fn replayed(&self, script: &ScriptKind, key: &EntityKey) -> Result<Result<State, Fault>, Error> {
+        let (mut state, mut next) = (script.initial(), Some(0));
+        while let Some(after) = next
+            && let Some(page) = self.shard.store.events(self.shard.id, key, after, SLICE_EVENTS, SLICE_BYTES)?
+        {
+            self.progress.add(0, 0)?;
+            if page.events.iter().any(|event| event.event_type == SUMMARY) {
+                let message = "a retention has removed some of its events".to_owned();
+                return Ok(Err(erased::Error::StateUnreadable { kind: script.name(), message }.into()));
+            }
+            let events: Vec<_> = page
+                .events
+                .into_iter()
+                .map(|event| EventBody { event_type: event.event_type, data: event.data })
+                .collect();
+            (state, next) = match script.replay(&state, &events) {
+                Ok(state) => (state, page.next),
+                Err(error) => return Ok(Err(error.into())),
+            };
+        }
+        Ok(Ok(state))
+    }
+}

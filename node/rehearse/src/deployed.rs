@@ -1,0 +1,64 @@
+//! Combines the program's kinds with the scripts in the data, or with a new deployment, as nodes do.
+
+use std::sync::Arc;
+
+use berth_node_entity::Registry;
+use berth_node_entity::script::{Deployment, Failure, Host, Manifest, Modules};
+use berth_node_shard::kinds::{Kinds, Program};
+use berth_node_shard::messaging::agenda::{self, DEPLOYMENT_KEY};
+use berth_node_storage::store::Table;
+use bytes::Bytes;
+
+use crate::copy::CopiedShard;
+use crate::{Error, Release};
+
+/// The scripts that are about to be deployed.
+#[derive(Clone, Debug)]
+pub struct Scripts {
+    pub modules: Modules,
+    pub host: Arc<Host>,
+    /// Runs the deployed scripts. A shared engine would load the two deployments in turn.
+    pub previous_host: Arc<Host>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Combined {
+    /// The kinds that nodes would serve.
+    pub(crate) kinds: Arc<Kinds>,
+    /// Set if a deployment is rehearsed: the kinds that it replaces.
+    pub(crate) replaced: Option<Arc<Registry>>,
+}
+
+/// The row of the highest deployment, which all shards would adopt. Blocks.
+pub(crate) fn newest(shards: &[CopiedShard]) -> Result<Option<Bytes>, Error> {
+    let mut newest = None;
+    for CopiedShard { id, store } in shards {
+        let row = store.rows_at(*id, Table::Agenda, &[Bytes::from_static(DEPLOYMENT_KEY)])?.pop().flatten();
+        newest = newest.into_iter().chain(row).max_by_key(|row: &Bytes| agenda::deployment_id(row));
+    }
+    Ok(newest)
+}
+
+/// Fails if the cluster would refuse the release's scripts. Blocks.
+pub(crate) fn combine(release: &Release, stored: Option<Bytes>, removed: &[String]) -> Result<Combined, Failure> {
+    let with = |host: Option<&Arc<Host>>, row: Option<Bytes>| {
+        let program = Program::without_derived(Arc::new(release.kinds.clone()));
+        let program = program.with_scripts(host.cloned(), release.indexes.clone());
+        row.into_iter().for_each(|row| program.offer(row));
+        program.newest()
+    };
+    let is_deployed = stored.is_some();
+    let running = with(release.scripts.as_ref().map(|scripts| &scripts.previous_host), stored);
+    if is_deployed && running.deployment.is_none() {
+        return Err(Failure::invalid(running.notices.join("; ")));
+    }
+    let Some(Scripts { modules, host, .. }) = &release.scripts else {
+        return Ok(Combined { kinds: running, replaced: None });
+    };
+    let rust = release.kinds.without(|kind| release.kinds.is_example(kind));
+    let previous = running.deployment.as_ref().map(|deployment| &deployment.manifest);
+    let manifest = Manifest::compute(host, modules, &rust, previous, removed)?;
+    let (number, time_micros) = (running.id.number + 1, running.id.time_micros + 1);
+    let row = Deployment { number, time_micros, modules: modules.clone(), manifest }.encode();
+    Ok(Combined { kinds: with(Some(host), Some(row)), replaced: Some(running.registry.clone()) })
+}
