@@ -167,12 +167,12 @@ async fn settings_wait_for_their_kind() {
 async fn deployed_retention_trims_histories() {
     let cluster = start(1, |config| config.store.forced_trim_interval = Some(std::time::Duration::from_secs(2))).await;
     deploy(&cluster, upload(&TALLY.replace("indexes:", "retention: { last: 2 }, indexes:"), 1, 0)).await;
-    for _ in 0..8 {
+    for _ in 0..20 {
         add(&cluster, 1).await;
     }
     let events = async || cluster.get("/v1/entities/tally/0/events").await.json()["events"].as_array().unwrap().len();
-    cluster.until("old events are removed", async || events().await < 8).await;
-    assert_eq!(cluster.get("/v1/entities/tally/0").await.json()["state"]["total"], 8);
+    cluster.until("old events are removed", async || events().await < 20).await;
+    assert_eq!(cluster.get("/v1/entities/tally/0").await.json()["state"]["total"], 20);
 }
 
 #[tokio::test(start_paused = true)]

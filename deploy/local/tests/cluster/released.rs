@@ -2,7 +2,8 @@
 //! per release, named for its commit, with archives of a data directory (`data`) and of the responses (`expected.json`): one
 //! from a cluster that was stopped, one from a cluster that was killed during writes. Its settings files are beside them.
 //! The folder `split` has a cluster that was founded with two shards, took writes between two doublings, and was killed. The one in
-//! `0.2.0` also has an erased entity, and an index whose rows had moved to the ranges of the halves.
+//! `0.2.0` also has an erased entity, and an index whose rows had moved to the ranges of the halves. The folder `scripts` has a
+//! cluster with two deployments of a scripted kind, the second of which migrated its entities.
 #![expect(clippy::disallowed_methods, reason = "the files are the test's own")]
 
 use std::fmt::Write;
@@ -68,13 +69,14 @@ async fn check(gateway: &mut Connection, expected: &Value) {
 }
 
 /// Starts the cluster of `berth --data` in this process.
-async fn start(data: &Path, indexes: &[IndexConfig], seed: u64) -> TestCluster {
+async fn start(data: &Path, indexes: &[IndexConfig], runs_scripts: bool, seed: u64) -> TestCluster {
     let name = |place: usize| format!("node-{}", place + 1);
     let addresses: Vec<String> = (0..NODES).map(|place| format!("{}:7400", name(place))).collect();
     let mut listen = addresses.iter().cloned();
     let nodes = TestCluster::nodes(NODES).seed(seed).configure(|config| {
         (config.listen, config.indexes) = (listen.next().unwrap(), indexes.to_vec());
         (config.cluster.seeds, config.cluster.shards) = (addresses.clone(), None);
+        config.scripts.enabled = runs_scripts;
     });
     let mut cluster = nodes.with_gateway().build();
     for (place, machine) in cluster.machines.iter_mut().enumerate() {
@@ -92,6 +94,7 @@ async fn data_of_earlier_programs_opens_whole() {
         ("2963196/killed.tar.zst", None),
         ("split/killed.tar.zst", Some(8)),
         ("0.2.0/killed.tar.zst", Some(8)),
+        ("scripts/killed.tar.zst", None),
     ];
     for (archive, count) in samples {
         let folder = tempfile::tempdir().unwrap();
@@ -102,8 +105,12 @@ async fn data_of_earlier_programs_opens_whole() {
         let indexes = Vec::from_iter(expected.get("queries").map(|_| index));
         // The second round opens what the first has rewritten.
         for seed in 0..2 {
-            let mut cluster = start(&folder.path().join("data"), &indexes, seed).await;
+            let mut cluster = start(&folder.path().join("data"), &indexes, expected.get("next").is_some(), seed).await;
             check(&mut cluster.gateway().await, &expected).await;
+            if let Some(next) = expected.get("next").filter(|_| seed == 1) {
+                let answer = cluster.ask("POST", next["path"].as_str().unwrap(), &[], "{}").await;
+                assert_eq!(answer.json(), next["body"], "the stored code runs");
+            }
             let counts = cluster.running().flat_map(app::Handle::parts).map(berth_shared::part::Part::count);
             assert!(count.is_none_or(|count| counts.eq([count; 8 * NODES])), "{archive}");
             cluster.shutdown().await;

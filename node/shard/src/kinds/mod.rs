@@ -71,7 +71,9 @@ impl Shard {
     /// The passes that run or have left entities behind, by kind.
     pub fn migrations(&self) -> Vec<(String, MigrationMark)> {
         let (kinds, machine) = (self.kinds(), self.machine());
-        let marks = kinds.migrated().map(|(kind, version)| (kind.to_owned(), machine.agenda.migration(kind, version)));
+        let marks = kinds
+            .migrated()
+            .map(|(kind, version)| (kind.to_owned(), machine.agenda.migration(kind, version).under(kinds.id.number)));
         marks.filter(|(_, mark)| mark.after.is_some() || mark.failed > 0).collect()
     }
 

@@ -51,6 +51,18 @@ impl MigrationMark {
         Self { state_version, after: Some(String::new()), ..Self::default() }
     }
 
+    /// The mark from which the pass goes on under this deployment. It starts over if earlier code has left entities behind.
+    #[must_use]
+    pub fn under(self, deployment: u64) -> Self {
+        match self.after.as_deref() {
+            Some("") => Self { begun_by: deployment, ..self },
+            None if self.failed > 0 && self.begun_by != deployment => {
+                Self { begun_by: deployment, is_repeated: true, ..Self::first(self.state_version) }
+            }
+            _ => self,
+        }
+    }
+
     /// True while some entities have not been visited at all.
     pub fn blocks_queries(&self) -> bool {
         self.after.is_some() && !self.is_repeated

@@ -1,5 +1,5 @@
 //! Writes the highest deployment that the node knows to its shard, and does the work that a deployment causes: its `start` entities, parked messages that the new code may handle, and the
-//! passes that migrate all entities of a kind. Each step of a pass commits a [`MigrationMark`], from which the next owner continues.
+//! passes that migrate all entities of a kind. Each step of a pass commits a [mark](crate::messaging::agenda::MigrationMark), from which the next owner continues.
 //!
 //! The executor migrates an entity at most once, so a step can be repeated.
 
@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 
 use super::{OutboxRelay, PAUSE_MAX, PAUSE_MIN};
 use crate::kinds::Kinds;
-use crate::messaging::agenda::MigrationMark;
 
 /// Entities per step.
 const ENTITIES_AT_ONCE: usize = 128;
@@ -59,13 +58,8 @@ impl OutboxRelay {
 
     async fn migrate_kind(&self, kind: &str, state_version: u32, deployment: u64) {
         let mut mark = self.shard.machine().agenda.migration(kind, state_version);
-        if mark.after.as_deref() == Some("") {
-            mark.begun_by = deployment;
-        }
         loop {
-            if mark.after.is_none() && mark.failed > 0 && mark.begun_by != deployment {
-                mark = MigrationMark { begun_by: deployment, is_repeated: true, ..MigrationMark::first(state_version) };
-            }
+            mark = mark.under(deployment);
             let Some(after) = mark.after.clone() else { return };
             let began = self.seams().clock.now();
             let (keys, more_after) = match self.shard.list_after(kind, after, ENTITIES_AT_ONCE).await {
