@@ -63,12 +63,13 @@ impl Settings {
         if !has(&document, "node.feed.kinds") {
             node.feed.kinds = vec!["*".to_owned()];
         }
-        if !has(&document, "node.indexes") && arguments.kinds.is_none() {
-            node.indexes = indexes;
-        }
         if arguments.kinds.is_some() {
             node.scripts.enabled = true;
             node.scripts.development |= !has(&document, "node.scripts.development");
+        }
+        // The example kinds give way to deployments, and their indexes would wait for them.
+        if !has(&document, "node.indexes") && !node.scripts.enabled {
+            node.indexes = indexes;
         }
         settings.with_options(arguments)
     }
@@ -178,6 +179,7 @@ mod tests {
             |text| parse(text, &[]).map(|Settings { node, .. }| (node.feed.kinds, node.indexes.len())).unwrap();
         let (all, examples) = (vec!["*".to_owned()], example_indexes().len());
         assert_eq!(derived("node.feed.keep = '2h'"), (all.clone(), examples));
+        assert_eq!(derived("node.scripts.enabled = true"), (all.clone(), 0));
         assert_eq!(derived("[[node.indexes]]\nkind = 'counter'\non = ['value']"), (all, 1));
         assert_eq!(derived("node.feed.kinds = []\nnode.indexes = []"), (Vec::new(), 0));
     }

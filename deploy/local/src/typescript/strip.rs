@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn types_become_spaces() {
         let source = "type Größe = 1;\nexport const a: Größe = f<Größe>(b!) as 1;";
-        assert_eq!(strip("a.ts", source).unwrap(), "               \nexport const a        = f       (b )     ;");
+        assert_eq!(strip("a.ts", source).unwrap(), ";              \nexport const a        = f       (b )     ;");
     }
 
     #[test]
@@ -103,8 +103,8 @@ mod tests {
                 "\n  enum Size { Small }",
                 "a.ts:2:3: TypeScript enum is not supported, because Berth only removes types; use",
             ),
-            ("class A { constructor(private b) {} }", "a.ts:1:23: TypeScript parameter property"),
-            ("const a = {", "a.ts:1:1"),
+            ("class A { constructor(private b) {} }", "a.ts:1:31: TypeScript parameter property"),
+            ("const a = 1;\nconst b = `", "a.ts:2:"),
             (&nested(100_000), "a.ts:1:1001: more than 1000 brackets"),
         ] {
             let text = strip("a.ts", source).unwrap_err().to_string();

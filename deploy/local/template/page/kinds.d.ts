@@ -2,5 +2,42 @@
 
 /** The kinds of the cluster, for `connect<Kinds>()`. */
 export interface Kinds {
-  seat: { state: {status: string, guest: string|null}; reply: unknown; commands: { buy: {guest: string}, hold: {guest: string} }; events: {} };
+  seat: {
+    state: SeatState;
+    reply: SeatReply;
+    commands: {
+      buy: SeatBuyCommand;
+      hold: SeatHoldCommand;
+    };
+    events: {
+      expired: SeatExpiredEvent;
+      held: SeatHeldEvent;
+      sold: SeatSoldEvent;
+    };
+  };
 }
+
+export type SeatState = {
+  guest: string | null;
+  status: "free" | "held" | "sold";
+  until: number | bigint | null;
+};
+
+export type SeatReply = unknown;
+
+export type SeatBuyCommand = {
+  guest: string;
+};
+
+export type SeatHoldCommand = {
+  guest: string;
+};
+
+export type SeatExpiredEvent = { [key: string]: never };
+
+export type SeatHeldEvent = {
+  guest: string;
+  until: number | bigint;
+};
+
+export type SeatSoldEvent = { [key: string]: never };

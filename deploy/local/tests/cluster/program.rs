@@ -136,6 +136,6 @@ pub(crate) async fn refused(arguments: &[&str]) -> (Option<i32>, String) {
 /// Runs a program that is expected to succeed, and returns its standard output.
 pub(crate) async fn printed(arguments: &[&str]) -> String {
     let mut process = berth(arguments, &[]);
-    assert_eq!(process.ended().await.code(), Some(0));
+    assert_eq!(process.ended().await.code(), Some(0), "{}{}", process.output(), process.errors());
     process.output().lines().collect::<Vec<_>>().join("\n")
 }
