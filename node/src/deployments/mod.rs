@@ -51,7 +51,9 @@ impl Deployments {
             definitions.awaited(registry).map(|kind| format!("feed.kinds waits for the kind {kind} to be deployed")),
         );
         let indexed: BTreeSet<&str> = self.program.indexes().iter().map(|index| index.kind.as_str()).collect();
-        let awaited = indexed.into_iter().filter(|kind| registry.get(kind).is_none());
+        // The index of an example that has given way waits for nothing.
+        let own = &self.program.own().registry;
+        let awaited = indexed.into_iter().filter(|kind| registry.get(kind).is_none() && own.get(kind).is_none());
         notices.extend(awaited.map(|kind| format!("[[indexes]] waits for the kind {kind} to be deployed")));
         for kind in registry.iter().filter(|kind| kind.script().is_some()) {
             for name in kind.endpoints().iter().filter(|name| !self.config.endpoints.contains_key(**name)) {

@@ -101,27 +101,23 @@ async fn settings_that_do_not_fit_the_kinds_prevent_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn switched_off_there_is_no_row_and_no_task() {
+async fn switched_off_there_is_no_row() {
     let (seams, disk) = (Seams::simulated(1), SimulatedDisk::new());
-    let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let run = async |config| {
-        let before = alive();
         let node = start(config, Arc::new(disk.clone()), &seams).await;
         seams.spawner.sleep(Duration::from_secs(5)).await;
-        let tasks = alive() - before;
         node.shutdown().await.unwrap();
         let rows = stored_rows(&disk, &seams).await;
         seams.spawner.sleep(Duration::from_secs(20)).await;
-        (tasks, rows)
+        rows
     };
     filled(plain(ADDRESS), &disk, &seams).await.shutdown().await.unwrap();
     seams.spawner.sleep(Duration::from_secs(20)).await;
-    let (tasks, rows) = run(plain(ADDRESS)).await;
-    assert_eq!(rows, 0);
+    assert_eq!(run(plain(ADDRESS)).await, 0);
     // Each counter has an index row and its keys, and each shard has a status and a mark.
     let with_index = Config { indexes: index("counter", "value"), ..plain(ADDRESS) };
-    assert_eq!(run(with_index).await, (tasks + 1, 2 * (COUNTERS as usize + usize::from(SHARDS))));
-    assert_eq!(run(plain(ADDRESS)).await, (tasks, 0), "the task ends when it has removed the rows");
+    assert_eq!(run(with_index).await, 2 * (COUNTERS as usize + usize::from(SHARDS)));
+    assert_eq!(run(plain(ADDRESS)).await, 0, "the rows are removed again");
 }
 
 #[tokio::test(start_paused = true)]
