@@ -191,7 +191,7 @@ function nodesCard(nodes, name) {
           h("td.number", null, lag === null ? badge("bad", archive ? "Incomplete" : "Off") : backupAge(lag)),
       );
     });
-  const columns = ["Node", "Disk", "Time left", ">Store", ">Journal", ">Keys", ">Keys' memory"];
+  const columns = ["Node", "Disk", "Time left", ">Store", ">Journal", ">Keys", ">Key memory"];
   const aside = "Time left assumes the growth of the last 6 hours.";
   return card("Nodes", aside, table("Nodes", hasArchive ? [...columns, ">Backup"] : columns, rows));
 }
