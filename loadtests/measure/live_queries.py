@@ -2,8 +2,8 @@
 """Measures live queries at one gateway: each end user watches its own rooms, while writes go to the rooms of random users.
 
 It reports how long a change takes from the start of its command to its user, the latency of the writes as a ratio to that without
-any query, and the gateway's memory per query with its connection. Writes keep their rate whatever their latency is. The phases
-with and without the queries alternate, so that other load on the machine affects both. Needs Linux.
+any query, and the memory per query with its connection. The gateway shares its process with three nodes. Writes keep their rate
+whatever their latency is. The phases with and without the queries alternate, so that other load affects both. Needs Linux.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from harness import HOST, WAIT_SECONDS_MAX, Gateway, Local, Shape, add_programs_option, ask, metric, until
+from harness import HOST, WAIT_SECONDS_MAX, Gateway, Local, Shape, add_programs_option, metric
 
 DELAY_SECONDS_MAX = 0.25
 WRITE_RATIO_MAX = 1.5
@@ -164,15 +164,19 @@ async def measure(gateway: Gateway, options: argparse.Namespace) -> bool:
     alone: list[Write] = []
     watched: list[Write] = []
     delays: list[float] = []
-    runs = 0.0
+    runs, processor = 0.0, [0.0, 0.0]
     for turn in range(options.rounds):
+        processor[0] -= gateway.processor_seconds()
         alone += await writer.at_rate(users, options.rate, options.seconds)
+        processor[0] += gateway.processor_seconds()
         await (report_memory(gateway, users) if turn == 0 else for_each(users, lambda user: user.open(gateway)))
         if turn == 0:
             await report_idle_delay(writer, users[0])
         runs -= metric(gateway.admin, "berth_gateway_live_query_runs_total")
+        processor[1] -= gateway.processor_seconds()
         writes = await writer.at_rate(users, options.rate, options.seconds)
         await reach("every change reached its user", lambda: all(write.delay() is not None for write in writes))  # noqa: B023
+        processor[1] += gateway.processor_seconds()
         runs += metric(gateway.admin, "berth_gateway_live_query_runs_total")
         watched += writes
         delays += [write.delay() or 0 for write in writes]
@@ -185,6 +189,8 @@ async def measure(gateway: Gateway, options: argparse.Namespace) -> bool:
     for name, before, after in zip(("median", "p99"), without, with_queries, strict=True):
         ratios.append(after / before)
         print(f"writes' {name}: {before:.1f} ms without the queries, {after:.1f} ms with them: {ratios[-1]:.2f} times")
+    before, after = (seconds * 1000 / len(watched) for seconds in processor)
+    print(f"the cluster's processor time per write: {before:.1f} ms without the queries, {after:.1f} ms with them")
     return p99 <= DELAY_SECONDS_MAX * 1000 and max(ratios) <= WRITE_RATIO_MAX
 
 
@@ -205,16 +211,13 @@ def main() -> None:
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory() as folder:
-        keys_file = Path(folder, "keys.toml")
+        config, keys_file = Path(folder, "berth.toml"), Path(folder, "keys.toml")
         keys_file.write_text(keys(options.users))
-        # The room of the manual's page "Who may do what". The measured gateway has a process of its own, for its memory.
+        config.write_text(f'[gateway.auth]\nkeys_file = "{keys_file}"\n')
+        # The room of the manual's page "Who may do what".
         shape = Shape(options.programs, node_settings={"MANUAL_PAGE": "access"})
-        with Local(shape, "examples/manual") as cluster:
-            gateway, peers = Gateway(cluster, 2), [node["address"] for node in cluster.view("/v1/cluster")["nodes"]]
-            gateway.settings |= {"BERTH_NODES": ",".join(peers), "BERTH_AUTH__KEYS_FILE": str(keys_file)}
-            with gateway:
-                until("the gateway is ready", lambda: ask(gateway.admin, "GET", "/readyz").status == 200)
-                is_met = asyncio.run(measure(gateway, options))
+        with Local(shape, "examples/manual", "--config", str(config)) as cluster:
+            is_met = asyncio.run(measure(cluster.gateway, options))
     if not is_met:
         sys.exit("a target is missed")
 
