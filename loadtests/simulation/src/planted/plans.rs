@@ -317,6 +317,11 @@ pub(super) fn queries_during_flushes(seed: u64) -> Plan {
     plan
 }
 
+/// Live queries follow tickets. A fault would make them all run again, and so repair them.
+pub(super) fn live_without_faults(seed: u64) -> Plan {
+    small_pages(seed).with_live_queries()
+}
+
 /// Live queries follow tickets. The last writes wait for a new owner, which has kept no changes from before it was asked.
 pub(super) fn live_failover(seed: u64) -> Plan {
     let derived = Derived { users: 8, queries_percent: 0, live_until: Some(millis(900)), ..Derived::default() };
