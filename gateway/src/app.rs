@@ -112,8 +112,7 @@ async fn begin(
     let guards = Guards::start(&config, &metrics, &seams).await?;
     let tls = PortTls::start(&config.tls, &seams).await?;
     let admin_tls = PortTls::start(&config.admin_tls, &seams).await?;
-    let public = listen(&config.listen, &seams).await?;
-    let admin = listen(&config.admin_listen, &seams).await?;
+    let (public, admin) = (listen(&config.listen, &seams).await?, listen(&config.admin_listen, &seams).await?);
 
     let admission = Admission::new(admission_config(&config));
     let streams = Streams::new(config.streams_max).with_live_queries_max(config.live_queries_max);

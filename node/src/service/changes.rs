@@ -14,7 +14,7 @@ use crate::shard::reads::changes::{Request, Source};
 impl Service {
     /// Takes no permit for a long poll. A gateway has one such request per kind, and would repeat all its live queries without it.
     pub(super) fn changes(&self, ask: &Ask, reply: Reply) {
-        if self.registry.get(&ask.kind).is_none() {
+        if self.registry().get(&ask.kind).is_none() {
             return refuse(reply, Code::UnknownKind, "there is no such kind");
         }
         let Some(parts) = self.parts(ask.parts.iter().map(|(part, _)| *part)) else {
@@ -25,7 +25,7 @@ impl Service {
             part: part.id(),
             after: *after,
         });
-        let indexes = self.registry.indexes(&ask.kind).cloned();
+        let indexes = self.registry().indexes(&ask.kind).cloned();
         let request = Request { kind: ask.kind.as_str().into(), indexes, parts: sources.collect() };
         let wait = Duration::from_millis(ask.wait_millis.min(WAIT_MILLIS_MAX).into());
         let (declarations, owners, seams) = (self.declarations(&ask.kind), self.owners.clone(), self.seams.clone());
@@ -39,11 +39,11 @@ impl Service {
 
     /// See [`Answer::declarations`]. Gateways compare only the hashes of one node.
     fn declarations(&self, kind: &str) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        for index in self.registry.indexes(kind).iter().flat_map(|indexes| indexes.iter()) {
+        let (mut hasher, registry) = (DefaultHasher::new(), self.registry());
+        for index in registry.indexes(kind).iter().flat_map(|indexes| indexes.iter()) {
             index.hash.hash(&mut hasher);
         }
-        if let Some(access) = self.registry.get(kind).and_then(|kind| kind.access()) {
+        if let Some(access) = registry.get(kind).and_then(|kind| kind.access()) {
             (access.query_schema(), format!("{:?}", access.readers())).hash(&mut hasher);
         }
         hasher.finish()
