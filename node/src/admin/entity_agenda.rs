@@ -77,7 +77,7 @@ impl Search {
 
     /// The time for which the entity's state sets its timer. A kind that fails has none; the executor logs that.
     async fn due(&self, hosted: &Replica) -> Result<Option<u64>, store::Error> {
-        let Some(kind) = hosted.shard.registry().get(self.entity.kind()) else { return Ok(None) };
+        let Some(kind) = hosted.shard.registry().get(self.entity.kind()).cloned() else { return Ok(None) };
         let resident = hosted.shard.load(vec![self.entity.clone()]).await?.remove(&self.entity);
         let state = resident.filter(|resident| resident.version > 0 && !resident.deleted).and_then(|of| of.state);
         Ok(state.and_then(|state| kind.due(&state).ok()?).map(|(at, _)| at.as_micros()))
