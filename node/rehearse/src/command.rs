@@ -13,7 +13,7 @@ use berth_shared::telemetry;
 use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{Archive, Arguments, Error, Scripts, Verdict, rehearse, serve};
+use crate::{Archive, Arguments, Error, Scripts, Verdict, rehearsal, rehearse, serve};
 
 /// The release that is rehearsed.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,9 @@ impl From<Verdict> for ExitCode {
 }
 
 fn run_and_print(arguments: &Arguments, release: &Release, seams: &Seams) -> Result<Verdict, Error> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    // A restore would start dozens of threads, and the allocator keeps freed memory for each.
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(1).max_blocking_threads(rehearsal::threads() + 1).enable_all().build();
     let runtime = runtime.map_err(Error::system("start threads"))?;
     let outcome = runtime.block_on(async {
         // A restore warns if it leaves writes out. This fails only if the caller has set up logs already.

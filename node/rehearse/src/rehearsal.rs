@@ -67,6 +67,11 @@ pub async fn rehearse(arguments: &Arguments, release: &Release, seams: &Seams) -
     }
 }
 
+/// The number of shards that are checked at once.
+pub(crate) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
+}
+
 impl Workspace {
     async fn run(&mut self, arguments: &Arguments, release: &Release, seams: &Seams) -> Result<Outcome, Error> {
         let archive = arguments.archive.or(&release.archive);
@@ -95,12 +100,12 @@ impl Workspace {
         };
         let checks = Arc::new(Checks::new(arguments, &release.kinds, combined, self.previous.clone(), findings));
         self.progress.begin_checks(copy.shards.len());
-        let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+
         let shards = stream::iter(copy.shards.clone()).map(|shard| {
             let (checks, progress) = (checks.clone(), self.progress.clone());
             seams.spawner.blocking(move || checks.shard(&shard, &progress))
         });
-        let checked = shards.buffer_unordered(threads).try_collect::<()>().await;
+        let checked = shards.buffer_unordered(threads()).try_collect::<()>().await;
         copy.failure.check()?;
         checked?;
         checks.check_selection()?;

@@ -14,9 +14,9 @@ use super::{CopiedShard, Copy};
 use crate::{Archive, Error};
 
 /// Memory for entities during the restore. They have no states, so they are small.
-const RESIDENT_BYTES_MAX: usize = 16 << 20;
-/// Memory for the filters of idempotency keys.
-const FILTER_BYTES_MAX: usize = 16 << 20;
+const RESIDENT_BYTES_MAX: usize = 8 << 20;
+/// Limit on the filters of idempotency keys, which take 2.5 bytes for each key that has not expired.
+const FILTER_BYTES_MAX: usize = 64 << 20;
 
 impl Copy {
     pub(crate) async fn of_archive(archive: &Archive, folder: &Path, seams: &Seams) -> Result<Self, Error> {

@@ -13,6 +13,10 @@ use berth_shared::seam::Seams;
 
 use crate::Error;
 
+/// Memory of each store, for its pages and for changes that are not in its file yet.
+const CACHE_BYTES: usize = 16 << 20;
+const QUEUE_BYTES_MAX: usize = 8 << 20;
+
 #[derive(Debug, Default)]
 pub(crate) struct Copy {
     /// No two of them hold the same entity.
@@ -47,8 +51,13 @@ impl Copy {
     /// Opens or creates the store in a folder of the copy.
     async fn open_store(&self, folder: &Path, seams: &Seams) -> Result<(DirectoryDisk, Store), Error> {
         let disk = DirectoryDisk::open(folder).map_err(Error::file("open", folder))?;
-        let config =
-            store::Config { vacuum_bytes_min: u64::MAX, fatal: self.failure.handler(), ..store::Config::default() };
+        let config = store::Config {
+            cache_bytes: CACHE_BYTES,
+            queue_bytes_max: QUEUE_BYTES_MAX,
+            vacuum_bytes_min: u64::MAX,
+            fatal: self.failure.handler(),
+            ..store::Config::default()
+        };
         let no_journal: store::JournalFlushed = Arc::new(|| Box::pin(async { Ok(()) }));
         let store = Store::open(&disk, no_journal, config, seams.clone()).await?;
         Ok((disk, store))
