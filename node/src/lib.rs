@@ -41,11 +41,11 @@ pub use berth_node_cluster as cluster;
 pub use berth_node_entity as entity;
 #[doc(hidden)]
 pub use berth_node_raft as raft;
+#[doc(hidden)]
+pub use berth_node_rehearse as rehearse;
 #[cfg(feature = "scripts")]
 #[doc(hidden)]
 pub use berth_node_script as script;
-#[doc(hidden)]
-pub use berth_node_rehearse as rehearse;
 #[doc(hidden)]
 pub use berth_node_shard as shard;
 #[doc(hidden)]

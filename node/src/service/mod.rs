@@ -250,14 +250,15 @@ impl Service {
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
             Request::Notices => send(reply, &Response::Notices((self.notices)())),
             Request::Version => send(reply, &Response::Version(self.versions.report())),
-            Request::Owners => {
-                let (shards, owners) = (self.owners.shards(), self.owners.known());
-                send(reply, &Response::Owners { shards, owners });
-            }
+            Request::Owners => send(reply, &self.known_owners()),
             Request::Upcast { .. } | Request::As { .. } => {
                 refuse(reply, Code::InvalidRequest, "the request does not decode");
             }
         }
+    }
+
+    fn known_owners(&self) -> Response<'static> {
+        Response::Owners { shards: self.owners.shards(), owners: self.owners.known() }
     }
 
     /// The kinds of the highest deployment that the node knows. A shard may have an earlier one for a moment.

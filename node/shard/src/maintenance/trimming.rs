@@ -87,11 +87,15 @@ impl Shard {
         if last == 0 {
             return Ok(None);
         }
-        let (Some(event), Some((state, state_version))) = (self.event(key, last).await?, self.stored_state_at(key, last).await?) else {
+        let (Some(event), Some((state, state_version))) =
+            (self.event(key, last).await?, self.stored_state_at(key, last).await?)
+        else {
             return Ok(None);
         };
         // After an erasure, the history begins later.
-        let Some(kind) = self.registry().get(key.kind()).cloned().filter(|_| event.version == last) else { return Ok(None) };
+        let Some(kind) = self.registry().get(key.kind()).cloned().filter(|_| event.version == last) else {
+            return Ok(None);
+        };
         // A summary takes the place of its events for good.
         if let Err(error) = kind.check_stored(&state) {
             tracing::warn!(kind = key.kind(), %error, "an entity keeps its old events, because its state does not survive JSON");

@@ -147,7 +147,11 @@ impl Shard {
     /// Notes the kinds whose states another node has stored with another version.
     pub(crate) fn note_installed(&self, states: &BTreeSet<(String, u32)>) {
         for (kind, version) in states {
-            if self.registry().get(kind).is_some_and(|known| known.script().is_none() && known.state_version() != *version) {
+            if self
+                .registry()
+                .get(kind)
+                .is_some_and(|known| known.script().is_none() && known.state_version() != *version)
+            {
                 self.set_outdated(kind, true);
             }
         }
