@@ -221,7 +221,7 @@ impl Shard {
         self.residency.is_full_of_keys()
     }
 
-    fn seams(&self) -> &Seams {
+    pub fn seams(&self) -> &Seams {
         &self.seams
     }
 

@@ -80,7 +80,9 @@ impl Search {
         let Some(kind) = hosted.shard.registry().get(self.entity.kind()).cloned() else { return Ok(None) };
         let resident = hosted.shard.load(vec![self.entity.clone()]).await?.remove(&self.entity);
         let state = resident.filter(|resident| resident.version > 0 && !resident.deleted).and_then(|of| of.state);
-        Ok(state.and_then(|state| kind.due(&state).ok()?).map(|(at, _)| at.as_micros()))
+        // It may run a script.
+        let due = move || state.and_then(|state| kind.due(&state).ok()?).map(|(at, _)| at.as_micros());
+        Ok(hosted.shard.seams().spawner.blocking(due).await)
     }
 
     async fn lane(&mut self, hosted: &Replica, mut rows: Rows, rows_left: &mut usize) -> Result<(), store::Error> {
