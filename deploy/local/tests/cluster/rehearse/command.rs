@@ -51,7 +51,7 @@ async fn earlier_archives_pass_unless_they_are_damaged() {
     let cluster = fs::read_dir(&archive).unwrap().next().unwrap().unwrap().path();
     let last = fs::read_dir(cluster.join("log")).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
     fs::write(last, "damaged").unwrap();
-    expect(&["--from", &archive], 2, "not whole").await;
+    expect(&["--from", &archive], 2, "Not checked: the writes to shard").await;
     expect(&["--from", &path(&folder, "none")], 2, "there is no archive").await;
     expect(&[], 2, "name the data").await;
 }
