@@ -25,6 +25,8 @@ fn main() -> std::process::ExitCode {
             build_calls::an_outage_leaves_the_invoice_in_doubt();
             build_change_a_released_kind::old_events_have_an_unknown_supplier();
             build_expiry::sessions_expire_and_the_job_runs();
+            build_random_tests::closed_accounts_are_empty();
+            build_random_tests::transfers_keep_the_money();
             build_replicated_kinds::the_highest_bid_wins_everywhere();
             build_test_a_kind::a_returned_book_is_lent_again();
             build_test_a_kind::bad_commands_change_nothing();
@@ -629,6 +631,43 @@ const INDEXES: &'static [berth_node::entity::Index] = &[
     berth_node::entity::Index::on(&["lentTo", "@updated"]).with(&["loans"]),
 ];
 
+}
+}
+
+// shared/manual/build/random-tests.md
+#[rustfmt::skip]
+mod build_random_tests {
+use berth_node::entity::kinds::{Account, Transfer};
+use berth_node::entity::testing::Explore;
+use serde_json::json;
+
+pub fn closed_accounts_are_empty() {
+    Explore::new(Account)
+        .invariant("a closed account is empty", |account| account.open || account.balance_cents == 0)
+        .run();
+}
+
+fn small_accounts() -> Explore<Account> {
+    Explore::new(Account).invariant("at most 100 cents", |account| account.balance_cents <= 100)
+}
+
+use berth_node::entity::Registry;
+use berth_node::entity::testing::Entities;
+
+fn money(entities: &Entities) -> u64 {
+    entities.all::<Account>().map(|(_id, account)| account.balance_cents).sum()
+}
+
+pub fn transfers_keep_the_money() {
+    Explore::kinds(Registry::new().add(Account).unwrap().add(Transfer).unwrap())
+        .given("account/a", "open", json!({}))
+        .given("account/a", "deposit", json!({ "amountCents": 10 }))
+        .without("account/deposit")
+        .without("account/withdraw")
+        .without_deletions()
+        .invariant("no money appears", |entities| money(entities) <= 10)
+        .invariant_at_rest("no money vanishes", |entities| money(entities) == 10)
+        .run();
 }
 }
 
