@@ -301,6 +301,7 @@ mod tests {
             ("split", "2 4096"),
             ("stored", "1200"),
             ("region", "eu"),
+            ("deployment", "3 17"),
             ("preferred", "us,eu"),
             ("led.0", "AwAGAAAHAQ"),
             ("led.1", "AQEC"),
