@@ -37,6 +37,8 @@ export interface KindShape {
   reply: unknown;
   /** The reasons with which the kind rejects commands, if it lists them. */
   rejections?: string;
+  /** If true, conditions, orders and totals take only the fields of `state`. `berth types` sets it. */
+  strictFields?: boolean;
   /** The body of each command. */
   commands: object;
   /** The data of each type of event. */
@@ -255,9 +257,11 @@ export interface Rejected<Code extends string = string> {
 export type Result<Kind extends KindShape = AnyKind> = Accepted<Kind> | Rejected<Reason<Kind>>;
 
 /** The reasons that the kind lists, and those that Berth adds. For a kind without a list, it is any text. */
-export type Reason<Kind extends KindShape = AnyKind> = Kind extends { rejections: infer Listed extends string }
-  ? Listed | BerthReason | ("berth-merged" extends keyof Kind["events"] ? "overflow" | "exhausted" : never)
-  : string;
+export type Reason<Kind extends KindShape = AnyKind> =
+  | (Kind extends { rejections: infer Listed extends string }
+      ? Listed | BerthReason | ("berth-merged" extends keyof Kind["events"] ? "overflow" | "exhausted" : never)
+      : string)
+  | AnyIfOpen<keyof Kind & string>;
 
 type BerthReason = "id-retired" | "invalid-call" | "invalid-message" | "not-deletable";
 
@@ -301,20 +305,19 @@ export type Condition<Name extends string = string> = readonly [
 ] | readonly [field: Name, operator: "in", values: readonly (Value | Date)[]];
 
 /** The fields of a kind in conditions, orders and totals, such as "address.city", "tags[]" and "@updated". */
-export type Field<Kind extends KindShape = AnyKind> = "@updated" | "@tenant" | Paths<Kind["state"], "">;
+export type Field<Kind extends KindShape = AnyKind> =
+  | (Kind extends { strictFields: true } ? "@updated" | "@tenant" | Paths<Kind["state"], ""> : string)
+  | AnyIfOpen<keyof Kind & string>;
 
 /** The fields of the kind `Name`. If the program computes the field that is `Given`, that passes too, and the gateway checks it. */
 export type FieldOf<Kinds extends KindsShape<Kinds>, Name extends keyof Kinds, Given extends string = never> =
-  | "@updated"
-  | "@tenant"
-  | { [Each in keyof Kinds]: Field<Kinds[Each]> }[Name] & string
+  | Field<Kinds[Name]>
   | Computed<Given>;
 
 /** Like `FieldOf`, with or without a leading "-". */
 export type OrderOf<Kinds extends KindsShape<Kinds>, Name extends keyof Kinds, Given extends string = never> =
-  | `${"" | "-"}${"@updated" | "@tenant"}`
-  | { [Each in keyof Kinds]: `${"" | "-"}${Field<Kinds[Each]>}` }[Name] & string
-  | Computed<Given>;
+  | FieldOf<Kinds, Name, Given>
+  | `-${FieldOf<Kinds, Name, Given>}`;
 
 export interface LiveQuery<Name extends string = string, Order extends string = string> {
   where?: readonly Condition<Name>[];
@@ -448,8 +451,16 @@ export type CommandArguments<Body, Options = CommandOptions> = [Record<string, n
     : [body: Body, options?: Options]
   : [body: Body, options?: Options];
 
-/** `Given` if it is `string` or a pattern, whose text the compiler does not know, and nothing if it is a literal. */
-export type Computed<Given extends string> = Given extends unknown ? ({} extends Record<Given, true> ? Given : never) : never;
+/** `Given` if it is `string`, a pattern or a type parameter, whose text the compiler does not know, and nothing if it is a literal. */
+export type Computed<Given extends string> =
+  | (Given extends unknown ? ({} extends Record<Given, true> ? Given : never) : never)
+  | AnyIfOpen<Given>;
+
+/**
+ * Any text if `Text` is `string` or a type parameter, or has the keys of one, and nothing for literals. It lets generic functions
+ * compile: the compiler never decides a conditional type for a type parameter, but it does look up the constraint in an index.
+ */
+type AnyIfOpen<Text extends string> = { [open: string]: string; [literal: `${any}${string}`]: never }[Text];
 
 /** The paths from `Path` to the values within `Part`. Below six levels, as in a recursive type, any path passes. */
 type Paths<Part, Path extends string, Depth extends unknown[] = []> = unknown extends Part

@@ -6,6 +6,7 @@ export interface Kinds {
     state: SeatState;
     reply: SeatReply;
     rejections: "taken" | "not-held";
+    strictFields: true;
     commands: {
       /** Buys a seat that the guest holds. */
       buy: SeatBuyCommand;

@@ -26,6 +26,7 @@ pub(crate) struct Arguments {
     #[arg(long = "kind", value_name = "KIND")]
     wanted: Vec<String>,
     /// Declare integers of 64 bits and more as `number | bigint`. The client returns a bigint for any integer beyond 2^53.
+    /// Kinds in TypeScript have none.
     #[arg(long)]
     bigint: bool,
     #[command(flatten)]
@@ -48,6 +49,8 @@ struct Kind {
     events: BTreeMap<String, Value>,
     /// Absent if the kind does not list its codes.
     rejections: Option<Vec<String>>,
+    /// Absent for a kind in Rust.
+    language: Option<String>,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> anyhow::Result<()> {

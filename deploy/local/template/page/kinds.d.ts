@@ -5,6 +5,7 @@ export interface Kinds {
   seat: {
     state: SeatState;
     reply: SeatReply;
+    strictFields: true;
     commands: {
       buy: SeatBuyCommand;
       hold: SeatHoldCommand;
@@ -20,7 +21,7 @@ export interface Kinds {
 export type SeatState = {
   guest: string | null;
   status: "free" | "held" | "sold";
-  until: number | bigint | null;
+  until: number | null;
 };
 
 export type SeatReply = unknown;
@@ -37,7 +38,7 @@ export type SeatExpiredEvent = { [key: string]: never };
 
 export type SeatHeldEvent = {
   guest: string;
-  until: number | bigint;
+  until: number;
 };
 
 export type SeatSoldEvent = { [key: string]: never };

@@ -40,6 +40,16 @@ export const any = <Name extends keyof Kinds>(kind: Name) => [berth.query(kind, 
 export const sorted = <Order extends "status" | "totalCents">(order: Order) => berth.query("cart", { order });
 export const recent = <All extends Types.KindsShape<All>>(client: Types.Client<All>, kind: keyof All & string) =>
   [client.query(kind, { order: "-@updated" }), client.query(kind, query)];
+export const by = <Name extends string>(field: Name) => [
+  berth.query("cart", { where: [[field, "eq", 1]], order: field }),
+  berth.queryAll("cart", { where: [[field, "in", [1]]], order: `-${field}` }),
+  berth.totals("cart", { group: [field], sum: ["totalCents"] }),
+  berth.cart("a").checkout({}, { until: [[field, "eq", 1]] }),
+];
+export const open = <All extends Types.KindsShape<All>, Name extends keyof All & string>(client: Types.Client<All>, kind: Name) => [
+  client.query(kind, { where: [["status", "eq", "open"]], order: "-total" }),
+  client.entity(kind, "a").get({ until: [["status", "eq", "open"]] }),
+];
 export const read = <Kind extends Types.KindShape>(entity: Types.Entity<Kind>) => entity.get({ until: where });
 export const reason = <Kind extends Types.KindShape>(result: Types.Result<Kind>): string | undefined => result.rejected;
 export const widen = <Kind extends Types.KindShape>(result: Types.Result<Kind>): Types.Rejected | null => (result.ok ? null : result);

@@ -13,17 +13,19 @@ export interface Kinds {
     };
     reply: null;
     rejections: "empty-cart" | "full";
+    strictFields: true;
     commands: { "add-item": { sku: string }; checkout: { [key: string]: never } };
     events: {};
   };
   seat: {
     state: { status: "free" } | { status: "held"; guest: string };
     reply: null;
+    strictFields: true;
     commands: { hold: { guest: string } };
     events: {};
   };
-  tree: { state: Tree; reply: null; commands: {}; events: {} };
-  document: { state: unknown; reply: null; commands: {}; events: {} };
+  tree: { state: Tree; reply: null; strictFields: true; commands: {}; events: {} };
+  document: { state: unknown; reply: null; strictFields: true; commands: {}; events: {} };
 }
 
 type Tree = { name: string; left: Tree | null; right: Tree | null; children: Tree[] };

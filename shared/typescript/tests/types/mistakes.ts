@@ -41,6 +41,7 @@ void ((await berth.createEntity("cart", "checkout", {})).rejected === "ful");
 const add = useCommand(cart, "add-item", { optimistic: (state, { sku }) => state && { ...state, lines: [{ sku }] } });
 useCommand(cart, "checkout", { optimistic: (state) => state && { ...state, status: "paid" } });
 useCommand(cart, "checkout", { optimistic: (state) => ({ ...state!, status: "paid" }) });
+useCommand(cart.id ? cart : null, "add-item").run({ sku: "" });
 const create = useCreate(berth, "cart", "checkout");
 const created = await create.run();
 export const typed: (string | boolean | undefined)[] = [

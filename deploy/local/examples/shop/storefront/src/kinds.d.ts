@@ -5,6 +5,7 @@ export interface Kinds {
   cart: {
     state: CartState;
     reply: CartReply;
+    strictFields: true;
     commands: {
       set: CartSetCommand;
     };
@@ -16,6 +17,7 @@ export interface Kinds {
   customer: {
     state: CustomerState;
     reply: CustomerReply;
+    strictFields: true;
     commands: {
       register: CustomerRegisterCommand;
       verify: CustomerVerifyCommand;
@@ -28,6 +30,7 @@ export interface Kinds {
   order: {
     state: OrderState;
     reply: OrderReply;
+    strictFields: true;
     commands: {
       checkout: OrderCheckoutCommand;
     };
@@ -39,6 +42,7 @@ export interface Kinds {
   product: {
     state: ProductState;
     reply: ProductReply;
+    strictFields: true;
     commands: {
       describe: ProductDescribeCommand;
       restock: ProductRestockCommand;
@@ -51,6 +55,7 @@ export interface Kinds {
   room: {
     state: RoomState;
     reply: RoomReply;
+    strictFields: true;
     commands: {
       join: RoomJoinCommand;
       open: RoomOpenCommand;
