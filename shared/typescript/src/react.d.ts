@@ -59,9 +59,9 @@ export function useTotals<Kinds extends KindsShape<Kinds>, Name extends keyof Ki
   options?: { initial?: Totals },
 ): LiveData<Totals>;
 
-/** Prepares a command of an entity, as in `useCommand(berth.cart(id), "add-item")`. */
+/** Prepares a command of an entity, as in `useCommand(berth.cart(id), "add-item")`. With null, every run fails. */
 export function useCommand<Kind extends KindShape, Name extends keyof Kind["commands"] & string>(
-  entity: Entity<Kind> | EntityMethods<Kind>,
+  entity: Entity<Kind> | EntityMethods<Kind> | null,
   command: Name,
   options?: {
     /**

@@ -49,15 +49,16 @@ export function useTotals(client, kind, query, options = {}) {
 }
 
 /**
- * @param {EntityMethods} entity
+ * @param {EntityMethods | null} entity
  * @param {string} command
  * @param {{ optimistic?: (state: any, body: any) => unknown }} [options]
  */
 export function useCommand(entity, command, options = {}) {
   checkOptions(options, ["optimistic"]);
   const { store, latest } = useMemo(() => {
-    const [shown, latest] = [EntityStore.of(entity), { ...options }];
-    const store = new CommandStore((body, how, isRetry) => {
+    const [shown, latest] = [entity === null ? null : EntityStore.of(entity), { ...options }];
+    const store = new CommandStore(async (body, how, isRetry) => {
+      if (!entity || !shown) throw new TypeError(`${command} cannot run while useCommand has null in place of an entity`);
       // The watch may already show the effect of the first run.
       const optimistic = isRetry ? undefined : latest.optimistic;
       return shown.during(() => entity.execute(command, body, how), optimistic && ((state) => optimistic(state, body ?? {})));

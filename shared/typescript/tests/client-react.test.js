@@ -3,6 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
 import { Window } from "happy-dom";
 import { StrictMode, act, createElement } from "react";
 import { renderToString } from "react-dom/server";
@@ -67,6 +69,32 @@ test("an entity loads, changes and is released, with one request", async (contex
   assert.deepEqual(streams.map(({ signal }) => signal.aborted), [false]);
   await second.unmount();
   assert.ok(streams[0].signal.aborted);
+});
+
+test("a garbage collection leaves a mounted entity as it is", async (context) => {
+  const { berth, streams, opened, send } = gateway(context);
+  const { now, render } = await mount(() => useEntity(berth.seat("a")));
+  await opened(1);
+  await send({ id: "a", version: 1, state: "held" });
+  const before = new WeakRef(berth.seat("a"));
+  setFlagsFromString("--expose-gc");
+  // A weak reference holds its target until the end of the turn.
+  await turn();
+  runInNewContext("gc")();
+  await render();
+  assert.ok(before.deref() === berth.seat("a"), "the client has forgotten the entity");
+  assert.deepEqual([now().state, streams.length], ["held", 1]);
+});
+
+test("a command without an entity fails, and runs once it has one", async (context) => {
+  const { berth, settle, answer } = gateway(context);
+  const { now, render } = await mount(({ id }) => useCommand(id && berth.counter(id), "add"), { id: null });
+  await settle(() => void now().run({ by: 1 }));
+  assert.match(now().error.message, /add cannot run while useCommand has null/);
+  await render({ id: "a" });
+  await settle(() => void now().run({ by: 1 }));
+  await answer(accepted(1, 1));
+  assert.deepEqual([now().outcome.ok, now().error], [true, undefined]);
 });
 
 test("another entity or none never shows the last one's state", async (context) => {

@@ -32,7 +32,8 @@ export class EntityStore {
 
   /** @param {EntityMethods} entity */
   constructor(entity) {
-    this.#live = new LiveStore(entity.watch);
+    // This keeps the entity alive. Otherwise the client would forget it, and a mounted component would get a new store.
+    this.#live = new LiveStore((listener, options) => entity.watch(listener, options));
     this.subscribe = this.#live.subscribe;
   }
 
