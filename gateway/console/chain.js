@@ -26,7 +26,7 @@ const GAPS = {
   beginning: "The chain begins earlier, but those events are too far back, no longer kept, or not for your credential.",
   size: `Only ${STEPS_MAX} steps are shown.`,
   history: "A history is too long to search, or your credential may not read it, so steps may be missing.",
-  feed: "The feed has too many later events to search them all, so receivers that sent no answer may be missing.",
+  feed: "The later events of the feed are too many or too large to search, so receivers that sent no answer may be missing.",
   "some-kinds": "Receivers that sent no answer are missing if their kind is not in feed.kinds.",
   "no-feed": "Receivers that sent no answer are missing, because the feed is off or not for your credential.",
 };

@@ -59,7 +59,15 @@ function content(status) {
     deployment && waitsFor.length > 0 && notice("warn", "Not everywhere yet", `Waiting for ${some(waitsFor)}.`),
     status.notices.map((text) => notice("warn", "Check the settings", sentence(text))),
     deployment
-      ? [kindsCard(deployment, shards), errorsCard(status), shardsCard(deployment, shards)]
+      ? [
+          status.errors.length > 0 && errorsCard(status),
+          h(
+            "div.columns.halves",
+            null,
+            h("div.stack", null, kindsCard(deployment, shards), status.errors.length === 0 && errorsCard(status)),
+            shardsCard(deployment, shards),
+          ),
+        ]
       : h("div.card", null, empty("Nothing is deployed", advice)),
   ];
 }
@@ -115,7 +123,7 @@ function errorsCard({ errors, showsErrors }) {
     return h(
       "tr",
       null,
-      h("td", null, time(error.time)),
+      h("td.muted", null, time(error.time)),
       h("td.number", null, error.deployment || "earlier"),
       h("td.id", null, h("a", { href }, verbatim(entity === null ? kind : `${kind}/${entity}`))),
       h("td.wide", null, described(error)),
@@ -146,11 +154,11 @@ function shardsCard(deployment, shards) {
     return h(
       "tr",
       { key: `${shard} ${node}` },
-      h("th.number", { scope: "row" }, shard),
+      h("th.name", { scope: "row" }, `Shard ${shard}`),
       h("td", null, node),
       h("td.number", null, number || "none"),
       h("td", null, h("div.row", null, badges.length > 0 ? badges : badge("good", "Up to date"))),
     );
   });
-  return card("Shards", null, table("Shards", [">Shard", "Owner", ">Deployment", "Status"], rows), pager);
+  return card("Shards", null, table("Shards", ["Shard", "Owner", ">Deployment", "Status"], rows), pager);
 }

@@ -76,7 +76,8 @@ export function announce(text) {
 }
 
 /**
- * Shows a modal dialog, and resolves to the value with which it was closed. That is "" after Escape.
+ * Shows a modal dialog, and resolves to the value with which it was closed. That is "" after Escape, and after
+ * a navigation such as Back, because the dialog belongs to the page that was left.
  * @param {string} title
  * @param {(draw: (...content: Child[]) => void, close: (value: string) => void) => void} fill
  * @returns {Promise<string>}
@@ -89,8 +90,11 @@ export function dialog(title, fill) {
     (value) => element.close(value),
   );
   element.showModal();
+  const leave = () => element.close("");
+  addEventListener("hashchange", leave);
   return new Promise((resolve) => {
     element.addEventListener("close", () => {
+      removeEventListener("hashchange", leave);
       element.remove();
       resolve(element.returnValue);
     });

@@ -140,10 +140,23 @@ async function advance(read, known) {
   if (known?.isSample && batch.events.length === 0) return advance(read, undefined);
   const isSample = known ? isTooLong(batch) : batch.isSample === true;
   const cursor = isTooLong(batch) ? (await read({ from: "now" })).cursor : batch.cursor;
-  const events = [...batch.events, ...(known?.events ?? [])].toSorted(
+  const events = withoutErased([...batch.events, ...(known?.events ?? [])]).toSorted(
     (a, b) => Date.parse(b.time) - Date.parse(a.time) || b.version - a.version,
   );
   return { events: events.slice(0, ROWS_MAX), cursor, caughtUp: batch.caughtUp, isSample };
+}
+
+/**
+ * Drops the events that a later erasure among them has removed.
+ * @param {FeedEvent[]} events
+ */
+function withoutErased(events) {
+  const erasures = events.filter(
+    ({ type, data }) => type === "berth-deleted" && /** @type {{ erased?: true }} */ (data).erased,
+  );
+  return events.filter(
+    ({ kind, id, version }) => !erasures.some((it) => it.kind === kind && it.id === id && it.version > version),
+  );
 }
 
 /**

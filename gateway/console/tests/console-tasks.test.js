@@ -153,7 +153,12 @@ function withEntities() {
     const [entity, dialog] = [turnstile("doomed"), page.getByRole("dialog")];
     const types = async () => (await entity.history()).events.map(({ type }) => type);
     await entity.execute("jam", { jammed: true });
+    await visit(["entities", "turnstile"]);
     await visit(["entities", "turnstile", "doomed"]);
+    await button(page, "Delete…").click();
+    await page.goBack();
+    await dialog.waitFor({ state: "detached" });
+    await page.goForward();
     await button(page, "Delete…").click();
     await page.keyboard.press("Enter");
     await dialog.waitFor({ state: "detached" });

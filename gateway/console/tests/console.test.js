@@ -319,6 +319,15 @@ function ofOneNode() {
     await page.getByRole("cell", { name: "152", exact: true }).waitFor();
   });
 
+  it("the open feed drops the events of an erased entity", async ({ page, visit }) => {
+    await turnstile("forgotten").execute("turn", { times: 1 });
+    await visit(["feed"], "?prefix=forgotten");
+    await sees(page, "turned");
+    await turnstile("forgotten").delete({ erase: true });
+    await sees(page, "berth-deleted");
+    assert.equal(await page.getByText("turned").count(), 0);
+  });
+
   it("a parked message can be retried and dropped", async ({ page, visit }) => {
     await Promise.all([park("sender", "dropped"), park("sender", "retried")]);
     await visit(["cluster"]);

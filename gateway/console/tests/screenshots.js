@@ -1,10 +1,13 @@
 // Takes screenshots of every view of the console, in light and dark and on a phone, from a real cluster with a small shop's traffic.
 // They go to screenshots/, and those of the manual to gateway/. BERTH_PROGRAMS names the programs' folder.
 
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../../shared/typescript/src/index.js";
-import { launch, openPage, root, startBerth, startCluster } from "./harness.js";
+import { launch, openPage, programs, root, startBerth, startCluster } from "./harness.js";
 
 const NODE = `
 feed.kinds = ["*"]
@@ -50,8 +53,14 @@ await page.getByText(`${victim.address} took over`).first().waitFor();
 await sleep(11_000);
 await page.getByText("Healthy").waitFor();
 await shoot("cluster");
-await page.screenshot({ path: join(root, "gateway/console.png"), clip: { x: 0, y: 0, width: 1280, height: 652 } });
+await page.screenshot({ path: join(root, "gateway/console.png"), clip: { x: 0, y: 0, width: 1280, height: 656 } });
 for (const [name, route] of Object.entries(VIEWS)) await visit(cluster.admin, name, route);
+await page.goto(`${cluster.admin}/console/#/${VIEWS.entity}`);
+for (const action of ["Export", "Delete", "Erase"]) {
+  await page.getByRole("button", { name: `${action}…` }).click();
+  await shoot(action.toLowerCase());
+  await page.keyboard.press("Escape");
+}
 await visit(cluster.admin, "chain", "entities/transfer/transfer-8?chain=2");
 await page.screenshot({ path: join(root, "gateway/console-chain.png"), clip: { x: 0, y: 0, width: 1280, height: 600 } });
 await page.goto(`${cluster.admin}/console/#/cluster`);
@@ -70,7 +79,24 @@ for (let number = 1; number <= 4; number++) {
   await connect({ url: stuck.url }).entity("transfer", `transfer-${number}`).execute("start", body);
 }
 await visit(stuck.admin, "messages", "messages");
-await Promise.all([browser.close(), stuck.stop()]);
+await stuck.stop();
+
+// A project of `berth init`, with a script that throws, and then with one that is refused.
+const project = mkdtempSync(join(tmpdir(), "berth-project-"));
+execFileSync(join(programs, "berth"), ["init", project]);
+const file = join(project, "kinds/seat.ts");
+const source = readFileSync(file, "utf8");
+writeFileSync(file, source.replace('return reject("taken", "the seat is taken")', 'throw new Error("it is taken")'));
+const scripted = await startBerth({ shards: 6, args: ["--kinds", join(project, "kinds"), "--page-port", "0"] });
+await page.goto(`${scripted.admin}/console/#/deployment`);
+await page.getByText("Serving").waitFor();
+const seat = connect({ url: scripted.url, attemptsMax: 1 }).entity("seat", "a3");
+for (const guest of ["Ann", "Bob"]) await seat.execute("hold", { guest }).catch(() => {});
+writeFileSync(file, source.replace("20_000", ""));
+await page.getByRole("alert").waitFor();
+await visit(scripted.admin, "deployment", "deployment");
+await Promise.all([browser.close(), scripted.stop()]);
+rmSync(project, { recursive: true });
 
 /**
  * @param {string} admin

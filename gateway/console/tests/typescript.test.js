@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
+import { offScreen, violationsOf } from "./accessibility.js";
 import { launch, openPage, programs, root, startBerth, until } from "./harness.js";
 
 const TSC = fileURLToPath(new URL("node_modules/.bin/tsc", import.meta.url));
@@ -43,6 +44,9 @@ test("a new project has sound types and a working page, and the console shows it
   const request = { method: "POST", headers: { "content-type": "application/json" }, body: '{"guest":"Bob"}' };
   assert.equal((await fetch(`${url}/v1/entities/seat/a3/hold`, request)).status, 500);
   await page.getByRole("row", { name: /seat\/a3 seat\.ts:\d+:\d+ .*Error: <b>bold<\/b>/ }).waitFor();
+  assert.deepEqual(await violationsOf(page), []);
+  await page.setViewportSize({ width: 375, height: 740 });
+  assert.deepEqual([await violationsOf(page), await offScreen(page)], [[], []]);
   assert.deepEqual(problems, []);
 });
 
