@@ -99,7 +99,8 @@ impl Config {
         self.mode == Mode::ApiKeys || (self.mode == Mode::Auto && self.has_keys())
     }
 
-    pub(super) fn takes_tokens(&self) -> bool {
+    /// True if the port accepts the tokens of an issuer.
+    pub fn takes_tokens(&self) -> bool {
         self.mode == Mode::Jwt || (self.mode == Mode::Auto && self.jwt.is_configured())
     }
 

@@ -34,7 +34,7 @@ pub use token::fuzz;
 
 use fetch::{Fetched, Source, Url};
 use keys::Ring;
-use refusals::Refusals;
+use refusals::{Refusals, lacking};
 use stream_token::StreamTokens;
 use token::{ALGORITHMS, KeySet, Rules};
 
@@ -91,7 +91,9 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Guard {
     policy: Arc<Policy>,
-    refusals: Refusals,
+    /// The audience that tokens must have in place of the configured one.
+    audience: Option<Box<str>>,
+    refusals: Arc<Refusals>,
     stream_tokens: StreamTokens,
     seams: Seams,
 }
@@ -157,7 +159,20 @@ impl Guard {
     }
 
     fn new(policy: Policy, refusals: Refusals, seams: &Seams) -> Self {
-        Self { policy: Arc::new(policy), refusals, stream_tokens: StreamTokens::new([]), seams: seams.clone() }
+        let (policy, refusals) = (Arc::new(policy), Arc::new(refusals));
+        Self { policy, audience: None, refusals, stream_tokens: StreamTokens::new([]), seams: seams.clone() }
+    }
+
+    /// A guard for a part of the port that is a resource of its own (RFC 8707). It shares keys and metrics with this one, but
+    /// accepts tokens only for `audience`.
+    pub fn for_audience(&self, audience: &str) -> Self {
+        Self {
+            policy: self.policy.clone(),
+            audience: Some(audience.into()),
+            refusals: self.refusals.clone(),
+            stream_tokens: StreamTokens::new([]),
+            seams: self.seams.clone(),
+        }
     }
 
     /// Makes tokens for live histories with the first of `secrets`, and accepts those of the others too.
@@ -185,7 +200,7 @@ impl Guard {
             (Err(Refusal::Missing), Some(anonymous)) => return Ok(anonymous.clone()),
             (Err(refusal), _) => Err(refusal),
             // Boxed, because it may fetch keys, which would make the future of every request large.
-            (Ok(credential), _) => Box::pin(credentials.find(credential)).await,
+            (Ok(credential), _) => Box::pin(credentials.find(credential, self.audience.as_deref())).await,
         };
         principal.inspect_err(|refusal| self.refusals.note(*refusal, "", &refusal.to_string(), about))
     }
@@ -285,31 +300,6 @@ pub struct Forbidden {
     pub why: String,
 }
 
-/// Names the missing role.
-fn lacking(principal: &Principal, role: Role, target: Target<'_>) -> String {
-    let (verb, name) = match role {
-        Role::Read => ("read", "read"),
-        Role::Write => ("write", "write"),
-        Role::Erase => ("erase", "erase"),
-        Role::Audit => ("audit", "audit"),
-        Role::Replicate => ("replicate", "replicate"),
-        Role::Use => ("use", "use"),
-        Role::Admin => ("change", "admin"),
-    };
-    let (what, roles) = match target {
-        _ if role == Role::Admin => ("the cluster".to_owned(), "the role admin".to_owned()),
-        Target::Anything => ("anything".to_owned(), format!("the role {name}, or {name}:KIND for one kind")),
-        Target::Everything => ("all kinds".to_owned(), format!("the role {name} without a kind")),
-        Target::Kind(kind) => (format!("the kind {kind}"), format!("the role {name} or {name}:{kind}")),
-        Target::Entity(key) => {
-            let kind = key.kind();
-            let roles = format!("the role {name}, {name}:{kind}, or {name}:{kind}:PREFIX with a prefix of its id");
-            (format!("this entity of the kind {kind}"), roles)
-        }
-    };
-    format!("{} may not {verb} {what}: that needs {roles}", principal.name)
-}
-
 fn anonymous(roles: &[String]) -> Result<Option<Principal>, String> {
     if roles.is_empty() {
         return Ok(None);
@@ -341,13 +331,13 @@ impl Policy {
 }
 
 impl Credentials {
-    async fn find(&self, credential: &[u8]) -> Result<Principal, Refusal> {
+    async fn find(&self, credential: &[u8], audience: Option<&str>) -> Result<Principal, Refusal> {
         let by_key = self.keys.as_ref().map(|keys| keys.find(credential));
         match (by_key, &self.tokens) {
             (Some(Ok(principal)), _) => Ok(principal),
             // Where both are accepted, only a credential with the three parts of a token (RFC 7515, 7.1) is treated as one.
             (Some(Err(refusal)), Some(_)) if credential.split(|byte| *byte == b'.').count() != 3 => Err(refusal),
-            (_, Some(tokens)) => tokens.check(credential).await,
+            (_, Some(tokens)) => tokens.check(credential, audience).await,
             (Some(Err(refusal)), None) => Err(refusal),
             (None, None) => Err(Refusal::UnknownKey),
         }
@@ -437,8 +427,10 @@ impl Tokens {
         Ok(Self { rules, keys, seams: seams.clone() })
     }
 
-    async fn check(&self, token: &[u8]) -> Result<Principal, Refusal> {
-        let check = |keys: &KeySet| self.rules.check(token, keys, self.seams.clock.wall_micros() as f64 / 1e6);
+    async fn check(&self, token: &[u8], audience: Option<&str>) -> Result<Principal, Refusal> {
+        let audience = audience.unwrap_or(&self.rules.audience);
+        let check =
+            |keys: &KeySet| self.rules.check_for(audience, token, keys, self.seams.clock.wall_micros() as f64 / 1e6);
         let fetched = match &self.keys {
             TokenKeys::File(keys) => return check(&keys.get()),
             TokenKeys::Url(fetched) => fetched,

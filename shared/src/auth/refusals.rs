@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::{Principal, Role, Target};
 use crate::seam::{BootInstant, Seams};
 pub use crate::telemetry::AUDIT;
 use crate::telemetry::{Counter, Metrics};
@@ -150,6 +151,31 @@ impl fmt::Display for Refusal {
             Self::ForeignPage => "a web page from another origin may not make changes here",
         })
     }
+}
+
+/// Names the missing role.
+pub(super) fn lacking(principal: &Principal, role: Role, target: Target<'_>) -> String {
+    let (verb, name) = match role {
+        Role::Read => ("read", "read"),
+        Role::Write => ("write", "write"),
+        Role::Erase => ("erase", "erase"),
+        Role::Audit => ("audit", "audit"),
+        Role::Replicate => ("replicate", "replicate"),
+        Role::Use => ("use", "use"),
+        Role::Admin => ("change", "admin"),
+    };
+    let (what, roles) = match target {
+        _ if role == Role::Admin => ("the cluster".to_owned(), "the role admin".to_owned()),
+        Target::Anything => ("anything".to_owned(), format!("the role {name}, or {name}:KIND for one kind")),
+        Target::Everything => ("all kinds".to_owned(), format!("the role {name} without a kind")),
+        Target::Kind(kind) => (format!("the kind {kind}"), format!("the role {name} or {name}:{kind}")),
+        Target::Entity(key) => {
+            let kind = key.kind();
+            let roles = format!("the role {name}, {name}:{kind}, or {name}:{kind}:PREFIX with a prefix of its id");
+            (format!("this entity of the kind {kind}"), roles)
+        }
+    };
+    format!("{} may not {verb} {what}: that needs {roles}", principal.name)
 }
 
 /// Counts and logs the refusals of one port.

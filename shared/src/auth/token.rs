@@ -131,8 +131,20 @@ impl Key {
 }
 
 impl Rules {
-    /// Verifies a token and identifies its subject. `now` is in seconds since 1970.
+    /// Like [`Self::check_for`], for the configured audience.
+    #[cfg(any(test, fuzzing))]
     pub(super) fn check(&self, token: &[u8], keys: &KeySet, now: f64) -> Result<Principal, Refusal> {
+        self.check_for(&self.audience, token, keys, now)
+    }
+
+    /// Verifies a token for `audience` and identifies its subject. `now` is in seconds since 1970.
+    pub(super) fn check_for(
+        &self,
+        audience: &str,
+        token: &[u8],
+        keys: &KeySet,
+        now: f64,
+    ) -> Result<Principal, Refusal> {
         let header = decode_header(token).map_err(|_| Refusal::BadToken)?;
         // Critical extensions must be understood, and none is.
         if header.crit.is_some() {
@@ -148,7 +160,7 @@ impl Rules {
         let mut refusal = Refusal::UnknownSigner;
         for key in keys.candidates(header.kid.as_deref(), header.alg) {
             match decode::<Claims>(token, &key.public, &validation) {
-                Ok(data) => return self.check_claims(data.claims, now),
+                Ok(data) => return self.check_claims(data.claims, audience, now),
                 Err(error) if matches!(error.kind(), jsonwebtoken::errors::ErrorKind::Json(_)) => {
                     return Err(Refusal::BadToken);
                 }
@@ -158,11 +170,11 @@ impl Rules {
         Err(refusal)
     }
 
-    fn check_claims(&self, claims: Claims, now: f64) -> Result<Principal, Refusal> {
+    fn check_claims(&self, claims: Claims, audience: &str, now: f64) -> Result<Principal, Refusal> {
         let leeway = self.leeway.as_secs_f64();
         let for_us = match &claims.aud {
-            Audience::One(audience) => *audience == self.audience,
-            Audience::Several(audiences) => audiences.contains(&self.audience),
+            Audience::One(one) => one == audience,
+            Audience::Several(audiences) => audiences.iter().any(|one| one == audience),
         };
         if claims.iss != self.issuer {
             return Err(Refusal::WrongIssuer);

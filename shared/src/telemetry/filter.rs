@@ -21,6 +21,8 @@ const LEVELS: [(&str, &str); 12] = [
 ];
 /// Beginning of the names of all our modules.
 const OURS: &str = "berth";
+/// This library logs three lines for every request, and at `trace` its arguments and results. It is off unless a filter names it.
+const MCP_LIBRARY: &str = "rmcp";
 /// A filter may name these crates as modules of `berth_node`.
 const NODE_CRATES: [&str; 6] = ["archive", "cluster", "entity", "raft", "shard", "transport"];
 /// The same holds for these modules of `berth_node_storage`.
@@ -63,7 +65,10 @@ impl Filter {
         if !covers_ours {
             directives.push(format!("{OURS}=warn"));
         }
-        let filter = EnvFilter::try_new(directives.join(",")).map_err(|error| error.to_string())?;
+        let mut filter = EnvFilter::try_new(directives.join(",")).map_err(|error| error.to_string())?;
+        if !directives.iter().any(|directive| directive.starts_with(MCP_LIBRARY)) {
+            filter = filter.add_directive(format!("{MCP_LIBRARY}=off").parse().map_err(|_| MCP_LIBRARY)?);
+        }
         Ok(Self { filter, warning })
     }
 }
@@ -122,7 +127,8 @@ mod tests {
             ("", ""),
         ] {
             let Filter { filter, warning } = Filter::parse(text).unwrap();
-            assert_eq!((filter.to_string(), warning), (EnvFilter::try_new(meant).unwrap().to_string(), None), "{text}");
+            let meant = EnvFilter::try_new(meant).unwrap().add_directive("rmcp=off".parse().unwrap());
+            assert_eq!((filter.to_string(), warning), (meant.to_string(), None), "{text}");
         }
     }
 
@@ -138,8 +144,13 @@ mod tests {
     fn a_useless_part_is_ignored_with_a_warning() {
         for text in ["info,hyper:off", "info,berth_node::*=debug"] {
             let Filter { filter, warning } = Filter::parse(text).unwrap();
-            assert!(filter.to_string() == "info" && warning.unwrap().contains("is ignored"), "{text}");
+            assert!(filter.to_string() == "rmcp=off,info" && warning.unwrap().contains("is ignored"), "{text}");
         }
+    }
+
+    #[test]
+    fn the_mcp_library_logs_when_it_is_named() {
+        assert_eq!(Filter::parse("info,rmcp=debug").unwrap().filter.to_string(), "rmcp=debug,info");
     }
 
     #[test]

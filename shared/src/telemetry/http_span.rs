@@ -3,7 +3,7 @@
 
 use http::request::Parts;
 use http::{Method, StatusCode};
-use opentelemetry::trace::Status;
+use opentelemetry::trace::{Status, TraceContextExt};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 use super::RequestSpan;
@@ -55,6 +55,17 @@ impl RequestSpan {
         self.span.set_attribute("http.response.status_code", i64::from(status.as_u16()));
         if status.is_server_error() {
             self.failed(status.as_str());
+        }
+    }
+
+    /// Names the span by what the request turned out to be, and adds attributes. `name` is one of a few values.
+    pub fn describe(&self, name: String, attributes: &[(&'static str, &str)]) {
+        if self.span.is_disabled() {
+            return;
+        }
+        self.span.context().span().update_name(name);
+        for (key, value) in attributes {
+            self.span.set_attribute(*key, (*value).to_owned());
         }
     }
 

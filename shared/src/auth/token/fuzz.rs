@@ -35,7 +35,7 @@ pub fn token(data: &[u8]) {
     assert!(rules.check(parts.join(".").as_bytes(), &keys, NOW).is_err(), "nobody has signed it");
     if let Ok(claims) = serde_json::from_slice::<Claims>(data) {
         let (subject, expires) = (claims.sub.clone(), claims.exp);
-        if let Ok(principal) = rules.check_claims(claims, NOW) {
+        if let Ok(principal) = rules.check_claims(claims, &rules.audience, NOW) {
             assert_eq!(*principal.name, format!("jwt:{subject}"));
             assert!((1..=SUBJECT_BYTES_MAX).contains(&subject.len()) && expires + 60.0 > NOW);
         }

@@ -106,6 +106,19 @@ fn with(changes: &Value) -> Value {
 }
 
 #[test]
+fn another_audience_replaces_the_configured_one() {
+    let issuer = Issuer::new();
+    for (audience, refusal) in [
+        (json!("https://a/mcp"), None),
+        (json!(["berth", "https://a/mcp"]), None),
+        (json!("berth"), Some(Refusal::WrongAudience)),
+    ] {
+        let token = issuer.sign(&json!({"alg": "EdDSA"}), &with(&json!({"aud": audience})));
+        assert_eq!(rules().check_for("https://a/mcp", token.as_bytes(), &issuer.key_set(), NOW).err(), refusal);
+    }
+}
+
+#[test]
 fn tokens_of_each_kind_of_key_are_taken() {
     let issuer = Issuer::new();
     let keys = issuer.key_set();
