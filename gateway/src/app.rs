@@ -17,6 +17,7 @@ use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::Seams;
 use berth_shared::telemetry::{self, Tracing};
 use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal, Upload};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::Either;
@@ -34,6 +35,7 @@ use crate::deployments::Deployments;
 use crate::edge::{self, Edge};
 use crate::forward::Forward;
 use crate::grpc::{self, Grpc};
+use crate::mcp::{self, Mcp};
 use crate::metrics::{Metrics, REFUSALS};
 use crate::nodes::{self, Connections};
 use crate::operations::Operations;
@@ -79,6 +81,7 @@ pub struct Handle {
     admin: http_port::Handle,
     console: String,
     docs: String,
+    mcp: Option<String>,
     readiness: Readiness,
     streams: Streams,
     deployments: Arc<Deployments>,
@@ -121,23 +124,8 @@ async fn begin(
     let readiness = Readiness::new(guards.public.clone(), connections.routable());
     observe(&connections, &metrics);
 
-    let timeout = config.attempt_timeout.0;
-    let forward =
-        Arc::new(Forward::new(connections.clone(), seams.clone(), timeout, metrics.clone(), admission.clone()));
-    let operations = Arc::new(Operations {
-        watches: Watches::new(forward.clone(), seams.clone(), config.watched_entities_max, config.watch_polls_max()),
-        forward,
-        live_queries: LiveQueries::new(),
-        callers: Callers::new(config.caller_limits),
-        admission,
-        rates: config.rate_limit.rates(),
-        guard: guards.public.clone(),
-        streams: streams.clone(),
-        body_timeout: config.body_timeout.0,
-        seams: seams.clone(),
-        tracing,
-        metrics: metrics.clone(),
-    });
+    let operations =
+        operations(&config, &connections, &guards, &metrics, (admission, streams.clone()), tracing, &seams);
     warn_of_bypasses(&config.auth, &operations.forward, seams.spawner);
     let api = api(&config, operations.clone());
     let access = Access {
@@ -152,8 +140,9 @@ async fn begin(
     let overview = Overview::new(connections.clone(), both_guards, metrics.clone(), seams.clone());
     let deployments = Arc::new(Deployments::new(operations.forward.clone(), seams.clone()));
     let console = Arc::new(Console { api: api.clone(), access, overview, deployments: deployments.clone() });
-    let (edge, grpc) = (Arc::new(Edge::new(&config.origins())), Arc::new(Grpc::new(operations, readiness.clone())?));
-    let answer = move |request| answer_public(edge.clone(), api.clone(), grpc.clone(), request);
+    let mcp = mcp_url(&config, &*public, tls.is_some());
+    let protocols = Arc::new(Protocols::new(&config, api, mcp.as_deref(), &readiness)?);
+    let answer = move |request| answer_public(protocols.clone(), request);
     let router = admin_router(&config, guards, connections, &readiness, &deployments, &metrics, &seams);
     let answer_admin = move |request| answer_admin(console.clone(), router.clone(), request);
 
@@ -165,17 +154,53 @@ async fn begin(
     let admin = http_port::serve(admin, admin_limits, &seams, telemetry::Gauge::default(), answer_admin)
         .map_err(listen_error(config.admin_listen))?;
     let (console, docs) = (url(admin.address(), has_admin_tls, console::PATH), url(public.address(), has_tls, "/docs"));
-    tracing::info!(public = public.address(), admin = admin.address(), console, docs, "gateway ready for requests");
+    tracing::info!(
+        public = public.address(),
+        admin = admin.address(),
+        console,
+        docs,
+        mcp,
+        "gateway ready for requests"
+    );
     Ok(Handle {
         public,
         admin,
         console,
         docs,
+        mcp,
         readiness,
         streams,
         deployments,
         seams,
         leave_delay: config.leave_delay.0,
+    })
+}
+
+fn operations(
+    config: &Config,
+    connections: &Arc<Connections>,
+    guards: &Guards,
+    metrics: &Arc<Metrics>,
+    (admission, streams): (Admission, Streams),
+    tracing: Tracing,
+    seams: &Seams,
+) -> Arc<Operations<Connections>> {
+    let timeout = config.attempt_timeout.0;
+    let forward =
+        Arc::new(Forward::new(connections.clone(), seams.clone(), timeout, metrics.clone(), admission.clone()));
+    Arc::new(Operations {
+        watches: Watches::new(forward.clone(), seams.clone(), config.watched_entities_max, config.watch_polls_max()),
+        forward,
+        live_queries: LiveQueries::new(),
+        callers: Callers::new(config.caller_limits),
+        admission,
+        rates: config.rate_limit.rates(),
+        guard: guards.public.clone(),
+        streams,
+        body_timeout: config.body_timeout.0,
+        seams: seams.clone(),
+        tracing,
+        metrics: metrics.clone(),
     })
 }
 
@@ -221,17 +246,47 @@ fn api(config: &Config, operations: Arc<Operations<Connections>>) -> Arc<Api<Con
     })
 }
 
+/// What the public port speaks.
+struct Protocols {
+    edge: Edge,
+    api: Arc<Api<Connections>>,
+    grpc: Grpc<Connections>,
+    mcp: Option<Arc<Mcp>>,
+}
+
+impl Protocols {
+    fn new(
+        config: &Config,
+        api: Arc<Api<Connections>>,
+        mcp_url: Option<&str>,
+        readiness: &Readiness,
+    ) -> Result<Self, Error> {
+        let grpc = Grpc::new(api.operations.clone(), readiness.clone())?;
+        let mcp = mcp_url.map(|url| Arc::new(Mcp::new(config, url, api.operations.clone())));
+        Ok(Self { edge: Edge::new(&config.origins()), api, grpc, mcp })
+    }
+}
+
+/// `None` if MCP is off.
+fn mcp_url(config: &Config, public: &dyn berth_shared::seam::network::Listener, has_tls: bool) -> Option<String> {
+    let own = || url(&public.local_address().unwrap_or_else(|_| config.listen.clone()), has_tls, mcp::PATH);
+    config.mcp.is_on().then(|| config.mcp.url.clone().unwrap_or_else(own))
+}
+
 /// The futures of requests have kilobytes. They are boxed, because every layer around them would copy them.
 async fn answer_public(
-    edge: Arc<Edge>,
-    api: Arc<Api<Connections>>,
-    grpc: Arc<Grpc<Connections>>,
+    protocols: Arc<Protocols>,
     request: Request<Incoming>,
 ) -> Response<Either<edge::Body<api::Body>, tonic::body::Body>> {
+    let Protocols { edge, api, grpc, mcp } = &*protocols;
     if grpc::is_asked(&request) {
         Box::pin(grpc.answer(request)).await.map(Either::Right)
     } else {
-        edge.answer(request, |request| Box::pin(api.answer(request))).await.map(Either::Left)
+        let answer = |request: Request<Incoming>| match mcp {
+            Some(mcp) if mcp::is_asked(request.uri().path()) => mcp.clone().answer(request).boxed(),
+            _ => api.answer(request).boxed(),
+        };
+        edge.answer(request, answer).await.map(Either::Left)
     }
 }
 
@@ -275,6 +330,11 @@ impl Handle {
     /// Likewise, of the API's documentation.
     pub fn docs_url(&self) -> &str {
         &self.docs
+    }
+
+    /// The address for MCP clients, if MCP is on.
+    pub fn mcp_url(&self) -> Option<&str> {
+        self.mcp.as_deref()
     }
 
     /// Returns whether requests can be routed: every shard has a known owner, and not all nodes are lost.

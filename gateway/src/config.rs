@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::callers;
 use crate::admission::rate::{self, Rates};
+use crate::mcp;
 
 /// Environment variables override the file: `BERTH_LISTEN`, or `BERTH_TELEMETRY__FILTER` for a key of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,6 +75,8 @@ pub struct Config {
     pub caller_limits: callers::Config,
     /// CloudEvents attributes of live histories.
     pub cloud_events: CloudEventsConfig,
+    /// Tools for agents, by the Model Context Protocol.
+    pub mcp: mcp::Config,
     /// Secret that tokens for live histories are made with, the same on all gateways. Default: `peer.secret`.
     pub stream_secret: Option<security::Secret>,
     /// Serves `/metrics` on the admin port without a credential, even if `admin_auth` requires one.
@@ -138,7 +141,8 @@ impl Default for Config {
             region: None,
             zone: None,
             cluster_id: None,
-            nodes_max: 256,
+            // A node may be connected both by its name and by an address from DNS.
+            nodes_max: 2 * berth_shared::protocol::peer::NODES_MAX,
             in_flight_max: 4096,
             in_flight_min: 64,
             in_flight_per_node_max: 2048,
@@ -159,6 +163,7 @@ impl Default for Config {
             rate_limit: RateLimitConfig::default(),
             caller_limits: callers::Config::default(),
             cloud_events: CloudEventsConfig::default(),
+            mcp: mcp::Config::default(),
             stream_secret: None,
             admin_metrics_open: false,
             auth: auth::Config::default(),
@@ -264,6 +269,7 @@ impl Validate for Config {
         }
         config::nested("rate_limit", &self.rate_limit)?;
         config::nested("cloud_events", &self.cloud_events)?;
+        config::nested("mcp", &self.mcp)?;
         config::nested("auth", &self.auth)?;
         config::nested("admin_auth", &self.admin_auth)?;
         config::nested("tls", &self.tls)?;
@@ -272,6 +278,7 @@ impl Validate for Config {
         config::all([
             self.auth.check_exposure("auth", "listen", &self.listen),
             self.admin_auth.check_exposure("admin_auth", "admin_listen", &self.admin_listen),
+            self.mcp.check_url(&self.auth, &self.listen),
             self.peer.check_reach("nodes", &self.nodes),
         ])?;
         config::nested("telemetry", &self.telemetry)

@@ -3,7 +3,8 @@
 //!
 //! `http_port` of the shared crate (connections) → `edge` (CORS, compression) → `api` (paths, headers, responses), or `grpc` in
 //! place of both → `operations` (rules that both share) → `admission` (limits) → `forward` (attempts and their verdicts) →
-//! `router` (key → shard → owner) → `nodes` (peer connections). The admin port is served by `admin` and `console`.
+//! `router` (key → shard → owner) → `nodes` (peer connections). For agents, `mcp` takes the place of `api`. The admin port is
+//! served by `admin` and `console`.
 //!
 //! [`grpc::protobuf`] is the public interface. Everything else is public for this repository only, and changes freely.
 
@@ -18,6 +19,7 @@ mod deployments;
 mod edge;
 mod forward;
 pub mod grpc;
+mod mcp;
 mod metrics;
 mod nodes;
 mod operations;

@@ -32,6 +32,8 @@ pub(crate) enum Route {
     Replicas,
     /// The OpenAPI document, and the page that shows it.
     Description,
+    /// Everything of MCP. A call of a tool counts with the status that REST has for its result.
+    Mcp,
     Other,
 }
 
@@ -47,7 +49,7 @@ pub(crate) enum CallResult {
     Unknown,
 }
 
-const ROUTES: [Route; 14] = [
+const ROUTES: [Route; 15] = [
     Route::Command,
     Route::Create,
     Route::Delete,
@@ -61,6 +63,7 @@ const ROUTES: [Route; 14] = [
     Route::Kinds,
     Route::Replicas,
     Route::Description,
+    Route::Mcp,
     Route::Other,
 ];
 const CALL_RESULTS: [(CallResult, &str); 7] = [
@@ -119,6 +122,7 @@ impl Route {
             Self::Kinds => "GET /v1/kinds",
             Self::Replicas => "HTTP /v1/replicas",
             Self::Description => "GET /openapi.json",
+            Self::Mcp => "POST /mcp",
             Self::Other => "other",
         }
     }
@@ -143,6 +147,7 @@ impl Route {
             Self::Kinds => "kinds",
             Self::Replicas => "replicas",
             Self::Description => "description",
+            Self::Mcp => "mcp",
             Self::Other => "other",
         }
     }

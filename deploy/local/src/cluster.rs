@@ -10,6 +10,8 @@ use berth_node::app;
 use berth_node::cluster::membership::Chitchat;
 use berth_node::disk::{DirectoryDisk, Disk};
 use berth_node::entity::Registry;
+use berth_node::entity::erased::Kind;
+use berth_node::shard::kinds::Kinds;
 use berth_shared::ids::ShardId;
 use berth_shared::net::tls::PortConfig;
 use berth_shared::process::cause::in_one_line;
@@ -94,6 +96,11 @@ impl Cluster {
         &self.gateway
     }
 
+    /// The kinds that are served, with those of the highest deployment.
+    pub(crate) fn kinds(&self) -> Arc<Kinds> {
+        self.nodes.iter().map(app::Handle::kinds).max_by_key(|kinds| kinds.id).unwrap_or_default()
+    }
+
     /// The address of the REST API.
     pub(crate) fn url(&self, options: &Options) -> String {
         url_of(&options.settings.gateway.tls, self.gateway.public_address())
@@ -109,6 +116,9 @@ impl Cluster {
         let nodes: Vec<_> = self.nodes.iter().map(|handle| url_of(&node.admin_tls, handle.admin_address())).collect();
         let nodes = nodes.join("\n            ");
         let lifetime = if is_temporary { " (removed at the end)" } else { "" };
+        let served = self.kinds();
+        // Before the first deployment of a folder, the examples are about to go away.
+        let kinds = if served.id.number > 0 { &*served.registry } else { &options.kinds };
         let count = match self.nodes.len() {
             1 => "one node".to_owned(),
             count => format!("{count} nodes"),
@@ -118,7 +128,7 @@ impl Cluster {
 
 {page}  console   {console}
   docs      {docs}
-  REST API  {url}
+  REST API  {url}{mcp}
   kinds     {kinds}
   admin     {admin} (gateway: /livez /readyz /metrics; nodes below)
             {nodes}
@@ -128,11 +138,12 @@ Try:
   {examples}
 
 Ctrl-C stops.",
-            kinds = options.kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", "),
+            kinds = names(kinds, node.scripts.enabled),
             console = self.gateway.console_url(),
             docs = self.gateway.docs_url(),
+            mcp = self.gateway.mcp_url().map(|url| format!("\n  MCP       {url}")).unwrap_or_default(),
             data = data.display(),
-            examples = examples(&options.kinds, &url),
+            examples = examples(kinds, &url),
         )
     }
 
@@ -147,6 +158,20 @@ Ctrl-C stops.",
 fn url_of(tls: &PortConfig, address: &str) -> String {
     let scheme = if tls.certificate_file.is_some() { "https" } else { "http" };
     format!("{scheme}://{address}")
+}
+
+/// Lists the kinds that take commands, without those that nodes add for themselves.
+fn names(kinds: &Registry, runs_scripts: bool) -> String {
+    let is_removed = |kind: &dyn Kind| kind.script().is_some_and(|script| script.definition().is_removed);
+    let listed = || kinds.iter().filter(|kind| !kind.name().starts_with("berth-") && !is_removed(&***kind));
+    let names = listed().map(|kind| kind.name()).collect::<Vec<_>>().join(", ");
+    if names.is_empty() {
+        "none yet".to_owned()
+    } else if !runs_scripts && listed().any(|kind| kind.script().is_some()) {
+        format!("{names}\n            Those in TypeScript can only be read. To run their commands, add --scripts.")
+    } else {
+        names
+    }
 }
 
 /// Commands that work with these kinds.
@@ -311,6 +336,11 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+
+    #[test]
+    fn the_greeting_says_if_there_is_no_kind() {
+        assert_eq!(names(&Registry::new(), true), "none yet");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn the_cluster_serves_the_given_kinds_only() {

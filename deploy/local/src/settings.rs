@@ -53,16 +53,20 @@ impl Settings {
         Self::parse(&path.display().to_string(), &text, arguments, indexes)
     }
 
-    /// The feed has all kinds, and the indexes are `indexes`, unless the file sets them.
+    /// The feed and MCP have all kinds, and the indexes are `indexes`, unless the file sets them.
     fn parse(name: &str, text: &str, arguments: &Arguments, indexes: Vec<IndexConfig>) -> anyhow::Result<Self> {
         // The loader below reports syntax errors, without quoting lines that may hold secrets.
         let document = text.parse::<DocumentMut>().unwrap_or_default();
         check_keys(name, &document, arguments)?;
         let mut settings = config::load_from::<Self>(Some((name, text)), config::PREFIX, [])?;
+        if !has(&document, "gateway.mcp.kinds") {
+            settings.gateway.mcp.kinds = vec!["*".to_owned()];
+        }
         let node = &mut settings.node;
         if !has(&document, "node.feed.kinds") {
             node.feed.kinds = vec!["*".to_owned()];
         }
+        node.scripts.enabled |= arguments.scripts;
         if arguments.kinds.is_some() {
             node.scripts.enabled = true;
             node.scripts.development |= !has(&document, "node.scripts.development");
@@ -135,6 +139,7 @@ fn check_keys(name: &str, document: &DocumentMut, arguments: &Arguments) -> anyh
         (arguments.shards.is_some(), "--shards", "node.cluster.shards"),
         (arguments.resident_cap.is_some(), "--resident-cap", "node.shard.resident_bytes_max"),
         (arguments.kinds.is_some(), "--kinds", "node.scripts.enabled"),
+        (arguments.scripts, "--scripts", "node.scripts.enabled"),
         (!arguments.cors_origin.is_empty(), "--cors-origin", "gateway.cors_origins"),
         (!arguments.allowed_host.is_empty(), "--allowed-host", "gateway.allowed_hosts"),
     ] {

@@ -16,6 +16,8 @@ use crate::operations::listing::cursor;
 use crate::operations::query::fuzz as planning;
 use crate::operations::sequence;
 
+pub use crate::mcp::fuzz::mcp;
+
 /// Parses a request path. The resource has one fully encoded path, which must parse to the same resource.
 pub fn path(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
@@ -164,5 +166,6 @@ mod tests {
         replay("cursor", super::cursor);
         replay("headers", super::headers);
         replay("body", super::body);
+        replay("mcp", super::mcp);
     }
 }

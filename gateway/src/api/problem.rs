@@ -14,6 +14,10 @@ use crate::operations::problem::{Content, Problem, ProblemCode, Violation};
 use crate::operations::staleness::Lag;
 
 impl Problem {
+    pub(crate) fn status(&self) -> StatusCode {
+        status_and_title(self.code()).0
+    }
+
     /// Builds the problem document for the request to `instance` in the trace `trace_id`.
     pub(crate) fn into_response(self, instance: &str, trace_id: u128) -> Response<Body> {
         self.into_response_with(instance, trace_id, &[])

@@ -108,6 +108,12 @@ impl Problem {
         Self::of(ProblemCode::HeadersTooLarge, "the request line and headers together exceed 8 KiB")
     }
 
+    pub(crate) fn feed_request_too_large() -> Self {
+        let detail = "the request line and headers together exceed 8 KiB. A cursor grows with the shards: use POST /v1/feed, with \
+                      the cursor and the other parameters as a JSON object, or send the cursor in the header Last-Event-ID";
+        Self::of(ProblemCode::HeadersTooLarge, detail)
+    }
+
     pub(crate) fn request_timeout() -> Self {
         Self::of(ProblemCode::RequestTimeout, "the body did not arrive in time")
     }
@@ -269,6 +275,12 @@ impl Problem {
         self
     }
 
+    /// Replaces the detail.
+    pub(crate) fn with_detail(mut self, detail: &'static str) -> Self {
+        self.0.detail = detail.into();
+        self
+    }
+
     /// Adds the staleness of the refusal.
     pub(crate) fn with_lag(mut self, lag: Option<Lag>) -> Self {
         self.0.lag = lag;
@@ -289,6 +301,10 @@ impl Problem {
 
     pub(crate) fn code(&self) -> ProblemCode {
         self.0.code
+    }
+
+    pub(crate) fn current_version(&self) -> Option<Version> {
+        self.0.current_version
     }
 
     pub(crate) fn reason(&self) -> Option<&str> {

@@ -28,6 +28,7 @@ use settings::Settings;
 const CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/shop/shop.toml");
 /// No variable has this prefix, so the environment changes no setting.
 const PREFIX: &str = "SHOP_TEST_";
+const MCP_URL: &str = "https://shop.example/mcp";
 const ENDED: &str = "until=status:in:[%22paid%22,%22unpaid%22,%22refunded%22,%22rejected%22]";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -71,7 +72,8 @@ in_both_languages!(
     orders_agree_with_ledger_and_stock,
     customers_keep_to_their_own_data,
     only_members_read_a_support_room,
-    carts_expire_and_deliveries_arrive
+    carts_expire_and_deliveries_arrive,
+    an_agent_shops_for_its_user
 );
 
 /// The kinds in TypeScript, with some of their settings replaced.
@@ -106,7 +108,9 @@ impl Shop {
             // The engine's limit is in real time, which a busy machine could use up.
             (config.scripts.enabled, config.scripts.time_max) = (is_scripted, "5s".parse().unwrap());
         });
-        let mut cluster = nodes.with_gateway_config(file.gateway).build();
+        let mut gateway = file.gateway;
+        (gateway.mcp.kinds, gateway.mcp.url) = (vec!["*".to_owned()], Some(MCP_URL.to_owned()));
+        let mut cluster = nodes.with_gateway_config(gateway).build();
         let provider = provider::start(&address, &cluster.seams).await.unwrap();
         cluster.start().await;
         if is_scripted {
@@ -146,6 +150,21 @@ impl Shop {
         let answer = self.send(user, &format!("GET {path}"), None).await;
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         answer.json()
+    }
+
+    /// Signs in for `audience`, and sends a request to `/mcp`.
+    async fn ask_mcp(&self, user: &str, audience: &str, method: &str, params: Value) -> Answer {
+        let (path, body) = (format!("/id/sign-in/{user}"), json!({ "resource": audience }).to_string());
+        let token = ask(&self.cluster.seams, "POST", self.provider.address(), &path, &[], &body).await.json();
+        let credential = format!("Bearer {}", token["access_token"].as_str().unwrap());
+        let headers = [("authorization", &*credential), ("accept", "application/json, text/event-stream"), crate::JSON];
+        let message = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
+        self.cluster.ask("POST", "/mcp", &headers, &message.to_string()).await
+    }
+
+    async fn call(&self, user: &str, tool: &str, arguments: Value) -> Value {
+        let answer = self.ask_mcp(user, MCP_URL, "tools/call", json!({ "name": tool, "arguments": arguments })).await;
+        answer.json()["result"]["structuredContent"].take()
     }
 
     async fn ids(&self, user: &str, query: &str) -> Value {
@@ -283,4 +302,45 @@ async fn carts_expire_and_deliveries_arrive(language: Language) {
     shop.cluster.pass(59).await;
     assert_eq!(shop.stock().await, json!([3, before + 5]));
     assert_eq!(shop.send("ann", "GET cart/ann", None).await.status, 410);
+}
+
+async fn an_agent_shops_for_its_user(language: Language) {
+    let shop = Shop::open(language).await;
+    let refused = shop.ask_mcp("ann", "shop", "tools/list", json!({})).await;
+    let document = "https://shop.example/.well-known/oauth-protected-resource/mcp";
+    let challenge = format!(r#"Bearer error="invalid_token", resource_metadata="{document}""#);
+    assert_eq!((refused.status, refused.header("www-authenticate")), (401, &*challenge));
+    let tools = shop.ask_mcp("ann", MCP_URL, "tools/list", json!({})).await.json()["result"]["tools"].take();
+    assert!(tools[0]["name"] == "cart_set" && tools[0]["description"].as_str().unwrap().starts_with("Sets how many"));
+
+    let (ann, email) = (json!({ "kind": "customer", "id": "ann" }), json!({ "email": "ann@example.com" }));
+    let register = json!({ "id": "ann", "version": 0, "arguments": email });
+    let first = shop.call("ann", "customer_register", register.clone()).await;
+    let code = shop.mail("ann@example.com").await;
+    let (again, customer) =
+        (shop.call("ann", "customer_register", register).await, shop.call("ann", "get", ann.clone()).await);
+    let seen = json!([first, again, customer, shop.call("ann", "history", ann.clone()).await]);
+    let seen = seen.as_array().unwrap().iter().flat_map(|result| [&result["state"], &result["events"]]);
+    assert!(
+        again["events"].is_array() && seen.into_iter().all(|part| !part.to_string().contains(&format!("\"{code}\"")))
+    );
+    assert_eq!(shop.call("eve", "get", ann).await["code"], "not-found");
+    let until = ["status:ne:pending"];
+    let verify = json!({ "id": "ann", "version": customer["version"], "arguments": { "code": code }, "until": until });
+    assert_eq!(shop.call("ann", "customer_verify", verify).await["state"]["status"], "active");
+
+    shop.call(
+        "ann",
+        "cart_set",
+        json!({ "id": "ann", "version": 0, "arguments": { "product": "cup", "quantity": 1 } }),
+    )
+    .await;
+    let checkout =
+        json!({ "version": 0, "idempotencyKey": "k", "arguments": { "card": "visa" }, "until": ["status:eq:paid"] });
+    let (order, again) = (
+        shop.call("ann", "order_checkout", checkout.clone()).await,
+        shop.call("ann", "order_checkout", checkout).await,
+    );
+    assert_eq!((&order["untilMet"], &again["id"], &again["replayed"]), (&json!(true), &order["id"], &json!(true)));
+    assert_eq!(shop.stock().await, json!([2, 3]));
 }

@@ -24,6 +24,7 @@ pub struct State {
 pub enum Command {
     /// Opens an account that is new, or reopens one that was closed.
     Open,
+    /// Pays into an open account.
     Deposit {
         amount_cents: NonZeroU64,
     },

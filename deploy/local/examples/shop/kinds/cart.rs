@@ -13,7 +13,11 @@ pub(crate) struct State {
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
-    Set { product: String, quantity: u8 },
+    /// Sets how many of a product are in the cart; 0 removes it. The id of a cart is the name of its user.
+    Set {
+        product: String,
+        quantity: u8,
+    },
     List,
     Expire,
 }

@@ -17,9 +17,17 @@ pub(crate) struct State {
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
-    Register { email: Email },
-    Verify { code: String },
-    Claimed { outcome: Outcome },
+    /// Registers an address, and mails a code to it. The id of a customer is the name of the user.
+    Register {
+        email: Email,
+    },
+    /// Confirms the address with the code from the mail. Only then can the customer order.
+    Verify {
+        code: String,
+    },
+    Claimed {
+        outcome: Outcome,
+    },
     Confirm,
 }
 

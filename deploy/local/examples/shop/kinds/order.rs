@@ -32,13 +32,29 @@ pub(crate) struct State {
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
-    Checkout { card: String, customer: Option<String> },
-    Confirmed { outcome: Outcome },
-    Listed { outcome: Outcome },
-    Reserved { outcome: Outcome },
-    Charged { result: CallResult },
-    Inquired { result: CallResult },
-    Refunded { result: CallResult },
+    /// Orders and pays what is in the cart. Use a generated id. The status ends as paid, unpaid, refunded or rejected.
+    Checkout {
+        card: String,
+        customer: Option<String>,
+    },
+    Confirmed {
+        outcome: Outcome,
+    },
+    Listed {
+        outcome: Outcome,
+    },
+    Reserved {
+        outcome: Outcome,
+    },
+    Charged {
+        result: CallResult,
+    },
+    Inquired {
+        result: CallResult,
+    },
+    Refunded {
+        result: CallResult,
+    },
     Refund,
 }
 

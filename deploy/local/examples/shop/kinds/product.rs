@@ -15,9 +15,19 @@ pub(crate) struct State {
 #[derive(Clone, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
-    Describe { name: String, cents: u32, tags: Vec<String> },
-    Restock { quantity: u32 },
-    Reserve { quantity: u32 },
+    /// Adds a product, or changes its name, price and tags. For staff.
+    Describe {
+        name: String,
+        cents: u32,
+        tags: Vec<String>,
+    },
+    /// Adds to the stock of a product. For staff.
+    Restock {
+        quantity: u32,
+    },
+    Reserve {
+        quantity: u32,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]

@@ -13,8 +13,11 @@ pub(crate) struct State {
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Command {
+    /// Opens a room for a question to the staff. Use a generated id.
     Open,
+    /// Joins a room. For staff.
     Join,
+    /// Writes a message to the members of a room.
     Say { text: String },
 }
 

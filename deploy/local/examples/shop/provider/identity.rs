@@ -34,14 +34,15 @@ impl Identity {
         (200, json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": x, "x": x }] }))
     }
 
-    pub(super) fn sign_in(&self, user: &str) -> Reply {
+    /// `resource` replaces the audience, as an MCP client would ask for it (RFC 8707).
+    pub(super) fn sign_in(&self, user: &str, resource: Option<&str>) -> Reply {
         if user.is_empty() || !user.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return error(400, "a user's name consists of letters and digits");
         }
         let header = json!({ "alg": "EdDSA", "typ": "JWT", "kid": BASE64.encode(self.key.public_key()) });
         let claims = json!({
             "iss": self.issuer,
-            "aud": "shop",
+            "aud": resource.unwrap_or("shop"),
             "sub": user,
             "exp": self.seams.clock.wall_micros() / 1_000_000 + TOKEN_SECONDS,
             "realm_access": { "roles": if user == "staff" { vec!["staff"] } else { Vec::new() } },

@@ -67,7 +67,7 @@ impl Provider {
         match (method, segments.as_slice(), key) {
             ("GET", ["id", ".well-known", "openid-configuration"], _) => self.identity.describe(),
             ("GET", ["id", "keys"], _) => self.identity.keys(),
-            ("POST", ["id", "sign-in", user], _) => self.identity.sign_in(user),
+            ("POST", ["id", "sign-in", user], _) => self.identity.sign_in(user, body["resource"].as_str()),
             ("POST", ["payments", "charges"], Some(key)) => self.payments.charge(key, &body),
             ("GET", ["payments", "charges", order], _) => self.payments.inquire(order),
             ("POST", ["payments", "refunds"], Some(_)) => self.payments.refund(&body),

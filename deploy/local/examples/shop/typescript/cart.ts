@@ -10,7 +10,17 @@ export default kind({
   initial: { items: {}, expires: null },
   access: [allow.run(["set"], "id"), allow.read("id"), allow.delete("id")],
   shownState: ["items", "expires"],
-  commands: { set: t.object({ product: t.string(), quantity }), list: nothing, expire: nothing },
+  commands: {
+    set: t.object(
+      { product: t.string(), quantity },
+      {
+        description:
+          "Sets how many of a product are in the cart; 0 removes it. The id of a cart is the name of its user.",
+      },
+    ),
+    list: nothing,
+    expire: nothing,
+  },
   internal: ["list", "expire"],
   events: { set: t.object({ product: t.string(), quantity, expires: t.integer() }) },
   reply: t.nullable(items),

@@ -15,8 +15,14 @@ export default kind({
   unique: [{ field: "email", claimedFrom: "wanted", answer: "claimed" }],
   endpoints: ["mail"],
   commands: {
-    register: t.object({ email: t.string({ maxLength: 254, pattern: "^[!-?A-~]+@[A-Za-z0-9.-]+$" }) }),
-    verify: t.object({ code: t.string() }),
+    register: t.object(
+      { email: t.string({ maxLength: 254, pattern: "^[!-?A-~]+@[A-Za-z0-9.-]+$" }) },
+      { description: "Registers an address, and mails a code to it. The id of a customer is the name of the user." },
+    ),
+    verify: t.object(
+      { code: t.string() },
+      { description: "Confirms the address with the code from the mail. Only then can the customer order." },
+    ),
     claimed: t.object({ outcome: t.outcome() }),
     confirm: nothing,
   },

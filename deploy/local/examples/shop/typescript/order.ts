@@ -17,7 +17,13 @@ const state = t.object({
 });
 const ended = t.object({ result: t.callResult() });
 const commands = {
-  checkout: t.object({ card: t.string(), customer: t.optional(t.nullable(t.string())) }),
+  checkout: t.object(
+    { card: t.string(), customer: t.optional(t.nullable(t.string())) },
+    {
+      description:
+        "Orders and pays what is in the cart. Use a generated id. The status ends as paid, unpaid, refunded or rejected.",
+    },
+  ),
   confirmed: t.object({ outcome: t.outcome() }),
   listed: t.object({ outcome: t.outcome(items) }),
   reserved: t.object({ outcome: t.outcome(t.integer()) }),

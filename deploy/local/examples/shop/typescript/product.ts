@@ -15,8 +15,8 @@ export default kind({
   shownState: ["name", "cents", "tags", "stock"],
   indexes: [{ on: ["tags[]", "cents"], with: ["name"] }],
   commands: {
-    describe: t.object(description),
-    restock: t.object({ quantity: count }),
+    describe: t.object(description, { description: "Adds a product, or changes its name, price and tags. For staff." }),
+    restock: t.object({ quantity: count }, { description: "Adds to the stock of a product. For staff." }),
     reserve: t.object({ quantity: count }),
   },
   internal: ["reserve"],

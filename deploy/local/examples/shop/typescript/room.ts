@@ -2,7 +2,7 @@
 
 import { allow, kind, reject, t } from "berth";
 import { settings } from "./settings.ts";
-import { STAFF, bytesOf, isPlain, mail, nothing } from "./shared.ts";
+import { STAFF, bytesOf, isPlain, mail } from "./shared.ts";
 
 const MEMBER = { in: "members" } as const;
 
@@ -15,7 +15,11 @@ export default kind({
   shownEvents: ["joined", "said"],
   indexes: [{ on: ["members[]", "@updated"] }],
   endpoints: ["mail"],
-  commands: { open: nothing, join: nothing, say: t.object({ text: t.string() }) },
+  commands: {
+    open: t.object({}, { description: "Opens a room for a question to the staff. Use a generated id." }),
+    join: t.object({}, { description: "Joins a room. For staff." }),
+    say: t.object({ text: t.string() }, { description: "Writes a message to the members of a room." }),
+  },
   events: { joined: t.object({ user: t.string() }), said: t.object({ user: t.string(), text: t.string() }) },
   rejections: ["bad-room", "no-room", "too-long"],
 

@@ -2,6 +2,8 @@
 
 mod kinds;
 mod live_queries;
+mod mcp;
+mod releases;
 mod room;
 mod routes;
 mod secrets;
@@ -34,6 +36,7 @@ fn cluster(others: impl IntoIterator<Item = ApiKey>) -> Builder {
     config.auth.keys = ["alice", "bob", "eve", "moderator"].map(|name| key(name, &["use"])).into();
     config.auth.keys.extend([key("server", &["write"]), key("admin", &["admin"])].into_iter().chain(others));
     config.auth.anonymous_roles = vec!["use".to_owned()];
+    (config.mcp.kinds, config.mcp.busy_kinds) = (vec!["*".to_owned()], vec!["counter".to_owned()]);
     let nodes = TestCluster::nodes(3).kinds(kinds::all()).configure(|config| config.feed.kinds = vec!["*".to_owned()]);
     nodes.with_gateway_config(config)
 }

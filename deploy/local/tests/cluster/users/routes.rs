@@ -74,6 +74,29 @@ pub(super) const ROUTES: &[(&str, Rule, &[&str], &str)] = &[
     ("PUT /v1/replicas/{kind}/{id}", Refused, &[""], "{}"),
 ];
 
+/// The tools of `/mcp` that read, and their arguments besides `kind`. All are [`Filtered`].
+pub(super) const TOOLS: [(&str, &[&str]); 4] = [
+    (
+        "find",
+        &[
+            r#""includeState":true,"limit":1"#,
+            r#""order":"topic","includeState":true"#,
+            r#""where":["owner:eq:key:alice"],"order":"doorCode","limit":1"#,
+            r#""where":["members[]:eq:key:{me}"],"includeState":true"#,
+        ],
+    ),
+    (
+        "get",
+        &[
+            r#""id":"{id}","until":["topic:ne:x"]"#,
+            r#""id":"{id}","version":3"#,
+            r#""id":"{id}","pointer":"/doorCode""#,
+        ],
+    ),
+    ("history", &[r#""id":"{id}""#]),
+    ("totals", &[r#""group":["topic"]"#, r#""max":["doorCode"]"#]),
+];
+
 /// Each gRPC method with its rule, and messages for it that ask for this entity.
 pub(super) fn methods(kind: &str, id: &str) -> Vec<(&'static str, Rule, Vec<Vec<u8>>)> {
     let (kind, id, until) = (|| kind.to_owned(), || id.to_owned(), || vec!["topic:ne:x".to_owned()]);
@@ -143,6 +166,14 @@ async fn every_route_states_its_rule() {
     }
     let stated: BTreeSet<_> = ROUTES.iter().map(|(route, ..)| (*route).to_owned()).collect();
     assert_eq!(served, stated, "state in ROUTES what the role use may do on each route");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_tool_states_its_rule() {
+    let cluster = cluster([]).start().await;
+    let names = Caller(&cluster, "admin").tool_names("/mcp").await;
+    let readers: Vec<_> = names.iter().filter(|name| !name.contains('_')).collect();
+    assert_eq!(readers, TOOLS.map(|(name, _)| name), "add the new tool to TOOLS");
 }
 
 #[test]

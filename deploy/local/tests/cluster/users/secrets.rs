@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_node::config::Restore;
 use berth_shared::protocol::peer::Versions;
 use berth_shared::protocol::query;
-use berth_testkit::http::channel;
+use berth_testkit::http::{Answer, channel};
 use berth_testkit::{Builder, GATEWAY, TestCluster};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,11 +15,11 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-use super::routes::{ROUTES, Rule, fill, methods};
+use super::routes::{ROUTES, Rule, TOOLS, fill, methods};
 use super::{Caller, await_indexes, cluster, key, open_room, read};
 
 /// Lies in hidden fields and events, and in a kind without rules.
-const HIDDEN: &str = "hidden-7f3a91";
+pub(super) const HIDDEN: &str = "hidden-7f3a91";
 /// Lies in the shown fields and the ids of entities that Eve may not read.
 const PRIVATE: &str = "private-c24e08";
 const ENTITIES: [(&str, &str); 5] =
@@ -77,7 +77,7 @@ async fn write_secrets(cluster: &TestCluster) {
     join_all(hidden.into_iter().chain(private)).await;
 }
 
-async fn request(caller: Caller<'_>, request: String, body: String) -> (u16, String) {
+pub(super) async fn request(caller: Caller<'_>, request: String, body: String) -> (u16, String) {
     let (request, body) = match request.strip_suffix("say BLUNDER") {
         Some(entity) => (format!("{entity}blunder"), String::new()),
         None => (request, body),
@@ -92,7 +92,7 @@ async fn request(caller: Caller<'_>, request: String, body: String) -> (u16, Str
     (stream.response.status().as_u16(), format!("{:?} {text}", stream.response.headers()))
 }
 
-async fn call(Caller(cluster, name): Caller<'_>, method: &str, message: Vec<u8>) -> (u16, String) {
+pub(super) async fn call(Caller(cluster, name): Caller<'_>, method: &str, message: Vec<u8>) -> (u16, String) {
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
     let request = http::Request::post(format!("http://{GATEWAY}/{method}"))
         .header("content-type", "application/grpc")
@@ -130,6 +130,42 @@ async fn sweep(cluster: &TestCluster, name: &str) -> Vec<Findings> {
         let calls = messages.map(|message| call(caller, route, message));
         findings.push(Findings { route, rule, answers: tokio::join!(join_all(calls), later()).0 });
     }
+    findings.extend(sweep_tools(caller).await);
+    findings
+}
+
+/// Lists the tools of `/mcp`, and calls each. A command runs at the entity's version, and then at an outdated one, which returns
+/// the state and the events.
+async fn sweep_tools(caller: Caller<'_>) -> Vec<Findings> {
+    let answer = |answer: Answer| {
+        let is_refused = answer.json().get("result").is_none_or(|result| result["isError"] == true);
+        (if is_refused { 400 } else { 200 }, answer.text().to_string())
+    };
+    let call = async |tool: &str, arguments| answer(caller.call_at("/mcp", tool, arguments).await);
+    let found = |route, answers| Findings { route, rule: Rule::Filtered, answers };
+    let mut findings = vec![found("tools/list", vec![answer(caller.rpc("/mcp", "tools/list", json!({})).await)])];
+    for (tool, variants) in TOOLS {
+        let mut answers = Vec::new();
+        for ((kind, id), variant) in ENTITIES.iter().flat_map(|entity| variants.iter().map(move |one| (entity, one))) {
+            let arguments = fill(&format!(r#"{{"kind":"{{kind}}",{variant}}}"#), kind, id).replace("{me}", caller.1);
+            answers.push(call(tool, serde_json::from_str(&arguments).unwrap()).await);
+        }
+        findings.push(found(tool, answers));
+    }
+    let mut answers = Vec::new();
+    for (kind, id) in &ENTITIES[..4] {
+        let current = Caller(caller.0, "server").send(&format!("GET {kind}/{id}"), &[], "").await.json();
+        let current = current["version"].as_u64().unwrap_or(1);
+        for (command, version, arguments) in [
+            ("blunder", current, json!({})),
+            ("say", current, json!({ "text": "hi" })),
+            ("say", 1, json!({ "text": "hi" })),
+        ] {
+            let arguments = json!({ "id": id, "version": version, "arguments": arguments, "until": ["topic:ne:x"] });
+            answers.push(call(&format!("{kind}_{command}"), arguments).await);
+        }
+    }
+    findings.push(found("tools/call of a command", answers));
     findings
 }
 
@@ -166,7 +202,7 @@ async fn a_reader_finds_the_secret() {
     let findings = sweep(&cluster, "reader").await;
     let silent = findings.iter().filter(|found| found.rule == Rule::Filtered && !found.reveal(HIDDEN));
     let has_no_data = |route: &str| {
-        ["openapi", "kinds", "DELETE", "Delete", "POST /v1/entities", "Execute", "Create"]
+        ["openapi", "kinds", "DELETE", "Delete", "POST /v1/entities", "Execute", "Create", "tools/"]
             .iter()
             .any(|part| route.contains(part))
     };

@@ -1,0 +1,126 @@
+//! The tools of `/mcp`, as a client of the protocol of 2025-11-25 calls them. `loadtests/mcp` runs the official clients.
+
+use berth_testkit::http::Answer;
+use serde_json::{Value, json};
+
+use super::{Caller, await_indexes, cluster, key, open_room};
+
+const ACCEPT: (&str, &str) = ("accept", "application/json, text/event-stream");
+
+impl Caller<'_> {
+    pub(super) async fn rpc(self, path: &str, method: &str, params: Value) -> Answer {
+        let message = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
+        self.send(&format!("POST {path}"), &[ACCEPT], &message.to_string()).await
+    }
+
+    pub(super) async fn call_at(self, path: &str, tool: &str, arguments: Value) -> Answer {
+        self.rpc(path, "tools/call", json!({ "name": tool, "arguments": arguments })).await
+    }
+
+    pub(super) async fn tool_names(self, path: &str) -> Vec<String> {
+        let list = self.rpc(path, "tools/list", json!({})).await.json();
+        list["result"]["tools"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|tool| tool["name"].as_str().unwrap().to_owned())
+            .collect()
+    }
+
+    /// The result of a tool, which has a `code` if it is an error.
+    async fn call(self, tool: &str, arguments: Value) -> Value {
+        let answer = self.call_at("/mcp", tool, arguments).await;
+        let result = answer.json()["result"].take();
+        let content: Value = serde_json::from_str(result["content"][0]["text"].as_str().expect("a result")).unwrap();
+        assert_eq!((&result["structuredContent"], result["isError"] == true), (&content, content["code"].is_string()));
+        content
+    }
+}
+
+fn deposit(version: u64) -> Value {
+    json!({ "id": "a", "version": version, "arguments": { "amountCents": 5 } })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_call_has_no_second_effect() {
+    let cluster = cluster([]).start().await;
+    let agent = Caller(&cluster, "server");
+    assert_eq!(agent.call("account_deposit", deposit(1)).await["currentVersion"], 0);
+    assert_eq!(agent.call("account_open", json!({ "id": "a", "version": 0 })).await["version"], 1);
+    assert_eq!(agent.call("account_deposit", deposit(1)).await["state"]["balanceCents"], 5);
+    let again = agent.call("account_deposit", deposit(1)).await;
+    let seen =
+        json!([again["code"], again["currentVersion"], again["state"]["balanceCents"], again["events"][0]["type"]]);
+    assert_eq!(seen, json!(["version-mismatch", 2, 5, "deposited"]));
+
+    // After a deletion, only the version of the deletion starts the entity anew.
+    assert_eq!(agent.status("DELETE account/a").await, 204);
+    assert_eq!(agent.call("get", json!({ "kind": "account", "id": "a" })).await["currentVersion"], 3);
+    for (version, expected) in [(0, json!(null)), (2, json!(null)), (3, json!(4)), (3, json!(null))] {
+        let result = agent.call("account_open", json!({ "id": "a", "version": version })).await;
+        assert_eq!(result["version"], expected, "{version}: {result}");
+    }
+
+    let add = json!({ "id": "busy", "idempotencyKey": "one two", "arguments": { "by": 2 } });
+    let (first, again) = (agent.call("counter_add", add.clone()).await, agent.call("counter_add", add).await);
+    assert_eq!(json!([first["replayed"], again["replayed"], again["state"]["value"]]), json!([null, true, 2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_list_follows_the_callers_roles() {
+    let cluster =
+        cluster([key("auditor", &["read:profile", "use:profile"]), key("reader", &["read:room"])]).start().await;
+    await_indexes(&cluster).await;
+    let names = async |name, path| Caller(&cluster, name).tool_names(path).await.join(" ");
+    assert_eq!(names("reader", "/mcp").await, "find get history totals");
+    assert_eq!(names("auditor", "/mcp").await, "find get history profile_say totals");
+    assert_eq!(names("bob", "/mcp/board").await, "board_say find get history totals");
+    assert!(!names("admin", "/mcp").await.contains("berth-"));
+    for (name, is_shown) in [("server", true), ("bob", false)] {
+        let list = Caller(&cluster, name).rpc("/mcp/room", "tools/list", json!({})).await;
+        let shown = ["(owner, doorCode)", "room_set-code", "(owner, topic)"].map(|part| list.text().contains(part));
+        assert_eq!(shown, [is_shown, is_shown, true], "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mistakes_are_results_that_name_their_cause() {
+    let cluster = cluster([key("acme", &["write:*:acme/"])]).start().await;
+    open_room(&cluster).await;
+    let [server, eve, acme, nobody] = ["server", "eve", "acme", ""].map(|name| Caller(&cluster, name));
+    let invalid = server.call("room_say", json!({ "id": "a", "version": 2, "arguments": { "text": 7 } })).await;
+    assert_eq!(invalid["errors"][0]["pointer"], "/arguments/text");
+    assert!(server.call("account_deposit", deposit(0)).await["reason"].is_string());
+    let say = json!({ "id": "a", "version": 1, "arguments": { "text": "hi" } });
+    for caller in [eve, acme] {
+        let refused = caller.call("room_say", say.clone()).await;
+        assert_eq!(json!([refused["code"], refused["currentVersion"]]), json!(["forbidden", null]));
+    }
+    assert_eq!(nobody.call_at("/mcp", "room_say", say.clone()).await.status, 401);
+    for (path, tool) in
+        [("/mcp", "room_fly"), ("/mcp", "boat_sail"), ("/mcp", "berth-consumer_reset"), ("/mcp/cart", "room_say")]
+    {
+        assert_eq!(server.call_at(path, tool, say.clone()).await.json()["error"]["code"], -32602, "{tool}");
+    }
+    for (request, origin, status) in [
+        ("GET /mcp", None, 405),
+        ("POST /mcp/berth-consumer", None, 404),
+        ("POST /mcp", Some("http://gateway:80"), 403),
+    ] {
+        let headers: Vec<_> = origin.map(|origin| ("origin", origin)).into_iter().chain([ACCEPT]).collect();
+        assert_eq!(server.send(request, &headers, "").await.status, status, "{request}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_states_are_read_in_parts() {
+    let cluster = cluster([]).start().await;
+    let agent = Caller(&cluster, "server");
+    let users: Vec<_> = (0..4000).map(|number| format!("key:user-{number}")).collect();
+    let result = agent.call("room_invite", json!({ "id": "a", "version": 0, "arguments": { "users": users } })).await;
+    assert!(result["state"].is_null() && result["stateOmitted"].as_str().unwrap().contains("members"), "{result}");
+    let read = async |pointer| agent.call("get", json!({ "kind": "room", "id": "a", "pointer": pointer })).await;
+    assert!(read("/members").await["stateOmitted"].as_str().unwrap().contains("4000 elements"));
+    assert_eq!(read("/members/7").await["state"], "key:user-7");
+    assert!(agent.call("history", json!({ "kind": "room", "id": "a" })).await["events"][0]["dataOmitted"].is_string());
+}

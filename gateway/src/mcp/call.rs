@@ -1,0 +1,368 @@
+//! Parses the name and the arguments of a tool. A mistake names the argument and its right form, so that a model can correct
+//! itself. The arguments of a command stay as they were written, for the kind to check. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_shared::ids::Version;
+use berth_shared::key::{EntityKey, check_kind};
+use berth_shared::problem::Code;
+use berth_shared::protocol::idempotency_key;
+use berth_shared::protocol::message::{Consistency, Moment};
+use bytes::Bytes;
+use http::HeaderValue;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use super::Config;
+use crate::forward::Action;
+use crate::operations::header::is_idempotency_key;
+use crate::operations::parse::{entity_key, parse_time};
+use crate::operations::problem::Problem;
+use crate::operations::query::{Condition, ListRequest, Order, Paging, QueryRequest, TotalsRequest};
+use crate::operations::{self, DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
+
+/// Default and maximum number of entries on a page. A model pays for every one.
+pub(super) const LIMIT_DEFAULT: u32 = 20;
+pub(super) const LIMIT_MAX: u32 = 100;
+
+/// A tool, by its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tool<'a> {
+    /// `KIND_COMMAND`. Neither name can contain an underscore.
+    Command {
+        kind: &'a str,
+        name: &'a str,
+    },
+    Get,
+    History,
+    Find,
+    Totals,
+}
+
+/// The kinds that a request may name.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Served<'a> {
+    pub(super) config: &'a Config,
+    /// The kind of `/mcp/KIND`.
+    pub(super) only: Option<&'a str>,
+}
+
+#[derive(Debug)]
+pub(super) enum Call<'a> {
+    Command(Command<'a>),
+    Get(Get),
+    History(History),
+    List(ListRequest),
+    Query(QueryRequest),
+    Totals(TotalsRequest),
+}
+
+#[derive(Debug)]
+pub(super) struct Command<'a> {
+    pub(super) kind: &'a str,
+    pub(super) name: &'a str,
+    pub(super) entity: Entity,
+    /// The version that the caller saw. Without one, there is an idempotency key.
+    pub(super) version: Option<Version>,
+    pub(super) idempotency_key: Option<HeaderValue>,
+    pub(super) body: Bytes,
+    pub(super) waiting: Waiting,
+}
+
+#[derive(Debug)]
+pub(super) enum Entity {
+    Named(EntityKey),
+    Generated { prefix: String },
+}
+
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) until: Vec<String>,
+    /// The time limit of the whole call.
+    pub(super) time: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Get {
+    pub(super) key: EntityKey,
+    pub(super) moment: Option<Moment>,
+    pub(super) pointer: String,
+    pub(super) waiting: Waiting,
+}
+
+#[derive(Debug)]
+pub(super) struct History {
+    pub(super) key: EntityKey,
+    pub(super) after: Version,
+    pub(super) limit: u32,
+}
+
+impl Served<'_> {
+    pub(super) fn has(self, kind: &str) -> bool {
+        self.config.serves(kind) && self.only.is_none_or(|only| only == kind)
+    }
+}
+
+impl<'a> Tool<'a> {
+    pub(super) fn parse(name: &'a str, served: Served<'_>) -> Option<Self> {
+        if let Some((kind, name)) = name.split_once('_') {
+            return (served.has(kind) && check_kind(name).is_ok()).then_some(Self::Command { kind, name });
+        }
+        [Self::Get, Self::History, Self::Find, Self::Totals].into_iter().find(|tool| tool.label() == name)
+    }
+
+    /// The name, or `command`.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Command { .. } => "command",
+            Self::Get => "get",
+            Self::History => "history",
+            Self::Find => "find",
+            Self::Totals => "totals",
+        }
+    }
+
+    fn argument_names(self) -> &'static [&'static str] {
+        match self {
+            Self::Command { .. } => {
+                &["id", "version", "arguments", "idempotencyKey", "idPrefix", "until", "waitSeconds"]
+            }
+            Self::Get => &["kind", "id", "pointer", "version", "at", "until", "waitSeconds"],
+            Self::History => &["kind", "id", "after", "limit"],
+            Self::Find => &["kind", "where", "order", "idPrefix", "includeState", "limit", "cursor"],
+            Self::Totals => &["kind", "where", "group", "sum", "min", "max"],
+        }
+    }
+}
+
+impl<'a> Call<'a> {
+    /// `json` is the object of the tool's arguments.
+    pub(super) fn parse(tool: Tool<'a>, json: &str, served: Served<'_>, now_micros: u64) -> Result<Self, Problem> {
+        let given = Arguments::parse(tool, json)?;
+        Ok(match tool {
+            Tool::Command { kind, name } => Self::Command(given.command(kind, name, served.config.is_busy(kind))?),
+            Tool::Get => Self::Get(given.get(served, now_micros)?),
+            Tool::History => Self::History(History {
+                key: given.key(served)?,
+                after: given.integer("after")?.unwrap_or(0),
+                limit: given.limit()?,
+            }),
+            Tool::Find => given.find(served)?,
+            Tool::Totals => Self::Totals(TotalsRequest {
+                kind: given.kind(served)?,
+                conditions: given.conditions()?,
+                group: given.texts("group")?,
+                sum: given.texts("sum")?,
+                min: given.texts("min")?,
+                max: given.texts("max")?,
+                consistency: Consistency::Linearizable,
+            }),
+        })
+    }
+}
+
+/// The arguments of a tool. Null and the empty text count as absent, because some models fill in every argument.
+struct Arguments<'a>(BTreeMap<String, &'a RawValue>);
+
+impl<'a> Arguments<'a> {
+    fn parse(tool: Tool<'_>, json: &'a str) -> Result<Self, Problem> {
+        let mut given: BTreeMap<String, &RawValue> = serde_json::from_str(json)
+            .map_err(|_| Problem::invalid("the arguments of a tool must be a JSON object"))?;
+        given.retain(|_, value| !matches!(value.get(), "null" | "\"\""));
+        let known = tool.argument_names();
+        let Some(unknown) = given.keys().find(|name| !known.contains(&name.as_str())) else { return Ok(Self(given)) };
+        let unknown: String = unknown.chars().take(64).collect();
+        let problem = Problem::invalid(format!("{unknown:?} is unknown; this tool takes {}", known.join(", ")));
+        Err(match tool {
+            Tool::Command { .. } => problem.with_hint("the command's own fields belong inside arguments"),
+            _ => problem,
+        })
+    }
+
+    fn command<'b>(&self, kind: &'b str, name: &'b str, is_busy: bool) -> Result<Command<'b>, Problem> {
+        let (version, idempotency_key) = (self.integer("version")?, self.idempotency_key()?);
+        let entity = match (self.text("id")?, self.text("idPrefix")?) {
+            (Some(_), Some(_)) => return Err(Problem::invalid("idPrefix is for a generated id; remove it, or id")),
+            (Some(id), None) => Entity::Named(entity_key(kind, &id)?),
+            (None, prefix) if version == Some(0) && idempotency_key.is_some() => {
+                Entity::Generated { prefix: prefix.unwrap_or_default() }
+            }
+            (None, _) => {
+                return Err(Problem::invalid(
+                    "id is missing; to create an entity with a generated id instead, send version 0 and an idempotencyKey",
+                ));
+            }
+        };
+        if is_busy && idempotency_key.is_none() {
+            return Err(Problem::invalid(
+                "idempotencyKey is missing; send a new random text for each action, and the same one if you repeat it",
+            ));
+        }
+        if !is_busy && version.is_none() {
+            return Err(Problem::invalid(
+                "version is missing; send the version that get or the last command returned, or 0 if the entity does not exist",
+            ));
+        }
+        let body = self.0.get("arguments").map_or("{}", |json| json.get());
+        if !body.starts_with('{') {
+            return Err(Problem::invalid("arguments must be a JSON object, and not a text that contains one"));
+        }
+        let body = operations::arguments(Action::Run(name), Bytes::copy_from_slice(body.as_bytes()))?;
+        Ok(Command { kind, name, entity, version, idempotency_key, body, waiting: self.waiting()? })
+    }
+
+    fn get(&self, served: Served<'_>, now_micros: u64) -> Result<Get, Problem> {
+        let (key, waiting) = (self.key(served)?, self.waiting()?);
+        let moment = match (self.integer("version")?, self.text("at")?, waiting.until.is_empty()) {
+            (None, None, _) => None,
+            (Some(version), None, true) => Some(Moment::Version(version)),
+            (None, Some(at), true) => Some(Moment::Time(parse_time(&at, now_micros)?)),
+            _ => return Err(Problem::invalid("send only one of version, at and until")),
+        };
+        let pointer = self.text("pointer")?.unwrap_or_default();
+        if !pointer.is_empty() && !pointer.starts_with('/') {
+            return Err(Problem::invalid("pointer must be a JSON Pointer into the state, such as /items/0"));
+        }
+        Ok(Get { key, moment, pointer, waiting })
+    }
+
+    fn find<'b>(&self, served: Served<'_>) -> Result<Call<'b>, Problem> {
+        let (kind, conditions, prefix) = (self.kind(served)?, self.conditions()?, self.text("idPrefix")?);
+        let includes_state = self.typed("includeState", "true or false")?.unwrap_or(false);
+        let paging = Paging { limit: self.limit()?, cursor: self.text("cursor")?, includes_state };
+        let order = self.text("order")?.map(|text| match text.strip_prefix('-') {
+            Some(field) => Order { field: field.to_owned(), is_descending: true },
+            None => Order { field: text, is_descending: false },
+        });
+        match (conditions.is_empty() && order.is_none(), prefix) {
+            (true, prefix) => Ok(Call::List(ListRequest { kind, prefix: prefix.unwrap_or_default(), paging })),
+            (false, None) => Ok(Call::Query(QueryRequest {
+                kind,
+                conditions,
+                order,
+                paging,
+                consistency: Consistency::Linearizable,
+            })),
+            (false, Some(_)) => Err(Problem::invalid(
+                "idPrefix cannot be combined with where or order; @tenant:eq:NAME selects the ids that begin with NAME/",
+            )),
+        }
+    }
+
+    fn kind(&self, served: Served<'_>) -> Result<String, Problem> {
+        let kind = self.text("kind")?.or_else(|| served.only.map(str::to_owned));
+        let kind = kind.ok_or_else(|| Problem::invalid("kind is missing"))?;
+        if served.has(&kind) { Ok(kind) } else { Err(Problem::new(Code::UnknownKind, "this kind is not served here")) }
+    }
+
+    fn key(&self, served: Served<'_>) -> Result<EntityKey, Problem> {
+        entity_key(&self.kind(served)?, &self.text("id")?.ok_or_else(|| Problem::invalid("id is missing"))?)
+    }
+
+    /// The key as a header would have it, so that it means the same as in REST.
+    fn idempotency_key(&self) -> Result<Option<HeaderValue>, Problem> {
+        let invalid = || Problem::invalid("idempotencyKey must have 1 to 255 printable ASCII characters");
+        let check = |key: String| {
+            HeaderValue::try_from(&key)
+                .ok()
+                .filter(|_| is_idempotency_key(&idempotency_key::read(&key)))
+                .ok_or_else(invalid)
+        };
+        self.text("idempotencyKey")?.map(check).transpose()
+    }
+
+    fn waiting(&self) -> Result<Waiting, Problem> {
+        let until = self.texts("until")?;
+        let time = match self.integer("waitSeconds")?.filter(|_| !until.is_empty()) {
+            None => DEADLINE_DEFAULT,
+            Some(seconds @ 1..=DEADLINE_SECONDS_MAX) => Duration::from_secs(seconds),
+            Some(_) => return Err(Problem::invalid(format!("waitSeconds must be 1 to {DEADLINE_SECONDS_MAX}"))),
+        };
+        Ok(Waiting { until, time })
+    }
+
+    fn conditions(&self) -> Result<Vec<Condition>, Problem> {
+        self.texts("where")?.iter().map(|text| Condition::parse(text, "where")).collect()
+    }
+
+    fn limit(&self) -> Result<u32, Problem> {
+        match self.integer("limit")?.map(u32::try_from) {
+            None => Ok(LIMIT_DEFAULT),
+            Some(Ok(limit @ 1..=LIMIT_MAX)) => Ok(limit),
+            Some(_) => Err(Problem::invalid(format!("limit must be 1 to {LIMIT_MAX}"))),
+        }
+    }
+
+    /// JSON Schema counts `3.0` as an integer, and some clients write all numbers so.
+    fn integer(&self, name: &str) -> Result<Option<u64>, Problem> {
+        let parse = |json: &&RawValue| json.get().strip_suffix(".0").unwrap_or(json.get()).parse();
+        let number = self.0.get(name).map(parse).transpose();
+        number.map_err(|_| Problem::invalid(format!("{name} must be 0 or a positive integer, without quotes")))
+    }
+
+    fn text(&self, name: &str) -> Result<Option<String>, Problem> {
+        self.typed(name, "a text")
+    }
+
+    fn texts(&self, name: &str) -> Result<Vec<String>, Problem> {
+        Ok(self.typed(name, "an array of texts")?.unwrap_or_default())
+    }
+
+    fn typed<T: DeserializeOwned>(&self, name: &str, form: &str) -> Result<Option<T>, Problem> {
+        let value = self.0.get(name).map(|json| serde_json::from_str(json.get())).transpose();
+        value.map_err(|_| Problem::invalid(format!("{name} must be {form}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse<'a>(name: &'a str, json: &str) -> Result<Call<'a>, String> {
+        let config = Config { kinds: vec!["*".into()], busy_kinds: vec!["counter".into()], ..Config::default() };
+        let served = Served { config: &config, only: None };
+        let tool = Tool::parse(name, served).ok_or("no tool")?;
+        Call::parse(tool, json, served, u64::MAX).map_err(|problem| problem.into_content().detail.into_owned())
+    }
+
+    #[test]
+    fn arguments_keep_their_digits() {
+        let json =
+            r#"{"id":"a","version":3.0,"idPrefix":"","until":null,"arguments": {"n":0.12345678901234567890123}}"#;
+        let Ok(Call::Command(command)) = parse("cart_add-item", json) else { panic!("refused") };
+        assert_eq!((command.version, &*command.body), (Some(3), &br#"{"n":0.12345678901234567890123}"#[..]));
+    }
+
+    #[test]
+    fn mistakes_name_the_argument() {
+        for (tool, json, part) in [
+            ("berth-consumer_reset", "{}", "no tool"),
+            ("cart_Add", "{}", "no tool"),
+            ("delete", "{}", "no tool"),
+            ("cart_add", "[]", "JSON object"),
+            ("cart_add", r#"{"id":"a"}"#, "version is missing"),
+            ("cart_add", r#"{"id":"a","idempotencyKey":"k"}"#, "version is missing"),
+            ("cart_add", r#"{"id":"a","version":"3"}"#, "version must be"),
+            ("cart_add", r#"{"id":"a","version":-1}"#, "version must be"),
+            ("cart_add", r#"{"id":7,"version":0}"#, "id must be a text"),
+            ("cart_add", r#"{"id":"a","version":0,"sku":"tea"}"#, "inside arguments"),
+            ("cart_add", r#"{"id":"a","version":0,"arguments":"{}"}"#, "not a text"),
+            ("cart_add", r#"{"version":0}"#, "id is missing"),
+            ("cart_add", r#"{"version":0,"idempotencyKey":"ü"}"#, "ASCII"),
+            ("counter_add", r#"{"id":"a","version":3}"#, "idempotencyKey is missing"),
+            ("counter_add", r#"{"idempotencyKey":"k"}"#, "id is missing"),
+            ("get", r#"{"id":"a"}"#, "kind is missing"),
+            ("get", r#"{"kind":"berth-consumer","id":"a"}"#, "not served"),
+            ("get", r#"{"kind":"cart","id":"a","pointer":"items"}"#, "JSON Pointer"),
+            ("get", r#"{"kind":"cart","id":"a","version":1,"until":["a:eq:1"]}"#, "only one of"),
+            ("get", r#"{"kind":"cart","id":"a","until":["a:eq:1"],"waitSeconds":31}"#, "1 to 30"),
+            ("find", r#"{"kind":"cart","where":"status:eq:open"}"#, "array of texts"),
+            ("find", r#"{"kind":"cart","limit":101}"#, "1 to 100"),
+            ("find", r#"{"kind":"cart","order":"a","idPrefix":"b"}"#, "cannot be combined"),
+        ] {
+            let error = parse(tool, json).unwrap_err();
+            assert!(error.contains(part), "{tool} {json}: {error}");
+        }
+    }
+}

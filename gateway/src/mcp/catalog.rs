@@ -1,0 +1,122 @@
+//! Finds out which kinds, commands and indexes a caller may use. Kinds are fetched for every list, so tools follow a deployment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_shared::auth::{Role, Target};
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::Response;
+use berth_shared::protocol::query::Definition;
+use berth_shared::seam::BootInstant;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use rmcp::model::Tool;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::exchange::Exchange;
+use super::tools::{self, Kind};
+use crate::forward::Acting;
+use crate::forward::catalog::{Asked, Subject};
+use crate::operations::problem::Problem;
+use crate::operations::{BAD_NODE_RESPONSE, DEADLINE_DEFAULT};
+
+/// Some clients refuse more tools, or longer names.
+const TOOLS_USUAL: usize = 100;
+const NAME_BYTES_USUAL: usize = 64;
+/// Limit on the catalogs that one list fetches at a time.
+const FETCHES_MAX: usize = 8;
+/// Limit on the different warnings of a gateway.
+const WARNINGS_MAX: usize = 64;
+
+/// The part of a kind's description that tools need.
+#[derive(Deserialize)]
+struct Description {
+    kind: String,
+    commands: Map<String, Value>,
+    state: Value,
+}
+
+/// The warnings that were logged. Every list would repeat them.
+#[derive(Debug, Default)]
+pub(super) struct Warnings(Mutex<BTreeSet<String>>);
+
+impl Warnings {
+    fn log(&self, warning: String) {
+        let mut logged = self.0.lock();
+        if logged.len() < WARNINGS_MAX && logged.insert(warning.clone()) {
+            tracing::warn!("{warning}");
+        }
+    }
+}
+
+impl Exchange {
+    pub(super) async fn list_tools(&self) -> Result<Vec<Tool>, Problem> {
+        let deadline = self.operations().seams.clock.now() + DEADLINE_DEFAULT;
+        let mut kinds = self.kinds().await?;
+        for kinds in kinds.chunks_mut(FETCHES_MAX) {
+            let indexes = join_all(kinds.iter().map(|kind| self.indexes(&kind.name, deadline))).await;
+            kinds.iter_mut().zip(indexes).for_each(|(kind, indexes)| kind.indexes = indexes);
+        }
+        let tools = tools::of(kinds, self.served(), &self.principal);
+        let warnings = &self.mcp.warnings;
+        if tools.len() > TOOLS_USUAL {
+            warnings.log(format!(
+                "MCP offers more than {TOOLS_USUAL} tools, which some clients refuse; name fewer kinds in mcp.kinds, or connect \
+                 clients to /mcp/KIND"
+            ));
+        }
+        for Tool { name, .. } in tools.iter().filter(|tool| tool.name.len() > NAME_BYTES_USUAL) {
+            warnings.log(format!(
+                "the MCP tool {name} has more than {NAME_BYTES_USUAL} characters, which some clients refuse"
+            ));
+        }
+        Ok(tools)
+    }
+
+    /// The served kinds that the caller has a role on, without their indexes.
+    async fn kinds(&self) -> Result<Vec<Kind>, Problem> {
+        let grants = &self.principal.grants;
+        let all = self.descriptions(Acting::Trusted).await?;
+        for kind in self.mcp.config.named_kinds().filter(|kind| !all.contains_key(*kind)) {
+            self.mcp.warnings.log(format!("the table mcp names the kind {kind}, which the nodes do not have"));
+        }
+        let mut of_users =
+            match grants.allow(Role::Use, Target::Anything) && !grants.allow(Role::Write, Target::Everything) {
+                true => self.descriptions(Acting::ANY_USER).await?,
+                false => BTreeMap::new(),
+            };
+        let kind = |(name, whole): (String, Description)| {
+            let may = |role| grants.allow(role, Target::Kind(&name));
+            let used = of_users.remove(&name).filter(|_| may(Role::Use));
+            let state = if may(Role::Read) { &whole.state } else { &used.as_ref()?.state };
+            let summary = state["description"].as_str().map(str::to_owned);
+            let commands =
+                if may(Role::Write) { whole.commands } else { used.map(|used| used.commands).unwrap_or_default() };
+            Some(Kind { name, summary, commands, indexes: None })
+        };
+        Ok(all.into_iter().filter(|(name, _)| self.served().has(name)).filter_map(kind).collect())
+    }
+
+    async fn descriptions(&self, acting: Acting<'_>) -> Result<BTreeMap<String, Description>, Problem> {
+        let reply = self.operations().forward.kinds(acting, DEADLINE_DEFAULT).await;
+        let reply = reply.map_err(|code| Problem::given_up_for(acting, code))?;
+        let descriptions = match reply.response() {
+            Response::Kinds { json } => serde_json::from_slice::<Vec<Description>>(json).ok(),
+            Response::Refused(refusal) => return Err(Problem::refused(&refusal)),
+            _ => None,
+        };
+        let descriptions = descriptions.ok_or_else(|| Problem::new(Code::Unavailable, BAD_NODE_RESPONSE))?;
+        Ok(descriptions.into_iter().map(|description| (description.kind.clone(), description)).collect())
+    }
+
+    /// `None` if the nodes do not tell. The tools work without the list.
+    async fn indexes(&self, name: &str, deadline: BootInstant) -> Option<Vec<Definition>> {
+        let forward = &self.operations().forward;
+        let subject = Subject { name, is_for_users: !self.principal.grants.allow(Role::Read, Target::Kind(name)) };
+        let catalog = match forward.cached_catalog(subject) {
+            Some(catalog) => catalog,
+            None => forward.fetch_catalog(subject, Asked::Owners, deadline).await.ok()?,
+        };
+        Some(catalog.indexes.iter().map(|(index, _)| index.clone()).collect())
+    }
+}

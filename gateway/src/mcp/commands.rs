@@ -1,0 +1,169 @@
+//! Runs the tools that are commands. The version that the caller saw becomes the command's precondition, so a repetition has no
+//! second effect.
+
+use berth_shared::auth::{AUDIT, Role};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::Precondition;
+use http::HeaderValue;
+use tokio_util::sync::CancellationToken;
+
+use super::call::{self, Entity, History, Waiting};
+use super::exchange::{Exchange, Failure};
+use super::output::Object;
+use crate::admission::Access;
+use crate::forward::{Action, Command};
+use crate::operations::creation::Creation;
+use crate::operations::problem::{Problem, ProblemCode};
+use crate::operations::session::Session;
+use crate::operations::wait::Wait;
+use crate::operations::{DEADLINE_DEFAULT, Executed};
+
+/// Limit on the events in the result of a mismatch.
+const EVENTS_MAX: u32 = 10;
+const MISMATCH: ProblemCode = ProblemCode::Shared(Code::VersionMismatch);
+
+impl Exchange {
+    /// `left` ends only the wait for `until`.
+    pub(super) async fn command(&self, call: call::Command<'_>, left: &CancellationToken) -> Result<Object, Failure> {
+        let operations = self.operations();
+        let (key, creation) = match &call.entity {
+            Entity::Named(key) => (key.clone(), None),
+            Entity::Generated { prefix } => {
+                let creation =
+                    operations.choose_id(call.kind, prefix, &self.principal, call.idempotency_key.clone())?;
+                (creation.key.clone(), Some(creation))
+            }
+        };
+        self.authorize(Role::Write, call.kind, Some(&key))?;
+        let result = self.execute(&call, &key, creation.as_ref()).await;
+        self.audit(&call, &key, result.as_ref().map(|(executed, _)| executed));
+        let (mut executed, wait) = match result {
+            Ok(done) => done,
+            Err(problem) => return Err(self.explain(problem, &call, &key).await),
+        };
+        drop(call);
+        let is_met = match wait {
+            Some(wait) => left.run_until_cancelled(operations.wait_after(wait, &mut executed)).await,
+            None => None,
+        };
+        let result = Object::entity(&key).with("version", executed.version).with_part("reply", &executed.reply);
+        Ok(result
+            .with_state(executed.state.as_deref())
+            .with_some("untilMet", is_met)
+            .with_some("replayed", executed.replayed.then_some(true)))
+    }
+
+    async fn execute<'a>(
+        &'a self,
+        call: &call::Command<'_>,
+        key: &'a EntityKey,
+        creation: Option<&Creation>,
+    ) -> Result<(Executed, Option<Wait<'a>>), Problem> {
+        let (operations, session, Waiting { until, time }) = (self.operations(), Session::none(), &call.waiting);
+        let deadline = operations.seams.clock.now() + *time;
+        let _permit = operations.admit()?;
+        let wait = match until.is_empty() {
+            true => None,
+            false => Some(operations.prepare_wait(key, until, &self.principal, *time).await?),
+        };
+        let _entity_permit = operations.admit_entity(key, Access::Command)?;
+        let command = |precondition, idempotency_key| Command {
+            key,
+            action: Action::Run(call.name),
+            is_forced: false,
+            principal: &self.principal,
+            body: &call.body,
+            precondition,
+            idempotency_key,
+            sequence: None,
+            wants_state: true,
+            time: deadline.since(operations.seams.clock.now()),
+            traceparent: &self.traceparent,
+        };
+        if let Some(creation) = creation {
+            return Ok((operations.create(creation, command(Precondition::None, None), &session).await?, wait));
+        }
+        let precondition = match call.version {
+            None => Precondition::None,
+            // `Absent` would pass again after a deletion.
+            Some(0) => Precondition::New,
+            Some(version) => Precondition::Versions(vec![version]),
+        };
+        let mut result = operations.execute(command(precondition, call.idempotency_key.clone()), &session).await;
+        if let (Err(problem), Some(version)) = (&result, call.version)
+            && problem.code() == MISMATCH
+            && problem.current_version() == Some(version)
+        {
+            // The entity was deleted at the version that the caller saw, and no precondition can say that. The key keeps two
+            // copies of this call from both passing, if the entity is deleted again between them.
+            let key = revival_key(version, call);
+            result = Box::pin(operations.execute(command(Precondition::Absent, key), &session)).await;
+        }
+        Ok((result?, wait))
+    }
+
+    fn audit(&self, call: &call::Command<'_>, key: &EntityKey, result: Result<&Executed, &Problem>) {
+        let outcome = match result {
+            Ok(executed) if executed.replayed => "replayed",
+            Ok(_) => "ok",
+            Err(problem) => problem.code().as_str(),
+        };
+        tracing::info!(
+            target: AUDIT,
+            principal = &*self.principal.name,
+            via = "mcp",
+            entity = key.as_str(),
+            command = call.name,
+            outcome,
+            version = result.ok().map(|executed| executed.version),
+            client = Some(&*self.client).filter(|client| !client.is_empty()),
+            from = self.about().from,
+            trace_id = self.trace.traceparent.trace_id_text(),
+            "command through MCP"
+        );
+    }
+
+    /// Says what the caller can do about a problem. A mismatch gets the state, and the events that the caller has not seen.
+    async fn explain(&self, problem: Problem, call: &call::Command<'_>, key: &EntityKey) -> Failure {
+        if problem.is_unknown_outcome() {
+            let detail = "the command may or may not have been applied; repeat this call with exactly the same arguments, which \
+                          has no second effect";
+            return Problem::new(Code::UnknownOutcome, detail).into();
+        }
+        let is_named = matches!(call.entity, Entity::Named(_));
+        let Some(seen) = call.version.filter(|_| is_named && problem.code() == MISMATCH) else { return problem.into() };
+        let mut members = Object::entity(key);
+        let mut current = problem.current_version().unwrap_or_default();
+        // Both reads follow the kind's rules. A caller who may not read gets only the version.
+        if let Ok(state) = self.read(key, None, DEADLINE_DEFAULT).await {
+            (current, members) = (state.version, members.with_state(state.json.as_deref()));
+        }
+        if current > seen
+            && let Ok(page) = self.events(&History { key: key.clone(), after: seen, limit: EVENTS_MAX }).await
+        {
+            members = members.with_all(page);
+        }
+        let detail = match current {
+            0 => {
+                "this call was not applied, because the entity does not exist; check the id, or send version 0 to create it"
+            }
+            _ if current < seen => {
+                "this call was not applied, because the entity has not reached that version; use currentVersion"
+            }
+            _ => {
+                "this call was not applied, because the entity has changed since that version. If you sent it before and got no \
+                 answer, the first of the events shows whether it was applied then; if so, do not repeat it. Otherwise check the \
+                 state, and if the command is still right, send it with currentVersion"
+            }
+        };
+        Failure { members, ..Problem::version_mismatch(current).with_detail(detail).into() }
+    }
+}
+
+/// The idempotency key of a command to an entity that was deleted at `version`.
+fn revival_key(version: Version, call: &call::Command<'_>) -> Option<HeaderValue> {
+    let hash = blake3::Hasher::new().update(call.name.as_bytes()).update(&call.body).finalize();
+    HeaderValue::try_from(format!("mcp-{version}-{}", hash.to_hex())).ok()
+}

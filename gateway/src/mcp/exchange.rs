@@ -1,0 +1,260 @@
+//! One message of a client, on its way through the SDK. The SDK checks the protocol, and calls [`Handler`] in a task of its own.
+
+use std::sync::Arc;
+
+use berth_shared::auth::{About, Principal, Role, Target};
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::telemetry::RequestSpan;
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, HeaderValue};
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
+use parking_lot::Mutex;
+use rmcp::model::{
+    CacheScope, CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation, ListToolsResult,
+    PaginatedRequestParams, ServerCapabilities, ServerConfig,
+};
+use rmcp::service::RequestContext;
+use rmcp::transport::streamable_http_server::session::never::NeverSessionManager;
+use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
+use rmcp::{ErrorData, RoleServer, ServerHandler};
+use tokio_util::sync::CancellationToken;
+
+use super::call::{Call, Served, Tool};
+use super::message::Message;
+use super::output::{self, Object};
+use super::{MESSAGE_BYTES_MAX, Mcp, Refused, tools};
+use crate::admission::Permit;
+use crate::api::Body;
+use crate::nodes::Connections;
+use crate::operations::problem::{Problem, ProblemCode};
+use crate::operations::{Operations, guard};
+
+/// Time for which a client may keep the list of tools, and so miss a deployment.
+const LIST_MILLIS: u64 = 5000;
+
+/// An admitted request of a known caller.
+#[derive(Debug)]
+pub(super) struct Received {
+    pub(super) bytes: Bytes,
+    pub(super) message: Message,
+    pub(super) principal: Principal,
+    /// The kind of `/mcp/KIND`.
+    pub(super) only: Option<String>,
+    pub(super) permit: Permit,
+}
+
+#[derive(Debug)]
+pub(super) struct Exchange {
+    pub(super) mcp: Arc<Mcp>,
+    pub(super) principal: Principal,
+    pub(super) trace: RequestSpan,
+    /// The trace context for nodes.
+    pub(super) traceparent: String,
+    /// As in [`Message`].
+    pub(super) client: String,
+    only: Option<String>,
+    path: String,
+    from: String,
+    /// Each part is taken by its user, so that a call that waits holds neither a body nor a place in the gateway.
+    input: Mutex<Input>,
+    outcome: Mutex<Outcome>,
+}
+
+#[derive(Debug, Default)]
+struct Input {
+    bytes: Bytes,
+    arguments: Option<Box<str>>,
+    _permit: Option<Permit>,
+}
+
+/// What the SDK's response does not tell.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// Replaces the response, because a client signs in only after a refusal by HTTP.
+    refused: Option<Refused>,
+    /// The status that REST has for the problem of a tool.
+    status: Option<StatusCode>,
+}
+
+/// The problem of a tool, and further members of its result.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) refused: Refused,
+    pub(super) members: Object,
+}
+
+impl<T: Into<Refused>> From<T> for Failure {
+    fn from(refused: T) -> Self {
+        Self { refused: refused.into(), members: Object::default() }
+    }
+}
+
+impl Exchange {
+    pub(super) fn new(
+        mcp: Arc<Mcp>,
+        received: Received,
+        parts: &Parts,
+        trace: RequestSpan,
+        traceparent: String,
+    ) -> Self {
+        let Received { bytes, message: Message { arguments, client, .. }, principal, only, permit } = received;
+        let About { path, from, .. } = guard::about(parts);
+        let input = Mutex::new(Input { bytes, arguments, _permit: Some(permit) });
+        let (path, from) = (path.to_owned(), from.to_owned());
+        Self { mcp, principal, trace, traceparent, client, only, path, from, input, outcome: Mutex::default() }
+    }
+
+    /// Returns the status for the metrics, and the response.
+    pub(super) async fn serve(self, parts: Parts) -> Result<(StatusCode, Response<Body>), Refused> {
+        let request = Request::from_parts(parts, Full::new(std::mem::take(&mut self.input.lock().bytes)));
+        // The gateway has checked the host and the origin.
+        let config = StreamableHttpServerConfig::default()
+            .with_legacy_session_mode(false)
+            .with_json_response(true)
+            .with_max_request_body_bytes(MESSAGE_BYTES_MAX)
+            .disable_allowed_hosts();
+        let exchange = Arc::new(self);
+        let handler = Handler(exchange.clone());
+        let service =
+            StreamableHttpService::new(move || Ok(handler.clone()), Arc::new(NeverSessionManager::default()), config);
+        let (mut head, body) = service.handle(request).await.into_parts();
+        // The handler sends no notifications, so the body is never a stream.
+        let body = body.collect().await.unwrap_or_else(|never| match never {}).to_bytes();
+        let Outcome { refused, status } = std::mem::take(&mut *exchange.outcome.lock());
+        if let Some(refused) = refused {
+            return Err(refused);
+        }
+        head.headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        Ok((status.unwrap_or(head.status), Response::from_parts(head, Body::new(body))))
+    }
+
+    pub(super) fn operations(&self) -> &Operations<Connections> {
+        &self.mcp.operations
+    }
+
+    pub(super) fn served(&self) -> Served<'_> {
+        Served { config: &self.mcp.config, only: self.only.as_deref() }
+    }
+
+    pub(super) fn about(&self) -> About<'_> {
+        About { method: "POST", path: &self.path, from: &self.from }
+    }
+
+    /// Checks that the caller has `role` or `use` on a kind, or on one of its entities.
+    pub(super) fn authorize(&self, role: Role, kind: &str, key: Option<&EntityKey>) -> Result<(), Refused> {
+        let (principal, target) = (&self.principal, key.map_or(Target::Kind(kind), Target::Entity));
+        guard::authorize_or_use(&self.mcp.guard, principal, role, target, &self.about()).map_err(|problem| {
+            // A caller who is limited to some ids has probably named a wrong one, and should not ask for all.
+            let has_some = [role, Role::Use].into_iter().any(|role| principal.grants.allow(role, Target::Kind(kind)));
+            let name = if role == Role::Write { "write" } else { "read" };
+            Refused { problem, scope: self.mcp.scope_for(principal, &format!("{name}:{kind}")).filter(|_| !has_some) }
+        })
+    }
+
+    /// `left` is cancelled when the client leaves.
+    async fn call(&self, name: &str, left: CancellationToken) -> Result<CallToolResult, ErrorData> {
+        let unknown = |why: &str| ErrorData::invalid_params(format!("there is no such tool: {why}"), None);
+        let tool = Tool::parse(name, self.served()).ok_or_else(|| unknown("tools/list has their names"))?;
+        let result = self.run(tool, left).await;
+        let code = result.as_ref().err().map(|failure| failure.refused.problem.code());
+        self.observe(tool, name, code);
+        let Failure { mut refused, members } = match result {
+            Ok(object) => return Ok(tool_result(object.finish(), false)),
+            Err(failure) => failure,
+        };
+        self.outcome.lock().status = Some(refused.problem.status());
+        if let Some(ProblemCode::Shared(Code::UnknownKind | Code::UnknownCommand)) = code {
+            if matches!(tool, Tool::Command { .. }) {
+                return Err(unknown(&refused.problem.into_content().detail));
+            }
+            refused.problem = refused.problem.with_hint("the tool's schema lists the kinds");
+        }
+        let json = output::problem(refused.problem.clone(), members, self.trace.traceparent.trace_id());
+        if refused.scope.is_some() || matches!(code, Some(ProblemCode::Unauthenticated { .. })) {
+            self.outcome.lock().refused = Some(refused);
+        }
+        Ok(tool_result(json, true))
+    }
+
+    async fn run(&self, tool: Tool<'_>, left: CancellationToken) -> Result<Object, Failure> {
+        // Each operation admits itself.
+        let arguments = std::mem::take(&mut *self.input.lock()).arguments;
+        let arguments = arguments.ok_or_else(|| Problem::invalid("the message has a member twice"))?;
+        let call = Call::parse(tool, &arguments, self.served(), self.operations().seams.clock.wall_micros())?;
+        drop(arguments);
+        let read = match call {
+            // It goes on without the client, so that the audit log gets its outcome.
+            Call::Command(command) => return self.command(command, &left).await,
+            Call::Get(get) => left.run_until_cancelled(self.get(get)).await,
+            Call::History(history) => left.run_until_cancelled(self.history(history)).await,
+            Call::List(request) => left.run_until_cancelled(self.list(request)).await,
+            Call::Query(request) => left.run_until_cancelled(self.query(request)).await,
+            Call::Totals(request) => left.run_until_cancelled(self.totals(request)).await,
+        };
+        // Nobody gets the result of a cancelled read.
+        Ok(read.transpose()?.unwrap_or_default())
+    }
+
+    /// Counts a call, and describes it in its span by OpenTelemetry's conventions for MCP.
+    fn observe(&self, tool: Tool<'_>, name: &str, code: Option<ProblemCode>) {
+        let labels = [("tool", tool.label()), ("result", code.map_or("ok", ProblemCode::as_str))];
+        let help = "Calls of MCP tools, by tool and result. All commands count as one tool.";
+        self.operations().metrics.registry().counter("berth_gateway_mcp_calls_total", help, &labels).increment();
+        // Names of spans must be few, so that of a command is used only once a node has confirmed it.
+        let is_known = !matches!(tool, Tool::Command { .. })
+            || matches!(code, None | Some(ProblemCode::Shared(Code::Rejected | Code::VersionMismatch)));
+        let span = if is_known { format!("tools/call {name}") } else { "tools/call".to_owned() };
+        self.trace.describe(span, &[("gen_ai.operation.name", "execute_tool"), ("gen_ai.tool.name", name)]);
+        if let Some(code) = code {
+            self.trace.failed(code.as_str());
+        }
+    }
+}
+
+/// The text has the numbers as the kind wrote them; the structured copy has them as doubles or 64-bit integers.
+fn tool_result(json: String, is_error: bool) -> CallToolResult {
+    let structured = serde_json::from_str(&json).ok();
+    let content = vec![ContentBlock::text(json)];
+    let mut result = if is_error { CallToolResult::error(content) } else { CallToolResult::success(content) };
+    result.structured_content = structured;
+    result
+}
+
+#[derive(Clone)]
+struct Handler(Arc<Exchange>);
+
+impl ServerHandler for Handler {
+    fn get_info(&self) -> ServerConfig {
+        ServerConfig::new(ServerCapabilities::builder().enable_tools().build())
+            .with_server_info(Implementation::new("berth", env!("CARGO_PKG_VERSION")))
+            .with_instructions(tools::instructions(&self.0.principal))
+    }
+
+    async fn list_tools(
+        &self,
+        request: Option<PaginatedRequestParams>,
+        _: RequestContext<RoleServer>,
+    ) -> Result<ListToolsResult, ErrorData> {
+        if request.and_then(|request| request.cursor).is_some() {
+            return Err(ErrorData::invalid_params("the list has only one page, so no cursor is valid", None));
+        }
+        let tools = self.0.list_tools().await.map_err(|problem| {
+            self.0.outcome.lock().status = Some(problem.status());
+            ErrorData::internal_error(problem.into_content().detail, None)
+        })?;
+        Ok(ListToolsResult::with_all_items(tools).with_ttl_ms(LIST_MILLIS).with_cache_scope(CacheScope::Private))
+    }
+
+    fn call_tool(
+        &self,
+        request: CallToolRequestParams,
+        context: RequestContext<RoleServer>,
+    ) -> impl Future<Output = Result<CallToolResponse, ErrorData>> + Send + '_ {
+        // The SDK's copy of the arguments is dropped here.
+        let (name, left) = (request.name, context.ct);
+        Box::pin(async move { self.0.call(&name, left).await.map(Into::into) })
+    }
+}

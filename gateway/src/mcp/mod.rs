@@ -1,0 +1,244 @@
+//! Serves kinds as tools of the Model Context Protocol, on the public port and without sessions. This file checks the caller and
+//! reads the body. The official SDK then speaks the protocol, and hands the list of tools and their calls to `exchange`.
+//!
+//! | file | duty |
+//! | --- | --- |
+//! | `address`, `oauth` | paths, origins, and what a client needs in order to sign in |
+//! | `message`, `call` | parse a request and the arguments of a tool |
+//! | `catalog`, `tools` | fetch the kinds, and describe them as tools |
+//! | `commands`, `reads`, `output` | run the tools through `operations`, and write their results |
+//!
+//! The SDK spawns tasks outside the seams, so the simulation leaves this module out.
+
+mod address;
+mod call;
+mod catalog;
+mod commands;
+mod config;
+mod exchange;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+mod message;
+mod oauth;
+mod output;
+mod reads;
+mod tools;
+
+use std::sync::Arc;
+
+use berth_shared::auth::{Guard, Principal, Role, Target};
+use berth_shared::net::http_port::host::Hosts;
+use berth_shared::problem::Code;
+use berth_shared::seam::BootInstant;
+use berth_shared::telemetry::{self, RequestSpan, TraceContext};
+use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::{Body as _, Incoming};
+use tracing::Instrument;
+
+pub(crate) use self::address::{PATH, is_asked};
+pub(crate) use self::config::Config;
+
+use self::address::Address;
+use self::catalog::Warnings;
+use self::exchange::{Exchange, Received};
+use self::message::Message;
+use self::oauth::OAuth;
+use crate::admission::rate::Quota;
+use crate::api::{Body, json_response};
+use crate::metrics::Route;
+use crate::nodes::Connections;
+use crate::operations::body::{self, BODY_BYTES_MAX};
+use crate::operations::guard::{self, about, check_framing, check_host};
+use crate::operations::header::{check_size, trace_context, tracestate};
+use crate::operations::problem::Problem;
+use crate::operations::{DEADLINE_DEFAULT, Operations};
+
+/// Maximum size of a request: the arguments of a command, and room for the message around them.
+const MESSAGE_BYTES_MAX: usize = BODY_BYTES_MAX + 64 * 1024;
+
+/// Serves `/mcp`. Holds no state of any client.
+#[derive(Debug)]
+pub(crate) struct Mcp {
+    operations: Arc<Operations<Connections>>,
+    config: Config,
+    /// That of the public port, except for the audience of tokens.
+    guard: Guard,
+    /// `None` if the port takes no tokens.
+    oauth: Option<OAuth>,
+    origins: Vec<String>,
+    hosts: Hosts,
+    warnings: Warnings,
+}
+
+/// A refused request, and the scope with which a client may try again.
+#[derive(Debug)]
+struct Refused {
+    problem: Problem,
+    scope: Option<String>,
+}
+
+impl From<Problem> for Refused {
+    fn from(problem: Problem) -> Self {
+        Self { problem, scope: None }
+    }
+}
+
+impl Mcp {
+    /// `url` is the address under which clients reach `/mcp`.
+    pub(crate) fn new(config: &crate::Config, url: &str, operations: Arc<Operations<Connections>>) -> Self {
+        Self {
+            guard: operations.guard.for_audience(url),
+            oauth: OAuth::new(&config.auth, url, &config.mcp.scopes),
+            origins: config.origins(),
+            hosts: Hosts::new(&config.allowed_hosts),
+            config: config.mcp.clone(),
+            warnings: Warnings::default(),
+            operations,
+        }
+    }
+
+    pub(crate) async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let Operations { seams, metrics, rates, .. } = &*self.operations;
+        let started = seams.clock.now();
+        let (parts, mut body) = request.into_parts();
+        let mut quota = None;
+        let step = self.receive(&parts, &mut body, started, &mut quota).await;
+        let (trace, traceparent) = self.trace(&parts, step.as_ref().ok().and_then(Step::message));
+        let served = match step {
+            Ok(Step::Answered(response)) => Ok((response.status(), response)),
+            Ok(Step::Received(received)) => {
+                let exchange = Exchange::new(self.clone(), *received, &parts, trace.clone(), traceparent);
+                exchange.serve(parts.clone()).instrument(trace.span.clone()).await
+            }
+            Err(refused) => Err(refused),
+        };
+        let (counted, mut response) = served.unwrap_or_else(|Refused { problem, scope }| {
+            let mut response = problem.into_response(parts.uri.path(), trace.traceparent.trace_id());
+            if let Some(oauth) = &self.oauth {
+                oauth.complete_challenge(response.headers_mut(), scope.as_deref());
+            }
+            (response.status(), response)
+        });
+        if let (Some(rates), Some(quota)) = (rates, quota) {
+            rates.show(quota, response.headers_mut());
+        }
+        if check_framing(&parts).is_err() {
+            // The rest of this connection may be a part of the refused request.
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        metrics.count_request(Route::Mcp, counted, seams.clock.now().since(started));
+        trace.answered(response.status());
+        // A client that sent `Expect: 100-continue` has not sent its body yet, and reading would ask for it.
+        if !body.is_end_stream() && !parts.headers.contains_key(header::EXPECT) {
+            seams.spawner.timeout(self.operations.body_timeout, body::discard(&mut body)).await;
+        }
+        response
+    }
+
+    /// Checks and admits a request, and reads its message.
+    async fn receive(
+        &self,
+        parts: &Parts,
+        body: &mut Incoming,
+        now: BootInstant,
+        quota: &mut Option<Quota>,
+    ) -> Result<Step, Refused> {
+        let operations = &self.operations;
+        let caller = match (self.check_request(parts), &parts.method) {
+            (Ok(Address::Metadata), _) => return Ok(Step::Answered(self.metadata(parts)?)),
+            (Ok(_), &Method::OPTIONS) => return Ok(Step::Answered(options())),
+            (Ok(_), _) => guard::authenticate(&self.guard, parts).await,
+            (Err(problem), _) => Err(problem),
+        };
+        let (caller, spent) = operations.spend(caller, now);
+        *quota = spent;
+        let principal = caller?;
+        guard::authorize_or_use(&self.guard, &principal, Role::Read, Target::Anything, &about(parts))
+            .map_err(|problem| Refused { problem, scope: self.scope_for(&principal, "read") })?;
+        let only = match Address::parse(parts.uri.path()) {
+            Some(Address::Kind(kind)) if self.config.serves(kind) => Some(kind.to_owned()),
+            Some(Address::All) => None,
+            _ => return Err(Problem::new(Code::NotFound, address::UNKNOWN).into()),
+        };
+        if parts.method != Method::POST {
+            let detail = "this is the address of an MCP server, which takes only POST; enter it in an MCP client";
+            return Err(Problem::method_not_allowed(ALLOW, detail).into());
+        }
+        // Before the body is read, so that bodies in memory are bounded too.
+        let permit = operations.admit()?;
+        let time = operations.body_timeout.min(DEADLINE_DEFAULT);
+        let bytes = operations.seams.spawner.timeout(time, body::collect(body, MESSAGE_BYTES_MAX)).await;
+        let bytes = body::without_mark(&bytes.ok_or_else(Problem::request_timeout)??)?;
+        Ok(Step::Received(Box::new(Received { message: Message::parse(&bytes), bytes, principal, only, permit })))
+    }
+
+    /// Checks what does not depend on the caller.
+    fn check_request<'a>(&self, parts: &'a Parts) -> Result<Address<'a>, Problem> {
+        check_size(&parts.uri, &parts.headers)?;
+        check_host(parts)?;
+        check_framing(parts)?;
+        let problem = match (self.hosts.refuse(parts), address::is_foreign_page(parts, &self.origins)) {
+            (true, _) => Problem::foreign_host(),
+            (_, true) => Problem::cross_origin(),
+            _ => return Address::parse(parts.uri.path()).ok_or_else(|| Problem::new(Code::NotFound, address::UNKNOWN)),
+        };
+        self.guard.note_foreign_page(&about(parts));
+        Err(problem)
+    }
+
+    fn metadata(&self, parts: &Parts) -> Result<Response<Body>, Problem> {
+        let absent = || Problem::new(Code::NotFound, "this gateway has no identity provider (auth.jwt.issuer)");
+        let document: Bytes = self.oauth.as_ref().ok_or_else(absent)?.document();
+        match parts.method {
+            Method::GET | Method::HEAD => Ok(json_response(document)),
+            _ => Err(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD")),
+        }
+    }
+
+    /// `role` as a scope, if the caller could get it by signing in again.
+    fn scope_for(&self, principal: &Principal, role: &str) -> Option<String> {
+        self.oauth.as_ref().filter(|oauth| oauth.has_roles_of(principal)).map(|_| role.to_owned())
+    }
+
+    /// The span of a request, and the trace context for nodes. That of the message precedes that of the headers, because one
+    /// connection may serve several tasks of an agent.
+    fn trace(&self, parts: &Parts, message: Option<&Message>) -> (RequestSpan, String) {
+        let Operations { tracing, seams, .. } = &*self.operations;
+        let state = tracestate(&parts.headers);
+        let received = message.and_then(Message::trace_context).or_else(|| trace_context(&parts.headers, &state));
+        let method = message.and_then(|message| message.method);
+        let name = method.unwrap_or(Route::Mcp.span());
+        let trace = tracing.request(name, telemetry::Role::Server, received, &*seams.random);
+        trace.asked(parts, Route::Mcp.template());
+        if let Some(method) = method {
+            trace.tell("mcp.method.name", method.to_owned());
+        }
+        let parent = trace.traceparent.text();
+        let passed_on = TraceContext::text_with(&parent, received.map_or("", |received| received.state)).into_owned();
+        (trace, passed_on)
+    }
+}
+
+/// How far [`Mcp::receive`] has brought a request.
+enum Step {
+    Answered(Response<Body>),
+    Received(Box<Received>),
+}
+
+impl Step {
+    fn message(&self) -> Option<&Message> {
+        if let Self::Received(received) = self { Some(&received.message) } else { None }
+    }
+}
+
+const ALLOW: &str = "POST, OPTIONS";
+
+fn options() -> Response<Body> {
+    let mut response = Response::new(Body::default());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(ALLOW));
+    response
+}

@@ -1,0 +1,119 @@
+//! Runs the four tools that read: `get`, `history`, `find` and `totals`.
+
+use std::time::Duration;
+
+use berth_shared::auth::Role;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::{Consistency, Moment};
+
+use super::Refused;
+use super::call::{Get, History, Waiting};
+use super::exchange::Exchange;
+use super::output::{self, Object, PART_BYTES_MAX};
+use crate::forward::Page;
+use crate::operations::problem::{Problem, ProblemCode};
+use crate::operations::query::{Caller, ListRequest, QueryRequest, TotalsRequest};
+use crate::operations::session::Session;
+use crate::operations::{DEADLINE_DEFAULT, HistoryRequest, State, StateRequest};
+
+impl Exchange {
+    pub(super) async fn get(&self, Get { key, moment, pointer, waiting }: Get) -> Result<Object, Refused> {
+        self.authorize(Role::Read, key.kind(), Some(&key))?;
+        let (operations, session, Waiting { until, time }) = (self.operations(), Session::none(), waiting);
+        let (state, is_met) = if until.is_empty() {
+            let state = self.read(&key, moment, time).await;
+            (state.map_err(|problem| with_next_step(problem, moment))?, None)
+        } else {
+            let wait = operations.prepare_wait(&key, &until, &self.principal, time).await?;
+            let (state, is_met) = operations.read_until(wait, self.state_request(&key, None, &session, time)).await?;
+            (state, Some(is_met))
+        };
+        let json = state.json.as_deref().map(|json| output::select(json, &pointer)).transpose()?;
+        let result = Object::entity(&key).with("version", state.version);
+        let result = result.with_some("pointer", Some(&pointer).filter(|pointer| !pointer.is_empty()));
+        Ok(result.with_state(json).with_some("untilMet", is_met))
+    }
+
+    pub(super) async fn history(&self, history: History) -> Result<Object, Refused> {
+        self.authorize(Role::Read, history.key.kind(), Some(&history.key))?;
+        Ok(Object::entity(&history.key).with_all(self.events(&history).await?))
+    }
+
+    pub(super) async fn list(&self, request: ListRequest) -> Result<Object, Refused> {
+        self.authorize(Role::Read, &request.kind, None)?;
+        let found = self.operations().list(&request, self.caller(&Session::none())).await?;
+        Ok(output::found(&request.kind, &found.content))
+    }
+
+    pub(super) async fn query(&self, request: QueryRequest) -> Result<Object, Refused> {
+        self.authorize(Role::Read, &request.kind, None)?;
+        let found = self.operations().query(&request, self.caller(&Session::none())).await?;
+        Ok(output::found(&request.kind, &found.content))
+    }
+
+    pub(super) async fn totals(&self, request: TotalsRequest) -> Result<Object, Refused> {
+        self.authorize(Role::Read, &request.kind, None)?;
+        Ok(output::totals(&self.operations().totals(&request, self.caller(&Session::none())).await?.content))
+    }
+
+    /// Admits a read of a state, and runs it.
+    pub(super) async fn read(&self, key: &EntityKey, moment: Option<Moment>, time: Duration) -> Result<State, Problem> {
+        let _permits = self.operations().admit_read(key)?;
+        self.operations().read(self.state_request(key, moment, &Session::none(), time)).await
+    }
+
+    /// Admits a read of a history, and returns `events` and `next`.
+    pub(super) async fn events(&self, &History { ref key, after, limit }: &History) -> Result<Object, Problem> {
+        let _permits = self.operations().admit_read(key)?;
+        let page = Page {
+            after,
+            limit,
+            bytes_max: PART_BYTES_MAX as u32,
+            consistency: Consistency::Linearizable,
+            wait: Duration::ZERO,
+            is_live: false,
+            upcasts: false,
+        };
+        let session = Session::none();
+        let Caller { principal, session, time, traceparent } = self.caller(&session);
+        let history =
+            self.operations().history(HistoryRequest { key, page, principal, session, time, traceparent }).await?;
+        Ok(output::events(&history.events(), history.next))
+    }
+
+    fn caller<'a>(&'a self, session: &'a Session) -> Caller<'a> {
+        Caller { principal: &self.principal, session, time: DEADLINE_DEFAULT, traceparent: &self.traceparent }
+    }
+
+    fn state_request<'a>(
+        &'a self,
+        key: &'a EntityKey,
+        moment: Option<Moment>,
+        session: &'a Session,
+        time: Duration,
+    ) -> StateRequest<'a> {
+        StateRequest {
+            principal: &self.principal,
+            key,
+            moment,
+            consistency: Consistency::Linearizable,
+            if_match: None,
+            if_none_match: None,
+            session,
+            time,
+            traceparent: &self.traceparent,
+        }
+    }
+}
+
+/// An agent often reads an entity only to learn its version.
+fn with_next_step(problem: Problem, moment: Option<Moment>) -> Problem {
+    match (problem.code(), moment) {
+        (ProblemCode::Shared(Code::NotFound), None) => {
+            problem.with_hint("the version of an entity that does not exist is 0")
+        }
+        (ProblemCode::Shared(Code::Deleted), None) => problem.with_hint("a command with currentVersion starts it anew"),
+        _ => problem,
+    }
+}
