@@ -139,6 +139,17 @@ feed:
 # Indexes for queries and totals, such as [{kind: cart, on: [status, "@updated"], with: [totalCents]}]: see shared/manual/build/queries.md.
 indexes: []
 
+# Tools for agents, at /mcp on the public port: see shared/manual/build/agents.md.
+mcp:
+  # The kinds to serve, such as [cart, order], or ["*"] for all. Without any, MCP is off.
+  kinds: []
+  # Served kinds whose commands take an idempotency key in place of a version, because their versions change too often.
+  busyKinds: []
+  # The address under which clients reach /mcp, such as https://shop.example/mcp. Required with auth.jwt: it is the audience of tokens.
+  url: ""
+  # The scopes that clients ask for when they sign in, such as ["write:cart"].
+  scopes: []
+
 # A copy of all shards in object storage, written within seconds. It outlives the release: see shared/manual/operate/backup.md.
 archive:
   # Such as s3://bucket/folder, gs://… or az://…. Without a value there is no archive.

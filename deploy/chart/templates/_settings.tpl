@@ -266,6 +266,24 @@ printf %s "$TOKEN" | {{ $kubectl }} exec -i deploy/{{ $full }}-gateways --
 {{- end }}
 {{- end -}}
 
+{{/* MCP. There are no variables while it is off, because earlier releases refuse unknown ones. */}}
+{{- define "berth.mcpVariables" -}}
+{{- $mcp := .Values.mcp }}
+{{- if $mcp.kinds }}
+{{- if and (include "berth.takesTokens" .Values.auth) (not $mcp.url) }}
+{{- fail "mcp.url is missing. Tokens for MCP must have it as their audience: set it to the address of /mcp, such as https://shop.example/mcp" }}
+{{- end }}
+{{- range $mcp.kinds }}
+{{- if hasPrefix "berth-" . }}{{ fail (printf "mcp.kinds: %s is one of Berth's own kinds, which are never served; remove it" .) }}{{ end }}
+{{- end }}
+{{- range $mcp.busyKinds }}
+{{- if not (or (eq . "*") (has . $mcp.kinds) (has "*" $mcp.kinds)) }}{{ fail (printf "mcp.busyKinds: %s is not served; add it to mcp.kinds" .) }}{{ end }}
+{{- end }}
+{{- $settings := dict "kinds" $mcp.kinds "busy_kinds" ($mcp.busyKinds | default nil) "url" ($mcp.url | default nil) "scopes" ($mcp.scopes | default nil) }}
+{{- include "berth.variables" (dict "where" "mcp" "prefix" "BERTH_MCP__" "settings" $settings) }}
+{{- end }}
+{{- end -}}
+
 {{/* Scripts. There are no variables while they are off, because earlier releases refuse unknown ones. */}}
 {{- define "berth.scriptVariables" -}}
 {{- if .Values.scripts.enabled }}

@@ -4,7 +4,7 @@
 {{- $full := include "berth.fullname" . }}
 {{- $name := printf "%s-gateways" $full }}
 {{- $settings := mergeOverwrite (deepCopy .Values.settings) (deepCopy $gateways.settings) }}
-{{- $owned := dict "listen" "see ipFamily" "admin_listen" "see ipFamily" "nodes" "it is the nodes' Service" "cluster_id" "use clusterId" "zone" "use gateways.zone" "region" "use region" "tls" "use gateways.tls" "peer" "use peer" "auth" "use auth" "admin_auth" "use adminAuth" "admin_metrics_open" "use adminAuth.metricsOpen" }}
+{{- $owned := dict "listen" "see ipFamily" "admin_listen" "see ipFamily" "nodes" "it is the nodes' Service" "cluster_id" "use clusterId" "zone" "use gateways.zone" "region" "use region" "tls" "use gateways.tls" "peer" "use peer" "auth" "use auth" "mcp" "use mcp" "admin_auth" "use adminAuth" "admin_metrics_open" "use adminAuth.metricsOpen" }}
 {{- $adminTls := not (empty $gateways.adminTls.existingSecret) }}
 {{- if $adminTls }}{{ $_ := set $owned "admin_tls" "use gateways.adminTls" }}{{ end }}
 {{- include "berth.checkOwned" (dict "where" "gateways.settings" "settings" $settings "owned" $owned) }}
@@ -66,6 +66,7 @@ spec:
             - name: BERTHCLI_PREFIX
               value: {{ include "berth.commandPrefix" (dict "root" . "namespace" "$(POD_NAMESPACE)") | quote }}
             {{- include "berth.authVariables" (dict "table" "BERTH_AUTH" "where" "auth" "auth" .Values.auth "extraEnv" $gateways.extraEnv "file" "keys.toml") | trim | nindent 12 }}
+            {{- with include "berth.mcpVariables" . | trim }}{{ . | nindent 12 }}{{ end }}
             {{- if $gateways.tls.existingSecret }}
             - name: BERTH_TLS__CERTIFICATE_FILE
               value: /etc/berth/public/tls.crt

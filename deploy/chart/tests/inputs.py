@@ -383,7 +383,24 @@ def scripts_reach_the_nodes(helm: str) -> None:
     refused(helm, "nodes: {settings: {scripts: {enabled: true}}}", "use scripts.enabled")
 
 
+def mcp_reaches_the_gateways(helm: str) -> None:
+    def variables(values: str) -> dict[str, str]:
+        return {name: value for name, value in Rendered(helm, values).variables("gateways").items() if name.startswith("BERTH_MCP")}
+
+    assert variables("mcp: {busyKinds: [cart]}") == {}
+    assert variables("mcp: {kinds: ['*']}") == {"BERTH_MCP__KINDS": '["*"]'}
+    given = variables("mcp: {kinds: [cart, order], busyKinds: [cart], url: 'https://shop.test/mcp', scopes: ['write:cart']}")
+    expected = {"KINDS": '["cart","order"]', "BUSY_KINDS": '["cart"]', "URL": "https://shop.test/mcp", "SCOPES": '["write:cart"]'}
+    assert given == {f"BERTH_MCP__{name}": value for name, value in expected.items()}
+    refused(helm, "{mcp: {kinds: [cart]}, auth: {jwt: {issuer: x, audience: shop}}}", "mcp.url is missing")
+    refused(helm, "mcp: {kinds: [cart], busyKinds: [order]}", "add it to mcp.kinds")
+    refused(helm, "mcp: {kinds: [berth-consumer]}", "never served")
+    refused(helm, "mcp: {kinds: [cart], url: 'https://shop.test/mcp/'}", "url")
+    refused(helm, "gateways: {settings: {mcp: {kinds: [cart]}}}", "use mcp")
+
+
 CHECKS = [
+    mcp_reaches_the_gateways,
     scripts_reach_the_nodes,
     feed_and_indexes_reach_the_nodes,
     the_archive_gets_its_authority_and_old_keys,
