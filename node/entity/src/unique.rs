@@ -41,4 +41,10 @@ impl Unique {
     pub const fn answer(self, command: &'static str) -> Self {
         Self { answer: command, ..self }
     }
+
+    /// The path of the unique field, for rehearsals.
+    #[doc(hidden)]
+    pub const fn path(&self) -> &'static str {
+        self.field
+    }
 }

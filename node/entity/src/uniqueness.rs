@@ -65,6 +65,11 @@ pub enum Handling {
 #[derive(Debug, Default)]
 pub struct WantedSince(BTreeMap<(EntityKey, ValueHash), Version>);
 
+/// The values that a decision begins to want, each with its version, and those that it no longer wants. They enter
+/// [`WantedSince`] only if the decision is not refused.
+#[derive(Debug, Default)]
+pub struct WantedChanges(Vec<(ValueHash, Option<Version>)>);
+
 /// The values of one declaration in one state.
 #[derive(Clone, Copy, Default)]
 struct Values {
@@ -99,11 +104,10 @@ impl UniqueFields {
     /// The claims and releases of a decision. Fails if a value enters a unique field without being granted.
     pub fn messages(
         &self,
-        Transition { key, before, after, version }: Transition<'_>,
+        Transition { before, after, version, .. }: Transition<'_>,
         is_granted: impl Fn(ValueHash) -> bool,
-        since: &mut WantedSince,
-    ) -> Result<Vec<Message>, erased::Error> {
-        let mut messages = Vec::new();
+    ) -> Result<(Vec<Message>, WantedChanges), erased::Error> {
+        let (mut messages, mut wanted) = (Vec::new(), Vec::new());
         let changes = self.values(before)?.into_iter().zip(self.values(after)?);
         for (unique, (before, after)) in self.kind.unique().iter().zip(changes) {
             if after.held != before.held && after.held.is_some_and(|value| !is_granted(value)) {
@@ -119,15 +123,13 @@ impl UniqueFields {
             if before.wanted == after.wanted {
                 continue;
             }
-            if let Some(value) = before.wanted {
-                since.0.remove(&(key.clone(), value));
-            }
+            wanted.extend(before.wanted.map(|value| (value, None)));
             if let Some(value) = after.wanted {
-                *since.entry(key, value, version) = version;
+                wanted.push((value, Some(version)));
                 messages.push(claim(unique, value, version));
             }
         }
-        Ok(messages)
+        Ok((messages, WantedChanges(wanted)))
     }
 
     /// Decides what becomes of a notice to the entity `key`, which has this state and version.
@@ -243,6 +245,16 @@ impl Notice {
 }
 
 impl WantedSince {
+    /// Takes in a decision of the entity `key` that is carried out.
+    pub fn note(&mut self, key: &EntityKey, changes: WantedChanges) {
+        for (value, since) in changes.0 {
+            match since {
+                Some(version) => *self.entry(key, value, version) = version,
+                None => drop(self.0.remove(&(key.clone(), value))),
+            }
+        }
+    }
+
     /// Must be called when decisions are discarded, and when the shard has had another owner.
     pub fn clear(&mut self) {
         self.0.clear();

@@ -41,6 +41,13 @@ fn stock_is_never_oversold() {
     shop(Settings::default().kinds().unwrap()).sequences(48).run();
 }
 
+#[test]
+fn the_manual_shows_a_real_gap() {
+    let report = Explore::new(Customer).try_run().unwrap_err().to_string();
+    let page = include_str!("../../../../shared/manual/build/random-tests.md");
+    assert!(page.contains(&report) || std::env::var_os("BERTH_SEED").is_some(), "{report}");
+}
+
 /// A product whose `reserve` only looks at the stock, and whose `take` lowers it.
 struct HastyProduct;
 

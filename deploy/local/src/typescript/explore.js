@@ -3,6 +3,8 @@
 
 /** The worlds of the running test. */
 let worlds = [];
+/** Its random tests that have not run, each with an error that has the stack of its beginning. */
+const idle = new Map();
 /** A method that tests cannot call. */
 const finish = Symbol("finish");
 
@@ -18,11 +20,13 @@ export function world() {
 
 export function forgetWorlds() {
   worlds = [];
+  idle.clear();
 }
 
-/** Fails if the last step of one of the test's worlds has a rejection that the test did not check. */
+/** Fails if the last step of one of the test's worlds has a rejection that the test did not check, or a random test has not run. */
 export function finishWorlds() {
   for (const each of worlds) each[finish]();
+  for (const error of idle.values()) throw error;
 }
 
 class Explore {
@@ -34,6 +38,7 @@ class Explore {
   constructor(kinds, widen) {
     this.#settings = [{ kinds }];
     this.#widen = widen;
+    idle.set(this, new Error("this random test has not run; end it with .run()"));
   }
 
   invariant(name, holds) {
@@ -89,10 +94,12 @@ class Explore {
   }
 
   run() {
+    idle.delete(this);
     converse(ask({ open: this.#settings }), "run", this.#invariants);
   }
 
   world() {
+    idle.delete(this);
     return new World(this.#settings, this.#invariants);
   }
 
@@ -249,8 +256,8 @@ function converse(number, order, invariants) {
 
 /** A forgotten `return` would otherwise look like a broken invariant, and a promise like one that holds. */
 function verdict(result) {
-  if (typeof result !== "boolean") throw new TypeError(`an invariant must return true or false, not ${String(result)}`);
-  return result;
+  if (typeof result === "boolean") return result;
+  throw new TypeError(`an invariant must return true or false, not ${JSON.stringify(result) ?? String(result)}`);
 }
 
 function nameOf(kind) {

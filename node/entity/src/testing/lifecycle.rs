@@ -7,8 +7,10 @@ use serde_json::{Value, json};
 use super::runner::{Effects, Error, Runner, decode};
 use super::{Scenario, or_panic};
 use crate::erased::State;
-use crate::uniqueness::{Handling, Notice, Transition, ValueHash, WantedSince};
+use crate::uniqueness::{Handling, Notice, Transition, ValueHash, WantedChanges, WantedSince};
 use crate::{Answer, Entity, EntityKey, Message, Outcome, Start};
+
+type Claims = (Vec<Message>, WantedChanges);
 
 /// The scenario's stand-in for the entities of unique values.
 #[derive(Default)]
@@ -97,19 +99,19 @@ impl Runner {
         Ok(messages)
     }
 
-    /// Claims and releases the values of a decision that leads to `state`. Given events may set a unique field directly.
-    pub(super) fn claim_values(
-        &mut self,
-        (events, state): (&[EventBody], &State),
-        are_given: bool,
-        effects: &mut Effects,
-    ) -> Result<(), Error> {
-        let Some(fields) = self.registry.unique_fields(self.key.kind()).cloned() else { return Ok(()) };
-        let (notice, mut since) = (self.claims.notice.take(), std::mem::take(&mut self.claims.since));
-        let is_granted = |value| are_given || notice.is_some_and(|notice| notice.grants(value));
-        let messages = self.transition(events, state).map(|change| fields.messages(change, is_granted, &mut since));
-        self.claims.since = since;
-        for message in messages.transpose()?.into_iter().flatten() {
+    /// The claims and releases of a decision that leads to `state`. Given events may set a unique field directly.
+    pub(super) fn claims_of(&self, events: &[EventBody], state: &State, are_given: bool) -> Result<Claims, Error> {
+        let fields = self.registry.unique_fields(self.key.kind());
+        let Some((fields, change)) = fields.zip(self.transition(events, state)) else { return Ok(Claims::default()) };
+        let is_granted = |value| are_given || self.claims.notice.is_some_and(|notice| notice.grants(value));
+        Ok(fields.messages(change, is_granted)?)
+    }
+
+    /// Sends them, once the decision can no longer be refused.
+    pub(super) fn claim_values(&mut self, (messages, wanted): Claims, state: &State, effects: &mut Effects) {
+        let Some(fields) = self.registry.unique_fields(self.key.kind()) else { return };
+        self.claims.since.note(&self.key, wanted);
+        for message in messages {
             let find = |hash| fields.find(state, hash).or_else(|| fields.find(&self.state, hash));
             let value = ValueHash::of_id(&message.id).and_then(find);
             effects.about_values.push(message.clone());
@@ -120,7 +122,6 @@ impl Runner {
                 effects.released.extend(value);
             }
         }
-        Ok(())
     }
 
     /// Gives the oldest claim with this answer its outcome. Returns false if there is none.

@@ -147,7 +147,7 @@ impl Runner {
     /// Applies events that were decided earlier.
     pub(super) fn replay(&mut self, events: &[EventBody]) -> Result<(), Error> {
         let state = events.iter().try_fold(self.state.clone(), |state, event| self.kind.evolve(state, event))?;
-        self.claim_values((events, &state), true, &mut Effects::default())?;
+        self.claim_values(self.claims_of(events, &state, true)?, &state, &mut Effects::default());
         self.commit(&self.kind.state_json(&state)?, events)
     }
 
@@ -266,7 +266,7 @@ impl Runner {
                 effects.reject(rejected.reason, rejected.detail);
                 return Ok(());
             }
-            self.claim_values((&tombstone, &initial), false, effects)?;
+            self.claim_values(self.claims_of(&tombstone, &initial, false)?, &initial, effects);
             self.send(messages, effects)?;
             (self.state, self.exists, self.timer) = (initial, false, None);
             // They still finish, but their results reach nobody.
@@ -342,6 +342,7 @@ impl Runner {
             return Ok(effects.reject("too-large", "the state would be larger than 1 MiB".to_owned()));
         }
         let messages = [accepted.messages, self.reactions(&accepted.events, &accepted.state)?].concat();
+        let claims = self.claims_of(&accepted.events, &accepted.state, false)?;
         if let Some(rejected) = self.refuse_invalid(&messages).filter(|_| is_answered) {
             return Ok(effects.reject(rejected.reason, rejected.detail));
         }
@@ -350,7 +351,7 @@ impl Runner {
             Some(rejected) => return Err(Error::InvalidCall(rejected.detail)),
             None => {}
         }
-        self.claim_values((&accepted.events, &accepted.state), false, effects)?;
+        self.claim_values(claims, &accepted.state, effects);
         self.commit(&json, &accepted.events)?;
         self.make_calls(accepted.calls, effects);
         if !self.exists {

@@ -112,7 +112,11 @@ impl Session {
             events.push(EventBody { event_type: r#type.into(), data: data.into() });
         }
         match kind.script() {
-            Some(script) => self.continue_from(&script.replay(&self.runner.state, &events)?, &events),
+            Some(script) => {
+                let state = script.replay(&self.runner.state, &events)?;
+                script.check_state(&state)?;
+                self.continue_from(&state, &events)
+            }
             None => Ok(self.runner.replay(&events)?),
         }
     }
@@ -133,7 +137,7 @@ impl Session {
     }
 
     fn continue_from(&mut self, state: &State, events: &[EventBody]) -> Result<(), Failed> {
-        self.runner.claim_values((events, state), true, &mut Effects::default())?;
+        self.runner.claim_values(self.runner.claims_of(events, state, true)?, state, &mut Effects::default());
         Ok(self.runner.commit(&self.runner.kind.state_json(state)?, events)?)
     }
 

@@ -49,6 +49,8 @@ pub struct Done {
     /// The codes of the rejections that a test has to expect.
     pub rejections: Vec<String>,
     pub reply: Option<Value>,
+    /// The text of a rejection with `invalid-message`.
+    pub(super) invalid_message: Option<String>,
 }
 
 /// The reason why a step has not run to its end.
@@ -142,7 +144,12 @@ impl Done {
             other => Err(Stop::Impossible(other.to_string())),
         };
         let rejections = effects.refusals.iter().map(code).collect::<Result<_, _>>()?;
-        Ok(Self { rejections, reply: effects.reply.as_ref().and_then(|reply| serde_json::from_slice(reply).ok()) })
+        let reply = effects.reply.as_ref().and_then(|reply| serde_json::from_slice(reply).ok());
+        let invalid_message = effects.refusals.iter().find_map(|refusal| match refusal {
+            Refusal::Rejected { code: "invalid-message", detail } => Some(detail.clone()),
+            _ => None,
+        });
+        Ok(Self { rejections, reply, invalid_message })
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Caller {
 
 impl Caller {
     /// A caller with the role `write`, which needs no rule.
-    pub(super) fn trusted(principal: &str) -> Self {
+    pub fn trusted(principal: &str) -> Self {
         Self { principal: principal.to_owned(), claims: Claims::default(), roles: Roles::named(["read", "write"]) }
     }
 

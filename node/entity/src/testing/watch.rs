@@ -1,4 +1,5 @@
-//! The checks that random tests add to every change of an entity: the user's invariants, and the replay of its history.
+//! The checks that random tests add to every change of an entity: the user's invariants, the replay of its history, and the end
+//! of its timer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -6,12 +7,16 @@ use std::sync::Arc;
 use berth_types::event::is_tombstone;
 use serde_json::Value;
 
-use super::runner::{Error, Runner};
-use crate::erased::State;
+use super::runner::{Effects, Error, Runner};
+use crate::ambient::Ambient;
+use crate::erased::{State, TIMER_INTERVAL_MIN, Verdict};
 use crate::json::{has_same_content, shorten};
+use crate::{Context, Timestamp};
 
 /// Limit on each state that a failure shows.
 const SHOWN_BYTES_MAX: usize = 2_000;
+/// A timer counts as endless if it rings this often in a row for the same time. A few are fine, as for work in portions.
+const RINGS_MAX: u32 = 200;
 
 /// A named condition that must always be true of a `T`.
 pub struct Invariant<T> {
@@ -87,6 +92,36 @@ impl Runner {
         }
         let mut invariants = watch.invariants.iter().filter(|_| self.exists);
         invariants.try_for_each(|invariant| invariant.check(&self.state, || format!("\n  state: {}", shown(json))))
+    }
+
+    /// Runs the timer's command, and fails if the timer would go on ringing for ever.
+    pub(super) fn ring_watched(&mut self, effects: &mut Effects) -> Result<(), Error> {
+        let due = self.kind.due(&self.state)?.map(|(at, _)| at);
+        self.ring(effects)?;
+        if self.timer.is_some() && due.is_some_and(|at| self.stays_due(at)) {
+            let detail = format!(
+                ": `due` still names the same time after {RINGS_MAX} events of its command; let them clear or move it"
+            );
+            return Err(Error::Broken { rule: "the timer rings for ever".to_owned(), detail });
+        }
+        Ok(())
+    }
+
+    /// Rings ahead on a copy of the state, because a search hardly ever takes that many such steps in a row.
+    fn stays_due(&self, at: Timestamp) -> bool {
+        let ring = |state: State, count: u32| {
+            let (_, command) = self.kind.due(&state).ok()?.filter(|(due, _)| *due == at)?;
+            let (now, version) = (self.now + TIMER_INTERVAL_MIN * count, self.version + u64::from(count) - 1);
+            let context = Context { now, key: &self.key, version, principal: "" };
+            let ambient = Ambient::new(self.decisions + u128::from(count));
+            match ambient.around(|| self.kind.decide(&state, &command, &context)).ok()? {
+                Verdict::Accepted(accepted) if !is_tombstone(&accepted.events.last()?.event_type) => {
+                    Some(accepted.state)
+                }
+                _ => None,
+            }
+        };
+        (1..=RINGS_MAX).try_fold(self.state.clone(), ring).is_some()
     }
 }
 

@@ -39,6 +39,8 @@ pub(super) enum Undecided {
     Discarded,
     /// The entity cannot handle it now. A message is parked, a timer is put off, and a client is refused.
     Failed(Code, &'static str),
+    /// Likewise, for the seconds after a script has passed a limit. Waiting for their end would use up the request's time.
+    Penalized(&'static str),
     Refused(Code, &'static str),
     /// The entity was passivated since it was loaded, and is read again with the next batch.
     Passivated,
@@ -181,7 +183,7 @@ impl Executor {
         draft: &mut Draft,
     ) {
         let Decision { verdict, base_version, time_micros, agenda } = decision;
-        let Verdict { outcome, events, state, deleted, json, .. } = verdict;
+        let Verdict { outcome, events, state, deleted, json, wanted, .. } = verdict;
         let (version, changed) = (base_version + events.len() as Version, !events.is_empty());
         let stored = changed
             || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
@@ -193,6 +195,7 @@ impl Executor {
         }
         let next = View { version, deleted, state: state.clone(), json: json.clone(), is_readable: true };
         self.speculation.record(batch, &command, changed.then_some(next));
+        self.speculation.wanted_since.note(&command.key, wanted);
         if let Some(sequence) = &command.sequence {
             self.senders.record(batch, sequence.key.clone());
         }

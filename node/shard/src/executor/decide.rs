@@ -6,6 +6,7 @@ use smallvec::{SmallVec, smallvec};
 use berth_node_entity::access::{FORBIDDEN_DETAIL, RETIRED, RETIRED_DETAIL, Standing};
 use berth_node_entity::ambient::Ambient;
 use berth_node_entity::erased::{self, Accepted, State};
+use berth_node_entity::uniqueness::WantedChanges;
 use berth_node_entity::{Call, Context, Message, Timestamp};
 use berth_node_storage::record::{EventBody, Outcome, Status, is_tombstone};
 use berth_shared::ids::Version;
@@ -51,12 +52,14 @@ pub struct Verdict {
     pub json: Option<Bytes>,
     pub messages: Vec<Message>,
     pub calls: Vec<Call>,
+    pub(super) wanted: WantedChanges,
 }
 
 impl Verdict {
     pub(super) fn without_events(view: &View, outcome: Outcome) -> Self {
         let (state, deleted) = (view.state.clone(), view.deleted);
-        Self { outcome, events: SmallVec::new(), state, deleted, json: None, calls: Vec::new(), messages: Vec::new() }
+        let (events, messages, calls, wanted) = Default::default();
+        Self { outcome, events, state, deleted, json: None, messages, calls, wanted }
     }
 
     /// Refusals do not return the state, so its JSON is not built.
@@ -169,7 +172,7 @@ fn run(
     }
     let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
     let deleted = if events.is_empty() { view.deleted } else { deletes };
-    Ok(Verdict { outcome, events, state, deleted, json: Some(json), calls, messages })
+    Ok(Verdict { outcome, events, state, deleted, json: Some(json), calls, messages, wanted: WantedChanges::default() })
 }
 
 /// Decides the event that gives a script's entity the state `replayed`, or else the result of its kind's `migrate`.
@@ -191,15 +194,7 @@ fn delete(view: &View, command: &Command, event: EventBody) -> Result<Verdict, e
     let state = command.kind.initial();
     let json = Some(command.kind.state_json(&state)?);
     let events = smallvec![event];
-    Ok(Verdict {
-        outcome: Outcome::done(),
-        events,
-        state,
-        deleted: true,
-        json,
-        calls: Vec::new(),
-        messages: Vec::new(),
-    })
+    Ok(Verdict { events, state, deleted: true, json, ..Verdict::without_events(view, Outcome::done()) })
 }
 
 fn unchanged(view: &View, command: &Command) -> Result<Verdict, erased::Error> {

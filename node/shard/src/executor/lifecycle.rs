@@ -46,7 +46,7 @@ impl Executor {
 
     /// Adds the messages that follow from the states before and after a decision: reactions, claims and releases.
     pub(super) fn follow_change(
-        &mut self,
+        &self,
         view: &View,
         command: &Command,
         verdict: &mut Verdict,
@@ -63,7 +63,9 @@ impl Executor {
             // A migration may move values into a unique field. Like those from before the declaration, they are not claimed.
             let is_migration = matches!(command.action, Action::Migrate(_));
             let is_granted = |value| is_migration || command.notice().is_some_and(|notice| notice.grants(value));
-            verdict.messages.extend(fields.messages(transition, is_granted, &mut self.speculation.wanted_since)?);
+            let (messages, wanted) = fields.messages(transition, is_granted)?;
+            verdict.messages.extend(messages);
+            verdict.wanted = wanted;
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use berth_node_entity::erased::{self, State};
+use berth_node_entity::uniqueness::WantedChanges;
 use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, Outcome, RequestKey, Scope};
 use berth_node_storage::store;
 use berth_shared::cluster_version::ClusterVersion;
@@ -102,5 +103,6 @@ pub(super) fn verdict_of(Step { events, state }: Step) -> Verdict {
         json: None,
         calls: Vec::new(),
         messages: Vec::new(),
+        wanted: WantedChanges::default(),
     }
 }

@@ -158,7 +158,8 @@ impl Explore<World> {
         self.with(|plan| plan.set_ids(kind, ids.into_iter().map(str::to_owned).collect()))
     }
 
-    /// Adds a client's command that runs before every sequence, and must be accepted.
+    /// Adds a client's command that runs before every sequence, and must be accepted. The invariants apply once the last of
+    /// these has run.
     #[track_caller]
     pub fn given(self, entity: &str, command: &str, body: Value) -> Self {
         self.with(|plan| plan.add_given(entity, command, body))
@@ -181,7 +182,7 @@ impl<S> Explore<S> {
         self.with(|plan| plan.example(command, &body))
     }
 
-    /// Lets the test pass although this command is never accepted. It is still sent.
+    /// Lets the test pass although this command is never accepted, or is rejected with `invalid-message`. It is still sent.
     #[track_caller]
     pub fn exempt(self, command: &str) -> Self {
         self.with(|plan| plan.exempt(command))

@@ -102,7 +102,7 @@ impl Plan {
                 false => generator.next_to_rest(subject),
             };
             let Some(mut step) = next else { break };
-            let result = subject.take(&mut step);
+            let result = subject.search_step(self, &mut step);
             coverage.note(&step, &result);
             match result {
                 Ok(done) => {

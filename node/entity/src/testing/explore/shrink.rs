@@ -82,7 +82,7 @@ impl Shrinker<'_> {
         let (mut candidate, mut steps, mut fault) = (self.steps(), Vec::new(), None);
         change(&mut candidate);
         for mut step in candidate {
-            match subject.take(&mut step) {
+            match subject.search_step(self.plan, &mut step) {
                 Ok(done) => steps.push((step, done.rejections)),
                 Err(Stop::Impossible(_)) => {}
                 Err(Stop::Fault(found)) => {

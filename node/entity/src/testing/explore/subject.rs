@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 use super::plan::Plan;
 use crate::testing::runner::Runner;
-use crate::testing::step::{Done, Step, Stop};
+use crate::testing::step::{Done, Fault, Step, Stop};
 use crate::testing::watch::Watch;
-use crate::testing::world::network::Network;
+use crate::testing::world::network::{Network, Rules};
 use crate::{EntityKey, Timestamp};
 
 pub(super) enum Inner {
@@ -17,7 +17,8 @@ pub(super) enum Inner {
 pub struct Subject(pub(super) Inner);
 
 impl Subject {
-    /// The entities before the first generated step. Fails if a given command is not accepted.
+    /// The entities before the first generated step. Fails if a given command is not accepted, or if an invariant does not hold
+    /// after the last one.
     pub fn new(plan: &Plan, now: Timestamp) -> Result<Self, String> {
         let mut subject = Self(match plan.entity() {
             Some(key) => {
@@ -25,13 +26,16 @@ impl Subject {
                 runner.watch = Some(Watch::new(plan.own_invariants.clone()));
                 Inner::One(Box::new(runner))
             }
-            None => Inner::Many(Box::new(Network::new(plan.rules.clone(), now))),
+            None => Inner::Many(Box::new(Network::new(Rules::new(plan.rules.registry.clone()), now))),
         });
         for step in &plan.given {
             let Step::Command { to, name, .. } = step else { continue };
             let failed = |cause| format!("the given command {name} to {to} fails: {cause}");
             let done = subject.take(&mut step.clone()).map_err(|stop| failed(stop.to_string()))?;
             done.rejections.first().map_or(Ok(()), |code| Err(failed(format!("it is rejected with {code}"))))?;
+        }
+        if let Inner::Many(network) = &mut subject.0 {
+            network.adopt(plan.rules.clone()).map_err(|stop| format!("after the given commands, {stop}"))?;
         }
         Ok(subject)
     }
@@ -51,6 +55,18 @@ impl Subject {
             Inner::One(runner) => runner.take(step),
             Inner::Many(network) => network.take(step),
         }
+    }
+
+    /// Takes a step of a search, for which a client's command that builds an invalid message is a fault, unless it is exempt.
+    pub(super) fn search_step(&mut self, plan: &Plan, step: &mut Step) -> Result<Done, Stop> {
+        let done = self.take(step)?;
+        let (Step::Command { to, name, .. }, Some(detail)) = (&*step, &done.invalid_message) else { return Ok(done) };
+        if plan.commands.iter().any(|sent| sent.is_exempt && sent.kind == to.kind() && sent.name == *name) {
+            return Ok(done);
+        }
+        let text =
+            format!("{to}: {name} is rejected with invalid-message ({detail}). If that is intended, `exempt` it");
+        Err(Stop::Fault(Fault { cause: format!("{} {name} invalid-message", to.kind()), text }))
     }
 
     pub fn now(&self) -> Timestamp {

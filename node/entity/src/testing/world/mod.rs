@@ -53,7 +53,7 @@ impl World {
     #[track_caller]
     pub fn new(kinds: Registry) -> Self {
         or_panic(kinds.check_complete());
-        Self::of(Network::new(Rules { registry: kinds, invariants: vec![], invariants_at_rest: vec![] }, start()))
+        Self::of(Network::new(Rules::new(kinds), start()))
     }
 
     pub(super) fn of(network: Network) -> Self {

@@ -55,6 +55,13 @@ pub(in crate::testing) struct Letter {
     pub(in crate::testing) postponed: Option<Timestamp>,
 }
 
+impl Rules {
+    /// Rules without invariants.
+    pub(in crate::testing) fn new(registry: Registry) -> Self {
+        Self { registry, invariants: Vec::new(), invariants_at_rest: Vec::new() }
+    }
+}
+
 impl Network {
     pub(in crate::testing) fn new(rules: Rules, now: Timestamp) -> Self {
         let kinds = rules.registry.iter().filter(|kind| !kind.is_replicated());
@@ -62,6 +69,15 @@ impl Network {
         let (starts, entities) = (starts.collect(), Entities::default());
         let letters = VecDeque::new();
         Self { rules, entities, now, letters, starts, decisions: 0, has_rested: false, is_unchecked: [false; 2] }
+    }
+
+    /// Ends the setup of a test. The invariants of `rules` must hold from now on, beginning with the entities that it has made.
+    pub(in crate::testing) fn adopt(&mut self, rules: Rules) -> Result<(), Stop> {
+        (self.rules, self.is_unchecked) = (rules, [self.decisions > 0; 2]);
+        self.check()?;
+        // A rest before the first generated step shows nothing about the kinds.
+        self.has_rested = false;
+        Ok(())
     }
 
     pub(in crate::testing) fn take(&mut self, step: &Step) -> Result<Done, Stop> {
@@ -137,7 +153,7 @@ impl Network {
             return impossible(format!("the timer of {key} is not set"));
         };
         self.now = self.now.max(at);
-        let ((), effects) = self.decide(key, Runner::ring)?;
+        let ((), effects) = self.decide(key, Runner::ring_watched)?;
         self.conclude(key, effects)
     }
 
@@ -209,6 +225,11 @@ impl Network {
             self.letters.push_back(Letter { from: from.clone(), to, message, details: None, postponed });
         }
         (self.now, self.decisions) = (self.now + TICK, self.decisions + 1);
+        self.check()
+    }
+
+    /// Checks the invariants that are due, unless nothing has changed since their last check.
+    fn check(&mut self) -> Result<(), Stop> {
         let is_changed = std::mem::take(&mut self.is_unchecked[0]);
         let is_at_rest = self.is_at_rest() && std::mem::take(&mut self.is_unchecked[1]);
         self.has_rested |= is_at_rest && !self.entities.accepted.is_empty();

@@ -5,7 +5,7 @@ mod driver;
 mod probe;
 
 use berth_node_entity::kinds::{Reminder, Transfer};
-use berth_node_entity::testing::parts::{Generator, Plan, Step, Stop, Subject};
+use berth_node_entity::testing::parts::{Caller, Generator, Plan, Step, Stop, Subject};
 use berth_node_entity::{EntityKey, Registry, Timestamp};
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ async fn compare(mut plan: Plan, alone: Option<EntityKey>, sequences: usize) {
     let (mut compared, mut differences) = (0, Vec::new());
     for sequence in 0..sequences {
         let mut steps = Vec::new();
-        if let Err(difference) = compare_sequence(&plan, alone.clone(), sequence, &mut steps).await {
+        if let Err(difference) = compare_sequence(&plan, alone.clone(), (sequence, &[]), &mut steps).await {
             let shown: String = steps.iter().map(|step| format!("\n{step:?}")).collect();
             differences.push((steps.len(), format!("{difference}\nin sequence {sequence}:{shown}")));
         }
@@ -32,17 +32,19 @@ async fn compare(mut plan: Plan, alone: Option<EntityKey>, sequences: usize) {
     assert!(compared > sequences * STEPS / 2, "most sequences have ended early, after {compared} steps in all");
 }
 
+/// Takes the steps of `beginning`, and then generated ones.
 async fn compare_sequence(
     plan: &Plan,
     alone: Option<EntityKey>,
-    sequence: usize,
+    (sequence, beginning): (usize, &[Step]),
     steps: &mut Vec<Step>,
 ) -> Result<(), String> {
     let mut driver = Driver::new(plan.rules.registry.clone(), alone).await;
     let (mut subject, mut generator) = (Subject::new(plan, driver.tick().await)?, Generator::new(plan, sequence));
+    let mut beginning = beginning.iter().cloned();
     while steps.len() < STEPS {
         subject.set_now(driver.tick().await);
-        let mut step = generator.next(&subject);
+        let mut step = beginning.next().unwrap_or_else(|| generator.next(&subject));
         let result = subject.take(&mut step);
         if matches!(result, Err(Stop::Impossible(_))) {
             continue;
@@ -102,6 +104,28 @@ async fn worlds_agree_with_the_executor() {
         let mut plan = probes(kinds, None);
         plan.without("counter/*").unwrap();
         compare(plan, None, sequences).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_causes_no_second_claim() {
+    let act = |first: Value, more: Value| Step::Command {
+        to: EntityKey::new("probe", "a").unwrap(),
+        caller: Caller::trusted(""),
+        name: "act".to_owned(),
+        body: json!({ "first": first, "more": more }),
+        copies: Vec::new(),
+    };
+    for failure in ["InvalidMessage", "InvalidCall"] {
+        let beginning = [
+            act(json!({ "want": "A" }), json!([])),
+            act(json!({ "lock": false }), json!([])),
+            act(json!({ "want": "B" }), json!([{ "fail": failure }])),
+            Step::DeliverAll,
+        ];
+        let (plan, mut steps) = (probes(probe::kinds::<false>(), None), Vec::new());
+        compare_sequence(&plan, None, (0, &beginning), &mut steps).await.unwrap();
+        assert_eq!(steps[..beginning.len()], beginning);
     }
 }
 

@@ -135,13 +135,6 @@ impl<const RETIRES: bool> Entity for Probe<RETIRES> {
         if matches!(command, Command::Run { .. }) && context.principal.is_empty() {
             next.timer = None;
         }
-        // An executor that refuses a decision may forget since when a value is wanted, and then claims it once more. That only
-        // delays the outcome, so the runner does not imitate it.
-        let may_be_refused = |deed: &Deed| {
-            matches!(deed, Deed::Delete { .. } | Deed::Fail(Failure::InvalidMessage | Failure::InvalidCall))
-        };
-        let deeds: Vec<Deed> =
-            deeds.into_iter().filter(|deed| state.wanted.is_none() || !may_be_refused(deed)).collect();
         perform(next, &deeds, minute, context)
     }
 

@@ -89,6 +89,23 @@ fn transfers_lose_no_money() {
 }
 
 #[test]
+fn invariants_apply_after_the_given_commands() {
+    let funded = |cents: i128| {
+        let opened = transfers().given("account/a", "open", json!({})).without("deposit").without("withdraw");
+        let funded = opened.given("account/a", "deposit", json!({ "amountCents": 10 })).sequences(16);
+        funded.invariant_at_rest("no money vanishes", move |all| money(all) == cents)
+    };
+    funded(10).run();
+    let report = funded(11).try_run().unwrap_err().to_string();
+    assert!(
+        report.starts_with(r#"after the given commands, the invariant "no money vanishes" does not hold"#),
+        "{report}"
+    );
+    let failure = funded(10).invariant("money is never under way", |all| money(all) == 10).try_run().unwrap_err();
+    assert_eq!(failure.steps(), 2, "{failure}");
+}
+
+#[test]
 fn a_seed_repeats_its_report() {
     let report = |seed| seat(Bug::LargeVoucher).seed(seed).try_run().unwrap_err().to_string();
     assert_eq!(report(3), report(3));

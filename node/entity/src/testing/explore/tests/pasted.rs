@@ -7,6 +7,8 @@ use serde_json::json;
 
 use super::planted::{Bug, seat};
 use super::transfers;
+use crate::kinds::Account;
+use crate::testing::Explore;
 use crate::{CallResult, Outcome};
 
 macro_rules! check_pasted {
@@ -22,6 +24,14 @@ macro_rules! check_pasted {
         let cause = report.lines().next().unwrap().trim_start_matches("seat/test: ");
         assert!(panic.downcast_ref::<String>().unwrap().contains(cause), "{report}");
     }};
+}
+
+#[test]
+fn the_manual_shows_a_real_report() {
+    let explore = Explore::new(Account).invariant("at most 100 cents", |account| account.balance_cents <= 100);
+    let report = explore.try_run().unwrap_err().to_string();
+    let page = include_str!("../../../../../../shared/manual/build/random-tests.md");
+    assert!(page.contains(&report) || std::env::var_os("BERTH_SEED").is_some(), "{report}");
 }
 
 #[test]

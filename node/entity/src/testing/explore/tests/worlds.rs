@@ -190,6 +190,69 @@ fn a_loop_fails_instead_of_hanging() {
     assert!(text.contains("as in a loop; the next is echo from peer/z to peer/z"), "{text}");
 }
 
+/// Works off a number of portions with its timer, and tells a peer the number that a client gives it.
+struct Worker;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+enum Order {
+    Work { portions: u8 },
+    Pass { number: i8 },
+    Portion,
+}
+
+impl Entity for Worker {
+    const KIND: &'static str = "worker";
+    const INTERNAL: &'static [&'static str] = &["portion"];
+    type State = State;
+    type Command = Order;
+    type Event = Event;
+    type Reply = ();
+    type Rejection = Refusal;
+
+    fn decide(&self, state: &State, order: &Order, context: &Context<'_>) -> Result<Decision<Event>, Refusal> {
+        let changed = |sent, alarm| Decision::event(Event::Changed(State { sent, alarm, ..State::default() }));
+        Ok(match *order {
+            Order::Work { portions } => changed(portions.into(), Some(context.now)),
+            Order::Pass { number } => {
+                changed(0, None).send(Message::new("peer", "z", "hear", json!({ "number": number })))
+            }
+            // Without any portion, it never reaches the last one.
+            Order::Portion => changed(state.sent.saturating_sub(1), state.alarm.filter(|_| state.sent != 1)),
+        })
+    }
+
+    fn evolve(state: &mut State, event: &Event) {
+        Peer::evolve(state, event);
+    }
+
+    fn due(state: &State) -> Option<Due<Order>> {
+        state.alarm.map(|at| Due::at(at, Order::Portion))
+    }
+}
+
+fn workers() -> Explore<World> {
+    Explore::kinds(kinds().add(Worker).unwrap()).without("peer/*").sequences(16)
+}
+
+#[test]
+fn only_endless_timers_fail() {
+    let ring = |portions: u8| {
+        workers().world().when("worker/a", "work", json!({ "portions": portions })).when_timer_rings("worker/a");
+    };
+    ring(100);
+    assert!(panic_of(|| ring(0)).contains("worker/a: the timer rings for ever"));
+    let failure = workers().without("pass").try_run().unwrap_err();
+    assert!(failure.steps() == 2 && failure.to_string().contains("rings for ever"), "{failure}");
+}
+
+#[test]
+fn invalid_messages_fail_unless_exempt() {
+    let failure = workers().without("work").try_run().unwrap_err();
+    assert!(failure.steps() == 1 && failure.to_string().contains("pass is rejected with invalid-message"), "{failure}");
+    workers().without("work").exempt("pass").run();
+}
+
 #[test]
 fn worlds_report_unchecked_rejections() {
     let rejected = || World::new(kinds()).when("peer/a", "want", json!({ "name": "" }));
