@@ -140,6 +140,47 @@ async fn a_long_outage_ends_a_live_query_with_its_cause() {
     assert_refused(&ask(&api, "GET", TOTALS, &[accept], "").await, 503, "unavailable", "did not answer");
 }
 
+#[tokio::test(start_paused = true)]
+async fn replicas_serve_a_stale_live_query_through_an_outage() {
+    let world = World::new(&[by_total()]);
+    let api = World::gateway(&world);
+    let path = format!("{TOTALS}?consistency=stale");
+    let (mut alone, mut watched) = (open(&api, &path).await, watch(&api, &[&path], &[]).await);
+    let mut expect = async |total: u32, seconds: u64| {
+        let both =
+            tokio::join!(messages_within(seconds, &api, &mut alone), messages_within(seconds, &api, &mut watched));
+        assert_eq!(both.0, count(total));
+        assert!(matches!(&both.1[..], [only] if only.contains(&format!(r#""count":{total}"#))), "{both:?}");
+    };
+    let read_at = || {
+        let asked = std::mem::take(&mut world.lock().asked);
+        asked.into_iter().flat_map(|(_, selection)| selection.parts).map(|(_, consistency)| consistency)
+    };
+    expect(30, 5).await;
+
+    world.lock().down = vec![1];
+    world.lock().carts.remove("c00");
+    read_at().count();
+    expect(29, 60).await;
+    world.lock().carts.remove("c01");
+    expect(28, 10).await;
+    let allowed = [Consistency::Linearizable, Consistency::Session { at_least: Some(SEEN) }];
+    assert!(read_at().all(|consistency| allowed.contains(&consistency)), "an answer could go back in time");
+
+    world.lock().down.clear();
+    world.lock().carts.remove("c02");
+    expect(27, 40).await;
+    read_at().count();
+    world.lock().carts.remove("c03");
+    expect(26, 10).await;
+    assert!(read_at().all(|consistency| consistency == Consistency::Linearizable), "replicas are still asked");
+
+    world.lock().down = vec![1, 2, 3];
+    let last = messages_within(60, &api, &mut alone).await.concat();
+    assert!(last.starts_with("event: problem") && last.contains(r#""code":"unavailable""#), "{last}");
+    assert_eq!(reports(&api, &mut watched).await, ["0 stale unavailable"]);
+}
+
 /// Opens a watch of these paths, which are named by their positions.
 async fn watch(api: &Api<Scripted>, paths: &[&str], headers: &[(&str, &str)]) -> Body {
     let queries: Vec<_> =

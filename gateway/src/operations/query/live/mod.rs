@@ -3,10 +3,12 @@
 //! A client's `subscription` joins the `shared` query of all clients that have the same request and `viewer`. Owners report the
 //! index keys that writes have touched to the task of each `kind`, which finds the queries with those keys in their `ranges` and
 //! makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
+//! While owners do not answer, a subscription reads `replicas` instead, if its consistency allows that.
 
 mod due;
 mod kind;
 mod ranges;
+mod replicas;
 mod shared;
 mod subscription;
 mod viewer;
@@ -41,6 +43,10 @@ use crate::operations::streams::StreamPermit;
 const RUNS_MAX: usize = 32;
 /// Limit on those of them with a low urgency, so that a failover delays neither commands nor the queries that have changes.
 const UNHURRIED_RUNS_MAX: usize = 8;
+/// Limit on concurrent reads of replicas during an outage, when runs that wait for an owner hold the other turns.
+const REPLICA_READS_MAX: usize = 8;
+/// A slow query pauses this many times as long as it takes, so that a few large totals cannot keep the nodes scanning all the time.
+const PAUSE_FACTOR: u32 = 4;
 /// Pause after a temporary failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -51,6 +57,7 @@ pub(crate) struct LiveQueries {
     kinds: Kinds,
     turns: Semaphore,
     unhurried_turns: Semaphore,
+    replica_turns: Semaphore,
     /// When any of them last got an answer.
     answered_at: Mutex<Option<BootInstant>>,
 }
@@ -135,7 +142,7 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Live<R::Content>, Problem> {
         let (permit, place) = (self.enter_stream(caller.principal)?, self.enter_live_query(caller.principal)?);
         let first = self.admit_and_run(&request, &Question { is_live: true, ..request.question()? }, caller).await?;
-        let changes = Subscription::new(self, request, caller).into_changes(place, first.content.clone());
+        let changes = Subscription::new(self, request, caller).into_changes(place, &first);
         Ok(Live { first, permit, changes })
     }
 }
@@ -148,6 +155,7 @@ impl LiveQueries {
             kinds: Kinds::default(),
             turns: Semaphore::new(RUNS_MAX),
             unhurried_turns: Semaphore::new(UNHURRIED_RUNS_MAX),
+            replica_turns: Semaphore::new(REPLICA_READS_MAX),
             answered_at: Mutex::default(),
         }
     }

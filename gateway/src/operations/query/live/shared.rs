@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::problem::Code;
+use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -15,20 +16,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::due::{Due, Round, Urgency};
 use super::kind::Interest;
 use super::viewer::Viewer;
-use super::{RETRY_PAUSE, Shareable, is_temporary};
+use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
 use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::Problem;
-use crate::operations::query::Caller;
 use crate::operations::query::plan::Question;
 use crate::operations::query::tenant::Scope;
+use crate::operations::query::{Answer, Caller};
 use crate::operations::session::Session;
 
 /// Minimum time between the starts of two runs, which bounds the cost of a query on busy entities.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// A slow query pauses this many times as long as it takes, so that a few large totals cannot keep the nodes scanning all the time.
-const PAUSE_FACTOR: u32 = 4;
 
 /// The running queries of one type. It is never iterated, so its order cannot affect a simulation.
 pub(super) type Table<R> = Arc<Mutex<HashMap<Arc<Key<R>>, Weak<Shared<R>>>>>;
@@ -65,6 +64,8 @@ pub(super) struct Membership<R: Shareable> {
 pub(super) struct Outcome<T> {
     round: u64,
     pub(super) result: Result<Arc<T>, Problem>,
+    /// The session token of an answer.
+    pub(super) session: Option<HeaderValue>,
     /// True if the query has been due for [`OUTAGE_MAX`] without an answer.
     pub(super) is_overdue: bool,
 }
@@ -106,7 +107,7 @@ impl<R: Shareable> Membership<R> {
         loop {
             if self.outcome.changed().await.is_err() {
                 let result = Err(Problem::new(Code::Internal, "the live query has failed; begin it again"));
-                return Outcome { round: 0, result, is_overdue: false };
+                return Outcome { round: 0, result, session: None, is_overdue: false };
             }
             let is_current = |outcome: &Outcome<_>| outcome.round > self.outdated_round || outcome.is_overdue;
             if let Some(outcome) = self.outcome.borrow_and_update().clone().filter(is_current) {
@@ -184,7 +185,7 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
         }
     }
 
-    async fn attempt(&self) -> (Round, Result<R::Content, Problem>, Duration) {
+    async fn attempt(&self) -> (Round, Result<Answer<R::Content>, Problem>, Duration) {
         let Operations { live_queries, seams, metrics, .. } = &*self.operations;
         let _turn = live_queries.turn(&self.due).await;
         let (round, began) = (self.due.begin(), seams.clock.now());
@@ -196,14 +197,16 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
         (round, result, seams.clock.now().since(began))
     }
 
-    async fn read(&self) -> Result<R::Content, Problem> {
+    async fn read(&self) -> Result<Answer<R::Content>, Problem> {
         let (Key { request, viewer, time, .. }, principal) = (&*self.key, &self.principal);
         let question = Question { is_live: true, interest: Some(&self.interest), ..request.question()? };
         let caller = Caller { principal, session: &Session::none(), time: *time, traceparent: &self.traceparent };
-        Ok(self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await?.content)
+        self.operations.run_as(viewer.acting(principal), &**request, &question, caller).await
     }
 
-    fn publish(&self, round: Round, result: Result<R::Content, Problem>) {
+    fn publish(&self, round: Round, result: Result<Answer<R::Content>, Problem>) {
+        let session = result.as_ref().ok().and_then(|answer| answer.session.clone());
+        let result = result.map(|answer| answer.content);
         self.outcome.send_if_modified(|outcome| {
             let was_overdue = outcome.as_ref().is_some_and(|outcome| outcome.is_overdue);
             let is_overdue = was_overdue && result.as_ref().is_err_and(is_temporary);
@@ -211,7 +214,7 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
                 (Some(Ok(old)), Ok(new)) if *old == new => (Ok(old), false),
                 (_, new) => (new.map(Arc::new), true),
             };
-            *outcome = Some(Outcome { round: round.number, result, is_overdue });
+            *outcome = Some(Outcome { round: round.number, result, session, is_overdue });
             is_new || round.is_awaited
         });
     }
@@ -226,7 +229,7 @@ impl<N: Nodes, R: Shareable> Runner<N, R> {
                 _ if is_queued => return false,
                 _ => Problem::new(Code::Unavailable, "the nodes have not answered the query for 30 s; try again later"),
             };
-            *outcome = Some(Outcome { round: 0, result: Err(cause), is_overdue: true });
+            *outcome = Some(Outcome { round: 0, result: Err(cause), session: None, is_overdue: true });
             true
         });
     }

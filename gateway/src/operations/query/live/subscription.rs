@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use berth_shared::auth::Principal;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::Consistency;
+use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 
+use super::replicas::{Need, Replicas};
 use super::shared::{Key, Membership};
 use super::viewer::Viewer;
 use super::{RETRY_PAUSE, Report, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
+use crate::operations::live::OUTAGE_MAX;
 use crate::operations::problem::{Problem, ProblemCode};
-use crate::operations::query::Caller;
-use crate::operations::query::plan::Question;
 use crate::operations::query::tenant::Scope;
-use crate::operations::session::Session;
+use crate::operations::query::{Answer, Caller};
 use crate::operations::streams::QueryPermit;
 
 pub(super) struct Subscription<N, R: Shareable> {
@@ -32,8 +32,8 @@ pub(super) struct Subscription<N, R: Shareable> {
     /// The first one is in use, and the others are left to try.
     viewers: Vec<Viewer>,
     permit: Option<QueryPermit>,
-    /// Set while the first answer is to come from any replica: the request as the client has made it, and its session.
-    at_replicas: Option<Box<(R, Session)>>,
+    /// Set if the client's consistency allows any replica to answer.
+    replicas: Option<Box<Replicas<R>>>,
     membership: Option<Membership<R>>,
     /// The answer that the client has.
     last: Option<Arc<R::Content>>,
@@ -43,11 +43,7 @@ pub(super) struct Subscription<N, R: Shareable> {
 
 impl<N: Nodes, R: Shareable> Subscription<N, R> {
     pub(super) fn new(operations: &Arc<Operations<N>>, mut request: R, caller: Caller<'_>) -> Self {
-        let allows_replicas = matches!(request.consistency(), Consistency::Session { .. } | Consistency::Stale);
-        let at_replicas = allows_replicas.then(|| Box::new((request.clone(), caller.session.clone())));
-        if allows_replicas {
-            *request.consistency() = Consistency::Linearizable;
-        }
+        let replicas = Replicas::take_from(&mut request, caller.session);
         Self {
             operations: operations.clone(),
             viewers: Viewer::all_of(caller.principal, request.kind(), request.conditions()),
@@ -56,7 +52,7 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
             time: caller.time,
             traceparent: caller.traceparent.to_owned(),
             permit: None,
-            at_replicas,
+            replicas,
             membership: None,
             last: None,
             stale_with: None,
@@ -65,11 +61,15 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
 
     /// The answers after `first`. They end after an error.
     pub(super) fn into_changes(
-        self,
+        mut self,
         permit: QueryPermit,
-        first: R::Content,
+        first: &Answer<R::Content>,
     ) -> BoxStream<'static, Result<R::Content, Problem>> {
-        let begun = Box::new(Self { permit: Some(permit), at_replicas: None, last: Some(Arc::new(first)), ..self });
+        if let Some(replicas) = &mut self.replicas {
+            replicas.need = Need::None;
+            replicas.advance(first.session.as_ref());
+        }
+        let begun = Box::new(Self { permit: Some(permit), last: Some(Arc::new(first.content.clone())), ..self });
         let changes = stream::unfold(Some(begun), |subscription| async move {
             let mut subscription = subscription?;
             let change = subscription.next().await.map(Arc::unwrap_or_clone);
@@ -111,39 +111,83 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
         }
     }
 
-    /// Waits for an answer that the client lacks. While it has one, temporary failures count only once the query is overdue.
+    /// Waits for an answer that the client lacks. While it has one, temporary failures count only after [`OUTAGE_MAX`].
     async fn next(&mut self) -> Result<Arc<R::Content>, Problem> {
         if self.permit.is_none() {
             self.permit = Some(self.operations.enter_live_query(&self.principal)?);
         }
-        if let Some(first) = self.at_replicas.take() {
-            let content = Arc::new(self.read_alone(first).await?);
-            return Ok(self.last.insert(content).clone());
-        }
         loop {
-            let membership = self.membership.take().unwrap_or_else(|| self.join());
-            let outcome = self.membership.insert(membership).next().await;
-            match outcome.result {
-                Ok(content) => {
-                    // An equal answer is kept too, so that subscribers share its memory.
-                    let before = self.last.replace(content.clone());
-                    if before.is_none_or(|before| !Arc::ptr_eq(&before, &content) && before != content) {
-                        return Ok(content);
-                    }
-                }
-                Err(problem) if is_temporary(&problem) => {
-                    if outcome.is_overdue || self.last.is_none() {
-                        return Err(problem);
-                    }
-                }
-                Err(problem) if self.viewers.len() > 1 && self.viewers[0].yields_after(&problem) => {
-                    self.viewers.remove(0);
-                    self.membership = None;
-                }
-                Err(problem) if self.viewers[0] == Viewer::Trusted => return Err(problem),
-                Err(problem) => return Err(problem.told_to(&self.principal)),
+            // Boxed, because most subscriptions wait for the owners, and should be small then.
+            let found = match self.replicas.as_ref().map_or(Need::None, |replicas| replicas.need) {
+                Need::None => self.await_owners().await?,
+                Need::FirstAnswer => Box::pin(self.read_replicas()).await?,
+                Need::Outage { pause, answered_at } => Box::pin(self.bridge_outage(pause, answered_at)).await?,
+            };
+            let Some(content) = found else { continue };
+            // An equal answer is kept too, so that subscribers share its memory.
+            let before = self.last.replace(content.clone());
+            if before.is_none_or(|before| !Arc::ptr_eq(&before, &content) && before != content) {
+                return Ok(content);
             }
         }
+    }
+
+    /// Waits for the next outcome of the shared query. `None` if the client is told nothing of it.
+    async fn await_owners(&mut self) -> Result<Option<Arc<R::Content>>, Problem> {
+        let membership = self.membership.take().unwrap_or_else(|| self.join());
+        let outcome = self.membership.insert(membership).next().await;
+        if let Some(replicas) = &mut self.replicas {
+            if outcome.result.is_ok() {
+                replicas.advance(outcome.session.as_ref());
+            } else if outcome.result.as_ref().is_err_and(is_outage) {
+                replicas.need = Need::Outage { pause: Duration::ZERO, answered_at: self.operations.seams.clock.now() };
+                return Ok(None);
+            }
+        }
+        match outcome.result {
+            Ok(content) => Ok(Some(content)),
+            Err(problem) if is_temporary(&problem) => {
+                if outcome.is_overdue || self.last.is_none() {
+                    Err(problem)
+                } else {
+                    Ok(None)
+                }
+            }
+            Err(problem) if self.viewers.len() > 1 && self.viewers[0].yields_after(&problem) => {
+                self.viewers.remove(0);
+                self.membership = None;
+                Ok(None)
+            }
+            Err(problem) if self.viewers[0] == Viewer::Trusted => Err(problem),
+            Err(problem) => Err(problem.told_to(&self.principal)),
+        }
+    }
+
+    /// Reads the replicas after `pause`, unless the owners are back by then.
+    async fn bridge_outage(
+        &mut self,
+        pause: Duration,
+        answered_at: BootInstant,
+    ) -> Result<Option<Arc<R::Content>>, Problem> {
+        let membership = self.membership.take().unwrap_or_else(|| self.join());
+        let membership = self.membership.insert(membership);
+        let recovery = async { while membership.next().await.result.as_ref().is_err_and(is_outage) {} };
+        if self.operations.seams.spawner.timeout(pause, recovery).await.is_some() {
+            // That outcome may be older than the replicas' last answer. A new member gets only later ones.
+            self.membership = Some(self.join());
+            if let Some(replicas) = &mut self.replicas {
+                replicas.need = Need::None;
+            }
+            return Ok(None);
+        }
+        let result = self.read_replicas().await;
+        let is_patient = self.last.is_some() && self.operations.seams.clock.now().since(answered_at) < OUTAGE_MAX;
+        if is_patient && result.as_ref().is_err_and(is_temporary) { Ok(None) } else { result }
+    }
+
+    async fn read_replicas(&mut self) -> Result<Option<Arc<R::Content>>, Problem> {
+        let Some(replicas) = &mut self.replicas else { return Ok(None) };
+        Ok(Some(Arc::new(replicas.read(&self.operations, &self.principal, self.time, &self.traceparent).await?)))
     }
 
     fn join(&self) -> Membership<R> {
@@ -152,17 +196,8 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
         let key = Key { request: self.request.clone(), viewer, scope, time: self.time };
         Membership::new(&self.operations, key, principal, &self.traceparent)
     }
+}
 
-    /// Runs a request in a task of its own, because it holds a turn, and a stream is not polled while its client is slow.
-    fn read_alone(&self, first: Box<(R, Session)>) -> impl Future<Output = Result<R::Content, Problem>> + use<N, R> {
-        let (operations, principal) = (self.operations.clone(), self.principal.clone());
-        let (time, traceparent) = (self.time, self.traceparent.clone());
-        let read = self.operations.seams.spawner.spawn(async move {
-            let (request, session) = &*first;
-            let question = Question { is_live: true, ..request.question()? };
-            let caller = Caller { principal: &principal, session, time, traceparent: &traceparent };
-            operations.admit_and_run(request, &question, caller).await.map(|answer| answer.content)
-        });
-        async move { read.await.unwrap_or_else(|_| Err(Problem::new(Code::Internal, "the query has failed"))) }
-    }
+fn is_outage(problem: &Problem) -> bool {
+    problem.code() == ProblemCode::Shared(Code::Unavailable)
 }
