@@ -72,7 +72,7 @@ impl Deployments {
             Err(Refusal::Unavailable(_)) => {}
         }
         let view = self.spread(accepted?).await;
-        self.forward.forget_catalogs();
+        self.forward.note_deployment();
         Ok(view)
     }
 

@@ -15,6 +15,7 @@ use berth_shared::seam::BootInstant;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::scatter::{Failure, no_users_yet, too_old};
 use super::{ATTEMPT_TIME_MIN, Acting, Forward};
@@ -120,9 +121,15 @@ impl<N: Nodes> Forward<N> {
         self.catalogs.0.lock().remove(&kind.key());
     }
 
-    /// Drops all catalogs, after a deployment.
-    pub(crate) fn forget_catalogs(&self) {
+    /// Drops all catalogs after a deployment through this gateway, and tells the receivers of [`Self::deployments`].
+    pub(crate) fn note_deployment(&self) {
         self.catalogs.0.lock().clear();
+        self.deployed.send_replace(());
+    }
+
+    /// Changes with each later deployment through this gateway.
+    pub(crate) fn deployments(&self) -> watch::Receiver<()> {
+        self.deployed.subscribe()
     }
 
     /// Asks the nodes for their catalogs of a kind, until at least one has answered.

@@ -29,7 +29,7 @@ use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::admission::turnstile::Turnstile;
 use crate::admission::{Admission, NodePermit};
@@ -64,6 +64,7 @@ pub(crate) struct Forward<N> {
     /// Limits concurrent requests with replicas in their bodies.
     replications: Semaphore,
     catalogs: catalog::Cache,
+    deployed: watch::Sender<()>,
     metrics: Arc<Metrics>,
     /// Limits the requests in flight per node, and adapts to the latency reported to it.
     admission: Admission,
@@ -128,7 +129,19 @@ impl<N: Nodes> Forward<N> {
         let listings = Turnstile::new(scatter::LISTINGS_MAX);
         let (feed_pages, catalogs) = (Turnstile::new(feed::PAGES_MAX), catalog::Cache::default());
         let replications = Semaphore::new(replicas::REQUESTS_MAX);
-        Self { nodes, seams, attempt_timeout, listings, feed_pages, replications, catalogs, metrics, admission }
+        let deployed = watch::Sender::new(());
+        Self {
+            nodes,
+            seams,
+            attempt_timeout,
+            listings,
+            feed_pages,
+            replications,
+            catalogs,
+            deployed,
+            metrics,
+            admission,
+        }
     }
 
     pub(crate) fn nodes(&self) -> &N {

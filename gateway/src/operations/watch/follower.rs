@@ -25,7 +25,8 @@ const KEPT_BYTES_MAX: usize = 4 * 1024;
 const LARGE_VIEW_BYTES_MAX: usize = 256 * 1024;
 /// The room for such views in one gateway.
 const LARGE_VIEWS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state.
+/// Time after which an entity is read again although it has no new event. A recovery may have taken it back to an older state, or
+/// a deployment through another gateway may have changed what users see.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Time without an answer from the owner after which watches are told that their state may be out of date.
 const STALE_AFTER: Duration = Duration::from_secs(30);
@@ -195,6 +196,7 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
     let (mut version, mut backoff, mut poll) = (0, Backoff::new(PAUSE_FIRST, PAUSE_MAX), None);
     // The time at which the reads so far would have ended, had each taken the interval.
     let mut paced_until = seams.clock.now();
+    let mut deployments = reader.deployments();
     loop {
         let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
         // Boxed, because most followers wait most of the time, and should be small then.
@@ -213,6 +215,8 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
         tokio::select! {
             biased;
             () = board.read_wanted.notified() => {}
+            // A deployment may change the shown fields and the readers without an event.
+            Ok(()) = deployments.changed(), if board.is_for_users => {}
             () = await_event(key, version, &mut poll, board, reader, waits, seams), if !is_refused => {}
         }
         paced_until = paced_until.max(began) + READ_INTERVAL_MIN;

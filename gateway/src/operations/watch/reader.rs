@@ -9,7 +9,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::access::{self, Content, Followed, Readers};
 use berth_shared::protocol::message::{Consistency, Response, TOMBSTONE};
 use berth_shared::round_trip::TimeLimit;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::Snapshot;
 use super::lanes::Lanes;
@@ -36,6 +36,11 @@ pub(super) struct Reader<N> {
 impl<N: Nodes> Reader<N> {
     pub(super) fn new(forward: Arc<Forward<N>>) -> Self {
         Self { forward, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
+    }
+
+    /// See [`Forward::deployments`].
+    pub(super) fn deployments(&self) -> watch::Receiver<()> {
+        self.forward.deployments()
     }
 
     /// Reads an entity whose version is probably `near` or a little higher. `None` if the read should be repeated.
