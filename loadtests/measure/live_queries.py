@@ -8,6 +8,7 @@ whatever their latency is. The phases with and without the queries alternate, so
 
 import argparse
 import asyncio
+import gc
 import hashlib
 import json
 import random
@@ -210,6 +211,8 @@ def main() -> None:
     options = parser.parse_args()
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    # Its pauses grow with this script's own connections, and would count as the latency of writes.
+    gc.disable()
     with tempfile.TemporaryDirectory() as folder:
         config, keys_file = Path(folder, "berth.toml"), Path(folder, "keys.toml")
         keys_file.write_text(keys(options.users))

@@ -182,7 +182,9 @@ pub(super) fn serve(
         clock: context.clock.clone(),
         incarnations: context.incarnations.clone(),
     };
-    let config = peer::server::Config { committed: Some(context.versions.committed.clone()), ..Default::default() };
+    let mut config = peer::server::Config { committed: Some(context.versions.committed.clone()), ..Default::default() };
+    // One gateway may hold all long polls of the node, and its live queries ask for changes on the same connection.
+    config.in_flight_max += node.config.shard.polls_max;
     let speaker = node.speaker(context.cluster);
     let (seams, closing) = (node.seams.clone(), node.closing.clone());
     node.seams.spawner.spawn(peer::serve(seams, config, listener, speaker, Arc::new(service), closing))
