@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 
-use berth_shared::ids::ShardId;
+use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::part::Part;
 use berth_shared::process::cause::in_one_line;
 
@@ -40,6 +40,8 @@ pub(super) struct Folder {
 #[derive(Debug, Default)]
 pub(super) struct Positions {
     pub(super) all: Vec<(ShardId, Position)>,
+    /// For each node with readable positions, the shards that they name, and until when it has archived each.
+    pub(super) archived_by: BTreeMap<NodeId, Vec<(ShardId, u64)>>,
     /// Why some cannot be read.
     pub(super) fault: Option<Error>,
 }
@@ -89,12 +91,16 @@ impl Folder {
 
 impl Positions {
     pub(super) async fn read(location: &Location) -> Result<Self, Error> {
-        let get = |name: String| async move { location.get::<Stored>(&name).await };
+        let get = |name: String| async move { (names::node_of_positions(&name), location.get::<Stored>(&name).await) };
         let mut read = stream::iter(location.list(names::POSITIONS).await?).map(get).buffered(READ_AHEAD);
         let mut positions = Self::default();
-        while let Some(stored) = read.next().await {
+        while let Some((node, stored)) = read.next().await {
             match stored {
-                Ok((stored, _)) => positions.all.extend(stored.into_iter().map(|(shard, at)| (ShardId(shard), at))),
+                Ok((stored, _)) => {
+                    let times = stored.iter().map(|(shard, at)| (ShardId(*shard), at.whole_micros)).collect();
+                    positions.archived_by.extend(node.map(|node| (node, times)));
+                    positions.all.extend(stored.into_iter().map(|(shard, at)| (ShardId(shard), at)));
+                }
                 // It was overtaken, and deleted meanwhile.
                 Err(error) if error.is_missing() => {}
                 Err(error) if error.is_unreadable() => {
@@ -190,7 +196,7 @@ mod tests {
     fn old_positions_tell_the_number_of_shards_unless_one_is_left_out() {
         let count = |shards: &[u16]| {
             let all = shards.iter().map(|shard| (ShardId(*shard), Position::default())).collect();
-            Positions { all, fault: None }.shards(&Bases::new())
+            Positions { all, ..Positions::default() }.shards(&Bases::new())
         };
         assert_eq!([count(&[2, 0, 1, 1]), count(&[0, 2]), count(&[])], [Some(3), None, None]);
     }

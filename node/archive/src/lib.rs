@@ -37,6 +37,8 @@
 //! 8. The history of a shard that a split has created begins with the bases and entries of its ancestors (see `coverage.rs`). Its own
 //!    entries are archived from its first one. Its position is stored once it has a base, or its parent is archived past the split.
 //! 9. A restore yields the highest count that the archive names, whatever the wanted time, and makes the later splits itself.
+//! 10. A restore skips the log objects of other nodes only if its shards reach their positions without them (see
+//!     `restore/selection.rs`). So it yields the same as one that reads all objects.
 
 mod activity;
 mod ancestors;

@@ -109,6 +109,10 @@ pub(super) fn positions(node: NodeId) -> String {
     format!("{POSITIONS}/{node}")
 }
 
+pub(super) fn node_of_positions(name: &str) -> Option<NodeId> {
+    name.strip_prefix(POSITIONS)?.strip_prefix('/')?.parse().ok()
+}
+
 pub(super) fn marker(micros: u64, random: u64) -> String {
     format!("{ERASURES}/{micros:016x}-{random:016x}")
 }

@@ -8,6 +8,7 @@
 
 mod growing;
 mod replay;
+mod selection;
 mod tombstones;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -40,6 +40,8 @@ pub struct Source {
     pub(super) erasures: Erasures,
     /// Only what had happened by this time, in microseconds since 1970, is restored. `None`: everything.
     pub until_micros: Option<u64>,
+    /// The time up to which all shards are archived, whatever is restored of it. With a wanted time, it may be understated.
+    pub reached_micros: u64,
     pub(super) accept_loss: bool,
     /// With `accept_loss`: the cluster that this one was restored from, for shards that have no readable base.
     pub(super) parent: Option<Box<Source>>,
@@ -71,6 +73,10 @@ pub enum Incomplete {
     )]
     NotReached { url: String, wanted: Timestamp, reached: Timestamp, shard: ShardId },
     #[error(
+        "the archive {url} has nothing from that time: the earliest whole time is {earliest}. Name that time, or a later one"
+    )]
+    TooEarly { url: String, earliest: Timestamp },
+    #[error(
         "the archive is not whole after {reached}, because of {error}. Give the key if one is missing, restore to that time, or \
          accept the loss (archive.accept_loss)"
     )]
@@ -90,6 +96,8 @@ impl Source {
                 let parent = Self::of(parent, &others, request).await?;
                 source.parent = Some(Box::new(Self { count: source.count, ..parent }));
             }
+        } else if let Some(earliest) = source.earliest().filter(|_| missing == usize::from(source.shards())) {
+            return Err(Incomplete::TooEarly { url: archive.url().to_owned(), earliest });
         } else if missing > 0 {
             let (url, shards, cluster) = (archive.url().to_owned(), source.shards(), source.cluster());
             let at = if request.until_micros.is_some() { " to that time" } else { "" };
@@ -113,6 +121,7 @@ impl Source {
         {
             return Err(Incomplete::Unreadable { reached: Timestamp::from_micros(micros), error: Box::new(error) });
         }
+        source.reached_micros = reach.hindmost().map_or(0, |(_, micros)| micros);
         match request.until_micros {
             Some(wanted_micros) => source.check_reached(&reach, wanted_micros)?,
             None => source.until_micros = source.common_cut(&reach),
@@ -135,6 +144,11 @@ impl Source {
     pub(super) fn break_of(&self, part: Part, incarnation: u32, time_micros: u64) -> Option<Break> {
         let origin = Origin { cluster: self.cluster().parse().ok()?, incarnation };
         Some(Break::of_part(origin, part, time_micros))
+    }
+
+    /// The cluster's `archive.interval`.
+    pub fn interval_micros(&self) -> u64 {
+        self.cluster.interval_micros
     }
 
     /// The number of shards with which the cluster was founded.
@@ -197,7 +211,13 @@ impl Source {
         };
         let count = folder.count(cluster.shards);
         let erasures = search::erasures(&folder, others, until_micros).await?;
-        Ok(Self { folder, cluster, count, erasures, until_micros, accept_loss, parent: None })
+        Ok(Self { folder, cluster, count, erasures, until_micros, reached_micros: 0, accept_loss, parent: None })
+    }
+
+    /// The first time for which every shard has a base.
+    fn earliest(&self) -> Option<Timestamp> {
+        let first = |part| folder::covering(&self.folder.bases, part).iter().map(|(base, _)| base.time_micros).min();
+        self.parts().try_fold(0, |latest, part| Some(first(part)?.max(latest))).map(Timestamp::from_micros)
     }
 
     fn has_all_positions(&self) -> bool {

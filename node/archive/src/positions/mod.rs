@@ -18,10 +18,13 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(48);
 /// A shard gets a new base once its entries since the last one have this many bytes, and as many as the base. So a restore
 /// reads at most about twice what it needs.
 const LOG_BYTES_MIN: u64 = 64 << 20;
-/// It also gets one once the cluster has written this many log objects, because a restore reads them all …
+/// It also gets one after this many log objects, because a restore reads them …
 const LOG_OBJECTS_MAX: u32 = 6000;
 /// … but not sooner than this after the last one.
 const BASE_PAUSE_MICROS: u64 = 1800 * 1_000_000;
+/// The objects of at most this many nodes count, or a larger cluster would take its bases more often. A restore skips the objects
+/// of nodes that have not owned its shards (`restore/selection.rs`).
+const COUNTED_OWNERS_MAX: usize = 3;
 /// Such a base is provisional if it is larger than this: the next one replaces it. Otherwise a week would fill the archive with
 /// sixty copies of the data.
 const SMALL_BASE_BYTES: u64 = 4 << 20;
@@ -44,7 +47,8 @@ pub(super) struct Position {
     /// Every record that the shard has, or will get, up to this time of its own is archived.
     #[serde(default)]
     pub(super) reached_micros: u64,
-    /// An upper estimate of the log objects that all nodes have written since the base was begun.
+    /// An upper estimate of the log objects since the base was begun: those of its owners and of two other nodes. Earlier releases
+    /// count those of all nodes.
     #[serde(default)]
     pub(super) log_objects: u32,
     /// The cluster's founding number of shards, in case the object `cluster` is lost.
@@ -244,8 +248,12 @@ impl Progress {
         position.base.is_some()
     }
 
-    /// Counts log objects that the cluster may have written.
-    pub(super) fn count_objects(&self, objects: u32) {
+    /// Counts a round in which each of this many owners may have written a log object.
+    pub(super) fn count_round(&self, owners: usize) {
+        self.count_objects(owners.min(COUNTED_OWNERS_MAX) as u32);
+    }
+
+    fn count_objects(&self, objects: u32) {
         let mut places = self.0.lock();
         for position in places.values_mut().filter(|place| place.is_owned()).filter_map(|place| place.position.as_mut())
         {

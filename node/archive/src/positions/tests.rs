@@ -86,6 +86,23 @@ fn many_objects_cause_a_base_and_large_ones_replace_each_other() {
 }
 
 #[test]
+fn bases_per_day_do_not_rise_with_the_nodes() {
+    let bases_of_a_busy_day = |owners| {
+        let (progress, mut bases) = (begun(), 0);
+        take_base(&progress, HOUR, 1 << 30);
+        for now in (HOUR..25 * HOUR).step_by(crate::DEFAULT_INTERVAL.as_micros() as usize) {
+            progress.count_round(owners);
+            if progress.next_base(now, KEEP).is_some() {
+                take_base(&progress, now, 1 << 30);
+                bases += 1;
+            }
+        }
+        bases
+    };
+    assert_eq!([1, 3, 17, 100, 500].map(bases_of_a_busy_day), [2, 8, 8, 8, 8]);
+}
+
+#[test]
 fn an_owner_continues_from_the_furthest_position_and_a_shard_that_fails_waits() {
     let (progress, other) = (Progress::default(), ShardId(4));
     let far = Position { index: 90, ..position(Some(Taken { micros: 1, bytes: 0, permanent_micros: None, count: 0 })) };

@@ -33,7 +33,7 @@ pub(super) struct Growing {
     /// The parts to restore that it covers. Empty if it was only needed for its upper halves.
     pub(super) wanted: Vec<Part>,
     last: LogId,
-    incarnation: u32,
+    pub(super) incarnation: u32,
     /// When its base was taken, which has everything applied by then.
     pub(super) taken_micros: u64,
     /// Entries that came before those they follow, by index, with the bytes of each.
@@ -129,6 +129,16 @@ impl Growing {
     /// Stops waiting for entries that are missing.
     pub(super) fn give_up(&mut self) {
         self.stop("earlier ones are not there, or nodes whose clocks differ wrote them");
+    }
+
+    /// Forgets the entries that wait, and that it has given up, because all log objects are read again. Applied entries stay.
+    pub(super) fn reopen(&mut self) {
+        (self.early, self.early_bytes, self.stuck) = (BTreeMap::new(), 0, None);
+    }
+
+    /// True if it has everything that was archived and belongs to the wanted time, given that all objects were readable.
+    pub(super) fn lacks_nothing(&self, source: &Source) -> bool {
+        self.wanted.iter().all(|wanted| self.is_whole(*wanted, source, None))
     }
 
     fn stop(&mut self, why: &'static str) {

@@ -1,4 +1,5 @@
-//! Reads the log objects once, and gives their entries to the shards that grow from a set of bases.
+//! Reads the log objects, and gives their entries to the shards that grow from a set of bases. It first reads a selection, and all
+//! objects only if a shard then lacks anything.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,6 +10,7 @@ use berth_shared::ids::ShardId;
 use berth_shared::process::cause::in_one_line;
 
 use super::growing::{Damage, Growing};
+use super::selection::{Selection, Wanted};
 use super::{Failed, Lost, Restored};
 use crate::Error;
 use crate::coverage;
@@ -34,7 +36,16 @@ struct Replay {
 /// Applies the entries after the bases, which must not overlap. Returns the wanted shards, and the others that were needed.
 pub(super) async fn run(source: &Source, begun: Vec<Growing>) -> Result<(Vec<Restored>, Vec<ShardId>), Failed> {
     let mut replay = Replay::new(begun, source.until_micros);
-    let damage = replay.read(source).await?;
+    let (all, selected) = (replay.logs(source), replay.selection(source));
+    let first: Vec<_> = all.iter().copied().filter(|(log, _)| selected.has(*log)).collect();
+    let has_skipped = first.len() < all.len();
+    let mut damage = replay.read(source, first).await?;
+    if has_skipped && (damage.is_some() || !replay.growing.values().all(|shard| shard.lacks_nothing(source))) {
+        tracing::info!(objects = all.len(), "the log objects of the shards' owners do not suffice, so all are read");
+        replay.growing.values_mut().for_each(Growing::reopen);
+        replay = Replay::new(replay.growing.into_values().collect(), source.until_micros);
+        damage = replay.read(source, all).await?;
+    }
     let (mut restored, mut unwanted) = (Vec::new(), Vec::new());
     for (id, shard) in replay.growing {
         let ended = shard.end(source, damage.as_ref()).await?;
@@ -55,11 +66,23 @@ impl Replay {
         Self { growing, awaited, awaited_bytes: 0, abandoned: BTreeSet::new(), until_micros }
     }
 
+    /// The log objects that may have been written after any of the bases.
+    fn logs(&self, source: &Source) -> Vec<(Log, u64)> {
+        let Some(taken) = self.growing.values().map(|shard| shard.taken_micros).min() else { return Vec::new() };
+        source.folder.logs.iter().copied().filter(|(log, _)| log.micros.saturating_add(SKEW_MICROS) >= taken).collect()
+    }
+
+    fn selection(&self, source: &Source) -> Selection {
+        let wanted = self.growing.values().flat_map(|shard| {
+            let (incarnation, taken_micros) = (shard.incarnation, shard.taken_micros);
+            shard.wanted.iter().map(move |part| Wanted { part: *part, incarnation, taken_micros })
+        });
+        Selection::new(&source.folder.positions, &wanted.collect::<Vec<_>>())
+    }
+
     /// Returns what is known about log objects that cannot be read.
-    async fn read(&mut self, source: &Source) -> Result<Option<Damage>, Failed> {
-        let Some(taken) = self.growing.values().map(|shard| shard.taken_micros).min() else { return Ok(None) };
-        let logs = source.folder.logs.iter().filter(|(log, _)| log.micros.saturating_add(SKEW_MICROS) >= taken);
-        let mut read = read_logs(&source.folder.location, logs.copied().collect());
+    async fn read(&mut self, source: &Source, logs: Vec<(Log, u64)>) -> Result<Option<Damage>, Failed> {
+        let mut read = read_logs(&source.folder.location, logs);
         let mut damage: Option<Damage> = None;
         while !self.growing.values().all(|shard| shard.has_reached(source.until_micros, None))
             && let Some((log, content)) = read.next().await

@@ -112,8 +112,7 @@ impl Writer {
         }
         self.borrow_bases().await?;
         if is_busy {
-            // Each owner may have written a log object.
-            self.progress.count_objects(activity.other_owners().len() as u32 + 1);
+            self.progress.count_round(activity.other_owners().len() + 1);
         }
         whole.retain(|(shard, observed)| self.progress.caught_up(*shard, log.micros, *observed));
         let positions = self.progress.stored(shard_table.founded());

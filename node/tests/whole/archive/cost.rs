@@ -1,9 +1,12 @@
 //! Counts requests to the storage under simulated time. This runs the long measurements too, and prints the figures:
-//! `cargo test --release -p berth-node --test archive cost -- --include-ignored --nocapture`
+//! `cargo test --release -p berth-node --test whole archive::cost -- --include-ignored --nocapture`
 
+use std::collections::BTreeSet;
+
+use berth_node::archive::Requests;
 use berth_node::cluster::membership::Simulated;
 use berth_node::entity::EntityKey;
-use berth_shared::telemetry::Tracing;
+use berth_shared::telemetry::{Counter, Tracing};
 
 use super::*;
 
@@ -72,6 +75,87 @@ async fn read_after(interval: u64, seconds: u64, losses: u64) -> f64 {
     }
     end(nodes).await;
     most
+}
+
+/// Restores shard 0 alone. Returns it, and the number of objects that were read after the cluster was found.
+async fn restore_one(archive: &Path, seams: &Seams) -> (Restored, u64) {
+    let [get, put, list, delete] = [(); 4].map(|()| Counter::default());
+    let requests = Arc::new(Requests { get, put, list, delete });
+    let location = open(archive, KeyFiles::default(), seams).await.counted(requests.clone());
+    let source = Source::find(&location, Request::default()).await.unwrap().unwrap();
+    let (disk, registry, before) = (SimulatedDisk::new(), Arc::new(Registry::shipped()), requests.get.value());
+    let (store, mut restored) =
+        restore_aside(&source, &[ShardId(0)], &disk, "aside.redb", registry, seams).await.unwrap();
+    store.close().await.unwrap();
+    (restored.remove(0), requests.get.value() - before)
+}
+
+/// The node in the name of a log object.
+fn writer_of(log: &Path) -> &str {
+    log.file_name().unwrap().to_str().unwrap().split('-').nth(1).unwrap()
+}
+
+/// The snapshots per shard that a busy cluster takes in three hours, after the first.
+async fn snapshots(size: u16) -> f64 {
+    let (seams, folder) = (Seams::simulated(63), tempfile::tempdir().unwrap());
+    let nodes = frugal("busy", size, 5, folder.path(), &seams).await;
+    let client = Client { nodes: &nodes, shards: size, seams: &seams };
+    pass(10, &seams).await;
+    let before = files(folder.path(), "bases").len();
+    for round in 0..3 * 360 {
+        client.add("busy", &round.to_string()).await;
+        pass(10, &seams).await;
+    }
+    let per_shard = (files(folder.path(), "bases").len() - before) as f64 / f64::from(size);
+    end(nodes).await;
+    println!("{size} busy nodes take {per_shard} snapshots per shard in three hours");
+    per_shard
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_skips_other_owners_unless_their_objects_are_needed() {
+    let (seams, folder) = (Seams::simulated(62), tempfile::tempdir().unwrap());
+    let nodes = frugal("owners", 3, 5, folder.path(), &seams).await;
+    let client = Client { nodes: &nodes, shards: 3, seams: &seams };
+    for round in 1..=6 {
+        client.count(round).await;
+    }
+    // Longer than clocks may differ.
+    pass(700, &seams).await;
+    let earlier = left_by_a_loss(folder.path());
+    client.count(7).await;
+    let lost = left_by_a_loss(folder.path());
+    end(nodes).await;
+
+    let logs = files(lost.path(), "log");
+    let (whole, read) = restore_one(lost.path(), &seams).await;
+    assert!(whole.lost.is_none() && read < logs.len() as u64 * 2 / 3, "{read} of {}: {whole:?}", logs.len());
+
+    // The last round is in no position, and comes from a node that has never stored one for this shard.
+    let writers: Vec<&str> = logs.iter().map(|log| writer_of(log)).collect::<BTreeSet<_>>().into_iter().collect();
+    let give_to_the_next_node = |log: &PathBuf| {
+        let next = writers.iter().cycle().skip_while(|node| **node != writer_of(log)).nth(1).unwrap();
+        let (time, _) = log.file_name().unwrap().to_str().unwrap().split_once('-').unwrap();
+        std::fs::rename(log, log.with_file_name(format!("{time}-{next}-000009"))).unwrap();
+    };
+    for (old, new) in files(earlier.path(), "positions").iter().zip(files(lost.path(), "positions")) {
+        std::fs::copy(old, new).unwrap();
+    }
+    let (stated, last_round) = logs.split_at(files(earlier.path(), "log").len());
+    last_round.iter().for_each(give_to_the_next_node);
+    assert_eq!(restore_one(lost.path(), &seams).await, (whole.clone(), read));
+
+    // Now the positions name the wrong nodes for the earlier rounds too.
+    stated.iter().for_each(give_to_the_next_node);
+    let (restored, read) = restore_one(lost.path(), &seams).await;
+    assert_eq!(restored, whole);
+    assert!(read > logs.len() as u64, "{read} of {}", logs.len());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "simulates hours"]
+async fn snapshots_per_shard_do_not_rise_with_the_nodes() {
+    assert!(snapshots(17).await <= snapshots(3).await);
 }
 
 #[tokio::test(start_paused = true)]
