@@ -59,11 +59,17 @@
 //! The proposer writes it into the record. It takes the setting of any founder, or else the number of the archive that it is to
 //! restore, or else twice the number of founders. A node without the setting accepts any number, and a node that joins later
 //! takes the number from the cluster's nodes.
+//!
+//! # The number of nodes
+//!
+//! A node does not join a full cluster, but waits and logs why (`room.rs`). Founders are not limited, because those left out of a
+//! record could found a second cluster.
 
 mod answerer;
 mod asking;
 mod decide;
 mod moved;
+mod room;
 mod run;
 mod shards;
 #[cfg(test)]

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::answerer::{Proposal, Service};
 use super::decide::{Decision, Seen, View, are_at, decide, may_accept};
-use super::{Answerer, Ask, InitRecord, Obstacle, Settings, Status, moved, shards};
+use super::{Answerer, Ask, InitRecord, Obstacle, Settings, Status, moved, room, shards};
 use crate::identity::{self, Identity, Role};
 use berth_node_storage::disk::Disk;
 use berth_node_transport::wire::NodeRequest;
@@ -271,6 +271,9 @@ impl Founding {
                     return Ok((self.identity, cluster, Role::Member));
                 }
                 Decision::JoinLater(cluster) => {
+                    if !self.finds_room(cluster, &seen).await? {
+                        continue;
+                    }
                     tracing::info!(
                         %cluster,
                         "this node joins a cluster that began without it; it holds no shards until a plan gives it some"
@@ -285,6 +288,18 @@ impl Founding {
             let spawner = self.seams.spawner;
             self.attend(async move { spawner.sleep(ROUND_PAUSE + jitter).await }).await?;
         }
+    }
+
+    /// Returns whether `cluster` has room for this node. If not, logs why and pauses.
+    async fn finds_room(&mut self, cluster: ClusterId, seen: &BTreeMap<String, Seen>) -> Result<bool, Error> {
+        let clients = room::to_ask(cluster, seen).filter_map(|address| self.clients.get(address).cloned()).collect();
+        // No proposal is considered meanwhile, because an acceptance would outdate the decision to join.
+        let sightings = room::sightings(clients, self.seams.clock.now() + self.seams.time(ANSWER_MAX)).await;
+        let Some(obstacle) = room::obstacle(self.identity.node, seen, &sightings) else { return Ok(true) };
+        tracing::error!(node = %self.identity.node, %cluster, "this node is refused: {obstacle}");
+        let spawner = self.seams.spawner;
+        self.attend(async move { spawner.sleep(REPORT_INTERVAL).await }).await?;
+        Ok(false)
     }
 
     async fn accept_new_record(&mut self, members: Vec<Member>, shards: Option<u16>) -> Result<(), Error> {

@@ -11,8 +11,8 @@
 //! the divisor between 167 and 217 ms, and a node is always suspected after 1.1 to 1.4 s without news of it. From its death,
 //! add one interval until its last news has spread, one until the library checks, and one look of this task.
 //!
-//! Every message lists all starts of nodes that are not forgotten, at about 100 bytes each; the rest of its 64 KiB is for news.
-//! This limits clusters to about 500 nodes, because in larger ones news would find no room.
+//! A digest lists all recent starts of nodes, at 70 bytes and the address each. The library expects a digest and its news to fit
+//! into 64 KiB; `oversize.rs` lifts that limit.
 //!
 //! The library's own tasks, timers, randomness and hash order bypass the seams, so simulations use a twin.
 
@@ -210,7 +210,7 @@ impl Follower {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        spawn_chitchat(config, Vec::new(), &Line(self.wire.clone())).await
+        spawn_chitchat(config, Vec::new(), &Line { wire: self.wire.clone(), cluster: cluster.to_string() }).await
     }
 
     /// Exchanges facts and members with the library. Never returns.

@@ -7,6 +7,7 @@
 
 mod chitchat;
 mod names;
+mod oversize;
 #[cfg(any(test, feature = "testing"))]
 mod simulated;
 mod state;

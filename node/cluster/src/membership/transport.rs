@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::names::Names;
+use super::oversize::Oversize;
 use berth_node_transport::peers::Peers;
 use berth_node_transport::wire::NodeRequest;
 
@@ -97,26 +98,31 @@ impl Wire {
 }
 
 /// The transport given to the library. Opening it again replaces the previous socket, which receives nothing more.
-pub(super) struct Line(pub(super) Arc<Wire>);
+pub(super) struct Line {
+    pub(super) wire: Arc<Wire>,
+    /// The library's name for the cluster.
+    pub(super) cluster: String,
+}
 
 #[async_trait]
 impl Transport for Line {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let (sender, arrived) = mpsc::channel(ARRIVED_MAX);
-        *self.0.arrived.lock() = Some(sender);
-        Ok(Box::new(OpenLine { wire: self.0.clone(), arrived }))
+        *self.wire.arrived.lock() = Some(sender);
+        Ok(Box::new(OpenLine { wire: self.wire.clone(), arrived, oversize: Oversize::new(self.cluster.clone()) }))
     }
 }
 
 struct OpenLine {
     wire: Arc<Wire>,
     arrived: mpsc::Receiver<Arrived>,
+    oversize: Oversize,
 }
 
 #[async_trait]
 impl Socket for OpenLine {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        self.wire.send(to, &message.serialize_to_vec());
+        self.wire.send(to, &self.oversize.outgoing(message).serialize_to_vec());
         Ok(())
     }
 
@@ -125,7 +131,7 @@ impl Socket for OpenLine {
         loop {
             let (from, bytes) = self.arrived.recv().await.ok_or_else(|| anyhow::anyhow!("nothing comes any more"))?;
             match ChitchatMessage::deserialize(&mut &bytes[..]) {
-                Ok(message) => return Ok((from, message)),
+                Ok(message) => return Ok((from, self.oversize.incoming(message))),
                 Err(error) => {
                     tracing::warn!(from = ?self.wire.names.find(from), "cannot decode a gossip message: {error}");
                 }

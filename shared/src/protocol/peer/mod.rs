@@ -87,6 +87,9 @@ pub use handshake::{Refusal, RefusalCode};
 pub use server::{Handler, Incoming, PushSender, Reply, serve, serve_on};
 pub use version::{PROTOCOL_VERSION, Versions};
 
+/// Number of nodes at which a cluster takes no more. Gossip and connections per node grow with the nodes.
+pub const NODES_MAX: usize = 500;
+
 /// Role of a program in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Role {

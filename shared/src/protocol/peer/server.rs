@@ -17,7 +17,7 @@ use super::connection::{Connection, Ended, Patience, Side};
 use super::frame::{CorrelationId, Decline, Frame, Header, OVERHEAD_BYTES_MAX};
 use super::handshake::{self, Admits, Peer, Refusal, RefusalCode};
 use super::outbox::Outbox;
-use super::{Class, Identity, Role};
+use super::{Class, Identity, NODES_MAX, Role};
 use crate::cluster_version::Committed;
 use crate::round_trip::TimeLimit;
 use crate::seam::network::{Listener, Stream};
@@ -52,7 +52,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             frame_bytes_max: 4 * 1024 * 1024,
-            connections_max: 1024,
+            connections_max: CONNECTIONS_MAX,
             in_flight_max: 8192,
             queued_bytes_max: 32 * 1024 * 1024,
             handshake_timeout: Duration::from_secs(2),
@@ -65,6 +65,11 @@ impl Default for Config {
     }
 }
 
+/// Number of gateways that a port has room for, beside the nodes of the largest cluster.
+const GATEWAYS_MAX: usize = 1000;
+/// A node has a connection per class, and one more while it joins. A gateway has one for requests, one for long polls, and one
+/// more while it looks for a successor of its cluster.
+const CONNECTIONS_MAX: usize = 4 * NODES_MAX + 3 * GATEWAYS_MAX;
 /// Pause after a failed accept, which happens when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time limit for the goodbye to a peer.

@@ -8,5 +8,6 @@ mod init;
 mod lines;
 mod machines;
 mod names;
+mod room;
 mod running;
 mod shards;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use berth_shared::seam::Seams;
 use berth_shared::views::report::NodeState;
+use chitchat::{ChitchatId, Serializable};
 
-use super::machines::{CLUSTER, Machine, facts, id, start_all};
-use crate::membership::{Chitchat, FORGOTTEN_AFTER};
+use super::machines::{CLUSTER, Machine, address, facts, id, start_all};
+use crate::membership::{Chitchat, FORGOTTEN_AFTER, names};
 
 #[tokio::test(start_paused = true)]
 async fn nodes_find_each_other_through_a_seed_and_know_what_each_says_of_itself() {
@@ -100,5 +101,50 @@ async fn a_node_that_leaves_says_so_before_it_is_gone() {
     for machine in &machines {
         machine.until_it_knows(&[(1, false), (2, false), (3, true)]).await;
         assert_eq!(machine.members().get(id(3)).unwrap().facts.state, NodeState::Leaving);
+    }
+}
+
+/// A `Syn` whose digest has these earlier starts of nodes with addresses as on Kubernetes, at 131 bytes each.
+fn syn_with_earlier_starts(starts: std::ops::Range<u64>) -> bytes::Bytes {
+    // The library's magic number and version, and the type of the message.
+    let mut message = [&45_139_u16.to_le_bytes()[..], &[0, 0]].concat();
+    (starts.clone().count() as u16).serialize(&mut message);
+    for start in starts {
+        let address = format!("berth-nodes-{:03}.berth-nodes.storefront.svc.cluster.local:7400", start % 500);
+        let name = names::name(id(1000 + start % 500), &address);
+        ChitchatId::new(name, start, names::made_up(&address)).serialize(&mut message);
+        // The heartbeat, and two versions.
+        [1_u64, 0, 0].iter().for_each(|number| number.serialize(&mut message));
+    }
+    CLUSTER.to_string().serialize(&mut message);
+    message.into()
+}
+
+/// The digest passes the size of a datagram entry by entry, and then has two starts of each of 500 nodes.
+#[tokio::test(start_paused = true)]
+async fn restarts_in_a_large_cluster_do_not_stop_gossip() {
+    let seams = Seams::simulated(6);
+    let mut machines = start_all(&Chitchat, &seams, &[1, 2, 3]).await;
+    let generations =
+        |machine: &Machine| machine.members().iter().map(|member| member.edition.generation).collect::<Vec<_>>();
+    let (before, mut known) = (generations(&machines[0]), 0);
+    for (round, starts) in (496..=500).chain([1000]).enumerate() {
+        for machine in &machines {
+            machine.gossip.receive(&address(9), syn_with_earlier_starts(known..starts));
+        }
+        known = starts;
+        let news = crate::membership::GossipState { plan: round as u64, ..facts(3, NodeState::Ready) };
+        machines[2].gossip.publish(news.clone());
+        seams.spawner.sleep(Duration::from_millis(600)).await;
+        for machine in &machines {
+            assert_eq!(machine.knows(), [(1, false), (2, false), (3, false)], "with {starts} starts");
+            assert_eq!(*machine.members().get(id(3)).unwrap().facts, news, "with {starts} starts");
+            assert_eq!(generations(machine), before, "the library was restarted with {starts} starts");
+        }
+    }
+    machines.push(Machine::start(&Chitchat, &seams, 4, CLUSTER).await);
+    seams.spawner.sleep(Duration::from_secs(2)).await;
+    for machine in &machines {
+        assert_eq!(machine.knows(), [(1, false), (2, false), (3, false), (4, false)], "at node {}", machine.number);
     }
 }

@@ -170,3 +170,16 @@ async fn one_connection_too_many_is_refused_by_name_and_gets_in_later() {
     seams.spawner.sleep(Duration::from_secs(5)).await;
     assert!(second.call("x".into(), in_seconds(&seams, 5)).await.is_ok());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_port_takes_the_largest_cluster_and_its_gateways() {
+    let seams = Seams::simulated(17);
+    let _server = start(&seams, server::Config::default(), identity(), Arc::new(Echo)).await;
+    let (gateways, mut clients) = (100, Vec::new());
+    for number in 0..3 * NODES_MAX + 2 * gateways {
+        let client = connect_plain(&seams);
+        let answer = client.call("x".into(), in_seconds(&seams, 5)).await;
+        assert!(answer.is_ok(), "connection {number}: {answer:?}");
+        clients.push(client);
+    }
+}
