@@ -110,7 +110,7 @@ export function describePending({ state, from, to, command, isAnswer, endpoint, 
 function describeTimer({ due, next }) {
   const overdue = ["Due since ", time(due)];
   if (!next && Date.parse(due) > gatewayNow()) {
-    const note = "The state asks for it, but it is not set. If a release has added it, raise the kind's STATE_VERSION.";
+    const note = "The state asks for it, but it is not set. If a release has added it, raise the kind's state version.";
     return { tone: "warn", label: "Timer", text: ["Due at ", time(due)], note };
   }
   if (!next) {

@@ -118,6 +118,8 @@ impl AttemptHistory {
     fn judge_refusal(&mut self, code: Code, decided: bool) -> Verdict {
         match code {
             Code::UnknownOutcome => self.unsettle(),
+            // The entity pauses for seconds after its script has passed a limit.
+            Code::Unavailable if decided && !self.unsettled => Verdict::Deliver,
             // This attempt was not applied.
             Code::Unavailable | Code::Building => Verdict::RetryAfterPause,
             Code::Overloaded if self.unsettled || self.waited => Verdict::RetryAfterPause,
@@ -207,6 +209,15 @@ mod tests {
     /// Likewise, without moves.
     fn judge(operation: Operation, attempts: &[Attempt]) -> (Verdict, Code) {
         judge_moves(operation, &attempts.iter().map(|attempt| (*attempt, false)).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn a_paused_entity_is_not_waited_for() {
+        assert_eq!(judge(Command, &[decided(Code::Unavailable)]).0, Deliver);
+        assert_eq!(
+            judge(Command, &[MaybeExecuted, decided(Code::Unavailable)]),
+            (RetryAfterPause, Code::UnknownOutcome)
+        );
     }
 
     #[test]

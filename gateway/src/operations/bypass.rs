@@ -34,7 +34,7 @@ async fn check<N: Nodes>(granted: [(&'static str, Grants); 2], forward: Weak<For
             for (setting, _) in bypassing.filter(|_| !checked.contains(&kind)) {
                 tracing::warn!(
                     kind,
-                    "{setting} grants read or write on a kind with ACCESS rules. These callers bypass the rules and see hidden \
+                    "{setting} grants read or write on a kind with access rules. These callers bypass the rules and see hidden \
                      fields; grant use instead"
                 );
             }

@@ -12,22 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use berth_types::event::{EventBody, REPLY_BYTES_MAX};
+use berth_types::event::EventBody;
 use berth_types::key;
 use berth_types::replicated::{self, Origin};
 
-use super::access::{Access, Declared};
-use super::call::{Call, check_calls};
-use super::commands::{Commands, Rules};
-use super::describe::{self, Description};
+use super::access::Access;
+use super::call::Call;
 use super::extract::{Fields, Paths};
 use super::json::{self, shorten};
 use super::script::{Cause, Failure, ScriptKind};
 use super::system::unique::UniqueValue;
 use super::violations::Violation;
-use super::{
-    Context, Decision, Entity, Message, Rejection, Retention, STORED_DEPTH_MAX, Start, Timestamp, Unique, event,
-};
+use super::{Context, Entity, Message, Rejection, Retention, STORED_DEPTH_MAX, Start, Timestamp, Unique, event};
 
 /// Limit on events per command.
 pub const EVENTS_MAX: usize = 1_024;
@@ -167,7 +163,7 @@ pub trait Kind: fmt::Debug + Send + Sync {
 
 /// The state of one entity at one version. Immutable while it is shared; cheap to clone.
 #[derive(Clone)]
-pub struct State(Arc<dyn Any + Send + Sync>);
+pub struct State(pub(super) Arc<dyn Any + Send + Sync>);
 
 /// A parsed and valid command.
 pub struct Command(Box<dyn Any + Send + Sync>);
@@ -255,171 +251,6 @@ impl Error {
     }
 }
 
-/// Adapts a typed [`Entity`] to [`Kind`].
-pub(super) struct Erased<E: Entity> {
-    entity: E,
-    initial: State,
-    description: Description,
-    commands: Commands<E::Command>,
-    access: Option<Arc<Access>>,
-}
-
-impl<E: Entity> Erased<E> {
-    pub(super) fn new(entity: E) -> Result<Self, describe::Error> {
-        let rules = Rules { kind: E::KIND, internal: E::INTERNAL, refuses_altered_numbers: E::REFUSES_ALTERED_NUMBERS };
-        let (description, commands) = describe::entity::<E>(rules)?;
-        let declared = Declared { rules: E::ACCESS, shown_state: E::SHOWN_STATE, shown_events: E::SHOWN_EVENTS };
-        let access = Access::new(declared, &serde_json::from_slice(&description.json)?)?.map(Arc::new);
-        Ok(Self { entity, initial: State::new(E::State::default()), description, access, commands })
-    }
-}
-
-impl<E: Entity> Kind for Erased<E> {
-    fn name(&self) -> &'static str {
-        E::KIND
-    }
-
-    fn description(&self) -> &Bytes {
-        &self.description.json
-    }
-
-    fn state_schema(&self) -> &serde_json::Value {
-        &self.description.state
-    }
-
-    fn state_version(&self) -> u32 {
-        E::STATE_VERSION
-    }
-
-    fn retention(&self) -> Retention {
-        E::RETENTION
-    }
-
-    fn unique(&self) -> &'static [Unique] {
-        E::UNIQUE
-    }
-
-    fn start(&self) -> &'static [Start] {
-        E::START
-    }
-
-    fn initial(&self) -> State {
-        self.initial.clone()
-    }
-
-    fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        self.commands.decode(command, body)
-    }
-
-    fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {
-        let typed_state = state.get::<E>()?;
-        let command = command.get::<E::Command>(E::KIND)?;
-        contain(E::KIND, "decide", || match self.entity.decide(typed_state, command, context) {
-            Ok(decision) => {
-                let mut accepted = accept::<E>(state, &decision)?;
-                if !decision.calls.is_empty() {
-                    accepted.calls = decision.calls;
-                    check_calls(self, &accepted)?;
-                }
-                Ok(Verdict::Accepted(accepted))
-            }
-            Err(rejection) => reject(E::KIND, &rejection).map(Verdict::Rejected),
-        })?
-    }
-
-    fn is_internal(&self, command: &str) -> bool {
-        E::INTERNAL.contains(&command)
-    }
-
-    fn access(&self) -> Option<&Arc<Access>> {
-        self.access.as_ref()
-    }
-
-    fn endpoints(&self) -> &'static [&'static str] {
-        E::ENDPOINTS
-    }
-
-    fn deletable(&self, state: &State) -> Result<bool, Error> {
-        let state = state.get::<E>()?;
-        contain(E::KIND, "deletable", || E::deletable(state))
-    }
-
-    fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
-        let state = state.get::<E>()?;
-        let due = contain(E::KIND, "due", || E::due(state))?;
-        Ok(due.map(|due| (due.at, Command::new(due.command))))
-    }
-
-    fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error> {
-        let mut state: Arc<E::State> = state.0.downcast().map_err(|_| Error::Foreign(E::KIND))?;
-        contain(E::KIND, "evolve", move || {
-            let event = read_event::<E>(event)?;
-            E::evolve(Arc::make_mut(&mut state), &event);
-            Ok(State(state))
-        })?
-    }
-
-    fn state_json(&self, state: &State) -> Result<Bytes, Error> {
-        let state = state.get::<E>()?;
-        contain(E::KIND, "writing a state", || write_state(E::KIND, state))?
-    }
-
-    fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error> {
-        let state = state.get::<E>()?;
-        let extracted = contain(E::KIND, "writing a state", || paths.extract(state, fields))?;
-        extracted.map_err(|error| Error::Unwritable { kind: E::KIND, message: error.to_string() })
-    }
-
-    fn state_from_json(&self, json: &[u8]) -> Result<State, Error> {
-        match contain(E::KIND, "reading a state", || serde_json::from_slice::<E::State>(json))? {
-            Ok(state) => Ok(State::new(state)),
-            Err(error) => Err(Error::StateUnreadable { kind: E::KIND, message: error.to_string() }),
-        }
-    }
-
-    fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error> {
-        let convert = || E::upcast_state(version, &serde_json::from_slice(json).ok()?);
-        contain(E::KIND, "upcast_state", convert)?.map(State::new).ok_or_else(|| Error::StateUnreadable {
-            kind: E::KIND,
-            message: format!("it has STATE_VERSION {version} and its events are removed; convert it in upcast_state"),
-        })
-    }
-
-    fn upcast_event(&self, event: &EventBody) -> Result<EventBody, Error> {
-        contain(E::KIND, "upcast", || {
-            event::encode(&read_event::<E>(event)?).map_err(|source| Error::EventUnwritable { kind: E::KIND, source })
-        })?
-    }
-}
-
-/// Writes the events and folds them *as read back from their bytes*, so that the owner's state is by construction the
-/// one that every replica will have, and an event that cannot be read back is found before it is written.
-fn accept<E: Entity>(state: &State, decision: &Decision<E::Event, E::Reply>) -> Result<Accepted, Error> {
-    let reply = write(E::KIND, &decision.reply)?;
-    check_size(E::KIND, "the reply", reply.len(), REPLY_BYTES_MAX)?;
-    let count = decision.events.len() + usize::from(decision.deletes);
-    let messages = check_messages(E::KIND, decision.messages(), count > 0)?;
-    if count == 0 {
-        return Ok(Accepted { events: SmallVec::new(), reply, state: state.clone(), calls: Vec::new(), messages });
-    }
-    check_size(E::KIND, "the events", count, EVENTS_MAX)?;
-    let mut candidate = state.get::<E>()?.clone();
-    let mut events = SmallVec::with_capacity(count);
-    let mut event_bytes = 0;
-    for event in &decision.events {
-        let body = event::encode(event).map_err(|source| Error::EventUnwritable { kind: E::KIND, source })?;
-        event_bytes += body.data.len();
-        check_size(E::KIND, "the event data", event_bytes, EVENT_BYTES_MAX)?;
-        E::evolve(&mut candidate, &read_event::<E>(&body)?);
-        events.push(body);
-    }
-    if decision.deletes {
-        events.push(EventBody::tombstone());
-        candidate = E::State::default();
-    }
-    Ok(Accepted { events, reply, state: State::new(candidate), calls: Vec::new(), messages })
-}
-
 pub(super) fn check_messages(
     kind: &'static str,
     messages: &[Message],
@@ -466,21 +297,6 @@ pub(super) fn reject(kind: &'static str, rejection: &dyn Rejection) -> Result<Re
     let code = rejection.code();
     key::check_kind(code).map_err(|_| Error::RejectionCode { kind, code })?;
     Ok(Rejected { reason: code, detail: shorten(rejection.to_string(), DETAIL_BYTES_MAX) })
-}
-
-pub(super) fn read_event<E: Entity>(event: &EventBody) -> Result<E::Event, Error> {
-    event::decode(event).or_else(|source| {
-        if let Some(event) = upcast::<E>(event) {
-            return Ok(event);
-        }
-        let event_type = shorten(String::from_utf8_lossy(&event.event_type).into_owned(), DETAIL_BYTES_MAX);
-        Err(Error::EventUnreadable { kind: E::KIND, event_type, source })
-    })
-}
-
-fn upcast<E: Entity>(event: &EventBody) -> Option<E::Event> {
-    let event_type = std::str::from_utf8(&event.event_type).ok()?;
-    E::upcast(event_type, &serde_json::from_slice(&event.data).ok()?)
 }
 
 pub(super) fn write_state(kind: &'static str, state: &impl serde::Serialize) -> Result<Bytes, Error> {
@@ -549,6 +365,11 @@ impl State {
         self.downcast::<super::script::Stored>().map(|stored| stored.json.clone())
     }
 
+    /// The state version, if this is the state of a script.
+    pub fn script_version(&self) -> Option<u32> {
+        self.downcast::<super::script::Stored>().map(|stored| stored.version)
+    }
+
     /// True if both are the same value in memory.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -574,11 +395,5 @@ impl fmt::Debug for State {
 impl fmt::Debug for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Command")
-    }
-}
-
-impl<E: Entity> fmt::Debug for Erased<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Kind({})", E::KIND)
     }
 }

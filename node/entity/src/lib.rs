@@ -40,6 +40,7 @@ pub mod system;
 pub mod testing;
 #[doc(hidden)]
 pub mod timestamp;
+mod typed;
 mod unique;
 #[doc(hidden)]
 pub mod uniqueness;

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use berth_types::event::{EventBody, is_tombstone};
 use berth_types::key;
 
-use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Erased, Kind, Rejected, contain, read_event};
+use super::erased::{self, CommandError, DETAIL_BYTES_MAX, Kind, Rejected, contain};
 use super::indexes::{self, Definition, Indexes};
 use super::json::shorten;
 use super::kinds::{Account, Cart, Counter, CrdtCounter, CrdtMap, CrdtSet, Document, Reminder, Topic, Transfer};
 use super::script::{self, Code, Deployment, Host, ScriptKind};
 use super::system::unique::UniqueValue;
+use super::typed::{Erased, read_event};
 use super::uniqueness::{Transition, UniqueFields};
 use super::{Changed, Entity, EntityKey, Index, Message, Replicated, describe, replicated, start};
 

@@ -106,7 +106,7 @@ const FUNCTIONS = [
   due,
   (kind, state) => write(kind.deletable(parse(state)), "the result of deletable", kind.deletable),
   (kind, state, from) => write(kind.migrate(parse(state), from), "the migrated state", kind.migrate),
-  (kind, state, events) => events.reduce((state, [type, data]) => evolve(kind, state, type, data), state),
+  (kind, state, [type, data]) => evolve(kind, state, type, data),
 ];
 
 function invoke(name, number, state, input) {

@@ -1,5 +1,6 @@
 //! One QuickJS runtime with the modules of one deployment, and its limits.
 
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -53,8 +54,14 @@ impl Machine {
             // Otherwise the first call would be blamed for them.
             ctx.drain_jobs().map_err(|_| rquickjs::Error::Exception)
         });
-        loaded.map_err(|failure| {
+        loaded.map_err(|mut failure| {
             let place = self.sources.place_of_missing_export(&failure.message);
+            if place
+                .as_ref()
+                .is_some_and(|place| Path::new(&place.file).extension().is_some_and(|ending| ending == "ts"))
+            {
+                failure.message += "; if it is a type, use `import type` or `export type`";
+            }
             failure.at(place)
         })
     }

@@ -38,6 +38,7 @@ use crate::journal;
 use crate::lifecycle::stage::Stage;
 use crate::lifecycle::{attempts, drain, hand_over};
 use crate::metrics::{Metrics, REFUSALS};
+use crate::shard::kinds::{Kinds, Program};
 use crate::store;
 use crate::{admin, calls};
 use admin_port::Current;
@@ -58,6 +59,7 @@ pub struct Handle {
     current: Current,
     seams: Seams,
     cluster: ClusterConfig,
+    program: Arc<Program>,
     /// True if the data directory was already in use before this start.
     had_data: bool,
     drain: CancellationToken,
@@ -113,7 +115,7 @@ async fn begin(
     let running = Node {
         config,
         registry,
-        program,
+        program: program.clone(),
         endpoints,
         disk: disk.clone(),
         membership,
@@ -143,6 +145,7 @@ async fn begin(
         current,
         seams,
         cluster,
+        program,
         had_data,
         drain,
         shutdown,
@@ -155,6 +158,12 @@ impl Handle {
     /// Peer address, for gateways and other nodes.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// The program's kinds together with those of the highest deployment that the node knows.
+    #[doc(hidden)]
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.program.newest()
     }
 
     pub fn admin_address(&self) -> &str {

@@ -48,6 +48,15 @@ impl Deployments {
         if earlier.is_some_and(|earlier| earlier.modules == modules && earlier.manifest == manifest) {
             return Ok(previous.id);
         }
+        let was_removed = |name: &str| {
+            earlier.is_some_and(|earlier| earlier.manifest.kinds.get(name).is_some_and(|kind| kind.is_removed))
+        };
+        let back: Vec<String> = manifest
+            .kinds
+            .iter()
+            .filter(|(name, kind)| !kind.is_removed && was_removed(name))
+            .map(|(name, _)| name.clone())
+            .collect();
         let time_micros = self.seams.clock.wall_micros().max(previous.id.time_micros + 1);
         let id = DeploymentId { time_micros, number: previous.id.number + 1 };
         let row = Deployment { number: id.number, time_micros: id.time_micros, modules, manifest }.encode();
@@ -59,6 +68,9 @@ impl Deployments {
             return Err(unavailable("shard 0 has not confirmed the deployment, which may still take effect"));
         }
         tracing::info!(number = id.number, bytes = row.len(), "deployment accepted");
+        for kind in back {
+            tracing::warn!(kind, "a removed kind is back; timers that came due meanwhile ring within two minutes");
+        }
         self.push(&row);
         Ok(id)
     }

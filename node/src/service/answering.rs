@@ -46,7 +46,7 @@ impl Answering {
 
     pub(super) fn current(self, reply: Reply, answer: Result<EntityState, Error>) {
         match answer {
-            Ok(EntityState { version, state, seen }) => {
+            Ok(EntityState { version, state, seen, .. }) => {
                 self.send(reply, &Response::State { version, state: &state, seen });
             }
             Err(error) => self.refuse(reply, &error),

@@ -98,7 +98,7 @@ impl Service {
         let access = self.access(kind)?;
         if access.readers().is_nobody() {
             return Err(forbidden(format!(
-                "the kind {kind} has no rule for reading in its ACCESS, so that needs the role read"
+                "the kind {kind} has no access rule for reading, so that needs the role read"
             )));
         }
         Ok(EndUser { access, principal: caller.principal.to_owned(), claims: claims_of(caller)? })
@@ -111,7 +111,7 @@ impl Service {
             .get(kind)
             .cloned()
             .ok_or_else(|| (Code::UnknownKind, "there is no such kind".to_owned()))?;
-        let closed = || forbidden(format!("the kind {kind} has no ACCESS rules, so the role use allows nothing there"));
+        let closed = || forbidden(format!("the kind {kind} has no access rules, so the role use allows nothing there"));
         known.access().cloned().ok_or_else(closed)
     }
 
@@ -137,7 +137,7 @@ impl Service {
         deadline: BootInstant,
         reply: Reply,
     ) {
-        let Some(EndUser { access, .. }) = user else {
+        let Some(mut user) = user else {
             return refuse(reply, Code::InvalidRequest, "the request names no caller");
         };
         let Some((key, hosted)) = self.locate(shard, kind, id) else {
@@ -150,24 +150,26 @@ impl Service {
                 Ok(present) => present,
                 Err(error) => return answering.current(reply, Err(error)),
             };
-            let shown = state.as_ref().map(|state| access.shown_state(state));
+            user.catch_up(&answering.reader.shard, &key);
+            let shown = state.as_ref().map(|read| user.access.shown_at(read.state_version).state(&read.state));
             let content = match &shown {
                 Ok(shown) => Content::State(shown),
                 Err(Error::NotFound | Error::Deleted) => Content::Nothing,
                 Err(_) => Content::Unreadable,
             };
-            let readers = access.readers().list(state.as_deref().ok(), only.as_deref());
+            let readers = user.access.readers().list(state.as_ref().ok().map(|read| &*read.state), only.as_deref());
             answering.send(reply, &Response::Followed(Followed { version, content, readers }));
         });
     }
 
     /// Makes the answer to a command include only the shown fields, and those only if the user may read the entity now.
-    pub(super) fn shown_to(&self, user: EndUser, reader: Reader, key: EntityKey, answer: Answer) -> Answer {
+    pub(super) fn shown_to(&self, mut user: EndUser, reader: Reader, key: EntityKey, answer: Answer) -> Answer {
         let (trace, spawner) = (answer.trace(), self.seams.spawner);
-        let send = move |response: Response<'_>| match response {
+        let send = move |response: Response<'_>, state_version| match response {
             Response::Executed(Executed { version, reply, state: Some(state), replayed: true, seen }) => {
                 // The state is that of the first attempt, and the user may have been removed since.
-                let (reply, state) = (Bytes::copy_from_slice(reply), user.access.shown_state(state));
+                user.catch_up(&reader.shard, &key);
+                let (reply, state) = (Bytes::copy_from_slice(reply), user.access.shown_at(state_version).state(state));
                 spawner.spawn(async move {
                     let barred = user.barred_at(&reader, &key, Consistency::Stale, version).await;
                     let state = matches!(barred, Ok(None)).then_some(&*state);
@@ -175,7 +177,8 @@ impl Service {
                 });
             }
             Response::Executed(executed) => {
-                let state = executed.state.and_then(|state| user.view(&key, state));
+                user.catch_up(&reader.shard, &key);
+                let state = executed.state.and_then(|state| user.view(&key, state, state_version));
                 answer.send(Response::Executed(Executed { state: state.as_deref(), ..executed }));
             }
             // Berth writes these texts, and they quote a message or a call, which may hold hidden fields.
@@ -186,7 +189,7 @@ impl Service {
             }
             response => answer.send(response),
         };
-        Answer::new(send).traced(trace)
+        Answer::with_state_version(send).traced(trace)
     }
 }
 

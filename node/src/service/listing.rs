@@ -61,19 +61,14 @@ impl Service {
         let owners = self.owners.clone();
         let read = move |reply: Reply| async move {
             let listed = match content {
-                Content::States => {
-                    listing::list_with_states(readers, wanted, until).await.map(|(part, states)| (part, Some(states)))
-                }
+                Content::States => listing::list_with_states(readers, wanted, user.as_ref(), until)
+                    .await
+                    .map(|(part, states)| (part, Some(states))),
                 Content::Ids => listing::list(readers, wanted, until).await.map(|part| (part, None)),
                 Content::Replicas => listing::list_with_deleted(readers, wanted, until).await.map(|part| (part, None)),
             };
             match listed {
-                Ok((part, mut states)) => {
-                    if let Some(user) = user {
-                        states.iter_mut().flatten().for_each(|state| user.reduce(state));
-                    }
-                    answer(&owners, part, states, not_hosted, reply);
-                }
+                Ok((part, states)) => answer(&owners, part, states, not_hosted, reply),
                 Err(error) => {
                     tracing::error!(%error, "cannot read the store");
                     refuse(reply, Code::Unavailable, "the node cannot read its store");

@@ -297,14 +297,15 @@ impl Service {
         }
         self.metrics.reads.increment();
         let answering = Answering::new(&hosted, &key, &self.owners);
-        let shown = move |key: &EntityKey, answer| match user {
+        let shown = move |answering: &Answering, key: &EntityKey, answer| match user {
             None => answer,
-            Some(user) => user.current(key, answer),
+            Some(user) => user.current(&answering.reader.shard, key, answer),
         };
         if consistency == Consistency::Linearizable
             && let Some(answer) = hosted.reader.try_read(&key)
         {
-            return answering.current(reply, shown(&key, answer));
+            let answer = shown(&answering, &key, answer);
+            return answering.current(reply, answer);
         }
         let (clock, patience) = (self.seams.clock.clone(), self.patience(deadline));
         let read = async move {
@@ -316,7 +317,8 @@ impl Service {
                 Consistency::Session { at_least } => reader.read_here(&key, at_least, patience).await,
                 Consistency::Stale => reader.read_here(&key, None, patience).await,
             };
-            answering.with_lag(consistency, fresh_at, &*clock).current(reply, shown(&key, answer));
+            let answer = shown(&answering, &key, answer);
+            answering.with_lag(consistency, fresh_at, &*clock).current(reply, answer);
         };
         self.spawn_until(deadline, read);
     }
@@ -331,7 +333,7 @@ impl Service {
         (shard, kind, id): (ShardId, &str, &str),
         poll: Poll,
         upcasts: bool,
-        user: Option<EndUser>,
+        mut user: Option<EndUser>,
         deadline: BootInstant,
         reply: Reply,
     ) {
@@ -355,7 +357,7 @@ impl Service {
         let read = async move {
             let begun_at = if poll.consistency == Consistency::Stale { answering.reader.fresh_at() } else { None };
             let polling = async {
-                match &user {
+                match &mut user {
                     None => answering.reader.poll(&key, &poll).await,
                     Some(user) => Box::pin(user.poll(&answering.reader, &key, &poll)).await,
                 }
@@ -370,6 +372,9 @@ impl Service {
             let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
             let polled = match upcasts {
                 true => polled.and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled)),
+                false if user.is_some() => {
+                    polled.map(|polled| upcast::summary_of(&answering.reader.shard.registry(), &key, polled))
+                }
                 false => polled,
             };
             let polled = match user {

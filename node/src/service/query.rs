@@ -36,15 +36,12 @@ impl Service {
             }
             Request::Page { selection, paging } => {
                 // Half of the time, so that the states found by then still reach the gateway.
-                let prepared = self.prepare(&selection, &[], now + time / 2, deadline);
+                let prepared = self.prepare(&selection, &[], user.as_ref(), now + time / 2, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
                     let state_version = query.plan.deployed_version();
-                    let mut page = query.page(paging).await?;
+                    let mut page = query.page_for(user.clone(), paging).await?;
                     complete(&mut page.coverage, not_hosted, &owners, user.as_ref());
-                    if let Some(user) = user {
-                        page.entities.iter_mut().for_each(|entity| user.reduce(&mut entity.state));
-                    }
                     Ok(Answer::Page(page).at(state_version))
                 };
                 let span = self.span("query", &selection.traceparent);
@@ -52,7 +49,8 @@ impl Service {
             }
             Request::Totals { selection, aggregates } => {
                 // Partial totals are of no use, so the scan gets most of the time.
-                let prepared = self.prepare(&selection, &aggregates.group, now + time * 9 / 10, deadline);
+                let prepared =
+                    self.prepare(&selection, &aggregates.group, user.as_ref(), now + time * 9 / 10, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
                     let state_version = query.plan.deployed_version();
@@ -87,13 +85,18 @@ impl Service {
         &self,
         selection: &Selection,
         group: &[String],
+        user: Option<&EndUser>,
         until: BootInstant,
         deadline: BootInstant,
     ) -> Result<(Query, Vec<PartId>), Error> {
         let parts = self.parts(selection.parts.iter().map(|(part, _)| *part));
         let parts = parts.ok_or_else(|| Error::Invalid(OTHER_SHARDS.to_owned()))?;
         key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
-        let plan = Plan::new(&self.registry(), selection)?;
+        let mut plan = Plan::new(&self.registry(), selection)?;
+        // Such a user gets no count, and it takes a scan. Only a failed migration is worth that.
+        if is_member(user) && plan.deployed_version() == 0 {
+            plan.skip_unreadable();
+        }
         plan.check_distinct(group)?;
         if plan.has_array_or_in() && !self.versions.committed.allows(ClusterVersion::ARRAYS_AND_IN) {
             return Err(Error::NeedsUpdate);
@@ -115,11 +118,16 @@ impl Service {
     }
 }
 
+/// True for an end user who may read only some entities of the kind.
+fn is_member(user: Option<&EndUser>) -> bool {
+    user.is_some_and(|user| !user.access.readers().covers_kind(user.user()))
+}
+
 /// Adds the parts without a replica here, and names the owners of all that are not covered.
 fn complete(coverage: &mut Coverage, not_hosted: Vec<PartId>, owners: &Owners, user: Option<&EndUser>) {
-    if user.is_some() {
-        // The count includes the entities of other users.
-        coverage.unreadable = 0;
+    if is_member(user) {
+        // The count includes the entities of other users, so this one learns only that some of its own may be missing.
+        coverage.unreadable = coverage.unreadable.min(1);
     }
     coverage.not_owned.extend(not_hosted);
     coverage.not_owned.sort_unstable();

@@ -1,6 +1,7 @@
 //! Converts the events of histories and the feed to the form that their kinds write today, for readers that ask for it.
 
 use berth_shared::key::EntityKey;
+use berth_shared::protocol::message::SUMMARY;
 
 use crate::entity::Registry;
 use crate::shard::reads::feed::{RangeScan, Status};
@@ -11,6 +12,17 @@ use crate::store::StoredEvent;
 
 pub(super) fn page(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Result<Polled, Error> {
     if convert(registry, key, &mut polled.page.events) { Ok(polled) } else { Err(Error::Unreadable) }
+}
+
+/// Converts only the summary with which a page may begin, for end users. As it is stored, a field that the kind shows today may
+/// hold a value that an earlier release hid. One that cannot be converted is left empty.
+pub(super) fn summary_of(registry: &Registry, key: &EntityKey, mut polled: Polled) -> Polled {
+    if let Some(first) = polled.page.events.first_mut().filter(|first| first.event_type == SUMMARY)
+        && !convert(registry, key, std::slice::from_mut(first))
+    {
+        first.data = "{}".into();
+    }
+    polled
 }
 
 /// A part with an event that cannot be converted yields nothing, and names the entity.

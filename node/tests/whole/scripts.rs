@@ -190,7 +190,10 @@ async fn a_passed_limit_pauses_the_entity_and_then_the_command() {
         let body = if path.ends_with("add") { r#"{"n":1}"# } else { "{}" };
         cluster.ask("POST", &format!("/v1/entities/list/{path}"), &[("prefer", "wait=1")], body).await.status
     };
-    assert_eq!([status("a/fill").await, status("a/add").await, status("b/add").await], [500, 503, 200]);
+    assert_eq!([status("a/fill").await, status("b/add").await], [500, 200]);
+    // The gateway does not wait for the end of the pause, however much time the request has.
+    let paused = cluster.ask("POST", "/v1/entities/list/a/add", &[("prefer", "wait=20")], r#"{"n":1}"#).await;
+    assert!(paused.status == 503 && paused.text().contains("try again in 5 seconds"), "{}", paused.text());
     assert_eq!([status("b/fill").await, status("c/fill").await], [500, 500]);
     assert_eq!([status("d/fill").await, status("d/add").await], [503, 200]);
     cluster.pass(5).await;

@@ -114,6 +114,9 @@ struct Kind {
     /// The `reason`s with which the kind rejects commands. Absent if it does not list them.
     #[serde(skip_serializing_if = "Option::is_none")]
     rejections: Option<Vec<String>>,
+    /// `typescript` for a deployed kind, whose integers stay within ±2^53. Absent for a kind in Rust.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    language: Option<String>,
     /// True for a kind whose states merge between clusters, and absent otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     replicated: Option<bool>,

@@ -198,6 +198,8 @@ impl<N: Nodes> Operations<N> {
                     asked = Asked::All;
                     continue;
                 }
+                Err(problem) if kind.is_for_users && problem.code() == ProblemCode::Shared(Code::NoIndex) => problem
+                    .with_hint("the role use cannot query an index that has a field which the kind does not show"),
                 Err(problem) => problem,
                 Ok(plan) => match self.try_indexes(acting, request, question, &plan, caller, deadline).await {
                     // The progress counts the entities of all tenants.

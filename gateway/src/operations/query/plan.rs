@@ -190,16 +190,18 @@ impl Needs<'_> {
 fn no_index(kind: &str, needs: &Needs<'_>) -> Problem {
     let Definition { on, with } = needs.ideal();
     let (mut toml, mut rust) = (format!("[[indexes]]\nkind = {kind:?}\non = {on:?}"), format!("Index::on(&{on:?})"));
+    let mut script = format!("on: {on:?}");
     if !with.is_empty() {
         (toml, rust) = (format!("{toml}\nwith = {with:?}"), format!("{rust}.with(&{with:?})"));
+        script = format!("{script}, with: {with:?}");
     }
     let why = match needs.is_for_tenant {
         true => ", and begins with @tenant as it must for a caller that may read only some ids",
         false => "",
     };
     let detail = format!(
-        "no index of {kind} fits this request{why}. Add this to the configuration of all nodes (for the program berth, as [[node.indexes]]):\n{toml}\nOr add this to INDEXES in \
-        the kind's Rust code:\n{rust}"
+        "no index of {kind} fits this request{why}. Add this to the configuration of all nodes (for the program berth, as [[node.indexes]]):\n{toml}\nOr add it to the \
+        kind: in TypeScript to `indexes`, as {{ {script} }}, and in Rust to INDEXES, as {rust}"
     );
     Problem::new(Code::NoIndex, detail)
 }

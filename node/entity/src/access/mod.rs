@@ -7,6 +7,7 @@ pub mod fuzz;
 mod members;
 mod schema;
 mod shape;
+mod shown;
 #[cfg(test)]
 mod tests;
 
@@ -16,16 +17,17 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use berth_types::access::{HIDDEN, User};
-use berth_types::event::{EventBody, SUMMARY, is_tombstone};
+use berth_types::event::EventBody;
 use berth_types::index::{Definition, TENANT, UPDATED};
 
 pub use audience::{Audience, Standing};
+pub(crate) use shown::Names;
+pub use shown::Shown;
 
 use super::allow::{Action, Allow, Who};
-use super::script::shown_slice;
 use shape::Shape;
 
-pub const FORBIDDEN_DETAIL: &str = "no rule in the kind's ACCESS allows this caller to do that with this entity";
+pub const FORBIDDEN_DETAIL: &str = "no access rule of the kind allows this caller to do that with this entity";
 /// Code of the rejection for a command to a deleted entity whose id [cannot be reused](Access::retires_ids).
 pub const RETIRED: &str = "id-retired";
 pub const RETIRED_DETAIL: &str = "the entity was deleted, and this kind does not reuse ids; use another id";
@@ -38,15 +40,19 @@ pub struct Declared<'a> {
     pub shown_events: &'a [&'a str],
 }
 
-/// What callers with the role `use` may do and see in one kind.
-#[derive(Debug)]
+/// What callers with the role `use` may do and see in one kind. The default allows nothing.
+#[derive(Debug, Default)]
 pub struct Access {
     runners: BTreeMap<&'static str, Audience>,
     readers: Audience,
     deleters: Audience,
-    shown_fields: Vec<String>,
-    state: Shape,
-    events: BTreeMap<Bytes, Shape>,
+    names: Names,
+    shown: Shown,
+    /// Set for a script kind, whose stored states and events keep the state version of the code that wrote them.
+    state_version: Option<u32>,
+    /// Each entry holds from its state version up to the next entry's.
+    earlier: BTreeMap<u32, Shown>,
+    nothing: Shown,
     description: Bytes,
     query_schema: String,
 }
@@ -79,9 +85,9 @@ impl Access {
         for name in shown_state {
             field_shape("SHOWN_STATE", name, &description["state"])?;
         }
-        let events =
-            shown_events.iter().map(|name| Ok((Bytes::from(name.to_string()), event_shape(name, description)?)));
-        let events = events.collect::<Result<_, Error>>()?;
+        let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let names = Names { state: owned(shown_state), events: owned(shown_events) };
+        let shown = Shown::new(&names, description)?;
         if rules.is_empty() {
             return Ok(None);
         }
@@ -93,26 +99,36 @@ impl Access {
         let runners: BTreeMap<_, _> = named.map(|name| (*name, of_command(*name))).collect();
         let (readers, deleters) = (of(&|action| action == Action::Read), of(&|action| action == Action::Delete));
 
-        let state_schema = schema::select(&description["state"], shown_state);
         let member_fields: Vec<&str> = readers.member_fields().collect();
         let queried = [shown_state, &member_fields].concat();
-        let mut shown = description.clone();
-        retain(&mut shown["commands"], |name| runners.contains_key(name));
-        retain(&mut shown["events"], |name| shown_events.contains(&name));
+        let mut described = description.clone();
+        retain(&mut described["commands"], |name| runners.contains_key(name));
+        retain(&mut described["events"], |name| shown_events.contains(&name));
         // Even if all types are shown, a history may have one that this release does not know.
-        shown["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
-        shown["state"] = state_schema.clone();
+        described["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
+        described["state"] = schema::select(&description["state"], shown_state);
         Ok(Some(Self {
-            // Each field was found to have a shape.
-            state: Shape::of(&state_schema).unwrap_or_default(),
             query_schema: schema::select(&description["state"], &queried).to_string(),
-            shown_fields: shown_state.iter().map(|name| (*name).to_owned()).collect(),
-            description: shown.to_string().into(),
+            description: described.to_string().into(),
             runners,
             readers,
             deleters,
-            events,
+            names,
+            shown,
+            ..Self::default()
         }))
+    }
+
+    /// Makes these the rules of a script kind. Of an earlier state version, users see only what `earlier` shows too.
+    pub(crate) fn of_version(
+        self,
+        state_version: u32,
+        earlier: &BTreeMap<u32, Names>,
+        description: &Value,
+    ) -> Result<Self, Error> {
+        let shown = |(version, names): (&u32, _)| Ok((*version, Shown::new(&self.names.common(names), description)?));
+        let earlier = earlier.iter().map(shown).collect::<Result<_, Error>>()?;
+        Ok(Self { state_version: Some(state_version), earlier, ..self })
     }
 
     /// The users who may run this command.
@@ -143,19 +159,32 @@ impl Access {
         &self.query_schema
     }
 
-    /// The shown fields of a state. The caller has checked that the user may read it.
-    pub fn shown_state(&self, state: &[u8]) -> Bytes {
-        self.state.copy(state).into()
+    /// The state version of a script kind. `None` for a kind in Rust.
+    pub fn state_version(&self) -> Option<u32> {
+        self.state_version
     }
 
-    /// A stored event as users see it. The caller has checked that the user may read the entity.
-    pub fn shown_event(&self, event: EventBody) -> EventBody {
-        match self.events.get(&event.event_type) {
-            Some(shape) => EventBody { data: shape.copy(shown_slice(&event.data)).into(), ..event },
-            None if is_tombstone(&event.event_type) => event,
-            None if event.event_type == SUMMARY => EventBody { data: self.shown_state(&event.data), ..event },
-            None => EventBody { event_type: HIDDEN.into(), data: "{}".into() },
+    /// The parts that users see of a state or an event with this [state version](crate::erased::State::script_version). That is nothing
+    /// if the version is unknown. It does not matter for a kind in Rust, whose present code computes all states.
+    pub fn shown_at(&self, state_version: Option<u32>) -> &Shown {
+        match (self.state_version, state_version) {
+            (None, _) => &self.shown,
+            (Some(own), Some(version)) if version == own => &self.shown,
+            (Some(own), Some(version)) if version < own => {
+                self.earlier.range(..=version).next_back().map_or(&self.nothing, |(_, shown)| shown)
+            }
+            (Some(_), _) => &self.nothing,
         }
+    }
+
+    /// The shown fields of a state that this release has written. A stored one needs [`Self::shown_at`].
+    pub fn shown_state(&self, state: &[u8]) -> Bytes {
+        self.shown.state(state)
+    }
+
+    /// Like [`Self::shown_state`], for an event.
+    pub fn shown_event(&self, event: EventBody) -> EventBody {
+        self.shown.event(event)
     }
 
     /// True if [`Self::check_query`] can allow this index to some user.
@@ -187,9 +216,7 @@ impl Access {
     /// True if the field of an index is a shown field, or lies below one.
     fn shows(&self, field: &str) -> bool {
         let path = field.replace("[]", "");
-        let is_below =
-            |shown: &String| path.strip_prefix(shown).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-        field == UPDATED || field == TENANT || self.shown_fields.iter().any(is_below)
+        field == UPDATED || field == TENANT || self.names.state.iter().any(|shown| shown::is_within(&path, shown))
     }
 
     /// True if the values of an index's field are principals who may read the entity.

@@ -8,6 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use berth_types::event::SUMMARY;
+
 use super::*;
 use crate::Who::{Anyone, Claim, Id, In, New};
 use crate::testing::Scenario;

@@ -42,6 +42,14 @@ pub fn shown_slice(data: &[u8]) -> &[u8] {
     if data.last() == Some(&0) { data.split(|byte| *byte == 0).next().unwrap_or_default() } else { data }
 }
 
+/// The state version of the code that has written an event with this stored data. `None` if it has no delta.
+pub fn state_version_of(data: &[u8]) -> Option<u32> {
+    match data[shown_slice(data).len()..] {
+        [0, LAYOUT, _, a, b, c, d, .., 0] => Some(u32::from_le_bytes([a, b, c, d])),
+        _ => None,
+    }
+}
+
 /// The stored data of `event`, which leads to `state`. `previous` is `None` for the first event of an entity and after a
 /// deletion, because a later deployment may change the initial state.
 pub(super) fn encode(event: &[u8], previous: Option<&[u8]>, state: &[u8], version: u32) -> Result<Bytes, Error> {

@@ -13,7 +13,11 @@ const ANNOTATIONS: [&str; 7] = ["title", "description", "default", "examples", "
 pub(super) fn check(before: &Definition, after: &Definition) -> Result<(), String> {
     let (old, new) = (before.state_version, after.state_version);
     if new < old {
-        return Err(format!("has the stateVersion {new}, but {old} is deployed; a stateVersion cannot go back"));
+        return Err(format!(
+            "has the stateVersion {new}, but {old} is deployed, and it cannot go back. Set it to {old}, or, to return to an earlier \
+             shape, to {} with a `migrate` that restores that shape",
+            old.saturating_add(1)
+        ));
     }
     // A pass of an earlier deployment may still be running, and entities whose migration failed wait for a repair.
     let needs_migration = new > old || before.migrate != Migrate::None;

@@ -64,7 +64,7 @@ pub enum Function {
     Deletable,
     /// Takes the state's version. Returns the new state.
     Migrate,
-    /// Takes pairs of an event's type and data. Returns the state after them.
+    /// Takes the pair of an event's type and data. Returns the state after it.
     Replay,
 }
 

@@ -45,7 +45,7 @@ pub struct ScriptCommand {
 pub(crate) struct Stored {
     /// Exactly as the script wrote it, because the next delta refers to these bytes.
     pub(crate) json: Bytes,
-    pub(super) version: u32,
+    pub(crate) version: u32,
     /// True for the state before the first event, to which no delta refers.
     pub(super) is_initial: bool,
     /// The time of the timer, and the [code](Code::id) that has computed it.
@@ -76,6 +76,9 @@ impl ScriptKind {
             shown_state: interned::texts(&definition.shown_state),
             shown_events: interned::texts(&definition.shown_events),
         };
+        let versioned =
+            |access: Access| access.of_version(definition.state_version, &definition.shown_earlier, &description);
+        let access = Access::new(declared, &description)?.map(versioned).transpose()?;
         let initial = Stored::new(definition.initial.to_string().into(), definition.state_version);
         Ok(Self {
             name,
@@ -84,7 +87,7 @@ impl ScriptKind {
             code: code.clone(),
             host: host.cloned(),
             initial: State::new(Stored { is_initial: true, ..initial }),
-            access: Access::new(declared, &description)?.map(Arc::new),
+            access: access.map(Arc::new),
             description: description.to_string().into(),
             unique: definition.unique(),
             start: definition.start(),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{Code, Deployment, Failure, Host, Modules, Place, evolution, interned};
+use crate::access::Names;
 use crate::{Allow, Registry, Retention, Start, Unique, Who};
 
 /// Limit on the kinds of a deployment.
@@ -49,6 +50,10 @@ pub struct Definition {
     pub(super) access: Vec<Rule>,
     pub(super) shown_state: Vec<String>,
     pub(super) shown_events: Vec<String>,
+    /// The names that the last deployment of each earlier state version has shown. An entry holds up to the next one. Versions
+    /// before the first entry show nothing.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) shown_earlier: BTreeMap<u32, Names>,
 }
 
 /// How a state of an earlier version is converted.
@@ -126,6 +131,10 @@ impl Manifest {
         let previous = previous.unwrap_or(&empty);
         manifest.keep_removed(previous, remove)?;
         manifest.check_follows(previous)?;
+        for (name, definition) in &mut manifest.kinds {
+            definition.shown_earlier =
+                previous.kinds.get(name).map(|before| before.shown_below(definition.state_version)).unwrap_or_default();
+        }
         if manifest.kinds.len() > KINDS_MAX {
             return Err(Failure::invalid(format!("a deployment may have at most {KINDS_MAX} kinds")));
         }
@@ -154,7 +163,8 @@ impl Manifest {
             Some(after) => evolution::check(before, after)
                 .map_err(|cause| Failure::invalid(format!("the kind {name} {cause}")).at(after.place.clone())),
             None => Err(Failure::invalid(format!(
-                "the deployed kind {name} is missing; define it again, or deploy with --remove {name}"
+                "the deployed kind {name} is missing; define it again, or deploy with --remove {name}. A renamed kind starts \
+                 empty, and the entities stay under the old name"
             ))),
         })
     }
@@ -199,6 +209,18 @@ impl Definition {
         self.access.retain(|rule| !matches!(rule, Rule::Run { .. }));
         let (functions, start, endpoints) = Default::default();
         Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, ..self }
+    }
+
+    /// The `shown_earlier` of the deployment that follows this one.
+    fn shown_below(&self, next_version: u32) -> BTreeMap<u32, Names> {
+        let mut earlier = self.shown_earlier.clone();
+        let has_readers = self.access.iter().any(|rule| matches!(rule, Rule::Read { .. }));
+        let own = has_readers.then(|| Names { state: self.shown_state.clone(), events: self.shown_events.clone() });
+        let own = own.unwrap_or_default();
+        if next_version > self.state_version && earlier.values().next_back() != Some(&own) {
+            earlier.insert(self.state_version, own);
+        }
+        earlier
     }
 
     pub(crate) fn indexes(&self) -> impl Iterator<Item = berth_types::index::Definition> {

@@ -19,7 +19,7 @@ mod schemas;
 #[cfg(test)]
 mod tests;
 
-pub use delta::{shown, shown_slice};
+pub use delta::{shown, shown_slice, state_version_of};
 pub use deployment::{Deployment, Modules, Unreadable};
 pub use failure::{Cause, Failure, Place};
 pub use host::{Code, Engine, Function, Host, Incident, Invocation, Options};

@@ -24,6 +24,9 @@ use crate::erased::{
 use crate::json::shorten;
 use crate::{Context, Timestamp};
 
+/// From this size, the state may be the reason why a script is slow.
+const LARGE_STATE_BYTES: usize = 16 * 1024;
+
 impl ScriptKind {
     /// The time of the state's timer. It is remembered with the state, so an entity in memory needs no script for it.
     pub fn due_at(&self, state: &State) -> Result<Option<Timestamp>, Error> {
@@ -44,34 +47,29 @@ impl ScriptKind {
             return Err(self.mistake("migrate", message));
         }
         let json = self.invoke("migrate", Function::Migrate, before, &before.version.to_string(), 0)?;
-        self.migrated(state, State::new(self.checked_state("migrate", &json)?))
+        self.replaced(before, self.checked_state("migrate", &json)?)
     }
 
-    /// Folds events with the script's `evolve` instead of their deltas. Begin with [`Kind::initial`].
+    /// Folds events with the script's `evolve` instead of their deltas. Begin with [`Kind::initial`]. Each event is a call of
+    /// its own, so it has at least the time that it had in its command. The caller [checks](Self::check_state) the last state,
+    /// because those on the way need not fit today's schema.
     pub fn replay(&self, state: &State, events: &[EventBody]) -> Result<State, Error> {
         let deletion = events.iter().rposition(|event| is_tombstone(&event.event_type));
         let (state, events) =
             deletion.map_or_else(|| (state.clone(), events), |last| (self.initial(), &events[last + 1..]));
-        let pair = |event: &EventBody| {
-            let data = String::from_utf8_lossy(delta::shown_slice(&event.data));
-            format!("[{},{data}]", json!(String::from_utf8_lossy(&event.event_type)))
-        };
-        let pairs: Vec<String> = events.iter().filter(|event| event.event_type != MIGRATED).map(pair).collect();
-        if pairs.is_empty() {
-            return Ok(state);
-        }
-        let json =
-            self.invoke("evolve", Function::Replay, self.stored(&state)?, &format!("[{}]", pairs.join(",")), 0)?;
-        Ok(State::new(self.checked_state("evolve", &json)?))
+        events.iter().filter(|event| event.event_type != MIGRATED).try_fold(state, |state, event| {
+            let event_type = String::from_utf8_lossy(&event.event_type);
+            let pair = format!("[{},{}]", json!(event_type), String::from_utf8_lossy(delta::shown_slice(&event.data)));
+            let json =
+                self.invoke(&format!("evolve.{event_type}"), Function::Replay, self.stored(&state)?, &pair, 0)?;
+            Ok(State::new(Stored::new(json.into(), self.definition.state_version)))
+        })
     }
 
-    /// The decision that replaces the state `before` by `after`, which is of the kind's version. It runs no script.
+    /// The decision that replaces the state `before` by `after`, which is the result of a replay. It runs no script.
     pub fn migrated(&self, before: &State, after: State) -> Result<Accepted, Error> {
-        let (before, after) = (self.stored(before)?, self.stored(&after)?);
-        let json = format!(r#"{{"from":{},"to":{}}}"#, before.version, after.version);
-        let events = smallvec![self.event(MIGRATED, &json, before, after)?];
-        let state = State::new(Stored::new(after.json.clone(), after.version));
-        Ok(Accepted { events, reply: "null".into(), state, messages: Vec::new(), calls: Vec::new() })
+        let after = self.checked_state("evolve", &String::from_utf8_lossy(&self.stored(&after)?.json))?;
+        self.replaced(self.stored(before)?, after)
     }
 
     /// Checks a state of the kind's version against its schema. It runs no script.
@@ -151,6 +149,12 @@ impl ScriptKind {
             Some(Err(_)) => return Ok(true),
         };
         self.read("deletable", &self.invoke("deletable", Function::Deletable, self.stored(&state)?, "null", 0)?)
+    }
+
+    fn replaced(&self, before: &Stored, after: Stored) -> Result<Accepted, Error> {
+        let json = format!(r#"{{"from":{},"to":{}}}"#, before.version, after.version);
+        let events = smallvec![self.event(MIGRATED, &json, before, &after)?];
+        Ok(Accepted { events, reply: "null".into(), state: State::new(after), messages: Vec::new(), calls: Vec::new() })
     }
 
     /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one.
@@ -255,7 +259,16 @@ impl ScriptKind {
         let state = std::str::from_utf8(&state.json);
         let state = state.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })?;
         let invocation = Invocation { kind: self.name, function, state, input, seed };
-        host.engine.invoke(&self.code, invocation).map_err(|failure| self.failed(name, failure))
+        host.engine.invoke(&self.code, invocation).map_err(|mut failure| {
+            if failure.cause == Cause::Time && state.len() >= LARGE_STATE_BYTES {
+                let advice = if function == Function::Decide { "write fewer events at once, " } else { "" };
+                failure.message += &format!(
+                    "; each event copies the state, which has {} KiB, so {advice}keep less in one entity, or raise scripts.time_max",
+                    state.len() / 1024
+                );
+            }
+            self.failed(name, failure)
+        })
     }
 
     fn read<'a, T: Deserialize<'a>>(&self, function: &str, json: &'a str) -> Result<T, Error> {

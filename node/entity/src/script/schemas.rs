@@ -86,8 +86,7 @@ pub(super) fn description(name: &str, definition: &Definition) -> Value {
         events.insert(MIGRATED.to_owned(), migrated);
     }
     let Definition { state, reply, rejections, .. } = definition;
-    let mut description =
-        json!({ "kind": name, "commands": commands, "events": events, "state": state, "reply": reply });
+    let mut description = json!({ "kind": name, "language": "typescript", "commands": commands, "events": events, "state": state, "reply": reply });
     if let Some(rejections) = rejections {
         description["rejections"] = json!(rejections);
     }

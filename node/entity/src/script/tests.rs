@@ -21,6 +21,7 @@ fn stored_deltas_stay_readable() {
     let stored = [EVENT, DELTA].concat();
     assert_eq!(delta::apply(BEFORE, &stored), Ok((AFTER.into(), 3)));
     assert_eq!((shown_slice(&stored), shown_slice(EVENT)), (EVENT, EVENT));
+    assert_eq!((state_version_of(&stored), state_version_of(EVENT)), (Some(3), None));
 }
 
 #[test]
@@ -73,6 +74,20 @@ fn stored_deployments_stay_readable() {
     assert!(registry.indexes("box").is_some() && registry.unique_fields("box").is_some());
     let again = Registry::new().with_deployment(&deployment, None).unwrap();
     assert!(std::ptr::eq(kind.unique(), again.get("box").unwrap().unique()), "equal declarations are kept once");
+}
+
+#[test]
+fn stored_names_of_earlier_versions_stay_readable() {
+    let mut content: Value = serde_json::from_slice(include_bytes!("sample.json")).unwrap();
+    let shown = |content: &Value, version| {
+        let deployment = Deployment::decode(&[&[1; 17][..], content.to_string().as_bytes()].concat()).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&deployment.encode()[17..]).unwrap(), *content);
+        let registry = Registry::new().with_deployment(&deployment, None).unwrap();
+        registry.get("box").unwrap().access().unwrap().shown_at(Some(version)).state(br#"{"owner":"a","name":"b"}"#)
+    };
+    assert_eq!(shown(&content, 1), "{}", "a manifest without them shows nothing");
+    content["manifest"]["kinds"]["box"]["shownEarlier"] = json!({ "1": { "state": ["owner", "name"], "events": [] } });
+    assert_eq!([shown(&content, 0), shown(&content, 1)], ["{}", r#"{"name":"b"}"#]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Walk<'_> {
         let Some(script) = plan.replaced.as_ref().and_then(|kind| kind.script()) else { return Ok(Before::Unknown) };
         let state = self.migrated(script, key, stored.clone())?;
         let folded: Result<Folded, Fault> = state.and_then(|state| folding::finish(script, &state, false));
-        Ok(folded.map_or(Before::Failed, Before::Folded))
+        Ok(folded.map_or_else(|fault| Before::Failed(Some(fault)), Before::Folded))
     }
 
     fn replayed(&self, script: &ScriptKind, key: &EntityKey) -> Result<Result<State, Fault>, Error> {
@@ -61,6 +61,6 @@ impl Walk<'_> {
                 Err(error) => return Ok(Err(error.into())),
             };
         }
-        Ok(Ok(state))
+        Ok(script.check_state(&state).map(|()| state).map_err(Fault::from))
     }
 }

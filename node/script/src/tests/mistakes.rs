@@ -21,6 +21,7 @@ fn a_bad_definition_is_refused_with_its_place() {
         ("\n\nimport './b';", 3, "there is no file \"./b\""),
         ("\nimport 'zod';", 2, "bundle packages first"),
         ("import {\n  kind,\n  rejct } from 'berth';", 3, "rejct"),
+        ("\nimport { Infer } from 'berth';", 2, "if it is a type, use `import type`"),
         ("\nDate.now();", 2, "Date.now() works only in decide"),
         ("\nsetTimeout(() => {});", 2, "setTimeout is not defined"),
     ];

@@ -3,6 +3,7 @@
 mod features;
 mod limits;
 mod mistakes;
+mod releases;
 
 use std::sync::Arc;
 use std::time::Duration;

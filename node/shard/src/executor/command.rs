@@ -117,16 +117,29 @@ pub enum Action {
     Invalid { detail: String, violations: Vec<berth_node_entity::violations::Violation> },
 }
 
+type Sender = Box<dyn FnOnce(Response<'_>, Option<u32>) + Send>;
+
 /// The channel for a command's answer. If it is dropped unsent, the caller learns that the outcome is unknown.
 pub struct Answer {
-    send: Box<dyn FnOnce(Response<'_>) + Send>,
+    send: Sender,
+    /// The state version of the state that is sent.
+    state_version: Option<u32>,
     /// The command's span, if it is exported.
     trace: Option<Traceparent>,
 }
 
 impl Answer {
     pub fn new(send: impl FnOnce(Response<'_>) + Send + 'static) -> Self {
-        Self { send: Box::new(send), trace: None }
+        Self::with_state_version(|response, _| send(response))
+    }
+
+    /// `send` also gets the state version of the state in the response. A script kind's state always has one.
+    pub fn with_state_version(send: impl FnOnce(Response<'_>, Option<u32>) + Send + 'static) -> Self {
+        Self { send: Box::new(send), state_version: None, trace: None }
+    }
+
+    pub(super) fn at_state_version(self, state_version: Option<u32>) -> Self {
+        Self { state_version, ..self }
     }
 
     /// Attaches the command's span.
@@ -144,18 +157,23 @@ impl Answer {
     }
 
     pub fn send(self, response: Response<'_>) {
-        (self.send)(response);
+        (self.send)(response, self.state_version);
     }
 
     /// Refuses a command before any decision: it was not applied.
     pub fn refuse(self, code: Code, detail: &str) {
+        self.refuse_at(code, detail, None);
+    }
+
+    /// With `seen`, the refusal counts as the entity's own, so a gateway delivers it instead of trying again.
+    pub(super) fn refuse_at(self, code: Code, detail: &str, seen: Option<ReadPosition>) {
         self.send(Response::Refused(Refusal {
             code,
             detail,
             reason: None,
             current_version: None,
             replayed: false,
-            seen: None,
+            seen,
             violations: Vec::new(),
         }));
     }

@@ -147,6 +147,8 @@ impl Recorded {
 impl Decided {
     pub fn answer(self, seen: ReadPosition) {
         let state = self.json.as_deref().filter(|_| self.command.wants_state);
-        self.command.answer.outcome(&self.outcome, self.version, state, false, seen);
+        // An entity is migrated before its command is decided.
+        let answer = self.command.answer.at_state_version(Some(self.command.kind.state_version()));
+        answer.outcome(&self.outcome, self.version, state, false, seen);
     }
 }

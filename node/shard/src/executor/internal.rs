@@ -115,6 +115,10 @@ impl Executor {
                 Some(rows) => (rows, self.next_time()),
                 None => return queued.into_answer().refuse(code, detail),
             },
+            Undecided::Penalized(detail) => match queued.internal().and_then(|internal| self.set_aside(internal)) {
+                Some(rows) => (rows, self.next_time()),
+                None => return queued.into_answer().refuse_at(Code::Unavailable, detail, Some(self.shard.seen())),
+            },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
             Undecided::Passivated => return self.again.push_back(queued),
         };

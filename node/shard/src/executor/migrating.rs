@@ -27,7 +27,7 @@ use crate::executor::speculation::BatchNumber;
 
 /// Limit on the entities of a shard whose replay waits, runs or has just failed.
 const REPLAYS_MAX: usize = 1024;
-/// Events per call of the script, and the limit on their bytes. Each costs as much as a command.
+/// Events per read of the store, and the limit on their bytes. Each is a call of the script, with its own limit of time.
 const SLICE_EVENTS: usize = 32;
 const SLICE_BYTES: usize = 256 * 1024;
 /// Time for which a replayed state waits for its decision.

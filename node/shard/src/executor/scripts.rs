@@ -148,7 +148,7 @@ impl Executor {
                 "this command has just passed a limit of time or memory with several entities; try again in 5 seconds"
             }
         };
-        Err(Undecided::Failed(Code::Unavailable, detail))
+        Err(Undecided::Penalized(detail))
     }
 
     /// The verdict of a script kind, with the messages that follow from it.

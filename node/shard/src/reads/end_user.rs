@@ -2,6 +2,8 @@
 //!
 //! The present state decides, also for the history and for past states. It is checked after the read and on the same replica, so
 //! even a stale one shows nothing that was written after a member's removal.
+//!
+//! A script's states and events stay as the code of their time wrote them, so each is reduced by its own state version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use berth_node_entity::access::Access;
-use berth_node_storage::record::EventBody;
+use berth_node_entity::script::state_version_of;
+use berth_node_storage::record::{EventBody, SUMMARY};
 use berth_shared::caller::Claims;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
@@ -17,8 +20,10 @@ use berth_shared::protocol::access::User;
 use berth_shared::protocol::message::{Consistency, Moment};
 use berth_shared::seam::BootInstant;
 
+use crate::Shard;
 use crate::reads::polling::{Poll, Polled};
 use crate::reads::reader::{EntityState, Error, Reader};
+use crate::state::summary;
 
 /// A caller with the role `use`, and the rules of the kind that it asks for.
 #[derive(Clone, Debug)]
@@ -33,8 +38,8 @@ pub struct EndUser {
 pub struct Present {
     /// 0 if the entity has no events.
     pub version: Version,
-    /// The JSON of the whole state, or why there is none.
-    pub state: Result<Bytes, Error>,
+    /// The whole state, or why there is none.
+    pub state: Result<EntityState, Error>,
 }
 
 impl EndUser {
@@ -42,21 +47,39 @@ impl EndUser {
         User { principal: &self.principal, claims: &self.claims }
     }
 
-    /// The shown fields of an entity's present state, if the user may read it.
-    pub fn view(&self, key: &EntityKey, state: &[u8]) -> Option<Bytes> {
-        self.may_read(key, Some(state)).then(|| self.access.shown_state(state))
+    /// Takes the rules of a higher state version, if the shard has got one since the request came. Call it after a read and before
+    /// the checks, because earlier rules show nothing of that version.
+    pub fn catch_up(&mut self, shard: &Shard, key: &EntityKey) {
+        let Some(known) = self.access.state_version() else { return };
+        if let Some(kind) = shard.registry().get(key.kind()).filter(|kind| kind.state_version() > known) {
+            self.access = kind.access().cloned().unwrap_or_default();
+        }
     }
 
-    /// Reduces a state in a listing or a query, which has proved that the user may read it, to its shown fields.
-    pub fn reduce(&self, state: &mut Option<String>) {
-        *state =
-            state.take().and_then(|state| String::from_utf8(self.access.shown_state(state.as_bytes()).into()).ok());
+    /// The shown fields of an entity's present state, if the user may read it.
+    pub fn view(&self, key: &EntityKey, state: &[u8], state_version: Option<u32>) -> Option<Bytes> {
+        self.may_read(key, Some(state)).then(|| self.access.shown_at(state_version).state(state))
+    }
+
+    /// The shown fields of a state in a listing or a query, which has proved that the user may read it. That proof does not hold
+    /// for a later state version.
+    pub(super) fn reduce(&self, state: &[u8], state_version: Option<u32>) -> Option<Bytes> {
+        (state_version <= self.access.state_version()).then(|| self.access.shown_at(state_version).state(state))
     }
 
     /// Converts the result of a read of the present state.
-    pub fn current(&self, key: &EntityKey, read: Result<EntityState, Error>) -> Result<EntityState, Error> {
+    pub fn current(
+        mut self,
+        shard: &Shard,
+        key: &EntityKey,
+        read: Result<EntityState, Error>,
+    ) -> Result<EntityState, Error> {
+        self.catch_up(shard, key);
         match read {
-            Ok(read) => Ok(EntityState { state: self.view(key, &read.state).ok_or(Error::NotFound)?, ..read }),
+            Ok(read) => {
+                let state = self.view(key, &read.state, read.state_version).ok_or(Error::NotFound)?;
+                Ok(EntityState { state, ..read })
+            }
             Err(error) if concerns_entity(&error) && !self.may_read(key, None) => Err(Error::NotFound),
             Err(error) => Err(error),
         }
@@ -64,7 +87,7 @@ impl EndUser {
 
     /// Like [`Reader::past`].
     pub async fn past(
-        &self,
+        mut self,
         reader: &Reader,
         key: &EntityKey,
         (moment, consistency): (Moment, Consistency),
@@ -75,20 +98,22 @@ impl EndUser {
             return Err(Error::NotFound);
         }
         let past = reader.past(key, moment, consistency, deadline).await;
+        self.catch_up(&reader.shard, key);
         let version = past.as_ref().map_or(0, |past| past.version);
         if self.barred_at(reader, key, Consistency::Stale, version).await?.is_some() {
             return Err(Error::NotFound);
         }
-        past.map(|past| EntityState { state: self.access.shown_state(&past.state), ..past })
+        past.map(|past| EntityState { state: self.access.shown_at(past.state_version).state(&past.state), ..past })
     }
 
     /// Like [`Reader::poll`]. The events must then pass [`Self::shown_events`]. A stranger waits as for an entity that does not
     /// exist: through all events, until one lets it in.
-    pub async fn poll(&self, reader: &Reader, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
+    pub async fn poll(&mut self, reader: &Reader, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
         let clock = &reader.shard.seams().clock;
         let (until, mut after) = (clock.now() + poll.wait, poll.after);
         loop {
             let polled = reader.poll(key, &Poll { after, wait: until.since(clock.now()), ..*poll }).await;
+            self.catch_up(&reader.shard, key);
             let last = match &polled {
                 Ok(polled) => polled.page.events.last().map_or(0, |event| event.version),
                 Err(_) => return polled,
@@ -105,8 +130,10 @@ impl EndUser {
     /// Reduces a page to what the user may see.
     pub fn shown_events(&self, mut polled: Polled) -> Polled {
         for event in &mut polled.page.events {
+            let is_summary = event.event_type == SUMMARY;
+            let state_version = if is_summary { summary::state_version(event) } else { state_version_of(&event.data) };
             let stored = EventBody { event_type: event.event_type.clone(), data: event.data.clone() };
-            let EventBody { event_type, data } = self.access.shown_event(stored);
+            let EventBody { event_type, data } = self.access.shown_at(state_version).event(stored);
             (event.event_type, event.data, event.metadata) = (event_type, data, Bytes::new());
         }
         polled
@@ -128,7 +155,7 @@ impl EndUser {
         if version < version_min {
             return Err(Error::Behind);
         }
-        Ok((!self.may_read(key, state.as_deref().ok())).then_some(version))
+        Ok((!self.may_read(key, state.as_ref().ok().map(|read| &*read.state))).then_some(version))
     }
 
     fn may_read(&self, key: &EntityKey, state: Option<&[u8]>) -> bool {
@@ -143,9 +170,7 @@ impl Reader {
         let resident = self.resident_of(key).await;
         self.confirm_key(warrant, key).await?;
         match resident {
-            Ok(resident) => {
-                Ok(Present { version: resident.version, state: self.state_of(key, resident).map(|read| read.state) })
-            }
+            Ok(resident) => Ok(Present { version: resident.version, state: self.state_of(key, resident) }),
             Err(Error::NotFound) => Ok(Present { version: 0, state: Err(Error::NotFound) }),
             Err(error) => Err(error),
         }

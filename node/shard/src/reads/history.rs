@@ -28,6 +28,8 @@ pub enum Past {
     State {
         version: Version,
         json: Bytes,
+        /// Set for a script kind.
+        state_version: Option<u32>,
     },
     Deleted,
     /// The entity had no event yet at that time, or has never had this version.
@@ -101,7 +103,7 @@ impl Shard {
         }
         let Some(Folding { state, until: version, .. }) = folding else { return Ok(Past::Unreadable) };
         Ok(match json_for_reader(&*kind, &state) {
-            Some(json) => Past::State { version, json },
+            Some(json) => Past::State { version, json, state_version: state.script_version() },
             None if kind.is_replicated() => Past::NoView,
             None => Past::Unreadable,
         })
@@ -109,9 +111,22 @@ impl Shard {
 
     /// Returns the state at `version` as JSON: the initial one if the entity was deleted then, `None` if it cannot be read.
     pub async fn state_at(&self, key: &EntityKey, version: Version) -> Result<Option<Bytes>, store::Error> {
+        Ok(self.state_and_version_at(key, version).await?.map(|(json, _)| json))
+    }
+
+    /// Like [`Self::state_at`], with the state version if the kind is a script.
+    pub(crate) async fn state_and_version_at(
+        &self,
+        key: &EntityKey,
+        version: Version,
+    ) -> Result<Option<(Bytes, Option<u32>)>, store::Error> {
         let Some(kind) = self.registry().get(key.kind()).cloned() else { return Ok(None) };
         if let Some(resident) = self.resident(key).filter(|resident| resident.version == version) {
-            return Ok(resident.json.or_else(|| kind.state_json(&resident.state?).ok()));
+            let state_version = resident.script_version();
+            return Ok(resident
+                .json
+                .or_else(|| kind.state_json(&resident.state?).ok())
+                .map(|json| (json, state_version)));
         }
         let history = self.history(key);
         let begin = move || Ok::<_, store::Error>(history.begin(history.stored()?, version));
@@ -119,7 +134,7 @@ impl Shard {
         while folding.as_ref().is_some_and(|folding| folding.folded < folding.until) {
             folding = self.fold_on(key, folding).await?;
         }
-        Ok(folding.and_then(|folding| kind.state_json(&folding.state).ok()))
+        Ok(folding.and_then(|Folding { state, .. }| Some((kind.state_json(&state).ok()?, state.script_version()))))
     }
 
     /// Folds all events up to `version`. `None` if one cannot be read.
@@ -176,8 +191,9 @@ pub(crate) fn state_in(
         }
         folding = history.fold_some(unfinished)?;
     }
+    let state_version = folding.as_ref().and_then(|folding| folding.state.script_version());
     let json = folding.and_then(|folding| registry.get(key.kind())?.state_json(&folding.state).ok());
-    Ok(json.map_or(Past::Unreadable, |json| Past::State { version, json }))
+    Ok(json.map_or(Past::Unreadable, |json| Past::State { version, json, state_version }))
 }
 
 /// Blocking reads of one entity's history.

@@ -12,6 +12,7 @@ use berth_shared::protocol::message::ReadPosition;
 use berth_shared::protocol::query::PAGE_BYTES_MAX;
 use berth_shared::seam::BootInstant;
 
+use crate::reads::end_user::EndUser;
 use crate::reads::reader::{Reader, Warrant};
 use crate::reads::states;
 
@@ -73,9 +74,11 @@ pub async fn list_with_deleted(
 }
 
 /// Like [`list`], and also returns each entity's state as JSON, or `None` if it cannot be read. The states may cut the page short.
+/// A `user` gets only the shown fields.
 pub async fn list_with_states(
     readers: Vec<(Reader, PartId)>,
     wanted: ListFilter,
+    user: Option<&EndUser>,
     until: BootInstant,
 ) -> Result<(ListPage, Vec<Option<String>>), store::Error> {
     let (kind, after) = (wanted.span.kind.clone(), wanted.after.clone());
@@ -87,7 +90,7 @@ pub async fn list_with_states(
     });
     let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
     let id_bytes: usize = part.entries.iter().map(|entry| entry.id.len()).sum();
-    let states = states::read(&wanted, PAGE_BYTES_MAX.saturating_sub(id_bytes), until).await?;
+    let states = states::read(&wanted, user, PAGE_BYTES_MAX.saturating_sub(id_bytes), until).await?;
     if states.len() < part.entries.len() {
         part.entries.truncate(states.len());
         part.more_after = Some(part.entries.last().map_or(after, |last| last.id.clone()));

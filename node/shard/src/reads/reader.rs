@@ -40,6 +40,8 @@ pub struct EntityState {
     pub version: Version,
     /// JSON.
     pub state: Bytes,
+    /// Set for a script kind. It may be lower than the kind's.
+    pub state_version: Option<u32>,
     pub seen: ReadPosition,
 }
 
@@ -142,7 +144,9 @@ impl Reader {
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
         match past? {
-            Past::State { version, json } => Ok(EntityState { version, state: json, seen }),
+            Past::State { version, json, state_version } => {
+                Ok(EntityState { version, state: json, state_version, seen })
+            }
             Past::NotYet => Err(Error::NotFound),
             Past::Removed(version, time) => Err(Error::Removed { version, time }),
             Past::Deleted => Err(Error::Deleted),
@@ -205,6 +209,7 @@ impl Reader {
         if resident.deleted {
             return Err(Error::Deleted);
         }
+        let state_version = resident.script_version();
         let state = match resident.json {
             Some(json) => json,
             None => {
@@ -218,7 +223,7 @@ impl Reader {
                 json
             }
         };
-        Ok(EntityState { version: resident.version, state, seen })
+        Ok(EntityState { version: resident.version, state, state_version, seen })
     }
 
     pub(crate) fn lease(&self) -> Result<Warrant, Error> {

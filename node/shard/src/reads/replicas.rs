@@ -33,6 +33,6 @@ impl Reader {
             return Err(Error::NotFound);
         }
         let state = resident.state.as_ref().and_then(|state| state.replicated()).ok_or(Error::Unreadable)?.to_json();
-        Ok(EntityState { version: resident.version, state, seen: self.shard.seen() })
+        Ok(EntityState { version: resident.version, state, state_version: None, seen: self.shard.seen() })
     }
 }

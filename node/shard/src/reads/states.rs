@@ -15,6 +15,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
 use crate::derived::View;
+use crate::reads::end_user::EndUser;
 use crate::reads::history::{Past, state_in};
 use crate::reads::presence::Presence;
 use crate::reads::reader::{Reader, Warrant};
@@ -37,9 +38,10 @@ pub(crate) struct PageEntity<'a> {
 
 /// Returns the first states as JSON with their versions, and `None` for one that cannot be read. The page must end where they do:
 /// at `bytes_max`, which only the first may exceed, at `until`, or before an entity that was deleted meanwhile. The next page then
-/// finds that entity as it is now.
+/// finds that entity as it is now. A `user`, who is known to be a reader of all of them, gets only the shown fields.
 pub(crate) async fn read(
     wanted: &[PageEntity<'_>],
+    user: Option<&EndUser>,
     bytes_max: usize,
     until: BootInstant,
 ) -> Result<Vec<(Version, Option<String>)>, store::Error> {
@@ -48,7 +50,13 @@ pub(crate) async fn read(
         let read = try_join_all(wanted.iter().map(|wanted| wanted.read(until))).await?;
         for (wanted, past) in wanted.iter().zip(read) {
             let (version, state) = match past {
-                Past::State { version, json } => (version, String::from_utf8(json.into()).ok()),
+                Past::State { version, json, state_version } => {
+                    let json = match user {
+                        Some(user) => user.reduce(&json, state_version),
+                        None => Some(json),
+                    };
+                    (version, json.and_then(|json| String::from_utf8(json.into()).ok()))
+                }
                 Past::Unreadable | Past::NoView => (wanted.version, None),
                 Past::Deleted | Past::NotYet | Past::Removed(..) | Past::Late => return Ok(states),
             };
@@ -72,10 +80,11 @@ impl PageEntity<'_> {
             reader.shard.machine().entities.peek(key).filter(|resident| resident.version == *version).cloned();
         let past = match resident {
             Some(resident) => {
+                let state_version = resident.script_version();
                 let json = resident
                     .json
                     .or_else(|| reader.shard.registry().get(key.kind())?.state_json(&resident.state?).ok());
-                json.map_or(Past::Unreadable, |json| Past::State { version: *version, json })
+                json.map_or(Past::Unreadable, |json| Past::State { version: *version, json, state_version })
             }
             None => self.read_stored(until).await?,
         };

@@ -42,6 +42,11 @@ const REPLICATED_FACTOR: usize = 3;
 pub(crate) const JSON_BYTES_MIN: usize = 256;
 
 impl Resident {
+    /// The state version, if this is the entity of a script.
+    pub(crate) fn script_version(&self) -> Option<u32> {
+        self.state.as_ref()?.script_version()
+    }
+
     pub fn absent(state: Option<State>) -> Self {
         let unsnapshotted = Unsnapshotted::default();
         Self { version: 0, deleted: false, state, json: None, folded_bytes: 0, unsnapshotted, index_keys: None }

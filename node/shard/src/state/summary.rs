@@ -62,6 +62,11 @@ pub(crate) fn removed_erasure(beginning: &StoredEvent) -> Option<Erasure> {
     serde_json::from_slice::<Metadata>(&beginning.metadata).ok()?.erasure
 }
 
+/// The state version of the state in a summary, if it names one.
+pub(crate) fn state_version(summary: &StoredEvent) -> Option<u32> {
+    serde_json::from_slice::<Metadata>(&summary.metadata).ok()?.state_version
+}
+
 /// Like [`replay`], but logs the error. `None` if this program does not know the kind or cannot read an event.
 pub(crate) fn fold_stored(registry: &Registry, key: &EntityKey, start: State, events: &[StoredEvent]) -> Option<State> {
     let replayed = replay(&**registry.get(key.kind())?, start, events);

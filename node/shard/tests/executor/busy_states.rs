@@ -93,7 +93,7 @@ async fn states_of_a_busy_entity_need_no_long_replay() {
 
         let span = Span { kind: kind.clone(), prefix: String::new() };
         let wanted = ListFilter { span, after: String::new(), limit: 1 };
-        let listing = listing::list_with_states(vec![(stage.reader.clone(), part)], wanted, until);
+        let listing = listing::list_with_states(vec![(stage.reader.clone(), part)], wanted, None, until);
         let (listed, states) = between_writes(&stage, listing).await.unwrap();
         assert_eq!(states, [state_at(listed.entries[0].version)]);
     }

@@ -326,7 +326,7 @@ async fn listed_states(stage: &Stage, after: &str) -> (Vec<String>, Vec<Option<S
     let span = Span { kind: "document".to_owned(), prefix: String::new() };
     let (wanted, until) = (ListFilter { span, after: after.to_owned(), limit: 10 }, stage.seams.clock.now() + TIME);
     let (part, states) =
-        listing::list_with_states(vec![(stage.reader.clone(), PartId(0))], wanted, until).await.unwrap();
+        listing::list_with_states(vec![(stage.reader.clone(), PartId(0))], wanted, None, until).await.unwrap();
     (part.entries.into_iter().map(|entry| entry.id).collect(), states, part.more_after)
 }
 

@@ -99,13 +99,13 @@ async fn only_undelivered_calls_end_as_unsent() {
 #[tokio::test(start_paused = true)]
 async fn a_404_is_shown_until_a_call_has_succeeded() {
     let shop = Shop::start(1, |_| {}).await;
-    for (id, path) in [("a", "/status/404"), ("b", ""), ("c", "/status/405")] {
+    let cause = json!("status 404, and no call from this node has succeeded yet; check endpoints.pay.url");
+    for (id, path, shown) in [("a", "/status/404", cause), ("b", "", json!(null)), ("c", "/status/405", json!(null))] {
         shop.call(id, json!({ "path": path })).await;
         shop.pass(1).await;
+        assert_eq!(shop.endpoint("pay").await["lastFailure"]["cause"], shown, "{id}");
     }
     assert_eq!([shop.results("a").await, shop.results("c").await], [["404"], ["405"]]);
-    let cause = "status 404, and no call has succeeded yet; check endpoints.pay.url";
-    assert_eq!(shop.endpoint("pay").await["lastFailure"]["cause"], cause);
 }
 
 #[tokio::test(start_paused = true)]

@@ -41,6 +41,8 @@ async fn the_suggested_index_serves_the_refused_request_at_once() {
         };
         assert_refused(&answer, 400, "no-index", &format!("[[indexes]]\nkind = \"cart\"\non = {on:?}\n{toml}Or"));
         assert_refused(&answer, 400, "no-index", &format!("Index::on(&{on:?}){rust}"));
+        let script = if with.is_empty() { String::new() } else { format!(", with: {with:?}") };
+        assert_refused(&answer, 400, "no-index", &format!("`indexes`, as {{ on: {on:?}{script} }}"));
         world.lock().indexes.fill(vec![index(on, with)]);
         assert_eq!(get(&api, &path).await.status, 200, "{path}");
     }

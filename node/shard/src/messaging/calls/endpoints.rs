@@ -81,6 +81,8 @@ struct State {
     logged: Option<BootInstant>,
     /// True once a response had a status below 300, which proves the endpoint's URL and credential.
     has_succeeded: bool,
+    /// True if `last_failure` only doubts these, so that a success refutes it.
+    doubts_settings: bool,
 }
 
 /// The right to run one attempt.
@@ -213,7 +215,7 @@ impl Endpoint {
         self.seconds.record_duration(took);
         let Some(cause) = failure else { return self.answered.increment() };
         self.failed.increment();
-        if self.note_failure(cause) {
+        if self.note_failure(cause, false) {
             tracing::warn!(
                 endpoint = self.name,
                 cause,
@@ -227,6 +229,9 @@ impl Endpoint {
         let has_succeeded = {
             let mut state = self.state.lock();
             state.has_succeeded |= status < 300;
+            if state.has_succeeded && std::mem::take(&mut state.doubts_settings) {
+                state.last_failure = None;
+            }
             state.has_succeeded
         };
         let setting = match status {
@@ -234,16 +239,20 @@ impl Endpoint {
             404 | 405 if !has_succeeded => "url",
             _ => return,
         };
-        let cause = format!("status {status}, and no call has succeeded yet; check endpoints.{}.{setting}", self.name);
-        if self.note_failure(&cause) {
+        let cause = format!(
+            "status {status}, and no call from this node has succeeded yet; check endpoints.{}.{setting}",
+            self.name
+        );
+        if self.note_failure(&cause, true) {
             tracing::warn!(endpoint = self.name, cause, "an endpoint may be configured wrongly");
         }
     }
 
     /// Returns true if it is time for a log line.
-    fn note_failure(&self, cause: &str) -> bool {
+    fn note_failure(&self, cause: &str, doubts_settings: bool) -> bool {
         let (mut state, now) = (self.state.lock(), self.seams.clock.now());
         state.last_failure = Some((self.seams.clock.wall_micros(), cause.to_owned()));
+        state.doubts_settings = doubts_settings;
         let is_due = state.logged.is_none_or(|logged| now.since(logged) >= LOG_INTERVAL);
         if is_due {
             state.logged = Some(now);

@@ -25,6 +25,7 @@ use berth_shared::seam::{BootInstant, Clock};
 
 use crate::derived::{Progress, View};
 use crate::messaging::agenda::MigrationMark;
+use crate::reads::end_user::EndUser;
 use crate::reads::reader::{Reader, Warrant};
 use scan::Scan;
 
@@ -82,7 +83,12 @@ pub enum Error {
 impl Query {
     /// Returns the first matching entities of the shards for which this node may answer.
     pub fn page(self, paging: Paging) -> BoxFuture<'static, Result<Page, Error>> {
-        Box::pin(page::read(self, paging))
+        self.page_for(None, paging)
+    }
+
+    /// Like [`Self::page`]. A `user`, whose query has passed the kind's rules, gets only the shown fields of states.
+    pub fn page_for(self, user: Option<EndUser>, paging: Paging) -> BoxFuture<'static, Result<Page, Error>> {
+        Box::pin(page::read(self, paging, user))
     }
 
     /// Returns the totals of the shards for which this node may answer, from at most `rows_max` rows.

@@ -15,6 +15,7 @@ use berth_shared::protocol::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Pagi
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
 use crate::derived::{View, Viewer};
+use crate::reads::end_user::EndUser;
 use crate::reads::states::{self, PageEntity, SharedView};
 
 /// Limit on the rows read for one page. Rows that do not match count too.
@@ -24,7 +25,7 @@ const FOREIGN_ROWS_PER_ROW: usize = 16;
 /// Each shard may read this many rows, so that a page makes progress however many shards there are.
 const SHARD_ROWS_MIN: usize = 16;
 
-pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
+pub(super) async fn read(query: Query, paging: Paging, user: Option<EndUser>) -> Result<Page, Error> {
     let mut covered = Covered::default();
     let sources = query.admit(&mut covered).await;
     let Some(first) = sources.first() else { return Ok(Page { coverage: covered.coverage, ..Page::default() }) };
@@ -60,7 +61,7 @@ pub(super) async fn read(query: Query, paging: Paging) -> Result<Page, Error> {
             })
         });
         let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
-        let states = states::read(&wanted, PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
+        let states = states::read(&wanted, user.as_ref(), PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
         entities.truncate(states.len());
         entities.iter_mut().zip(states).for_each(|(entity, (_, state))| entity.state = state);
     }

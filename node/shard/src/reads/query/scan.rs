@@ -31,6 +31,7 @@ pub struct Plan {
     prefix: String,
     /// The conditions that an id alone decides.
     tenant_conditions: Vec<Condition>,
+    counts_unreadable: bool,
 }
 
 /// A selection, prepared for one stored index.
@@ -80,7 +81,13 @@ impl Plan {
             migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),
             tenant_conditions,
+            counts_unreadable: true,
         })
+    }
+
+    /// Leaves out the count of unreadable entities, which takes a second scan of each shard.
+    pub fn skip_unreadable(&mut self) {
+        self.counts_unreadable = false;
     }
 
     /// The state version of a deployed kind; 0 for any other.
@@ -104,6 +111,9 @@ impl Plan {
 
     /// Counts the unreadable entities that the selection might include. A tenant learns nothing of the others'. Blocks.
     pub(super) fn count_unreadable(&self, view: &View, scan: &Scan) -> Result<u64, store::Error> {
+        if !self.counts_unreadable {
+            return Ok(0);
+        }
         let fixed = self.tenant_conditions.iter().find(|c| c.operator == Operator::Eq && !c.value.is_cut());
         let start = match fixed.map(|condition| condition.value.scalar()) {
             Some(Scalar::Text(tenant)) if tenant.len() >= self.prefix.len() => format!("{tenant}/"),

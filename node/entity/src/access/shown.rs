@@ -1,0 +1,72 @@
+//! The parts of states and events that users see. Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use berth_types::access::HIDDEN;
+use berth_types::event::{EventBody, SUMMARY, is_tombstone};
+
+use super::shape::Shape;
+use super::{Error, event_shape, schema};
+use crate::script::shown_slice;
+
+/// The fields and event types that one release shows. Manifests store it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Names {
+    pub(crate) state: Vec<String>,
+    pub(crate) events: Vec<String>,
+}
+
+/// Reduces the states and events of one state version. The default shows nothing. The caller has checked that the user may read
+/// the entity.
+#[derive(Debug, Default)]
+pub struct Shown {
+    state: Shape,
+    events: BTreeMap<Bytes, Shape>,
+}
+
+impl Names {
+    /// The names that both show. Of a field and a part of it, that is the part.
+    pub(super) fn common(&self, other: &Self) -> Self {
+        let within = |paths: &[String], others: &[String]| -> Vec<String> {
+            paths.iter().filter(|path| others.iter().any(|field| is_within(path, field))).cloned().collect()
+        };
+        Self {
+            state: [within(&self.state, &other.state), within(&other.state, &self.state)].concat(),
+            events: self.events.iter().filter(|name| other.events.contains(name)).cloned().collect(),
+        }
+    }
+}
+
+impl Shown {
+    /// The caller has checked that each field has a shape.
+    pub(super) fn new(names: &Names, description: &Value) -> Result<Self, Error> {
+        let fields: Vec<&str> = names.state.iter().map(String::as_str).collect();
+        let events = names.events.iter().map(|name| Ok((Bytes::from(name.clone()), event_shape(name, description)?)));
+        Ok(Self {
+            state: Shape::of(&schema::select(&description["state"], &fields)).unwrap_or_default(),
+            events: events.collect::<Result<_, Error>>()?,
+        })
+    }
+
+    pub fn state(&self, state: &[u8]) -> Bytes {
+        self.state.copy(state).into()
+    }
+
+    pub fn event(&self, event: EventBody) -> EventBody {
+        match self.events.get(&event.event_type) {
+            Some(shape) => EventBody { data: shape.copy(shown_slice(&event.data)).into(), ..event },
+            None if is_tombstone(&event.event_type) => event,
+            None if event.event_type == SUMMARY => EventBody { data: self.state(&event.data), ..event },
+            None => EventBody { event_type: HIDDEN.into(), data: "{}".into() },
+        }
+    }
+}
+
+/// True if the dotted path is that field, or lies below it.
+pub(super) fn is_within(path: &str, field: &str) -> bool {
+    path.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}

@@ -1,0 +1,77 @@
+//! What a later deployment makes of earlier states: the fields that it shows, and replays.
+
+use berth_node_entity::erased::Kind;
+use berth_node_entity::script::{Cause, Code, Engine, Invocation};
+use berth_types::event::EventBody;
+
+use super::*;
+use crate::pool::Pool;
+
+/// The kind after deploying each of these further members in turn.
+fn after(host: &Arc<Host>, releases: &[&str]) -> Arc<dyn Kind> {
+    let mut last: Option<Deployment> = None;
+    for more in releases {
+        let (modules, previous) = (modules(&kind_with("() => set(1)", more)), last.as_ref().map(|last| &last.manifest));
+        let manifest = Manifest::compute(host, &modules, &Registry::new(), previous, &[]).unwrap();
+        last = Some(Deployment::decode(&Deployment { number: 1, time_micros: 1, modules, manifest }.encode()).unwrap());
+    }
+    Registry::new().with_deployment(&last.unwrap(), Some(host)).unwrap().get("a").unwrap().clone()
+}
+
+#[test]
+fn each_state_version_shows_what_it_did() {
+    let release = |version: u32, shown: &str| {
+        format!("stateVersion: {version}, migrate: (old) => old, access: [allow.read('anyone')], shownState: [{shown}]")
+    };
+    let releases = [
+        // Without a rule for reading, nothing is shown.
+        "shownState: ['n']".to_owned(),
+        release(1, "'n'"),
+        release(1, "'n.a'"),
+        release(2, "'n.a'"),
+        release(3, "'n'"),
+        release(4, "'n.a', 'n.b'"),
+        release(4, "'n.b', 'n.a'"),
+    ];
+    let kind = after(&crate::host(PATIENT), &releases.each_ref().map(String::as_str));
+    let shown = |version| kind.access().unwrap().shown_at(version).state(br#"{"n":{"a":1,"b":2,"c":3}}"#);
+    let (part, both) = (r#"{"n":{"a":1}}"#, r#"{"n":{"a":1,"b":2}}"#);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(Some).map(shown), ["{}", part, part, both, both, "{}"]);
+    assert_eq!(shown(None), "{}");
+}
+
+/// Stands for a state so large that one call has the time for only one event, or for none that has a 13.
+#[derive(Debug)]
+struct Slow(Pool);
+
+impl Engine for Slow {
+    fn options(&self) -> Options {
+        self.0.options()
+    }
+
+    fn describe(&self, code: &Code) -> Result<String, Failure> {
+        self.0.describe(code)
+    }
+
+    fn invoke(&self, code: &Code, invocation: Invocation<'_>) -> Result<String, Failure> {
+        if invocation.input.matches("set").count() > 1 || invocation.input.contains("13") {
+            return Err(Failure::new(Cause::Time, "it ran too long"));
+        }
+        self.0.invoke(code, invocation)
+    }
+}
+
+#[test]
+fn a_replay_gives_each_event_its_own_time() {
+    let more = "stateVersion: 1, migrate: 'replay', state: t.object({ n: t.integer() })";
+    let kind = after(&Host::new(Arc::new(Slow(Pool::new(PATIENT)))), &[more]);
+    let (script, initial) = (kind.script().unwrap(), kind.initial());
+    let event = |n: Value| EventBody { event_type: "set".into(), data: json!({ "n": n }).to_string().into() };
+    // Only the last state must fit the schema.
+    let large = script.replay(&initial, &[event(json!(1)), event(json!("a".repeat(20_480)))]).unwrap();
+    assert!(script.migrated(&initial, large.clone()).unwrap_err().to_string().contains("does not fit"));
+    let last = script.replay(&large, &[event(json!(2)), event(json!(3))]).unwrap();
+    assert_eq!(kind.state_json(&script.migrated(&initial, last).unwrap().state).unwrap(), r#"{"n":3}"#);
+    let late = script.replay(&large, &[event(json!(13))]).unwrap_err().to_string();
+    assert!(late.contains("a.ts:6:") && late.contains("20 KiB, so keep less in one entity, or raise"), "{late}");
+}
