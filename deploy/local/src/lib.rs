@@ -134,7 +134,11 @@ fn run(
                 let _log = runtime.block_on(log_of_subcommand("test", LOG_FILTER.to_owned(), &Seams::system()))?;
                 typescript::testing::run(arguments, &kinds()?)
             }
-            Command::Deploy(arguments) => typescript::deploy::run(arguments, kinds, &runtime),
+            Command::Deploy(command) => {
+                let rehearse =
+                    |options: &_, modules| rehearse::run_with(options, arguments, kinds, Vec::new(), Some(modules));
+                typescript::deploy::run(command, rehearse, &runtime)
+            }
             Command::Entities(command) => runtime.block_on(entities::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => command_line::print_completions(*shell).map(|()| ExitCode::SUCCESS),
             Command::Status(arguments) => runtime.block_on(status::run(arguments)),

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use berth_node::config::IndexConfig;
 use berth_node::entity::Registry;
+use berth_node::entity::script::Modules;
 use berth_node::rehearse::{self, Verdict};
 use clap::Args;
 
@@ -34,9 +35,20 @@ pub(crate) fn run(
             return Verdict::Failed;
         }
     };
-    let cluster = crate::Arguments { config: common.config.clone(), ..cluster.clone() };
     // The default indexes are those of the example kinds, whose names a script may use.
     let indexes = if modules.is_some() { Vec::new() } else { indexes };
+    run_with(common, cluster, kinds, indexes, modules)
+}
+
+/// With `modules`, it rehearses their deployment.
+pub(crate) fn run_with(
+    common: &rehearse::Arguments,
+    cluster: &crate::Arguments,
+    kinds: impl FnOnce() -> anyhow::Result<Registry>,
+    indexes: Vec<IndexConfig>,
+    modules: Option<Modules>,
+) -> Verdict {
+    let cluster = crate::Arguments { config: common.config.clone(), ..cluster.clone() };
     let with_settings = |kinds| Ok((kinds, Settings::load(&cluster, indexes)?.node));
     berth_node::run_rehearsal(common, kinds().and_then(with_settings), modules)
 }

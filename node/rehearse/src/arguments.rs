@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use berth_node_entity::{EntityKey, Timestamp};
+use berth_shared::ids::ClusterId;
 use clap::Args;
 
 /// Runs this program's kinds over a copy of a cluster's data, and names every entity that they would break or change. It changes
-/// nothing, and needs space for the copy in TMPDIR. Exits with 1 if it finds an error or unaccepted new access for end users, and
+/// nothing, and needs space for the copy in TMPDIR. Exits with 1 if it finds an error or an unaccepted change to review, and
 /// with 2 if it could not check all data.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Arguments {
@@ -35,10 +36,10 @@ pub struct Arguments {
     #[arg(long, value_name = "KIND/ID", value_parser = entity, conflicts_with = "kind")]
     pub entity: Option<EntityKey>,
     /// A stored kind that this release drops on purpose. May be repeated.
-    #[arg(long, value_name = "KIND")]
+    #[arg(long, alias = "remove", value_name = "KIND")]
     pub removed: Vec<String>,
-    /// New access for end users that is intended, by the name in the report or a beginning of it, such as order/state/card or
-    /// order. May be repeated.
+    /// A change to review that is intended, by the name in the report or a beginning of it, such as order/state/card or order.
+    /// May be repeated.
     #[arg(long, value_name = "NAME")]
     pub accept: Vec<String>,
     /// Write every finding to this file, as a line of JSON.
@@ -50,6 +51,17 @@ pub struct Arguments {
     /// Answer a later release's `rehearse --against` on standard input and output.
     #[arg(long, hide = true)]
     pub fold: bool,
+    /// Set if the archive must be that of a certain cluster.
+    #[arg(skip)]
+    pub target: Option<Target>,
+}
+
+/// The cluster that a rehearsed deployment is meant for.
+#[derive(Clone, Copy, Debug)]
+pub struct Target {
+    pub cluster: ClusterId,
+    /// The number of the deployment that it runs; 0 for none.
+    pub deployment: u64,
 }
 
 /// An archive, as it was at some time.

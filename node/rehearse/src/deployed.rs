@@ -27,16 +27,20 @@ pub(crate) struct Combined {
     pub(crate) kinds: Arc<Kinds>,
     /// Set if a deployment is rehearsed: the kinds that it replaces.
     pub(crate) replaced: Option<Arc<Registry>>,
+    /// The number of the deployment in the data; 0 for none.
+    pub(crate) stored: u64,
 }
 
-/// The row of the highest deployment, which all shards would adopt. Blocks.
-pub(crate) fn newest(shards: &[CopiedShard]) -> Result<Option<Bytes>, Error> {
+/// The row of the highest deployment, which all shards would adopt. Fails if its number is below `running`, because the new
+/// scripts would be compared with outdated ones. Blocks.
+pub(crate) fn newest(shards: &[CopiedShard], running: u64) -> Result<Option<Bytes>, Error> {
     let mut newest = None;
     for CopiedShard { id, store } in shards {
         let row = store.rows_at(*id, Table::Agenda, &[Bytes::from_static(DEPLOYMENT_KEY)])?.pop().flatten();
         newest = newest.into_iter().chain(row).max_by_key(|row: &Bytes| agenda::deployment_id(row));
     }
-    Ok(newest)
+    let number = newest.as_ref().map_or(0, |row| agenda::deployment_id(row).number);
+    if number < running { Err(Error::ArchiveBehind { running }) } else { Ok(newest) }
 }
 
 /// Fails if the cluster would refuse the release's scripts. Blocks.
@@ -53,12 +57,16 @@ pub(crate) fn combine(release: &Release, stored: Option<Bytes>, removed: &[Strin
         return Err(Failure::invalid(running.notices.join("; ")));
     }
     let Some(Scripts { modules, host, .. }) = &release.scripts else {
-        return Ok(Combined { kinds: running, replaced: None });
+        return Ok(Combined { stored: running.id.number, kinds: running, replaced: None });
     };
     let rust = release.kinds.without(|kind| release.kinds.is_example(kind));
     let previous = running.deployment.as_ref().map(|deployment| &deployment.manifest);
     let manifest = Manifest::compute(host, modules, &rust, previous, removed)?;
     let (number, time_micros) = (running.id.number + 1, running.id.time_micros + 1);
     let row = Deployment { number, time_micros, modules: modules.clone(), manifest }.encode();
-    Ok(Combined { kinds: with(Some(host), Some(row)), replaced: Some(running.registry.clone()) })
+    Ok(Combined {
+        kinds: with(Some(host), Some(row)),
+        replaced: Some(running.registry.clone()),
+        stored: running.id.number,
+    })
 }

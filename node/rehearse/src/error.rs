@@ -4,7 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use berth_node_archive as archive;
+use berth_node_entity::Timestamp;
 use berth_node_storage::{journal, store};
+use berth_shared::ids::ClusterId;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -12,6 +14,20 @@ pub enum Error {
     NoData,
     #[error("there is no archive at {0}")]
     NoArchive(String),
+    #[error(
+        "{url} is the archive of the cluster {found}, but the deployment is for the cluster {wanted}; name that one's archive"
+    )]
+    OtherCluster { url: String, found: String, wanted: ClusterId },
+    #[error(
+        "the cluster runs deployment {running}, which the archive does not have yet. Try again after archive.interval; if this \
+         remains, the cluster no longer writes to this archive"
+    )]
+    ArchiveBehind { running: u64 },
+    #[error(
+        "{url} ends at {reached}, so it lacks the cluster's later writes. Name the archive that the cluster writes to; if it is \
+         this one, check `berth status` and this machine's clock"
+    )]
+    Outdated { url: String, reached: Timestamp },
     #[error("{} has no data of a node; name a node's data directory, or the --data folder of a one-process cluster", .0.display())]
     NoNode(PathBuf),
     #[error("{} is in use; stop its node, or rehearse on the archive with --from", .0.display())]

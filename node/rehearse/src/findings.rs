@@ -26,7 +26,7 @@ const VALUES_BYTES_MAX: usize = 2048;
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Level {
     Error,
-    /// New access for end users that `--accept` does not name.
+    /// A change that may be intended, such as new access for end users, and that `--accept` does not name.
     Review,
     Note,
 }
@@ -41,6 +41,7 @@ pub(crate) enum Check {
     Snapshot,
     State,
     Index,
+    Unique,
     Timer,
     Message,
     Declaration,

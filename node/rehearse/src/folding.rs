@@ -1,5 +1,7 @@
 //! Folds a history as nodes do, and words its faults so that they quote no stored value. Pure.
 
+use std::mem::discriminant;
+
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Cause, Failure};
 use berth_node_shard::state::summary;
@@ -48,6 +50,17 @@ impl From<erased::Error> for Fault {
 }
 
 impl Fault {
+    /// True if both have the same cause. The place in a script does not count, because any edit moves it.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        match (&self.error, &other.error) {
+            (erased::Error::Script { failure: one, .. }, erased::Error::Script { failure: other, .. }) => {
+                let is_limit = matches!(one.cause, Cause::Time | Cause::Memory);
+                one.cause == other.cause && (is_limit || one.message == other.message)
+            }
+            (one, other) => discriminant(one) == discriminant(other),
+        }
+    }
+
     /// `description` is that of the kind.
     pub(crate) fn finding(&self, description: &Value) -> Finding {
         let event_type = self.event.as_ref().map(|(name, _)| String::from_utf8_lossy(name)).unwrap_or_default();
@@ -84,8 +97,10 @@ impl Fault {
 fn script_fault(Failure { cause, place, .. }: &Failure) -> String {
     let fault = match cause {
         Cause::Thrown => "the script throws an exception",
-        Cause::Invalid => "a state or timer does not fit its schema",
-        Cause::Time => "the script runs longer than scripts.time_max",
+        Cause::Invalid => {
+            "the script breaks a rule, as with a state that does not fit its schema; --show-values names it"
+        }
+        Cause::Time => "the script runs longer than scripts.time_max, which --config can set as in the cluster",
         Cause::Memory => "the script runs out of memory",
         Cause::Busy | Cause::Disabled => "the script cannot be run",
     };
@@ -97,5 +112,23 @@ pub(crate) fn misfit(message: &str) -> String {
     match message.strip_prefix("missing field `").and_then(|rest| rest.split_once('`')) {
         Some((field, _)) => format!("lacks the field {field:?}"),
         None => "does not fit its type".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node_entity::script::Place;
+
+    use super::*;
+
+    #[test]
+    fn scripts_fail_alike_only_with_one_message() {
+        let thrown = |message: &str, line| {
+            let place = Place { file: "cart.ts".to_owned(), line, column: 1 };
+            let failure = Box::new(Failure::new(Cause::Thrown, message).at(Some(place)));
+            Fault::from(erased::Error::Script { kind: "cart", failure })
+        };
+        assert!(thrown("no split", 1).is_like(&thrown("no split", 9)));
+        assert!(!thrown("no split", 1).is_like(&thrown("no toUpperCase", 1)));
     }
 }

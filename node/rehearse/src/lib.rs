@@ -35,7 +35,7 @@ mod progress;
 mod rehearsal;
 mod schema;
 
-pub use arguments::{Archive, Arguments};
+pub use arguments::{Archive, Arguments, Target};
 pub use command::{Release, interrupted, run};
 pub use deployed::Scripts;
 pub use error::Error;

@@ -19,6 +19,8 @@ pub(crate) struct Outline {
     /// The users who may `read`, `delete` and `run/COMMAND`, as [`berth_node_entity::access::Audience::names`] names them.
     pub(crate) rules: BTreeMap<String, BTreeSet<String>>,
     pub(crate) indexes: Vec<Definition>,
+    /// The unique fields; `None` if the program does not tell them.
+    pub(crate) unique: Option<Vec<String>>,
     /// Retention by age; `None` if there is none.
     pub(crate) keeps_seconds: Option<u64>,
     /// Retention by number.
@@ -36,6 +38,7 @@ impl Outline {
             Self { state_version: kind.state_version(), description: parse(kind.description()), ..Self::default() };
         let indexes = kinds.indexes(kind.name()).into_iter().flat_map(|indexes| indexes.iter());
         outline.indexes = indexes.map(|index| index.definition.clone()).collect();
+        outline.unique = Some(kind.unique().iter().map(|unique| unique.path().to_owned()).collect());
         match kind.retention() {
             Retention::Forever => {}
             Retention::For(time) => outline.keeps_seconds = Some(time.as_secs()),

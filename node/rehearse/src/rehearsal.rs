@@ -86,11 +86,16 @@ impl Workspace {
             Started::Lacking(why) => lack = Some(why).filter(|_| release.scripts.is_none()),
         }
         let copy = match arguments.data.is_empty() {
-            true => Copy::of_archive(&archive, self.folder.path(), seams).await?,
+            true => {
+                Copy::of_archive(&archive, arguments.target.map(|target| target.cluster), self.folder.path(), seams)
+                    .await?
+            }
             false => Copy::of_folders(&arguments.data, self.folder.path(), seams).await?,
         };
         let (own, shards, removed) = (release.clone(), copy.shards.clone(), arguments.removed.clone());
-        let combine = move || deployed::newest(&shards).map(|stored| deployed::combine(&own, stored, &removed));
+        let running = arguments.target.map_or(0, |target| target.deployment);
+        let combine =
+            move || deployed::newest(&shards, running).map(|stored| deployed::combine(&own, stored, &removed));
         let combined = match seams.spawner.blocking(combine).await? {
             Ok(combined) => combined,
             Err(failure) => {
@@ -110,19 +115,27 @@ impl Workspace {
         checked?;
         checks.check_selection()?;
         checks.findings.flush()?;
-        Ok(self.sum_up(&checks, &copy.gaps, lack))
+        Ok(self.sum_up(&checks, &copy, lack))
     }
 
-    fn sum_up(&self, checks: &Checks, gaps: &[String], lack: Option<&str>) -> Outcome {
+    fn sum_up(&self, checks: &Checks, Copy { gaps, reached, .. }: &Copy, lack: Option<&str>) -> Outcome {
         let mut text = checks.findings.text(|kind| checks.heading(kind));
         checks.combined.kinds.notices.iter().for_each(|notice| _ = writeln!(text, "Note: {notice}."));
+        let deployment = checks.combined.stored;
+        if deployment > 0 && !checks.is_deploying() {
+            text.push_str("Note: no script has run; `berth rehearse --kinds FOLDER` rehearses kinds in TypeScript.\n");
+        }
         if let Some(why) = lack {
             let _ = writeln!(text, "Skipped, because {why}:");
             SKIPPED.iter().for_each(|check| _ = writeln!(text, "  {check}"));
         }
+        if let Some(reached) = reached {
+            let deployment = if deployment > 0 { format!(", with deployment {deployment}") } else { String::new() };
+            let _ = writeln!(text, "The archive was read up to {reached}{deployment}.");
+        }
         gaps.iter().for_each(|gap| _ = writeln!(text, "Not checked: {gap}."));
         let [errors, reviews, notes] = [Level::Error, Level::Review, Level::Note].map(|of| checks.findings.groups(of));
-        let (verdict, word) = match (errors + reviews, gaps) {
+        let (verdict, word) = match (errors + reviews, &gaps[..]) {
             (0, []) => (Verdict::Passed, "Passed"),
             (0, _) => (Verdict::Incomplete, "Incomplete"),
             _ => (Verdict::Failed, "Failed"),

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use berth_node::config::Config;
-use berth_node::entity::Registry;
+use anyhow::{Context, anyhow, bail, ensure};
 use berth_node::entity::script::Modules;
 use berth_node::rehearse::{self, Verdict};
 use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
+use berth_shared::views::cluster_view::ClusterView;
 use berth_shared::views::deployment_view::{DeploymentView, KindView, MigrationView, Mistake, Upload};
 use clap::Args;
 use tokio::runtime::Runtime;
@@ -52,13 +51,16 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Debug, Args)]
 struct Rehearsal {
-    /// First rehearse the deployment on this archive of the cluster, and deploy only if that passes. The exit codes of a failure
-    /// are those of `rehearse`, which has further options.
+    /// First rehearse the deployment on this archive, which must be the cluster's own, and deploy only if that passes. The exit
+    /// codes of a failure are those of `rehearse`, which has further options.
     #[arg(long, value_name = "ARCHIVE")]
     rehearse: Option<String>,
-    /// New access for end users that is intended, by the name in the rehearsal's report. May be repeated.
+    /// A change to review that is intended, by the name in the rehearsal's report. May be repeated.
     #[arg(long, value_name = "NAME", requires = "rehearse")]
     accept: Vec<String>,
+    /// The settings of a one-process cluster, for the indexes and the limits of scripts that the rehearsal uses.
+    #[arg(long, value_name = "FILE", requires = "rehearse")]
+    config: Option<PathBuf>,
     /// File with the secret that the archive is encrypted with.
     #[arg(long, value_name = "FILE", requires = "rehearse")]
     key_file: Option<PathBuf>,
@@ -74,10 +76,10 @@ struct Rehearsal {
 #[derive(Default)]
 struct Migrations(BTreeMap<String, BTreeMap<ShardId, MigrationView>>);
 
-/// Only a rehearsal needs the program's `kinds`.
+/// `run_rehearsal` rehearses the deployment of these modules.
 pub(crate) fn run(
     arguments: &Arguments,
-    kinds: impl FnOnce() -> anyhow::Result<Registry>,
+    run_rehearsal: impl FnOnce(&rehearse::Arguments, Modules) -> Verdict,
     runtime: &Runtime,
 ) -> anyhow::Result<ExitCode> {
     let Arguments { folder, remove, rehearsal, .. } = arguments;
@@ -91,9 +93,9 @@ pub(crate) fn run(
         Err(mistake) => return refuse(&sources, &mistake),
     };
     ensure!(!modules.is_empty() || !remove.is_empty(), "{} has no .ts or .js files besides tests", folder.display());
-    if let Some(options) = rehearsal.options(remove) {
-        let program = kinds().map(|kinds| (kinds, Config::default()));
-        let verdict = berth_node::run_rehearsal(&options, program, Some(modules.clone()));
+    if let Some(mut options) = rehearsal.options(remove) {
+        options.target = Some(runtime.block_on(target(arguments))?);
+        let verdict = run_rehearsal(&options, modules.clone());
         if verdict != Verdict::Passed {
             eprintln!("Nothing was deployed.");
             return Ok(verdict.into());
@@ -116,9 +118,40 @@ fn refuse(folder: &Path, sources: &Sources, mistake: &Mistake) -> ExitCode {
 impl Rehearsal {
     /// The options of `rehearse`; `None` if none is wanted.
     fn options(&self, removed: &[String]) -> Option<rehearse::Arguments> {
-        let Self { rehearse, accept, key_file, old_key_file, read_unencrypted } = self.clone();
+        let Self { rehearse, accept, config, key_file, old_key_file, read_unencrypted } = self.clone();
         let archive = rehearse::Archive { from: Some(rehearse?), at: None, key_file, old_key_file, read_unencrypted };
-        Some(rehearse::Arguments { archive, accept, removed: removed.to_vec(), ..rehearse::Arguments::default() })
+        Some(rehearse::Arguments {
+            archive,
+            accept,
+            config,
+            removed: removed.to_vec(),
+            ..rehearse::Arguments::default()
+        })
+    }
+}
+
+/// Asks for the cluster's id and its deployment, which the archive must have.
+async fn target(Arguments { address, access, .. }: &Arguments) -> anyhow::Result<rehearse::Target> {
+    let look = async |asking: &mut Asking<'_>| {
+        Ok((asking.get::<DeploymentView>(PATH).await?, asking.get::<ClusterView>("/v1/cluster").await?))
+    };
+    let looked = ask(&Seams::system(), address, access, HINT, look).await;
+    let (view, cluster) = looked.map_err(|error| explain(error, access))?;
+    let cluster =
+        cluster.cluster.with_context(|| format!("no node answers the gateway at {address}; see `berth status`"))?;
+    Ok(rehearse::Target { cluster, deployment: view.deployment.map_or(0, |deployment| deployment.number) })
+}
+
+/// Adds the likely remedy to an error of the admin port.
+fn explain(error: Error, access: &Access) -> anyhow::Error {
+    match error {
+        Error::Refused { address, path, status } => anyhow!(
+            "{address} answers {path} with {status}: is it the admin port of a gateway of this release? By default, that is 8090"
+        ),
+        Error::Problem(detail) if !access.has_credential() => {
+            anyhow!("{detail}. If the gateway requires a credential, pass it with --token-file")
+        }
+        other => other.into(),
     }
 }
 
@@ -128,16 +161,10 @@ async fn upload(arguments: &Arguments, sources: &Sources, modules: Modules) -> a
     let put = async |asking: &mut Asking<'_>| asking.put(PATH, body).await;
     let view: DeploymentView = match ask_within(UPLOAD_MAX, &seams, address, access, HINT, put).await {
         Err(Error::Mistake(mistake)) => return Ok(refuse(folder, sources, &mistake)),
-        Err(Error::Refused { address, status, .. }) => bail!(
-            "{address} answers {PATH} with {status}: is it the admin port of a gateway of this release? By default, that is 8090"
-        ),
-        Err(Error::Problem(detail)) if !access.has_credential() => {
-            bail!("{detail}. If the gateway requires a credential, pass it with --token-file")
-        }
         Err(error @ (Error::Late { .. } | Error::Garbled { .. })) => {
             bail!("{error}. The deployment may have taken effect, and it is safe to repeat this command")
         }
-        view => view?,
+        view => view.map_err(|error| explain(error, access))?,
     };
     output::line(&deployed(&view))?;
     wait(&seams, arguments, view).await.map(|()| ExitCode::SUCCESS)
@@ -212,8 +239,8 @@ fn failures(view: &DeploymentView) -> Option<String> {
         format!(" ({kind}/{}: {mistake})", error.entity.as_deref().unwrap_or_default())
     });
     Some(format!(
-        "the code is deployed, but migrate has failed for {count} of the entities of {kind}{}. They refuse commands until you \
-         correct migrate and deploy again",
+        "the code is deployed, but the migration has failed for {count} of the entities of {kind}{}. They refuse commands \
+         until it succeeds. Correct migrate, or evolve if it is \"replay\", and deploy again",
         example.unwrap_or_default()
     ))
 }

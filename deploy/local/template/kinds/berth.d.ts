@@ -393,11 +393,11 @@ declare module "berth/test" {
     invariantAtRest(name: string, holds: (subject: Subject) => boolean): this;
     /** Sets the ids of a kind's entities that get commands. */
     ids(kind: Kind, ids: readonly string[]): this;
-    /** Runs a client's command before every sequence. */
+    /** Runs a client's command before every sequence. The invariants apply once the last of these has run. */
     given(entity: string, command: string, body?: JsonObject): this;
     /** Adds a body, such as one that must match a pattern. Generated bodies reuse its values. */
     example(command: string, body: JsonObject): this;
-    /** Lets the test pass although this command is never accepted. */
+    /** Lets the test pass although this command is never accepted, or is rejected with "invalid-message". */
     exempt(command: string): this;
     /** Keeps clients from sending this command. Messages still run it. */
     without(command: string): this;

@@ -38,9 +38,9 @@ async fn saves_are_served_and_mistakes_are_shown() {
     printed(&["init", text(folder.path())]).await;
     assert!(printed(&["test", text(&kinds)]).await.ends_with("2 passed, 0 failed"));
     fs::write(&config, "node.scripts.time_max = '5s'").unwrap();
-    let options =
-        ["--ephemeral", "--nodes", "1", "--page-port", "0", "--config", text(&config), "--kinds", text(&kinds)];
-    let local = Local::start(&options).await;
+    let (archive, data) = (folder.path().join("archive"), folder.path().join("data"));
+    let options = ["--ephemeral", "--nodes", "1", "--page-port", "0", "--archive", text(&archive)];
+    let local = Local::start(&[&options[..], &["--config", text(&config), "--kinds", text(&kinds)]].concat()).await;
     let output = local.process.output();
     let page = output.lines().find_map(|line| line.strip_prefix("  page      ")).expect(&output);
     assert!(Connection::open(&local.seams, page).await.get("/berth.js").await.text().contains(&local.greeting.url));
@@ -71,6 +71,24 @@ async fn saves_are_served_and_mistakes_are_shown() {
 
     deploys_migrates_and_removes(&local, &source).await;
     local.stop("INT").await;
+    verifies_and_restores(text(&archive), text(&data)).await;
+}
+
+/// The archive has the kind `chair`, and an entity of the removed kind `seat`.
+async fn verifies_and_restores(archive: &str, data: &str) {
+    let (verify, restore) =
+        (["verify", "--from", archive], ["restore", "--from", archive, "--data", data, "--nodes", "1"]);
+    let (verified, restored) = tokio::join!(printed(&verify), printed(&restore));
+    assert!(verified.contains("seat  1         all replayed") && !verified.contains("run verify with"), "{verified}");
+    assert!(restored.ends_with("--nodes 1 --scripts"), "{restored}");
+    let local = Local::start(&["--data", data, "--nodes", "1", "--scripts"]).await;
+    let output = local.process.output();
+    assert!(output.contains("  kinds     chair\n") && !output.contains("counter"), "{output}");
+    assert_eq!(
+        local.gateway().await.post("/v1/entities/chair/a/hold", &[JSON], r#"{"guest":"ann"}"#).await.status,
+        200
+    );
+    local.kill();
 }
 
 /// The cluster has the kind of `source`, with the entity `seat/a1`.
@@ -122,16 +140,29 @@ async fn random_failures_repeat_when_pasted() {
         r#"world().when("seat/a", "buy", { guest: "ann" });"#.to_owned(),
         r#"world().when("seat/a", "hold", { guest: "ann" }).whenTimerRings("seat/a").whenTimerRings("seat/a");"#
             .to_owned(),
+        r#"explore(seat).given("seat/a", "hold", { guest: "ann" }).invariant("free", (one) => one.status === "free").run();"#
+            .to_owned(),
+        r#"explore(seat).invariant("never checked", () => false);"#.to_owned(),
+        r#"explore([seat]).given("seat/a", "hold", { guest: "ann" }).given("seat/a", "buy", { guest: "ann" })
+            .invariant("sold", (all) => all.get(seat, "a").status === "sold").world();"#
+            .to_owned(),
         r#"explore(seat).invariant("named", (one) => one.status === "free" || !!one.guest).sequences(8).run();"#
             .to_owned(),
     ])
     .await;
-    let causes =
-        ["steps to 2.", "must return true or false", "buy: ", "rejected with not-held", "timer of seat/a is not set"];
+    let causes = [
+        "steps to 2.",
+        "must return true or false",
+        "buy: ",
+        "rejected with not-held",
+        "timer of seat/a is not set",
+        "after the given commands",
+        "end it with .run()",
+    ];
     for ((line, cause), failure) in (2..).zip(causes).zip(output.split("FAIL").skip(1)) {
         assert!(failure.contains(cause) && failure.contains(&format!("a.test.ts:{line}:")), "{cause}: {failure}");
     }
-    assert!(output.ends_with("1 passed, 5 failed\n"), "{output}");
+    assert!(output.ends_with("2 passed, 7 failed\n"), "{output}");
 
     let printed: String = output.lines().filter(|line| line.starts_with("    .")).take(3).collect();
     let output = run(&[format!("{unsold}{printed}")]).await;

@@ -12,7 +12,7 @@ impl Plan {
             findings.add_to_kind(kind, Finding::new(Level::Note, Check::Declaration, text));
         }
         for exposure in exposure::between(self.before.as_ref().unwrap_or(&nothing), &self.outline) {
-            let mut finding = access_finding(&exposure.text, &format!("{kind}/{}", exposure.name), arguments);
+            let mut finding = to_review(Check::Access, &exposure.text, &format!("{kind}/{}", exposure.name), arguments);
             finding.pointer = exposure.pointer();
             findings.add_to_kind(kind, finding.clone());
             self.exposures.push((exposure, finding));
@@ -20,14 +20,14 @@ impl Plan {
     }
 }
 
-/// The finding for new access, which `--accept` knows by this name.
-pub(super) fn access_finding(text: &str, name: &str, arguments: &Arguments) -> Finding {
+/// The finding for a change that `--accept` knows by this name.
+pub(super) fn to_review(check: Check, text: &str, name: &str, arguments: &Arguments) -> Finding {
     if arguments.accepts(name) {
-        return Finding::new(Level::Note, Check::Access, format!("{text}, which is accepted"));
+        return Finding::new(Level::Note, check, format!("{text}, which is accepted"));
     }
     let is_plain = name.chars().all(|sign| sign.is_ascii_alphanumeric() || "/-_.:=".contains(sign));
     let name = if is_plain { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) };
-    Finding::new(Level::Review, Check::Access, format!("{text}; if that is intended, pass --accept {name}"))
+    Finding::new(Level::Review, check, format!("{text}; if that is intended, pass --accept {name}"))
 }
 
 fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
@@ -44,6 +44,17 @@ fn notes(before: &Outline, after: &Outline, is_script: bool) -> Vec<String> {
     }
     for name in only_in(before, after, "commands") {
         notes.push(format!("clients can no longer run the command {name:?}"));
+    }
+    for name in only_in(after, before, "commands") {
+        notes.push(format!("clients with the role write can newly run the command {name:?}"));
+    }
+    for index in before.indexes.iter().filter(|index| !after.indexes.contains(index)) {
+        notes.push(format!("the index {index} is dropped, so queries that need it fail"));
+    }
+    for field in
+        before.unique.iter().flatten().filter(|field| !after.unique.iter().flatten().any(|kept| kept == *field))
+    {
+        notes.push(format!("the field {field:?} is no longer unique"));
     }
     let is_rebuilt = |index: &&_| before.state_version != after.state_version || !before.indexes.contains(index);
     for index in after.indexes.iter().filter(is_rebuilt) {

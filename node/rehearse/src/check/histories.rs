@@ -124,7 +124,7 @@ impl Walk<'_> {
         for (Part { key, is_deleted, .. }, Folding { state, from_snapshot, .. }) in ended {
             let before = match answers.next() {
                 None => Before::Unknown,
-                Some(None) => Before::Failed,
+                Some(None) => Before::Failed(None),
                 Some(Some(protocol::Entity { state, due_micros })) => {
                     Before::Folded(Folded { state: Box::<str>::from(state).into_boxed_bytes().into(), due_micros })
                 }

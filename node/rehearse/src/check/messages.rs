@@ -1,7 +1,7 @@
 //! Decodes the messages that are under way or postponed, their answers, and the results of pending calls. Nodes park those that
 //! they cannot decode. Messages that are parked already stay so.
 
-use berth_node_entity::erased::CommandError;
+use berth_node_entity::erased::{CommandError, Kind};
 use berth_node_entity::uniqueness::Notice;
 use berth_node_entity::{CallResult, Outcome};
 use berth_node_shard::messaging::agenda::{self, CallKey, Envelope};
@@ -9,6 +9,7 @@ use berth_node_storage::record::{CALL_LANE, DUE_LANE, SENT_LANE};
 use berth_shared::key::EntityKey;
 use serde_json::json;
 
+use super::declarations::to_review;
 use super::{Plan, Walk};
 use crate::findings::{Check, Finding, Level};
 use crate::outline::is_system_kind;
@@ -64,26 +65,29 @@ impl Walk<'_> {
         let Some(key) = key.filter(|key| checks.arguments.includes(key) && checks.includes_kind(key.kind())) else {
             return Ok(());
         };
-        let (mut level, mut pointer) = (Level::Error, None);
-        let (cause, values) = match checks.plans.get(key.kind()) {
-            None => {
-                if checks.arguments.is_removed(key.kind()) || is_system_kind(key.kind()) {
-                    level = Level::Note;
-                }
-                ("this release lacks the kind".to_owned(), format!("the body is {body}"))
+        let (kind, plan) = (key.kind(), checks.plans.get(key.kind()));
+        let parked = |cause: &str| format!("{what} {command:?} would be parked: {cause}");
+        let is_removed = plan.map_or(checks.arguments.is_removed(kind), |plan| is_removed(&*plan.kind));
+        let (mut finding, mut values) = (
+            Finding::new(Level::Error, Check::Message, parked("this release lacks the kind")),
+            format!("the body is {body}"),
+        );
+        match plan {
+            _ if is_removed => {
+                let name = format!("{kind}/messages");
+                finding = to_review(Check::Message, &parked("the kind is removed"), &name, &checks.arguments);
             }
+            None if is_system_kind(kind) => finding.level = Level::Note,
+            None => {}
             Some(plan) => {
                 let Err(error) = plan.kind.decode(command, body.as_bytes()) else { return Ok(()) };
-                if plan.kind.script().is_some_and(|script| script.definition().is_removed) {
-                    level = Level::Note;
-                }
-                pointer = place_of(plan, command, &error);
-                (cause_of(&error, pointer.as_deref()), format!("{error}; the body is {body}"))
+                finding.pointer = place_of(plan, command, &error);
+                (finding.text, values) =
+                    (parked(&cause_of(&error, finding.pointer.as_deref())), format!("{error}; {values}"));
             }
-        };
-        let finding = Finding::new(level, Check::Message, format!("{what} {command:?} would be parked: {cause}"));
-        let is_old = !self.was_decoded(key.kind(), command, body)?;
-        checks.findings.add(&key, Finding { pointer, ..finding }.with_values(values).unless_old(is_old));
+        }
+        let is_old = !self.was_decoded(kind, command, body)?;
+        checks.findings.add(&key, finding.with_values(values).unless_old(is_old));
         Ok(())
     }
 
@@ -91,13 +95,20 @@ impl Walk<'_> {
     fn was_decoded(&mut self, kind: &str, command: &str, body: &str) -> Result<bool, Error> {
         if let Some(plan) = self.checks.plans.get(kind).filter(|plan| plan.kind.script().is_some()) {
             let running = if self.checks.is_deploying() { plan.replaced.as_ref() } else { Some(&plan.kind) };
-            return Ok(running.is_some_and(|kind| kind.decode(command, body.as_bytes()).is_ok()));
+            return Ok(
+                running.is_some_and(|kind| !is_removed(&**kind) && kind.decode(command, body.as_bytes()).is_ok())
+            );
         }
         let Some(previous) = &mut self.previous else { return Ok(true) };
         let commands = vec![Command { name: command.into(), body: protocol::raw(body.as_bytes()) }];
         previous.send(&Request { kind: kind.into(), histories: Vec::new(), commands })?;
         Ok(previous.receive(0, 1)?.decoded == [true])
     }
+}
+
+/// True for a script's kind that has no code any more. It still decodes its internal commands, but cannot run them.
+fn is_removed(kind: &dyn Kind) -> bool {
+    kind.script().is_some_and(|script| script.definition().is_removed)
 }
 
 /// The first wrong place in a body. Internal commands have no schema that could tell fields from keys.

@@ -144,7 +144,7 @@ impl Checks {
         (!is_system_kind(kind)).then(|| format!(", state version {}{compared}", outline.state_version))
     }
 
-    fn is_deploying(&self) -> bool {
+    pub(crate) fn is_deploying(&self) -> bool {
         self.combined.replaced.is_some()
     }
 

@@ -1,10 +1,13 @@
-//! Judges one folded entity: its size, its snapshot, its difference from the previous release's, and what end users see of it.
+//! Judges one folded entity: its size, its snapshot, its difference from the previous release's, its unique values, and what
+//! end users see of it.
+
+use std::collections::BTreeSet;
 
 use berth_node_entity::erased::{self, STATE_BYTES_MAX, State};
 use berth_shared::key::EntityKey;
 use serde_json::Value;
 
-use super::declarations::access_finding;
+use super::declarations::to_review;
 use super::exposure::{self, Subject};
 use super::{Checks, Plan, Walk};
 use crate::Error;
@@ -31,7 +34,8 @@ pub(super) enum FromSnapshot {
 /// The previous release's result.
 pub(super) enum Before {
     Unknown,
-    Failed,
+    /// Another program does not tell its fault.
+    Failed(Option<Fault>),
     Folded(Folded),
 }
 
@@ -51,7 +55,9 @@ impl Walk<'_> {
             Ok(now) => now,
             Err(fault) => {
                 let finding = fault.finding(&plan.outline.description);
-                checks.findings.add(key, finding.unless_old(matches!(before, Before::Failed)));
+                let is_old =
+                    matches!(&before, Before::Failed(old) if old.as_ref().is_none_or(|old| old.is_like(&fault)));
+                checks.findings.add(key, finding.unless_old(is_old));
                 return Ok(());
             }
         };
@@ -70,6 +76,9 @@ impl Walk<'_> {
         if let Some((old, outline)) = before.zip(plan.before.as_ref()).filter(|(old, _)| old.state != now.state) {
             let is_same_version = outline.state_version == plan.outline.state_version && !is_migrated;
             checks.compare_with_previous((plan, outline, is_same_version), key, [&parse(old), &parse(&now)]);
+        }
+        if let Some((old, outline)) = before.zip(plan.before.as_ref()) {
+            checks.find_unclaimed_values((plan, outline), key, [old, &now]);
         }
         checks.find_exposed_state(plan, key, &now);
         let is_renewed =
@@ -142,8 +151,28 @@ impl Checks {
             let members = difference::principals_at(old, field);
             if let Some(member) = difference::principals_at(new, field).difference(&members).next() {
                 let text = format!("further users would be in {field:?}, and get its rights");
-                let finding = access_finding(&text, &format!("{}/members/{field}", key.kind()), &self.arguments);
+                let finding =
+                    to_review(Check::Access, &text, &format!("{}/members/{field}", key.kind()), &self.arguments);
                 self.findings.add(key, finding.with_values((*member).to_owned()));
+            }
+        }
+    }
+
+    /// Only a command claims a unique value. Others could take one that a release puts there, or newly declares unique.
+    fn find_unclaimed_values(&self, (plan, before): (&Plan, &Outline), key: &EntityKey, [old, new]: [&Folded; 2]) {
+        for field in plan.outline.unique.iter().flatten() {
+            let was_unique = before.unique.as_ref().is_none_or(|fields| fields.contains(field));
+            if was_unique && old.state == new.state {
+                continue;
+            }
+            let claimed = if was_unique { difference::values_at(&parse(old), field) } else { BTreeSet::new() };
+            let values = difference::values_at(&parse(new), field);
+            if let Some(value) = values.difference(&claimed).find(|value| *value != r#""""#) {
+                let text =
+                    format!("the value of the unique field {field:?} would not be claimed, so others could take it");
+                let finding =
+                    to_review(Check::Unique, &text, &format!("{}/unique/{field}", key.kind()), &self.arguments);
+                self.findings.add(key, finding.with_values(value.clone()));
             }
         }
     }

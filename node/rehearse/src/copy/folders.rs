@@ -178,7 +178,10 @@ fn copy_files(from: &Path, to: &Path) -> Result<(), Error> {
         {
             // `fs::copy` would keep the permissions of a read-only original.
             let copy = || io::copy(&mut File::open(&path)?, &mut File::create(to.join(&*name))?);
-            copy().map_err(Error::file("copy", &path))?;
+            copy().map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull => Error::Copy(error.to_string()),
+                _ => Error::file("copy", &path)(error),
+            })?;
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ mod folders;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use berth_node_entity::Timestamp;
 use berth_node_storage::disk::DirectoryDisk;
 use berth_node_storage::store::{self, Store};
 use berth_shared::ids::ShardId;
@@ -23,6 +24,8 @@ pub(crate) struct Copy {
     pub(crate) shards: Vec<CopiedShard>,
     /// The data that is missing, for people.
     pub(crate) gaps: Vec<String>,
+    /// The time up to which an archive has all writes, in whole seconds.
+    pub(crate) reached: Option<Timestamp>,
     pub(crate) failure: Failure,
 }
 

@@ -76,6 +76,8 @@ pub(super) enum OtherEvent {
 
 pub(super) trait Commands: DeserializeOwned + JsonSchema + Send + Sync + 'static {
     const RESET: Self;
+    /// Those that the counter of `berth` lacks, so that clients gain none.
+    const INTERNAL: &'static [&'static str] = &[];
 }
 
 pub(super) trait Events: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static {
@@ -84,6 +86,7 @@ pub(super) trait Events: Serialize + DeserializeOwned + JsonSchema + Send + Sync
 }
 
 impl Commands for Command {
+    const INTERNAL: &'static [&'static str] = &["count", "promise", "kept", "called"];
     const RESET: Self = Self::Reset;
 }
 
@@ -140,6 +143,7 @@ impl Entity for Writer {
 impl<const CHANGE: u8, C: Commands, E: Events> Entity for Counter<CHANGE, C, E> {
     const KIND: &'static str = "counter";
     const STATE_VERSION: u32 = matches!(CHANGE, RAISED | RAISED_ONLY) as u32;
+    const INTERNAL: &'static [&'static str] = C::INTERNAL;
     const ACCESS: &'static [Allow] = if CHANGE == SHOWS { &[Allow::read(Who::Anyone)] } else { &[] };
     const SHOWN_STATE: &'static [&'static str] = &["value"];
     const SHOWN_EVENTS: &'static [&'static str] = if CHANGE == SHOWS { &["reset"] } else { &[] };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use berth_node::entity::kinds::{CrdtCounter, Reminder};
 use berth_node::entity::{Entity, EntityKey, Registry};
-use berth_node::rehearse::{Archive, Arguments, Outcome, Release, Verdict, rehearse};
+use berth_node::rehearse::{Archive, Arguments, Outcome, Release, Target, Verdict, rehearse};
 use berth_shared::seam::Seams;
 use berth_testkit::TestCluster;
 use serde_json::{Value, json};
@@ -128,7 +128,22 @@ async fn faults_are_named_and_nothing_is_touched() {
     only_earlier_timers_are_missed(&data).await;
     parked_messages_fail(&data).await;
     new_access_needs_acceptance(&data).await;
+    other_times_are_refused(&data).await;
     assert!(files(data.0.path()) == before);
+}
+
+async fn other_times_are_refused(data: &Data) {
+    let (release, seams) = (Release { kinds: changed::<SAME>(), ..Release::default() }, Seams::simulated(1));
+    let mut early = data.archive();
+    early.archive.at = "2001-01-01T00:00:00Z".parse().ok();
+    let error = rehearse(&early, &release, &seams).await.unwrap_err().to_string();
+    assert!(error.contains("the earliest whole time is 20"), "{error}");
+
+    let folder = fs::read_dir(data.path("archive")).unwrap().next().unwrap().unwrap().file_name();
+    let target = Some(Target { cluster: folder.to_str().unwrap().parse().unwrap(), deployment: 0 });
+    seams.spawner.sleep(Duration::from_hours(24)).await;
+    let error = rehearse(&Arguments { target, ..data.archive() }, &release, &seams).await.unwrap_err().to_string();
+    assert!(error.contains("so it lacks the cluster's later writes"), "{error}");
 }
 
 async fn unchanged_kinds_pass(data: &Data) {

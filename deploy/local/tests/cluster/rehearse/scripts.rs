@@ -1,6 +1,9 @@
 //! `rehearse --kinds` and `deploy --rehearse`, on the archive of a running cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
 
 use serde_json::json;
 use tempfile::TempDir;
@@ -12,20 +15,26 @@ const KIND: &str = r#"
 import { allow, kind, t } from "berth";
 export default kind({
   name: "cart",
-  state: t.object({ cents: t.integer(), note: t.string() }),
-  initial: { cents: 0, note: "" },
+  state: t.object({ cents: t.integer(), note: t.string(), code: t.string(), wanted: t.string() }),
+  initial: { cents: 0, note: "", code: "", wanted: "" },
+  unique: [{ field: "code", claimedFrom: "wanted", answer: "claimed" }],
+  internal: ["claimed"],
   access: [allow.read("id")],
   shownState: ["cents"],
-  commands: { add: t.object({ cents: t.integer() }), remind: t.object({}) },
-  events: { added: t.object({ cents: t.integer() }) },
+  commands: { add: t.object({ cents: t.integer() }), remind: t.object({}), claimed: t.object({ outcome: t.outcome() }) },
+  events: { added: t.object({ cents: t.integer() }), coded: t.object({}) },
   decide: {
     add: (_, data, { id, now }) => ({
       events: [{ type: "added", data }],
       messages: [{ kind: "cart", id, command: "remind", at: now + 86_400_000 }],
     }),
     remind: () => ({}),
+    claimed: () => ({ events: [{ type: "coded" }] }),
   },
-  evolve: { added: (cart, { cents }) => ({ cents: cart.cents + cents, note: `${cents}` }) },
+  evolve: {
+    added: (cart, { cents }) => ({ ...cart, cents: cart.cents + cents, note: `${cents}`, wanted: "A" }),
+    coded: (cart) => ({ ...cart, code: cart.wanted, wanted: "" }),
+  },
   /* more */
 });
 "#;
@@ -55,10 +64,25 @@ impl Project {
     }
 }
 
+/// Goes backwards, because the positions of a running cluster must not be newer than the logs that they name.
+fn copy_archive(from: &Path, to: &Path) {
+    fs::create_dir(to).unwrap();
+    let names: BTreeSet<_> = fs::read_dir(from).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    for (from, to) in names.iter().rev().map(|name| (from.join(name), to.join(name))) {
+        if from.is_dir() {
+            copy_archive(&from, &to);
+        } else if let Err(error) = fs::copy(&from, &to) {
+            // A file that was being written has got its final name.
+            assert_eq!(error.kind(), ErrorKind::NotFound);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_deployment_that_passes_is_deployed() {
     let project = Project(tempfile::tempdir().unwrap());
-    let [kinds, archive, config] = ["kinds", "archive", "berth.toml"].map(|name| project.path(name));
+    let [kinds, archive, earlier, config] =
+        ["kinds", "archive", "earlier", "berth.toml"].map(|name| project.path(name));
     fs::write(&config, format!("[node.scripts]\nenabled = true\n[node.archive]\nurl = '{archive}'\ninterval = '1s'\n"))
         .unwrap();
     let local = Local::start(&["--ephemeral", "--nodes", "1", "--config", &config]).await;
@@ -74,40 +98,77 @@ async fn only_a_deployment_that_passes_is_deployed() {
     })
     .await;
 
-    project.expect(&[], &rehearse, 0, &["cart: 1 entity, state version 0 as before", "0 notes, in 1 entity"]).await;
-    let (code, text) = project.run(&[], &rehearse[..3]).await;
-    assert!(code == 0 && text.contains("cart: 1 entity") && text.contains("counter: 1 entity"), "{text}");
-    let throws = "stateVersion: 1, migrate: (old) => { throw new Error(old.note); },";
-    let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
-    for (changes, code, parts) in [
-        (&[(MORE, DUE)][..], 1, &["timer would be missed", "raise stateVersion (cart/ann)"][..]),
-        (&[(MORE, throws)], 1, &["throws an exception, at cart.ts:19:", "cart/ann"]),
-        (
-            &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, cents: old.note }),")],
-            1,
-            &["does not fit its schema"],
-        ),
-        (&[(MORE, &replays), ("+ cents", "- cents")], 0, &["the state changes at /cents (cart/ann)", "a timer is set"]),
-        (&[("note: t.string()", "note: t.string({ maxLength: 1 })")], 1, &["would refuse", "cart.ts:"]),
-        (&[(r#"name: "cart""#, r#"name: "counter""#)], 1, &["would refuse", "--remove cart"]),
-    ] {
-        project.expect(changes, &rehearse, code, parts).await;
-    }
-    let renamed = [(r#"name: "cart""#, r#"name: "counter""#)];
     project
         .expect(
-            &renamed,
-            &[&rehearse[..], &["--removed", "cart"]].concat(),
-            1,
-            &["a kind in Rust has written", "counter/a"],
+            &[],
+            &rehearse,
+            0,
+            &["cart: 1 entity, state version 0 as before", "with deployment 1.", "0 notes, in 1 entity"],
         )
         .await;
+    let (code, text) = project.run(&[], &rehearse[..3]).await;
+    assert!(code == 0 && text.contains("cart: 1 entity") && text.contains("counter: 1 entity"), "{text}");
+    assert!(text.contains("no script has run"), "{text}");
+    changes_are_judged(&project, &rehearse).await;
 
+    copy_archive(Path::new(&archive), Path::new(&earlier));
     let (shown, deploy) =
         ([(r#"["cents"]"#, r#"["cents", "note"]"#)], [&deploy[..], &["--rehearse", &archive]].concat());
     project.expect(&shown, &deploy, 1, &["--accept cart/state/note (cart/ann)", "Nothing was deployed."]).await;
     project
         .expect(&shown, &[&deploy[..], &["--accept", "cart/state/note"]].concat(), 0, &["Passed", "Deployment 2"])
         .await;
+
+    project
+        .expect(&[], &[&deploy[..4], &["--rehearse", &earlier]].concat(), 2, &["runs deployment 2, which the archive"])
+        .await;
     local.kill();
+
+    fs::write(&config, "[node.scripts]\nenabled = true\n").unwrap();
+    let other = Local::start(&["--ephemeral", "--nodes", "1", "--config", &config]).await;
+    let deploy = ["deploy", &kinds, "--url", &other.greeting.admin, "--rehearse", &earlier];
+    project.expect(&[], &deploy, 2, &["but the deployment is for the cluster", "Nothing was deployed."]).await;
+    other.kill();
+}
+
+async fn changes_are_judged(project: &Project, rehearse: &[&str]) {
+    let throws = "stateVersion: 1, migrate: (old) => { throw new Error(old.note); },";
+    let replays = format!(r#"stateVersion: 1, migrate: "replay", {DUE}"#);
+    for (changes, code, parts) in [
+        (&[(MORE, DUE)][..], 1, &["timer would be missed", "raise stateVersion (cart/ann)"][..]),
+        (&[(MORE, throws)], 1, &["throws an exception, at cart.ts:25:", "cart/ann"]),
+        (
+            &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, cents: old.note }),")],
+            1,
+            &["does not fit its schema"],
+        ),
+        (&[(MORE, &replays), ("+ cents", "- cents")], 0, &["the state changes at /cents (cart/ann)", "a timer is set"]),
+        (
+            &[(MORE, "stateVersion: 1, migrate: (old) => ({ ...old, code: old.note }),")],
+            1,
+            &["would not be claimed", "--accept cart/unique/code (cart/ann)"],
+        ),
+        (
+            &[("  unique: ", "  // "), ("  internal: ", "  // ")],
+            0,
+            &[r#""code" is no longer unique"#, r#"can newly run the command "claimed""#],
+        ),
+        (&[("note: t.string()", "note: t.string({ maxLength: 1 })")], 1, &["would refuse", "cart.ts:"]),
+        (&[(r#"name: "cart""#, r#"name: "counter""#)], 1, &["would refuse", "--remove cart"]),
+    ] {
+        project.expect(changes, rehearse, code, parts).await;
+    }
+    let renamed = [(r#"name: "cart""#, r#"name: "counter""#)];
+    project
+        .expect(
+            &renamed,
+            &[rehearse, &["--removed", "cart"]].concat(),
+            1,
+            &[
+                "a kind in Rust has written",
+                "counter/a",
+                "is removed; if that is intended, pass --accept cart/messages",
+            ],
+        )
+        .await;
 }
