@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "deploy", "examples", "calls", "deployments", "rehearsals", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
+        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "deploy", "examples", "calls", "deployments", "rehearsals", "mcp", "cost", "race", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
     steps:
       - uses: actions/checkout@v6
         with:
@@ -31,6 +31,8 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.job }}
+      # The chart's Job runs in namespaces.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # Each run has its own seeds, and repeating a run repeats them. The log names every seed that fails.
       - run: RUN=$GITHUB_RUN_NUMBER .ci/nightly ${{ matrix.job }}
       - uses: actions/upload-artifact@v6
@@ -41,4 +43,6 @@ jobs:
           if-no-files-found: ignore
           path: |
             target/summary.json
+            loadtests/bench/out/*/cost.md
+            loadtests/bench/out/*/callgrind/*.out
             loadtests/fuzz/artifacts

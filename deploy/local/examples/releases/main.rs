@@ -1,5 +1,6 @@
 //! The example shop in releases that each have one ordinary mistake, for `rehearse` to find. `SHOP_MISTAKE` chooses it:
 //! `renamed-field`, `removed-event`, `rounding`, `new-timer`, `message-body` or `shown-secret`. Without it, the release is correct.
+//! With `SHOP_ROLE=node`, the program is one node, like the shop's.
 //!
 //! `loadtests/compatibility/faulty_releases.py` rehearses them all, and `loadtests/measure/rehearsal.py` fills the kind `ledger`.
 
@@ -22,22 +23,27 @@ use settings::Settings;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    berth_local::main_with_settings(|settings: Settings| {
-        let order = Order(settings.clone());
-        match std::env::var("SHOP_MISTAKE").unwrap_or_default().as_str() {
-            "" => settings.kinds()?.add(ledger::Ledger),
-            "renamed-field" => shop(settings, Customer, Faulty(RenamedField)),
-            "removed-event" => shop(settings, Customer, Faulty(RemovedEvent)),
-            "rounding" => shop(settings, Customer, Faulty(Rounding)),
-            "message-body" => shop(settings, Customer, Faulty(MessageBody)),
-            "new-timer" => shop(settings, Faulty(NewTimer), order),
-            "shown-secret" => shop(settings, Faulty(ShownSecret), order),
-            other => {
-                eprintln!("releases: SHOP_MISTAKE is {other:?}; main.rs lists the mistakes");
-                std::process::exit(2)
-            }
+    match std::env::var("SHOP_ROLE").as_deref() {
+        Ok("node") => berth_node::main_with_settings(release),
+        _ => berth_local::main_with_settings(release),
+    }
+}
+
+fn release(settings: Settings) -> Result<Registry, registry::Error> {
+    let order = Order(settings.clone());
+    match std::env::var("SHOP_MISTAKE").unwrap_or_default().as_str() {
+        "" => settings.kinds()?.add(ledger::Ledger),
+        "renamed-field" => shop(settings, Customer, Faulty(RenamedField)),
+        "removed-event" => shop(settings, Customer, Faulty(RemovedEvent)),
+        "rounding" => shop(settings, Customer, Faulty(Rounding)),
+        "message-body" => shop(settings, Customer, Faulty(MessageBody)),
+        "new-timer" => shop(settings, Faulty(NewTimer), order),
+        "shown-secret" => shop(settings, Faulty(ShownSecret), order),
+        other => {
+            eprintln!("releases: SHOP_MISTAKE is {other:?}; main.rs lists the mistakes");
+            std::process::exit(2)
         }
-    })
+    }
 }
 
 fn shop(settings: Settings, customer: impl Entity, order: impl Entity) -> Result<Registry, registry::Error> {
