@@ -1,6 +1,6 @@
 //! Minimal HTTP/1.1 client, which waits for the services and creates the counters to measure.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -11,26 +11,51 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A keep-alive connection.
 pub(crate) struct Connection {
     reader: BufReader<TcpStream>,
+    /// Further header lines of each request.
+    headers: String,
 }
 
 impl Connection {
     pub(crate) fn open(port: u16) -> Result<Self> {
+        Self::with_timeout(port, TIMEOUT)
+    }
+
+    /// After an answer has taken longer than `timeout`, the connection cannot be used again.
+    pub(crate) fn with_timeout(port: u16, timeout: Duration) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        Ok(Self { reader: BufReader::new(stream) })
+        stream.set_read_timeout(Some(timeout))?;
+        Ok(Self { reader: BufReader::new(stream), headers: String::new() })
+    }
+
+    pub(crate) fn with_key(self, key: &str) -> Self {
+        Self { headers: format!("Authorization: Bearer {key}\r\n"), ..self }
     }
 
     /// Sends a request and returns status and body of the response.
     pub(crate) fn send(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, String)> {
-        let length = body.len();
-        let head = format!("{method} {path} HTTP/1.1\r\nHost: berth\r\nContent-Type: application/json\r\n");
-        let request = format!("{head}Content-Length: {length}\r\n\r\n{body}");
-        self.reader.get_mut().write_all(request.as_bytes())?;
+        self.request(method, path, body)?;
         self.answer()
     }
 
-    fn answer(&mut self) -> Result<(u16, String)> {
+    /// Sends a request without waiting for its answer.
+    pub(crate) fn request(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
+        let (length, headers) = (body.len(), &self.headers);
+        let head = format!("{method} {path} HTTP/1.1\r\nHost: berth\r\nContent-Type: application/json\r\n");
+        let request = format!("{head}{headers}Content-Length: {length}\r\n\r\n{body}");
+        Ok(self.reader.get_mut().write_all(request.as_bytes())?)
+    }
+
+    /// Returns at once whether an answer has begun to arrive, or the connection has ended.
+    pub(crate) fn has_answer(&self) -> Result<bool> {
+        let stream = self.reader.get_ref();
+        stream.set_nonblocking(true)?;
+        let would_wait = stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        stream.set_nonblocking(false)?;
+        Ok(!would_wait)
+    }
+
+    pub(crate) fn answer(&mut self) -> Result<(u16, String)> {
         let first = self.line()?;
         let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.with_context(|| format!("{first:?} is not how HTTP answers"))?;
@@ -61,8 +86,12 @@ impl Connection {
 
 /// Creates every counter, so that reads find one. Fails if the shard of one does not answer.
 pub(crate) fn create_counters(port: u16, count: u32) -> Result<()> {
+    create_some_counters(port, 0..count)
+}
+
+pub(crate) fn create_some_counters(port: u16, numbers: impl Iterator<Item = u32>) -> Result<()> {
     let mut connection = Connection::open(port)?;
-    for number in 0..count {
+    for number in numbers {
         let path = format!("/v1/entities/counter/bench-{number}/add");
         let (status, body) = connection.send("POST", &path, "{\"by\":1}")?;
         if status != 200 {

@@ -84,6 +84,21 @@ impl CpuTime {
     }
 }
 
+/// Resident memory of several processes together.
+pub(crate) fn resident_bytes(ids: &[u32]) -> Result<f64> {
+    let of_process = |id: &u32| {
+        let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
+        let kibibytes = status_field(&status, "VmRSS").with_context(|| format!("process {id} has ended"))?;
+        anyhow::Ok(kibibytes.parse::<f64>()? * 1024.0)
+    };
+    ids.iter().map(of_process).sum()
+}
+
+/// The first word of a field in a `status` file of /proc.
+pub(crate) fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+    status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.split_whitespace().next())
+}
+
 /// Describes processor, cores, kernel and the file system of `out` in one line.
 pub(crate) fn describe(out: &Path) -> Result<String> {
     let processors = std::fs::read_to_string("/proc/cpuinfo").context("cannot read /proc/cpuinfo")?;

@@ -1,10 +1,12 @@
 //! Benchmarks Berth against the usual alternative, a stateless axum service on PostgreSQL, and against an axum handler that
 //! returns a constant. `wrk` drives reads and durable writes over many counters, and writes to one hot counter. All run on the
-//! same machine, so that the ratios depend little on it.
+//! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, and `--race` compares with
+//! Apache Pekko.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
 mod client;
 mod constant;
+mod cost;
 mod hand_offs;
 mod machine;
 mod messages;
@@ -12,9 +14,12 @@ mod output;
 mod postgres;
 mod processes;
 mod profile;
+mod race;
 mod report;
+mod spread;
 mod wrk;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -30,16 +35,34 @@ use report::{Case, Report, Server};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(about = "Measures Berth against a service on PostgreSQL and a constant axum handler, with wrk")]
 struct Options {
     #[command(subcommand)]
     part: Option<Role>,
+    /// Count instructions, allocations, system calls and wake-ups per request, in place of rates. Needs valgrind and a C compiler.
+    #[arg(long, conflicts_with_all = ["race", "seconds", "rounds", "connections", "threads", "counters", "hand_offs", "cases", "profile"])]
+    cost: bool,
+    /// With --cost: fail if instructions or allocations are more than 5 % above those in this file.
+    #[arg(long, requires = "cost", value_name = "FILE")]
+    budget: Option<PathBuf>,
+    /// With --cost: write instructions and allocations to this file, as a budget for later runs.
+    #[arg(long, requires = "cost", value_name = "FILE")]
+    write_budget: Option<PathBuf>,
+    /// Compare rates, memory and failures with Apache Pekko on PostgreSQL. Needs a JDK of version 17 or later, and Maven.
+    #[arg(long, conflicts_with_all = ["nodes", "hand_offs", "cases", "profile"])]
+    race: bool,
+    /// With --race: seconds of load on Pekko before its rates count, so that the JVMs have compiled their code.
+    #[arg(long, requires = "race", default_value_t = 90, value_name = "SECONDS")]
+    warm_up: u32,
+    /// With --race: counters that are created to measure the memory per entity.
+    #[arg(long, requires = "race", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=90_000))]
+    entities: u32,
     /// Seconds per measurement.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 4)]
     seconds: u32,
     /// Rounds. Each measures every case once, so that a change in the machine's speed affects all cases alike.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Numbers of connections. Every case is measured with each of them.
     #[arg(long, value_delimiter = ',', default_value = "1,8,64,256")]
@@ -68,6 +91,12 @@ struct Options {
     /// Folder with the programs of node and gateway. If it is not given, they are built first, with the profile of this program.
     #[arg(long)]
     programs: Option<PathBuf>,
+    /// A variable for the nodes, such as BERTH_CONSENSUS_THREADS=1. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
+    node_setting: Vec<(String, OsString)>,
+    /// A variable for the gateway. May be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
+    gateway_setting: Vec<(String, OsString)>,
     /// Measure only these cases.
     #[arg(long, value_enum, value_delimiter = ',')]
     cases: Vec<Case>,
@@ -76,7 +105,7 @@ struct Options {
     profile: bool,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 enum Role {
     /// Serves the constant. Started by the benchmark as a process of its own.
     Constant { port: u16 },
@@ -89,6 +118,8 @@ fn main() -> ExitCode {
     let result = match options.part {
         Some(Role::Constant { port }) => constant::serve(port).map(|()| true),
         Some(Role::Postgres { port, database }) => postgres::serve(port, database).map(|()| true),
+        None if options.cost => cost::measure(&options),
+        None if options.race => check(&options).and_then(|()| race::measure(&options)),
         None => measure(&options),
     };
     match result {
@@ -99,6 +130,20 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn variable(text: &str) -> Result<(String, OsString), &'static str> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("write it as NAME=VALUE")?;
+    Ok((name.to_owned(), value.into()))
+}
+
+/// The cases in the order of a round. Every other round goes backwards, so that no case always follows the same one.
+fn in_round(cases: &[Case], round: u32) -> Vec<Case> {
+    let mut cases = cases.to_vec();
+    if round.is_multiple_of(2) {
+        cases.reverse();
+    }
+    cases
 }
 
 fn check(options: &Options) -> Result<()> {
@@ -117,7 +162,7 @@ fn measure(options: &Options) -> Result<bool> {
     let database_programs = Database::programs();
     let cases = cases(options, database_programs.is_some())?;
     let Output { work: out, report: report_file } = Output::prepare(&options.out)?;
-    let programs = Programs::find(options.programs.as_deref())?;
+    let programs = Programs::find(options)?;
     let machine = machine::describe(&out)?;
     println!("{machine}");
     let flush = machine::fdatasync_latency(&out)?;
@@ -131,7 +176,7 @@ fn measure(options: &Options) -> Result<bool> {
         }
         _ => None,
     };
-    let mut berth = Berth::start(&programs, options.nodes, options.shards, options.port, &out)?;
+    let mut berth = Berth::start(&programs, options, &out)?;
     client::create_counters(options.port, options.counters)?;
     println!(
         "{} nodes, {} counters; {} rounds of {} s",
@@ -150,7 +195,7 @@ fn measure(options: &Options) -> Result<bool> {
     let terms_before = berth.terms_led()?;
     for round in 1..=options.rounds {
         for connections in options.connections.iter().copied() {
-            for case in cases.iter().copied() {
+            for case in in_round(&cases, round) {
                 // The gateway's fair queue takes the entities of the last second into account.
                 pause(BETWEEN_CASES);
                 let measured = match case {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path as Captured, State};
@@ -77,6 +77,17 @@ impl Database {
             .spawn()
             .context("cannot start postgres")?;
         Ok(Self { server, data })
+    }
+
+    pub(crate) fn wait_until_ready(programs: &Path, port: u16) -> Result<()> {
+        let (begun, mut probe) = (crate::now(), Command::new(programs.join("pg_isready")));
+        probe.args(["--quiet", "--host", "127.0.0.1", "--username", "bench", "--dbname", "postgres"]);
+        probe.args(["--port", &port.to_string()]);
+        while !probe.status().context("cannot run pg_isready")?.success() {
+            ensure!(begun.elapsed() < START_TIMEOUT, "PostgreSQL does not answer");
+            crate::pause(Duration::from_millis(100));
+        }
+        Ok(())
     }
 
     /// The server and its child processes, except the short-lived autovacuum workers.

@@ -1,12 +1,14 @@
 //! Runs the cluster, and the services to compare it with, as child processes. Dropping a handle kills them.
 
 use berth_testkit_base::process::{Process, command};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::Options;
 use crate::client::Connection;
 
 /// A cluster as in production: each node and the gateway is a process of its own.
@@ -14,9 +16,8 @@ pub(crate) struct Berth {
     nodes: Vec<Process>,
     admin_ports: Vec<u16>,
     gateway: Option<Process>,
-    node_program: PathBuf,
-    /// Settings that all nodes share.
-    node_settings: Vec<(&'static str, String)>,
+    /// With the settings that all nodes share.
+    node_program: Program,
     /// Number of nodes that were ever started, which names their folders and logs.
     started: u32,
     port: u16,
@@ -24,11 +25,20 @@ pub(crate) struct Berth {
     out: PathBuf,
 }
 
-/// Paths of the node and gateway programs.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Programs {
-    pub(crate) node: PathBuf,
-    pub(crate) gateway: PathBuf,
+    pub(crate) node: Program,
+    pub(crate) gateway: Program,
+}
+
+/// A program, and how to start it.
+#[derive(Clone, Debug)]
+pub(crate) struct Program {
+    pub(crate) path: PathBuf,
+    /// A command that runs the program, such as valgrind with its options. May be empty.
+    pub(crate) wrapper: Vec<OsString>,
+    /// Variables of its environment. Of two with the same name, the later one counts.
+    settings: Vec<(String, OsString)>,
 }
 
 /// A service to compare with: this program, run with a subcommand.
@@ -38,16 +48,39 @@ pub(crate) struct Service {
 
 /// Subfolder with the data directories of the nodes.
 const DATA: &str = "data";
-const START_TIMEOUT: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(3);
 
 impl Programs {
-    /// Finds the programs in `folder`, or builds them if it is `None`.
-    pub(crate) fn find(folder: Option<&Path>) -> Result<Self> {
-        let folder = match folder {
-            Some(folder) => folder.to_owned(),
+    /// Finds the programs in the folder of `--programs`, or builds them without it.
+    pub(crate) fn find(options: &Options) -> Result<Self> {
+        let folder = match &options.programs {
+            Some(folder) => folder.clone(),
             None => build()?,
         };
-        Ok(Self { node: folder.join("berth-node"), gateway: folder.join("berth-gateway") })
+        let find = |name: &str, settings: &[(String, OsString)]| {
+            let path = folder.join(name).canonicalize();
+            let path = path.with_context(|| format!("cannot find {name} in {}", folder.display()))?;
+            anyhow::Ok(Program { path, wrapper: Vec::new(), settings: settings.to_vec() })
+        };
+        Ok(Self {
+            node: find("berth-node", &options.node_setting)?,
+            gateway: find("berth-gateway", &options.gateway_setting)?,
+        })
+    }
+}
+
+impl Program {
+    /// Sets a variable, unless it is set already, such as on the command line.
+    pub(crate) fn set_default(&mut self, name: &str, value: impl Into<OsString>) {
+        self.settings.insert(0, (name.to_owned(), value.into()));
+    }
+
+    fn start(&self, settings: &[(&str, String)], log: &Path) -> Result<Process> {
+        let mut words = self.wrapper.clone();
+        words.push(self.path.clone().into());
+        let mut command = command(&words[0]);
+        command.args(&words[1..]).envs(self.settings.iter().cloned()).envs(settings.iter().cloned());
+        Process::try_start(&mut command, Some(log)).with_context(|| format!("cannot start {}", words[0].display()))
     }
 }
 
@@ -79,18 +112,29 @@ fn cargo() -> Command {
 }
 
 impl Berth {
-    /// Starts `nodes` nodes, whose peer ports begin 10 above `port` and admin ports 50 above, and a gateway on `port`.
-    pub(crate) fn start(programs: &Programs, nodes: u16, shards: Option<u16>, port: u16, out: &Path) -> Result<Self> {
+    /// Starts the cluster, and waits until its gateway is ready.
+    pub(crate) fn start(programs: &Programs, options: &Options, out: &Path) -> Result<Self> {
+        let mut berth = Self::spawn(programs, options, out)?;
+        wait_until_answering(berth.gateway.as_mut().context("there is no gateway")?, options.port + 1, "/readyz")
+            .with_context(|| format!("the cluster did not start; see the logs in {}", out.display()))?;
+        Ok(berth)
+    }
+
+    /// Starts the nodes, whose peer ports begin 10 above `--port` and admin ports 50 above, and a gateway on `--port`.
+    pub(crate) fn spawn(programs: &Programs, options: &Options, out: &Path) -> Result<Self> {
+        let Options { nodes, shards, port, .. } = *options;
         let seeds = (0..nodes).map(|number| peer_address(port, number)).collect::<Vec<_>>().join(",");
-        let mut node_settings = vec![("BERTH_CLUSTER__SEEDS", seeds.clone())];
-        node_settings.extend(shards.map(|shards| ("BERTH_CLUSTER__SHARDS", shards.to_string())));
+        let mut node_program = programs.node.clone();
+        node_program.set_default("BERTH_CLUSTER__SEEDS", &seeds);
+        if let Some(shards) = shards {
+            node_program.set_default("BERTH_CLUSTER__SHARDS", shards.to_string());
+        }
         // Dropped if a process does not start, which kills those that did.
         let mut berth = Self {
             nodes: Vec::new(),
             admin_ports: Vec::new(),
             gateway: None,
-            node_program: programs.node.clone(),
-            node_settings,
+            node_program,
             started: 0,
             port,
             out: out.to_owned(),
@@ -104,9 +148,7 @@ impl Berth {
             ("BERTH_ADMIN_LISTEN", format!("127.0.0.1:{admin_port}")),
             ("BERTH_NODES", seeds),
         ];
-        let gateway = berth.gateway.insert(start(&programs.gateway, &settings, &out.join("gateway.log"))?);
-        wait_until_answering(gateway, admin_port, "/readyz")
-            .with_context(|| format!("the cluster did not start; see the logs in {}", out.display()))?;
+        berth.gateway = Some(programs.gateway.start(&settings, &out.join("gateway.log"))?);
         Ok(berth)
     }
 
@@ -114,16 +156,32 @@ impl Berth {
     pub(crate) fn add_node(&mut self) -> Result<()> {
         let number = self.nodes.len() as u16;
         self.started += 1;
-        let (name, admin_port) = (format!("node-{}", self.started), self.port + 50 + number);
-        let mut settings = vec![
-            ("BERTH_DATA_DIR", self.out.join(DATA).join(&name).to_string_lossy().into_owned()),
+        let name = format!("node-{}", self.started);
+        self.nodes.push(self.start_node(number, &name, &name)?);
+        self.admin_ports.push(self.port + 50 + number);
+        Ok(())
+    }
+
+    /// Ends one of the first nodes with SIGTERM, starts it again on its data, and waits until it is ready.
+    pub(crate) fn restart_node(&mut self, number: u16) -> Result<()> {
+        let (at, name) = (usize::from(number), format!("node-{}", number + 1));
+        terminate(&mut self.nodes[at])?;
+        self.nodes[at] = self.start_node(number, &name, &format!("{name}-restarted"))?;
+        wait_until_answering(&mut self.nodes[at], self.admin_ports[at], "/readyz")
+    }
+
+    pub(crate) fn kill_node(&self, number: u16) {
+        self.nodes[usize::from(number)].signal("KILL");
+    }
+
+    fn start_node(&self, number: u16, folder: &str, log: &str) -> Result<Process> {
+        let admin_port = self.port + 50 + number;
+        let settings = [
+            ("BERTH_DATA_DIR", self.out.join(DATA).join(folder).to_string_lossy().into_owned()),
             ("BERTH_LISTEN", peer_address(self.port, number)),
             ("BERTH_ADMIN_LISTEN", format!("127.0.0.1:{admin_port}")),
         ];
-        settings.extend(self.node_settings.iter().cloned());
-        self.nodes.push(start(&self.node_program, &settings, &self.out.join(format!("{name}.log")))?);
-        self.admin_ports.push(admin_port);
-        Ok(())
+        self.node_program.start(&settings, &self.out.join(format!("{log}.log")))
     }
 
     /// Tells the newest node to leave the cluster. It ends once it has.
@@ -148,6 +206,10 @@ impl Berth {
         self.nodes.iter().chain(&self.gateway).map(Process::id).collect()
     }
 
+    pub(crate) fn gateway_port(&self) -> u16 {
+        self.port
+    }
+
     pub(crate) fn nodes(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
     }
@@ -165,11 +227,6 @@ impl Berth {
 
 fn peer_address(port: u16, number: u16) -> String {
     format!("127.0.0.1:{}", port + 10 + number)
-}
-
-fn start(program: &Path, settings: &[(&str, String)], log: &Path) -> Result<Process> {
-    let started = Process::try_start(command(program).envs(settings.iter().cloned()), Some(log));
-    started.with_context(|| format!("cannot start {}", program.display()))
 }
 
 impl Drop for Berth {
@@ -195,7 +252,28 @@ impl Service {
     }
 }
 
-fn wait_until_answering(child: &mut Process, port: u16, path: &str) -> Result<()> {
+/// Runs a tool to its end, and returns its output. `package` is the Debian package that has the tool.
+pub(crate) fn run_tool(command: &mut Command, package: &str) -> Result<String> {
+    let name = command.get_program().display().to_string();
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.with_context(|| format!("cannot run {name}, which is in the Debian package {package}"))?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "{name} failed: {text}{}", String::from_utf8_lossy(&output.stderr));
+    Ok(text)
+}
+
+/// Sends SIGTERM, and waits for the end.
+pub(crate) fn terminate(child: &mut Process) -> Result<()> {
+    let start = crate::now();
+    child.signal("TERM");
+    while child.status().is_none() {
+        ensure!(start.elapsed() < START_TIMEOUT, "a node still runs {START_TIMEOUT:?} after SIGTERM");
+        crate::pause(Duration::from_millis(50));
+    }
+    Ok(())
+}
+
+pub(crate) fn wait_until_answering(child: &mut Process, port: u16, path: &str) -> Result<()> {
     let start = crate::now();
     loop {
         if let Some(status) = child.status() {

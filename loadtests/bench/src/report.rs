@@ -1,4 +1,5 @@
-//! Renders the measurements as a Markdown table: medians and ranges over the rounds, and ratios to the other servers.
+//! Renders the measurements as a Markdown table: medians and ranges over the rounds, and ratios to the other servers
+//! within each round.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use clap::ValueEnum;
 
 use crate::machine::FlushLatency;
 use crate::profile::Profile;
+use crate::spread::Spread;
 use crate::wrk::Measured;
 
 /// A workload and the server that it runs against.
@@ -32,6 +34,12 @@ pub(crate) enum Case {
     PostgresHot,
     /// Messages between entities, those of transfers, and the time from a command to the effect of its message.
     Messages,
+    #[value(skip)]
+    PekkoReads,
+    #[value(skip)]
+    PekkoWrites,
+    #[value(skip)]
+    PekkoHot,
 }
 
 /// The server under test.
@@ -40,6 +48,7 @@ pub(crate) enum Server {
     Constant,
     Berth,
     Postgres,
+    Pekko,
 }
 
 #[derive(Debug)]
@@ -65,6 +74,7 @@ struct Run {
 }
 
 impl Case {
+    /// All but those that only `--race` measures.
     pub(crate) const ALL: [Self; 10] = [
         Self::Constant,
         Self::Reads,
@@ -90,6 +100,9 @@ impl Case {
             Self::Hot => "hot",
             Self::PostgresHot => "postgres-hot",
             Self::Messages => "messages",
+            Self::PekkoReads => "pekko-reads",
+            Self::PekkoWrites => "pekko-writes",
+            Self::PekkoHot => "pekko-hot",
         }
     }
 
@@ -100,6 +113,7 @@ impl Case {
                 Server::Berth
             }
             Self::PostgresReads | Self::PostgresWrites | Self::PostgresHot => Server::Postgres,
+            Self::PekkoReads | Self::PekkoWrites | Self::PekkoHot => Server::Pekko,
         }
     }
 
@@ -113,7 +127,7 @@ impl Case {
         }
     }
 
-    fn describe(self) -> &'static str {
+    pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Constant => "constant handler",
             Self::Reads => "reads",
@@ -125,6 +139,9 @@ impl Case {
             Self::Hot => "one hot entity",
             Self::PostgresHot => "one hot entity, PostgreSQL",
             Self::Messages => "messages",
+            Self::PekkoReads => "reads, Pekko",
+            Self::PekkoWrites => "durable writes, Pekko",
+            Self::PekkoHot => "one hot entity, Pekko",
         }
     }
 }
@@ -197,9 +214,7 @@ impl Report {
         connections.dedup();
         for connections in connections.iter().copied() {
             for case in Case::ALL {
-                if self.of(case, connections).next().is_some() {
-                    self.render_row(&mut text, case, connections);
-                }
+                self.render_row(&mut text, case, connections);
             }
         }
         for case in [Case::KeyedWrites, Case::SequencedWrites] {
@@ -215,23 +230,22 @@ impl Report {
         text
     }
 
+    /// Adds nothing if the case was not measured.
     fn render_row(&self, text: &mut String, case: Case, connections: u32) {
-        let rates: Vec<f64> = self.of(case, connections).map(|measured| measured.requests_per_second).collect();
-        let lowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
-        let highest = rates.iter().copied().fold(0.0, f64::max);
+        let rate = |measured: &Measured| measured.requests_per_second;
+        let Some(Spread { median, lowest, highest }) = Spread::of(self.of(case, connections).map(rate)) else { return };
         let value = |of: fn(&Measured) -> f64| self.median(case, connections, of).unwrap_or_default();
         let ratio = |to: Option<Case>, of: fn(&Measured) -> f64| {
-            let yardstick = to.and_then(|to| self.median(to, connections, of));
-            yardstick.map_or("–".to_owned(), |yardstick| format!("{:.2}", value(of) / yardstick))
+            let rounds = |case| self.of(case, connections).map(of);
+            let ratios = to.and_then(|to| Spread::of_ratios(rounds(case), rounds(to)));
+            ratios.map_or("–".to_owned(), |ratios| format!("{ratios:.2}"))
         };
-        let rate = |measured: &Measured| measured.requests_per_second;
         let constant = (case.server() == Server::Berth).then_some(Case::Constant);
         let errors: u64 = self.of(case, connections).map(|measured| measured.errors).sum();
         let _ = writeln!(
             text,
-            "| {connections} | {} | {:.0} | {lowest:.0} – {highest:.0} | {} | {} | {:.0} | {} | {:.0} | {:.1} + {:.1} | {errors} |",
+            "| {connections} | {} | {median:.0} | {lowest:.0} – {highest:.0} | {} | {} | {:.0} | {} | {:.0} | {:.1} + {:.1} | {errors} |",
             case.describe(),
-            value(rate),
             ratio(case.by_postgres(), rate),
             ratio(constant, rate),
             value(|m| m.p50_micros),
@@ -266,14 +280,7 @@ impl Report {
     }
 
     fn median(&self, case: Case, connections: u32, of: impl Fn(&Measured) -> f64) -> Option<f64> {
-        let mut values: Vec<f64> = self.of(case, connections).map(of).collect();
-        values.sort_by(f64::total_cmp);
-        let middle = values.len() / 2;
-        match values.len() {
-            0 => None,
-            length if length % 2 == 1 => Some(values[middle]),
-            _ => Some(f64::midpoint(values[middle - 1], values[middle])),
-        }
+        Spread::of(self.of(case, connections).map(of)).map(|spread| spread.median)
     }
 }
 
@@ -331,14 +338,14 @@ mod tests {
         for rate in [40_000.0, 50_000.0] {
             report.add(Case::Reads, 8, measured(rate, 0));
         }
-        report.add(Case::PostgresReads, 8, measured(30_000.0, 0));
+        for rate in [40_000.0, 25_000.0] {
+            report.add(Case::PostgresReads, 8, measured(rate, 0));
+        }
         report.add(Case::PostgresReads, 64, measured(1.0, 0));
         let text = report.render();
         assert!(text.contains("| 8 | constant handler | 100000 | 90000 – 110000 | – | – | 100 | – |"), "{text}");
-        assert!(
-            text.contains("| 8 | reads | 45000 | 40000 – 50000 | 1.50 | 0.45 | 100 | 1.00 | 900 | 10.0 + 5.0 | 0 |"),
-            "{text}"
-        );
+        let rates = "| 8 | reads | 45000 | 40000 – 50000 | 1.50 (1.00 – 2.00) | 0.48 (0.40 – 0.56) |";
+        assert!(text.contains(&format!("{rates} 100 | 1.00 (1.00 – 1.00) | 900 | 10.0 + 5.0 | 0 |")), "{text}");
         assert!(text.contains("| 64 | reads, PostgreSQL | 1 |"), "{text}");
         assert!(report.is_clean());
     }

@@ -51,6 +51,7 @@ pub(crate) fn command(options: &Options, case: Case, connections: u32, out: &Pat
         Server::Berth => options.port,
         Server::Constant => options.port + 2,
         Server::Postgres => options.port + 3,
+        Server::Pekko => crate::race::pekko_port(options.port, 0),
     };
     let mut command = Command::new("wrk");
     command
@@ -98,13 +99,13 @@ end
 /// Lua script of a case. It formats all requests in advance, so that wrk spends its time on sending and not on Lua.
 fn script(case: Case, counters: u32) -> String {
     let (method, path, count) = match case {
-        Case::Constant | Case::Reads | Case::PostgresReads => {
+        Case::Constant | Case::Reads | Case::PostgresReads | Case::PekkoReads => {
             ("GET", "/v1/entities/counter/bench-\" .. number .. \"", counters)
         }
-        Case::Writes | Case::KeyedWrites | Case::SequencedWrites | Case::PostgresWrites => {
+        Case::Writes | Case::KeyedWrites | Case::SequencedWrites | Case::PostgresWrites | Case::PekkoWrites => {
             ("POST", "/v1/entities/counter/bench-\" .. number .. \"/add", counters)
         }
-        Case::Hot | Case::PostgresHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
+        Case::Hot | Case::PostgresHot | Case::PekkoHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
         Case::Messages => unreachable!("messages have a driver of their own"),
     };
     let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };

@@ -1,0 +1,90 @@
+/*
+ * A library for LD_PRELOAD that gives a node or gateway the clock of berth-bench, which stands still until the benchmark
+ * moves it. `clock.rs` is the other side. The variables:
+ *
+ *     BENCH_PAGE     the file with the time and the number of requested dumps
+ *     BENCH_BELL     a named pipe, which is written after each change of that file
+ *     BENCH_RUSTIX   the hexadecimal address of rustix's pointer to clock_gettime, which bypasses the C library
+ *
+ * Of all waits with a time limit, only epoll_wait follows this clock. Tokio's timers use it.
+ */
+
+#define _GNU_SOURCE
+#include <errno.h>
+#include <fcntl.h>
+#include <link.h>
+#include <stdatomic.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+#include <valgrind/callgrind.h>
+
+#define BILLION 1000000000ull
+/* Marks the bell's events. Tokio's tokens are addresses and small numbers. */
+#define BELL UINT64_MAX
+
+static struct {
+    _Atomic uint64_t monotonic_nanos, wall_offset_nanos, dumps;
+} *page;
+static _Atomic uint64_t dumped;
+static int bell;
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    if (!page) return syscall(SYS_clock_gettime, clock, time);
+    uint64_t nanos = page->monotonic_nanos;
+    if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) nanos += page->wall_offset_nanos;
+    /* Under callgrind, the real processor time would look like overload. */
+    if (clock == CLOCK_PROCESS_CPUTIME_ID || clock == CLOCK_THREAD_CPUTIME_ID) nanos = 0;
+    *time = (struct timespec){.tv_sec = nanos / BILLION, .tv_nsec = nanos % BILLION};
+    return 0;
+}
+
+int epoll_create1(int flags) {
+    int epoll = syscall(SYS_epoll_create1, flags);
+    struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.u64 = BELL};
+    if (page && epoll >= 0 && epoll_ctl(epoll, EPOLL_CTL_ADD, bell, &event) < 0) abort();
+    return epoll;
+}
+
+int epoll_wait(int epoll, struct epoll_event *events, int events_max, int millis) {
+    if (!page) return epoll_pwait(epoll, events, events_max, millis, NULL);
+    uint64_t deadline = millis < 0 ? UINT64_MAX : page->monotonic_nanos + millis * 1000000ull;
+    for (;;) {
+        int count = epoll_pwait(epoll, events, events_max, millis ? -1 : 0, NULL), kept = 0;
+        /* SIGCONT interrupts the wait. Signals that the program handles also arrive as events. */
+        if (count < 0 && errno != EINTR) return count;
+        for (int at = 0; at < count; at++)
+            if (events[at].data.u64 != BELL) events[kept++] = events[at];
+        uint64_t dumps = page->dumps;
+        if (atomic_exchange(&dumped, dumps) != dumps) CALLGRIND_DUMP_STATS;
+        if (kept || page->monotonic_nanos >= deadline) return kept;
+    }
+}
+
+/* The first object is the program. */
+static int replace_pointer(struct dl_phdr_info *object, size_t size, void *address) {
+    (void)size;
+    *(int (**)(clockid_t, struct timespec *))(object->dlpi_addr + strtoull(address, NULL, 16)) = clock_gettime;
+    return 1;
+}
+
+__attribute__((constructor)) static void begin(void) {
+    /* Valgrind's launcher inherits the library too. */
+    if (strncmp(program_invocation_short_name, "berth-", 6)) return;
+    int file = open(getenv("BENCH_PAGE"), O_RDONLY | O_CLOEXEC);
+    bell = open(getenv("BENCH_BELL"), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    page = mmap(NULL, sizeof *page, PROT_READ, MAP_SHARED, file, 0);
+    if (bell < 0 || page == MAP_FAILED) {
+        perror("cannot open the clock of berth-bench");
+        exit(1);
+    }
+    close(file);
+    /* This also keeps rustix from looking for the vDSO, which valgrind has unmapped. */
+    dl_iterate_phdr(replace_pointer, getenv("BENCH_RUSTIX"));
+}

@@ -1,0 +1,142 @@
+//! Counts the work per request, so that a change of a few percent shows on any machine, however busy.
+//!
+//! The programs get a clock that stands still during requests. No heartbeat, gossip or time-out then depends on the machine's
+//! speed. One cluster runs under callgrind, for instructions, allocations and system calls. Another runs without it, for wake-ups.
+
+mod budget;
+mod callgrind;
+mod clock;
+mod stepped;
+mod threads;
+
+use std::fmt::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::Options;
+use crate::output::Output;
+use crate::processes::Programs;
+use budget::Budget;
+use callgrind::Counts;
+use stepped::{Stepped, Tool};
+
+/// Requests of one sort.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    name: &'static str,
+    writes: bool,
+    /// Requests that arrive together. The next ones follow once all threads sleep.
+    at_once: usize,
+    requests: usize,
+}
+
+const LOADS: [Load; 3] = [
+    Load { name: "lone read", writes: false, at_once: 1, requests: 256 },
+    Load { name: "lone write", writes: true, at_once: 1, requests: 256 },
+    Load { name: "64 writes at once", writes: true, at_once: stepped::COUNTERS, requests: 1024 },
+];
+
+/// Figures of the gateway, and of all nodes together.
+type ByProgram<T> = [T; 2];
+const PROGRAMS: ByProgram<&str> = ["gateway", "nodes"];
+
+/// Time after the writes in which replicas apply them, and stores write a checkpoint.
+const AFTERMATH: Duration = Duration::from_secs(1);
+
+/// The cost of one request in one program.
+#[derive(Debug)]
+struct Row {
+    load: &'static str,
+    program: &'static str,
+    counts: Counts,
+    wake_ups: f64,
+}
+
+/// Returns whether the budget is kept.
+pub(crate) fn measure(options: &Options) -> Result<bool> {
+    let budget = options.budget.as_deref().map(Budget::read).transpose()?;
+    callgrind::check_installed()?;
+    let out = Output::prepare(&options.out)?.work;
+    let rows =
+        rows(options, &out).with_context(|| format!("nothing was counted; the logs are in {}", out.display()))?;
+    let (text, report) = (render(&rows), out.join("cost.md"));
+    crate::write(&report, &text)?;
+    println!("\n{text}\nwritten to {}, beside the logs and callgrind's profiles", report.display());
+    let measured = Budget::of(&rows);
+    if let Some(path) = &options.write_budget {
+        crate::write(path, &measured.to_json()?)?;
+    }
+    let Some(budget) = budget else { return Ok(true) };
+    let (text, is_kept) = budget.judge(&measured);
+    println!("\n{text}");
+    Ok(is_kept)
+}
+
+fn rows(options: &Options, out: &Path) -> Result<Vec<Row>> {
+    let programs = Programs::find(options)?;
+    println!("counting wake-ups");
+    let wake_ups = count_wake_ups(Stepped::start(&programs, options, Tool::None, &out.join("native"))?)?;
+    println!("starting under callgrind");
+    let counts = count_work(Stepped::start(&programs, options, Tool::Callgrind, &out.join("callgrind"))?)?;
+    let row = |load: usize, program: usize| Row {
+        load: LOADS[load].name,
+        program: PROGRAMS[program],
+        counts: counts[load][program],
+        wake_ups: wake_ups[load][program],
+    };
+    Ok((0..LOADS.len()).flat_map(|load| [row(load, 0), row(load, 1)]).collect())
+}
+
+/// Creates the counters, and lets buffers and caches grow.
+fn warm_up(cluster: &mut Stepped) -> Result<()> {
+    for load in LOADS.iter().rev() {
+        cluster.send(Load { requests: stepped::COUNTERS, ..*load })?;
+    }
+    cluster.pass(AFTERMATH)
+}
+
+fn count_wake_ups(mut cluster: Stepped) -> Result<Vec<ByProgram<f64>>> {
+    warm_up(&mut cluster)?;
+    let count = |load: &Load| {
+        let before = cluster.wake_ups()?;
+        cluster.send(*load)?;
+        let after = cluster.wake_ups()?;
+        Ok([0, 1].map(|program| (after[program] - before[program]) / load.requests as f64))
+    };
+    LOADS.iter().map(count).collect()
+}
+
+fn count_work(mut cluster: Stepped) -> Result<Vec<ByProgram<Counts>>> {
+    warm_up(&mut cluster)?;
+    cluster.pass(AFTERMATH)?;
+    cluster.dump("start")?;
+    cluster.pass(AFTERMATH)?;
+    let idle = cluster.dump("idle")?;
+    let count = |load: &Load| {
+        println!("counting: {}", load.name);
+        cluster.send(*load)?;
+        let mut idle = idle;
+        if load.writes {
+            cluster.pass(AFTERMATH)?;
+        } else {
+            idle = ByProgram::default();
+        }
+        let spent = cluster.dump(load.name)?;
+        Ok([0, 1].map(|program| (spent[program] - idle[program]) / load.requests as f64))
+    };
+    LOADS.iter().map(count).collect()
+}
+
+fn render(rows: &[Row]) -> String {
+    let mut text = String::from("| per request | program | instructions | allocations | system calls | wake-ups |\n");
+    text.push_str("| --- | --- | ---: | ---: | ---: | ---: |\n");
+    for Row { load, program, counts: Counts { instructions, allocations, system_calls }, wake_ups } in rows {
+        let _ = writeln!(
+            text,
+            "| {load} | {program} | {instructions:.0} | {allocations:.1} | {system_calls:.1} | {wake_ups:.1} |"
+        );
+    }
+    text
+}
