@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::arguments::NODES_MAX;
 use crate::cluster::{self, Cluster};
 use crate::output;
-use crate::replay::Replay;
+use crate::replay::{Reader, Replay};
 use crate::settings::Settings;
 use crate::staging::Staging;
 
@@ -70,7 +70,7 @@ pub(crate) struct RestoreArguments {
 }
 
 /// Checks that an archive can be restored and its events replayed, and shows how recent each shard is and what was not checked. Needs
-/// disk space for a full restore to a temporary folder. Exits with 1 if data is missing, or if a program's own kinds cannot read it.
+/// disk space for a full restore to a temporary folder. Exits with 1 if data is missing, or if deployed kinds or a program's own cannot read it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyArguments {
     #[command(flatten)]
@@ -104,25 +104,32 @@ pub(crate) async fn restore(
     ensure!(source(archive, *accept_loss, seams).await?.is_some(), "there is no archive at {}", archive.from);
     let mut settings = Settings::default();
     settings.node.archive = config;
-    let has_calls = kinds.iter().any(|kind| !kind.endpoints().is_empty());
     let options = cluster::Options { nodes: *nodes, gateway_port: 0, admin_port: 0, node_port: 0, kinds, settings };
     let staging = Staging::begin(data)?;
     let restored = async {
         let started = Cluster::start(&options, &staging.folder(), seams, tracing, &CancellationToken::new()).await?;
-        started.context("the cluster did not start")?.shutdown().await
+        let cluster = started.context("the cluster did not start")?;
+        let kinds = cluster.kinds();
+        cluster.shutdown().await.map(|()| kinds)
     };
-    if let Err(error) = restored.await {
-        if let Err(left) = staging.abandon() {
-            eprintln!("berth: {left:#}");
+    let kinds = match restored.await {
+        Ok(kinds) => kinds,
+        Err(error) => {
+            if let Err(left) = staging.abandon() {
+                eprintln!("berth: {left:#}");
+            }
+            return Err(error);
         }
-        return Err(error);
-    }
+    };
     staging.commit()?;
     // A program with its own kinds has another name, and `berth` could not serve its data.
     let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let program = program.file_name().unwrap_or("berth".as_ref()).display();
     let mut text = format!("Restored. Run it with: {program} --data {} --nodes {nodes}", data.display());
-    if has_calls {
+    if kinds.deployment.is_some() {
+        text += " --scripts";
+    }
+    if kinds.registry.iter().any(|kind| !kind.endpoints().is_empty()) {
         text +=
             "\nAdd your --config with its endpoints. The cluster sends no call until `berth calls release --confirm`.";
     }
@@ -130,7 +137,8 @@ pub(crate) async fn restore(
     Ok(())
 }
 
-/// Unreadable entities are a failure only with `has_own_kinds`. The cluster's kinds may merely have the names of the examples.
+/// Unreadable entities of kinds in Rust are a failure only with `has_own_kinds`. The cluster's kinds may merely have the names of the
+/// examples.
 pub(crate) async fn verify(
     arguments: &VerifyArguments,
     kinds: Registry,
@@ -148,17 +156,22 @@ pub(crate) async fn verify(
     let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let (disk, kinds) = (DirectoryDisk::open(folder.path())?, Arc::new(with_internal_kinds(kinds)?));
     let (store, restored) = restore_aside(&source, &shards, &disk, "archive.redb", kinds.clone(), seams).await?;
-    let unreadable = match entity {
-        Some(key) => print_events(&store, shards[0], key).map(|()| 0)?,
+    let replay = match entity {
+        Some(key) => print_events(&store, shards[0], key).map(|()| Replay::default())?,
         None => {
             let shards: Vec<ShardId> = restored.iter().map(|restored| restored.shard).collect();
-            let replay = Replay::run(&store, &shards, &kinds)?;
+            let replay = Replay::run(&store, &shards, kinds)?;
             print(&format!("Cluster {}\n{}{}", source.cluster(), replay.lines(), listed(&restored)))?;
-            replay.unreadable()
+            replay
         }
     };
     store.close().await?;
     check_whole(&restored)?;
+    let (unreadable, damaged) = (replay.unreadable(Reader::Program), replay.unreadable(Reader::Deltas));
+    ensure!(
+        damaged == 0,
+        "the states of {damaged} entities of deployed kinds cannot be rebuilt; try an earlier time with --at"
+    );
     ensure!(
         unreadable == 0 || !has_own_kinds,
         "the archive is whole, but this program cannot replay {unreadable} of its entities; repair their kinds, for example with upcast"

@@ -17,6 +17,9 @@ pub(crate) struct Arguments {
     /// Serve the kinds in TypeScript from this folder, in place of the example kinds, and reload them on save.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) kinds: Option<PathBuf>,
+    /// Run the kinds in TypeScript that the data has, and accept `berth deploy`. It sets node.scripts.enabled.
+    #[arg(long, conflicts_with = "kinds")]
+    pub(crate) scripts: bool,
     /// Serve this folder as a web page that may call the API. By default, the folder "page" beside that of --kinds, if it exists.
     #[arg(long, value_name = "FOLDER", requires = "kinds")]
     pub(crate) page: Option<PathBuf>,

@@ -1,10 +1,14 @@
-//! Replays every history of a restored archive with the program's kinds, for `verify`. It changes nothing.
+//! Replays every history of a restored archive with the program's kinds and the deployed ones, for `verify`. It changes
+//! nothing, and runs no script.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use berth_node::entity::erased::Kind;
 use berth_node::entity::{EntityKey, Registry};
+use berth_node::shard::kinds::Program;
+use berth_node::shard::messaging::agenda::DEPLOYMENT_KEY;
 use berth_node::shard::state::summary;
 use berth_node::store::{self, Span, Store};
 use berth_shared::ids::ShardId;
@@ -17,9 +21,19 @@ const PAGE_BYTES: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Replay(BTreeMap<String, Tally>);
 
+/// The way in which a kind's events are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// The kind is one of this program.
+    Program,
+    /// The kind is deployed, so each event carries its change of state, with a checksum.
+    Deltas,
+}
+
 #[derive(Debug, Default)]
 struct Tally {
-    is_known: bool,
+    /// `None` if the kind is unknown.
+    reader: Option<Reader>,
     entities: u64,
     unreadable: u64,
     /// The first unreadable entity, and the cause.
@@ -28,13 +42,17 @@ struct Tally {
 
 impl Replay {
     /// Blocks.
-    pub(crate) fn run(store: &Store, shards: &[ShardId], kinds: &Registry) -> Result<Self, store::Error> {
-        let mut replay = Self::default();
+    pub(crate) fn run(store: &Store, shards: &[ShardId], own: Arc<Registry>) -> Result<Self, store::Error> {
+        let program = Program::without_derived(own);
+        for shard in shards {
+            store.agenda(*shard, DEPLOYMENT_KEY, &[], 1)?.into_iter().for_each(|(_, row)| program.offer(row));
+        }
+        let (mut replay, kinds) = (Self::default(), program.newest().registry.clone());
         for shard in shards {
             for name in store.shard_view(*shard)?.kinds()? {
                 let (span, kind) = (Span { kind: name.clone(), prefix: String::new() }, kinds.get(&name));
                 let tally = replay.0.entry(name).or_default();
-                tally.is_known = kind.is_some();
+                tally.reader = kind.map(|kind| if kind.script().is_some() { Reader::Deltas } else { Reader::Program });
                 let mut next = Some(String::new());
                 while let Some(after) = next {
                     let page = store.list_all(&span, &[(*shard, after)], PAGE_ROWS)?.pop().unwrap_or_default();
@@ -54,24 +72,25 @@ impl Replay {
         Ok(replay)
     }
 
-    /// The number of entities whose kind the program has, and cannot read them with.
-    pub(crate) fn unreadable(&self) -> u64 {
-        self.0.values().map(|tally| tally.unreadable).sum()
+    /// The number of entities on which this reader has failed.
+    pub(crate) fn unreadable(&self, reader: Reader) -> u64 {
+        self.0.values().filter(|tally| tally.reader == Some(reader)).map(|tally| tally.unreadable).sum()
     }
 
     /// Lines that say what was replayed, and what was not checked.
     pub(crate) fn lines(&self) -> String {
         let width = self.0.keys().map(String::len).fold("KIND".len(), usize::max);
         let mut out = format!("{:<width$}  ENTITIES  EVENTS\n", "KIND");
-        for (kind, Tally { is_known, entities, unreadable, example }) in &self.0 {
+        for (kind, Tally { reader, entities, unreadable, example }) in &self.0 {
             let result = match example {
-                _ if !is_known => "not checked, because this program does not have the kind".to_owned(),
+                _ if reader.is_none() => "not checked, because this program does not have the kind".to_owned(),
                 Some(example) => format!("{unreadable} cannot be replayed by this program, such as {example}"),
+                None if *reader == Some(Reader::Deltas) => "all replayed from their stored changes of state".to_owned(),
                 None => "all replayed".to_owned(),
             };
             let _ = writeln!(out, "{kind:<width$}  {entities:<8}  {result}");
         }
-        if self.0.values().any(|tally| !tally.is_known || tally.unreadable > 0) {
+        if self.0.values().any(|tally| tally.reader.is_none()) || self.unreadable(Reader::Program) > 0 {
             out.push_str("To check all events, run verify with a program that has the cluster's kinds.\n");
         }
         out + "Not checked: restores to other times, and whether the receivers accept the messages that are under way.\n"

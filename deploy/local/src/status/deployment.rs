@@ -13,7 +13,7 @@ pub(super) fn summary(view: &DeploymentView) -> Vec<String> {
     for (kind, passes) in by_kind(view) {
         let failed: u64 = passes.iter().map(|pass| pass.failed).sum();
         if failed > 0 {
-            lines.push(format!("  {kind}: migrate has failed {failed} times; deploy a repaired one"));
+            lines.push(format!("  {kind}: the migration has failed for {failed} entities; deploy repaired code"));
         }
     }
     lines
@@ -57,7 +57,10 @@ mod tests {
             "notices": [], "showsErrors": false, "errors": [], "refused": null,
         }));
         let view = view.unwrap();
-        assert_eq!(summary(&view), ["Deployment 3: seat", "  seat: migrate has failed 3 times; deploy a repaired one"]);
+        assert_eq!(
+            summary(&view),
+            ["Deployment 3: seat", "  seat: the migration has failed for 3 entities; deploy repaired code"]
+        );
         let migrating = "seat to migrate to state version 2: 1 of 2 shards are left, with 40 entities done";
         assert_eq!(waiting(&view), ["the deployment to reach shard 2", migrating]);
     }
