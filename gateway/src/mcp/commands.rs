@@ -137,7 +137,9 @@ impl Exchange {
         let mut members = Object::entity(key);
         let mut current = problem.current_version().unwrap_or_default();
         // Both reads follow the kind's rules. A caller who may not read gets only the version.
-        if let Ok(state) = self.read(key, None, DEADLINE_DEFAULT).await {
+        let state = self.read(key, None, DEADLINE_DEFAULT).await;
+        let is_deleted = state.as_ref().is_err_and(|problem| problem.code() == ProblemCode::Shared(Code::Deleted));
+        if let Ok(state) = state {
             (current, members) = (state.version, members.with_state(state.json.as_deref()));
         }
         if current > seen
@@ -148,6 +150,10 @@ impl Exchange {
         let detail = match current {
             0 => {
                 "this call was not applied, because the entity does not exist; check the id, or send version 0 to create it"
+            }
+            _ if is_deleted => {
+                "this call was not applied, because the entity was deleted. If you sent it before and got no answer, the first of \
+                 the events shows whether it was applied then. Otherwise, to start the entity anew, send it with currentVersion"
             }
             _ if current < seen => {
                 "this call was not applied, because the entity has not reached that version; use currentVersion"

@@ -150,7 +150,8 @@ impl Exchange {
             // A caller who is limited to some ids has probably named a wrong one, and should not ask for all.
             let has_some = [role, Role::Use].into_iter().any(|role| principal.grants.allow(role, Target::Kind(kind)));
             let name = if role == Role::Write { "write" } else { "read" };
-            Refused { problem, scope: self.mcp.scope_for(principal, &format!("{name}:{kind}")).filter(|_| !has_some) }
+            let may_ask = !has_some && self.mcp.oauth.as_ref().is_some_and(|oauth| oauth.has_roles_of(principal));
+            Refused { problem, scope: may_ask.then(|| format!("{name}:{kind}")) }
         })
     }
 

@@ -26,7 +26,7 @@ mod tools;
 
 use std::sync::Arc;
 
-use berth_shared::auth::{Guard, Principal, Role, Target};
+use berth_shared::auth::{Guard, Role, Target};
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::problem::Code;
 use berth_shared::seam::BootInstant;
@@ -156,8 +156,7 @@ impl Mcp {
         let (caller, spent) = operations.spend(caller, now);
         *quota = spent;
         let principal = caller?;
-        guard::authorize_or_use(&self.guard, &principal, Role::Read, Target::Anything, &about(parts))
-            .map_err(|problem| Refused { problem, scope: self.scope_for(&principal, "read") })?;
+        guard::authorize_or_use(&self.guard, &principal, Role::Read, Target::Anything, &about(parts))?;
         let only = match Address::parse(parts.uri.path()) {
             Some(Address::Kind(kind)) if self.config.serves(kind) => Some(kind.to_owned()),
             Some(Address::All) => None,
@@ -196,11 +195,6 @@ impl Mcp {
             Method::GET | Method::HEAD => Ok(json_response(document)),
             _ => Err(Problem::method_not_allowed("GET, HEAD", "this path supports only GET and HEAD")),
         }
-    }
-
-    /// `role` as a scope, if the caller could get it by signing in again.
-    fn scope_for(&self, principal: &Principal, role: &str) -> Option<String> {
-        self.oauth.as_ref().filter(|oauth| oauth.has_roles_of(principal)).map(|_| role.to_owned())
     }
 
     /// The span of a request, and the trace context for nodes. That of the message precedes that of the headers, because one

@@ -113,7 +113,9 @@ fn with_next_step(problem: Problem, moment: Option<Moment>) -> Problem {
         (ProblemCode::Shared(Code::NotFound), None) => {
             problem.with_hint("the version of an entity that does not exist is 0")
         }
-        (ProblemCode::Shared(Code::Deleted), None) => problem.with_hint("a command with currentVersion starts it anew"),
+        (ProblemCode::Shared(Code::Deleted), None) => {
+            problem.with_hint("to start it anew, send a command with version 0, which returns the version to use")
+        }
         _ => problem,
     }
 }

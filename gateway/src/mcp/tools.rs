@@ -98,6 +98,8 @@ fn move_references(schema: &mut Map<String, Value>) {
             _ => {}
         }
     }
+    // Clients would copy such an argument into a header, which the gateway would have to compare.
+    schema.remove("x-mcp-header");
     for (keyword, value) in schema {
         match (keyword.as_str(), value) {
             ("$ref", Value::String(target)) if target == "#" || target.starts_with("#/") => {

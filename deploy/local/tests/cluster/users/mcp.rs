@@ -55,7 +55,8 @@ async fn a_repeated_call_has_no_second_effect() {
 
     // After a deletion, only the version of the deletion starts the entity anew.
     assert_eq!(agent.status("DELETE account/a").await, 204);
-    assert_eq!(agent.call("get", json!({ "kind": "account", "id": "a" })).await["currentVersion"], 3);
+    let deleted = agent.call("account_deposit", deposit(0)).await;
+    assert!(deleted["currentVersion"] == 3 && deleted["detail"].as_str().unwrap().contains("was deleted"), "{deleted}");
     for (version, expected) in [(0, json!(null)), (2, json!(null)), (3, json!(4)), (3, json!(null))] {
         let result = agent.call("account_open", json!({ "id": "a", "version": version })).await;
         assert_eq!(result["version"], expected, "{version}: {result}");
