@@ -7,6 +7,7 @@ export interface Kinds {
     reply: CartReply;
     strictFields: true;
     commands: {
+      /** Sets how many of a product are in the cart; 0 removes it. The id of a cart is the name of its user. */
       set: CartSetCommand;
     };
     events: {
@@ -19,7 +20,9 @@ export interface Kinds {
     reply: CustomerReply;
     strictFields: true;
     commands: {
+      /** Registers an address, and mails a code to it. The id of a customer is the name of the user. */
       register: CustomerRegisterCommand;
+      /** Confirms the address with the code from the mail. Only then can the customer order. */
       verify: CustomerVerifyCommand;
     };
     events: {
@@ -32,6 +35,7 @@ export interface Kinds {
     reply: OrderReply;
     strictFields: true;
     commands: {
+      /** Orders and pays what is in the cart. Use a generated id. The status ends as paid, unpaid, refunded or rejected. */
       checkout: OrderCheckoutCommand;
     };
     events: {
@@ -44,7 +48,9 @@ export interface Kinds {
     reply: ProductReply;
     strictFields: true;
     commands: {
+      /** Adds a product, or changes its name, price and tags. For staff. */
       describe: ProductDescribeCommand;
+      /** Adds to the stock of a product. For staff. */
       restock: ProductRestockCommand;
     };
     events: {
@@ -57,8 +63,11 @@ export interface Kinds {
     reply: RoomReply;
     strictFields: true;
     commands: {
+      /** Joins a room. For staff. */
       join: RoomJoinCommand;
+      /** Opens a room for a question to the staff. Use a generated id. */
       open: RoomOpenCommand;
+      /** Writes a message to the members of a room. */
       say: RoomSayCommand;
     };
     events: {
@@ -77,6 +86,7 @@ export type CartState = {
 
 export type CartReply = { [key: string]: number } | null;
 
+/** Sets how many of a product are in the cart; 0 removes it. The id of a cart is the name of its user. */
 export type CartSetCommand = {
   product: string;
   quantity: number;
@@ -92,10 +102,12 @@ export type CustomerState = {
 
 export type CustomerReply = null;
 
+/** Registers an address, and mails a code to it. The id of a customer is the name of the user. */
 export type CustomerRegisterCommand = {
   email: string;
 };
 
+/** Confirms the address with the code from the mail. Only then can the customer order. */
 export type CustomerVerifyCommand = {
   code: string;
 };
@@ -113,6 +125,7 @@ export type OrderState = {
 
 export type OrderReply = null;
 
+/** Orders and pays what is in the cart. Use a generated id. The status ends as paid, unpaid, refunded or rejected. */
 export type OrderCheckoutCommand = {
   card: string;
   customer?: string | null;
@@ -130,12 +143,14 @@ export type ProductState = {
 
 export type ProductReply = number | bigint;
 
+/** Adds a product, or changes its name, price and tags. For staff. */
 export type ProductDescribeCommand = {
   cents: number;
   name: string;
   tags: string[];
 };
 
+/** Adds to the stock of a product. For staff. */
 export type ProductRestockCommand = {
   quantity: number;
 };
@@ -149,10 +164,13 @@ export type RoomState = {
 
 export type RoomReply = null;
 
+/** Joins a room. For staff. */
 export type RoomJoinCommand = { [key: string]: never };
 
+/** Opens a room for a question to the staff. Use a generated id. */
 export type RoomOpenCommand = { [key: string]: never };
 
+/** Writes a message to the members of a room. */
 export type RoomSayCommand = {
   text: string;
 };
