@@ -13,7 +13,10 @@ public final class Schema {
         try (var script = Schema.class.getResourceAsStream("/schema/postgres/postgres-create-schema.sql");
                 var connection = DriverManager.getConnection(arguments[0]);
                 var statement = connection.createStatement()) {
-            statement.execute(new String(script.readAllBytes(), StandardCharsets.UTF_8));
+            // One by one, because an index is created concurrently.
+            for (String sql : new String(script.readAllBytes(), StandardCharsets.UTF_8).split(";")) {
+                statement.execute(sql);
+            }
         }
     }
 }

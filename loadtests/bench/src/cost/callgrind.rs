@@ -11,6 +11,8 @@ use crate::processes::run_tool;
 
 /// The functions of mimalloc that Rust's global allocator calls. A reallocation counts as an allocation.
 const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+/// The function in `clock.c` that waits for time and turns. It is no part of the programs.
+const OWN_WAIT: &str = "bench_wait";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Counts {
@@ -41,23 +43,33 @@ pub(super) fn dump_file(folder: &Path, process: u32, number: u64) -> PathBuf {
 }
 
 impl Counts {
-    /// In a dump, `fn=` names a function, each `cfn=` one that it calls, and the next `calls=` says how often.
+    /// In a dump, `fn=` names a function, and each `cfn=` one that it calls. The next `calls=` says how often, and the line after
+    /// that has a position and the cost of those calls.
     pub(super) fn parse(dump: &str) -> Option<Self> {
-        let (mut caller, mut callee, mut allocations) = ("", "", 0.0);
-        for line in dump.lines() {
-            match line.split_once('=') {
+        let (mut caller, mut callee, mut counts, mut is_complete) = ("", "", Self::default(), false);
+        let mut lines = dump.lines();
+        while let Some(line) = lines.next() {
+            match line.split_once(['=', ':']) {
                 Some(("fn", name)) => caller = name,
                 Some(("cfn", name)) => callee = name,
                 Some(("calls", calls)) if ALLOCATORS.contains(&callee) && !caller.starts_with("mi_") => {
-                    allocations += calls.split(' ').next()?.parse::<f64>().ok()?;
+                    counts.allocations += calls.split(' ').next()?.parse::<f64>().ok()?;
                 }
+                Some(("calls", _)) if callee == OWN_WAIT => {
+                    counts = counts - Self::of_cost(lines.next()?.split_once(' ')?.1)?;
+                }
+                Some(("totals", cost)) => (counts, is_complete) = (counts + Self::of_cost(cost)?, true),
                 _ => {}
             }
         }
-        // Zeros at the end are left out.
-        let mut totals = dump.lines().rev().find_map(|line| line.strip_prefix("totals: "))?.split(' ');
-        let mut next = || totals.next().map_or(Some(0.0), |total| total.parse().ok());
-        Some(Self { instructions: next()?, allocations, system_calls: next()? })
+        is_complete.then_some(counts)
+    }
+
+    /// Zeros at the end are left out.
+    fn of_cost(cost: &str) -> Option<Self> {
+        let mut events = cost.split_whitespace();
+        let mut next = || events.next().map_or(Some(0.0), |count| count.parse().ok());
+        Some(Self { instructions: next()?, allocations: 0.0, system_calls: next()? })
     }
 
     fn combine(self, other: Self, by: impl Fn(f64, f64) -> f64) -> Self {
@@ -95,13 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_allocation_counts_once() {
+    fn allocations_count_once_and_waiting_not_at_all() {
         let dump = "events: Ir sysCount sysTime\n\
             fn=__rust_alloc\n0 40\ncfn=mi_malloc_aligned\ncalls=7 0\n0 210\ncfn=mi_free\ncalls=100 0\n0 900\n\
             fn=grow\ncfi=???\ncfn=mi_realloc_aligned\ncalls=2 0\n0 90\n\
+            fn=epoll_wait\ncfn=bench_wait\ncalls=1 0\n0 200 2 17\n\
             fn=mi_realloc_aligned\ncfn=mi_malloc_aligned\ncalls=2 0\n0 60\n\n";
         let counts = Counts::parse(&format!("{dump}totals: 1240 3 18\n"));
-        assert_eq!(counts, Some(Counts { instructions: 1240.0, allocations: 9.0, system_calls: 3.0 }));
+        assert_eq!(counts, Some(Counts { instructions: 1040.0, allocations: 9.0, system_calls: 1.0 }));
         assert_eq!(Counts::parse(dump), None, "it is cut off");
     }
 }

@@ -2,18 +2,21 @@
  * A library for LD_PRELOAD that gives a node or gateway the clock of berth-bench, which stands still until the benchmark
  * moves it. `clock.rs` is the other side. The variables:
  *
- *     BENCH_PAGE     the file with the time and the number of requested dumps
+ *     BENCH_PAGE     the file with the time, the number of requested dumps, and the process whose turn it is, or 0 for all
  *     BENCH_BELL     a named pipe, which is written after each change of that file
  *     BENCH_RUSTIX   the hexadecimal address of rustix's pointer to clock_gettime, which bypasses the C library
  *
- * Of all waits with a time limit, only epoll_wait follows this clock. Tokio's timers use it.
+ * Of all waits with a time limit, only epoll_wait follows this clock. Tokio's timers use it. It is also the only way in
+ * which a sleeping program learns of input, so a program that waits there for its turn does nothing else.
  */
 
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <link.h>
+#include <poll.h>
 #include <stdatomic.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,13 +29,12 @@
 #include <valgrind/callgrind.h>
 
 #define BILLION 1000000000ull
-/* Marks the bell's events. Tokio's tokens are addresses and small numbers. */
-#define BELL UINT64_MAX
 
 static struct {
-    _Atomic uint64_t monotonic_nanos, wall_offset_nanos, dumps;
+    _Atomic uint64_t monotonic_nanos, wall_offset_nanos, dumps, turn;
 } *page;
 static _Atomic uint64_t dumped;
+static uint64_t process;
 static int bell;
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
@@ -45,26 +47,30 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
-int epoll_create1(int flags) {
-    int epoll = syscall(SYS_epoll_create1, flags);
-    struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.u64 = BELL};
-    if (page && epoll >= 0 && epoll_ctl(epoll, EPOLL_CTL_ADD, bell, &event) < 0) abort();
-    return epoll;
+static bool has_turn(void) {
+    return page->turn == 0 || page->turn == process;
+}
+
+/* Returns when the program may go on. `callgrind.rs` knows this function by name, and subtracts its cost. */
+__attribute__((noinline, visibility("hidden"))) void bench_wait(int epoll, uint64_t deadline) {
+    /* Each thread sees every ring as an edge, so nobody reads the pipe. */
+    static _Thread_local int rings = -1;
+    struct epoll_event event = {.events = EPOLLIN | EPOLLET};
+    if (rings < 0 && epoll_ctl(rings = epoll_create1(EPOLL_CLOEXEC), EPOLL_CTL_ADD, bell, &event) < 0) abort();
+    for (;;) {
+        uint64_t dumps = page->dumps;
+        if (atomic_exchange(&dumped, dumps) != dumps) CALLGRIND_DUMP_STATS;
+        if (has_turn() && page->monotonic_nanos >= deadline) return;
+        struct pollfd watched[] = {{.fd = rings, .events = POLLIN}, {.fd = has_turn() ? epoll : -1, .events = POLLIN}};
+        if (poll(watched, 2, -1) < 0) continue;
+        if (watched[0].revents) epoll_pwait(rings, &event, 1, 0, NULL);
+        else if (has_turn()) return;
+    }
 }
 
 int epoll_wait(int epoll, struct epoll_event *events, int events_max, int millis) {
-    if (!page) return epoll_pwait(epoll, events, events_max, millis, NULL);
-    uint64_t deadline = millis < 0 ? UINT64_MAX : page->monotonic_nanos + millis * 1000000ull;
-    for (;;) {
-        int count = epoll_pwait(epoll, events, events_max, millis ? -1 : 0, NULL), kept = 0;
-        /* SIGCONT interrupts the wait. Signals that the program handles also arrive as events. */
-        if (count < 0 && errno != EINTR) return count;
-        for (int at = 0; at < count; at++)
-            if (events[at].data.u64 != BELL) events[kept++] = events[at];
-        uint64_t dumps = page->dumps;
-        if (atomic_exchange(&dumped, dumps) != dumps) CALLGRIND_DUMP_STATS;
-        if (kept || page->monotonic_nanos >= deadline) return kept;
-    }
+    if (page && millis) bench_wait(epoll, millis < 0 ? UINT64_MAX : page->monotonic_nanos + millis * 1000000ull);
+    return epoll_pwait(epoll, events, events_max, page ? 0 : millis, NULL);
 }
 
 /* The first object is the program. */
@@ -85,6 +91,7 @@ __attribute__((constructor)) static void begin(void) {
         exit(1);
     }
     close(file);
+    process = getpid();
     /* This also keeps rustix from looking for the vDSO, which valgrind has unmapped. */
     dl_iterate_phdr(replace_pointer, getenv("BENCH_RUSTIX"));
 }

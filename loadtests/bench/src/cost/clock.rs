@@ -1,4 +1,4 @@
-//! The clock of the programs under test, which moves only when it is told to. `clock.c` is their side of it.
+//! The clock of the programs under test, which moves only when it is told to, and their turns. `clock.c` is their side of it.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -22,6 +22,7 @@ pub(super) struct Clock {
     monotonic: Duration,
     wall_offset: Duration,
     dumps: u64,
+    turn: Option<u32>,
     folder: PathBuf,
 }
 
@@ -37,7 +38,7 @@ impl Clock {
         let monotonic = Duration::try_from(clock_gettime(ClockId::Monotonic))? + LEAD;
         let wall_offset = UNIX_EPOCH.elapsed()?.saturating_sub(monotonic);
         let page = File::create(folder.join("page"))?;
-        let clock = Self { page, bell, monotonic, wall_offset, dumps: 0, folder: folder.to_owned() };
+        let clock = Self { page, bell, monotonic, wall_offset, dumps: 0, turn: None, folder: folder.to_owned() };
         clock.publish()?;
         Ok(clock)
     }
@@ -71,6 +72,13 @@ impl Clock {
         self.publish()
     }
 
+    /// Lets only one process take input and run its timers, or all of them with `None`.
+    pub(super) fn give_turn(&mut self, process: Option<u32>) -> Result<()> {
+        self.turn = process;
+        self.publish()?;
+        self.ring()
+    }
+
     /// Makes every callgrind write its counts and reset them. Returns the number that ends the files' names.
     pub(super) fn ask_for_dump(&mut self) -> Result<u64> {
         self.dumps += 1;
@@ -81,7 +89,8 @@ impl Clock {
 
     /// Call it only while the programs sleep, because the write is not atomic.
     fn publish(&self) -> Result<()> {
-        let words = [self.monotonic.as_nanos() as u64, self.wall_offset.as_nanos() as u64, self.dumps];
+        let turn = self.turn.map_or(0, u64::from);
+        let words = [self.monotonic.as_nanos() as u64, self.wall_offset.as_nanos() as u64, self.dumps, turn];
         Ok(self.page.write_all_at(words.map(u64::to_ne_bytes).as_flattened(), 0)?)
     }
 

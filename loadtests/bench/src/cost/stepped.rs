@@ -84,7 +84,7 @@ impl Stepped {
         // Callgrind's counts must repeat, so no race between processes may decide what forms a batch.
         let takes_turns = self.tool == Tool::Callgrind;
         if takes_turns {
-            self.berth.processes().into_iter().try_for_each(threads::stop)?;
+            self.take_turns()?;
         }
         let (method, command, body) = if load.writes { ("POST", "/add", "{\"by\":1}") } else { ("GET", "", "") };
         for first in (0..load.requests).step_by(load.at_once).map(|number| number % COUNTERS) {
@@ -105,7 +105,7 @@ impl Stepped {
         }
         if takes_turns {
             self.take_turns()?;
-            self.berth.processes().into_iter().try_for_each(threads::resume)?;
+            self.clock.give_turn(None)?;
         }
         self.until_asleep()
     }
@@ -165,17 +165,17 @@ impl Stepped {
             }
             if step.is_multiple_of(STEPS_WITHOUT_TIME) {
                 self.clock.advance(Duration::from_millis(1))?;
+                self.until_asleep()?;
             }
         }
         bail!("a request was not answered")
     }
 
-    /// Runs each of the stopped processes alone, until it has nothing left to do.
-    fn take_turns(&self) -> Result<()> {
+    /// Runs each process alone, until it has nothing left to do. The gateway is first, so new requests wait for the next call.
+    fn take_turns(&mut self) -> Result<()> {
         for process in self.by_program().concat() {
-            threads::resume(process)?;
-            threads::until_asleep(&[process])?;
-            threads::stop(process)?;
+            self.clock.give_turn(Some(process))?;
+            self.until_asleep()?;
         }
         Ok(())
     }

@@ -1,43 +1,23 @@
-//! Watches the threads of processes in /proc, and stops and continues processes.
+//! Watches the threads of processes in /proc.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::machine::status_field;
 
 const LOOK_INTERVAL: Duration = Duration::from_micros(500);
 /// Callgrind needs a minute to start a node on a busy machine.
 const BUSY_MAX: Duration = Duration::from_mins(10);
-const SLEEPING: &str = "S";
-const STOPPED: &str = "T";
 
 /// Waits until all threads sleep at the same time, and returns how often they have fallen asleep. While the clock stands still,
 /// only the caller can wake them again.
 pub(super) fn until_asleep(processes: &[u32]) -> Result<u64> {
-    until_all(SLEEPING, processes)
-}
-
-pub(super) fn stop(process: u32) -> Result<()> {
-    signal(process, Signal::STOP)?;
-    until_all(STOPPED, &[process]).map(drop)
-}
-
-pub(super) fn resume(process: u32) -> Result<()> {
-    signal(process, Signal::CONT)
-}
-
-fn signal(process: u32, signal: Signal) -> Result<()> {
-    Ok(kill_process(Pid::from_raw(process.cast_signed()).context("no process has the id 0")?, signal)?)
-}
-
-fn until_all(state: &str, processes: &[u32]) -> Result<u64> {
     let begun = crate::now();
     loop {
         // A thread may wake one that was looked at before it, and fall asleep. A second look shows that.
-        if let Some(sleeps) = look(state, processes)?
-            && look(state, processes)? == Some(sleeps)
+        if let Some(sleeps) = look(processes)?
+            && look(processes)? == Some(sleeps)
         {
             return Ok(sleeps);
         }
@@ -49,8 +29,8 @@ fn until_all(state: &str, processes: &[u32]) -> Result<u64> {
     }
 }
 
-/// Returns how often the threads have fallen asleep, if all are in `state`.
-fn look(state: &str, processes: &[u32]) -> Result<Option<u64>> {
+/// Returns how often the threads have fallen asleep, if all sleep.
+fn look(processes: &[u32]) -> Result<Option<u64>> {
     let mut sleeps = 0;
     for process in processes {
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
@@ -58,7 +38,7 @@ fn look(state: &str, processes: &[u32]) -> Result<Option<u64>> {
             let Ok(status) = std::fs::read_to_string(thread?.path().join("status")) else { return Ok(None) };
             let found = status_field(&status, "State");
             ensure!(found != Some("Z"), "a program has ended");
-            if found != Some(state) {
+            if found != Some("S") {
                 return Ok(None);
             }
             let switches = status_field(&status, "voluntary_ctxt_switches");

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 
 use crate::machine::{self, resident_bytes};
 use crate::output::Output;
@@ -90,7 +90,9 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
 /// Measures a cluster whose start has `begun`, and leaves it with the counters for the rates.
 fn footprint(name: &str, cluster: &dyn Contender, begun: Instant, options: &Options) -> Result<Footprint> {
     let port = cluster.port(None);
-    create(port, 0, FIRST_COUNTERS)?;
+    // A cold JVM may miss its own time limit.
+    let attempt = || create(port, 0, FIRST_COUNTERS);
+    attempt().or_else(|_| attempt()).or_else(|_| attempt()).with_context(|| format!("{name} takes no writes"))?;
     let start = begun.elapsed();
     println!("{name} has started in {:.1} s", start.as_secs_f64());
     crate::pause(crate::SETTLE);
