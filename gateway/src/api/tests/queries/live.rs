@@ -176,9 +176,10 @@ async fn replicas_serve_a_stale_live_query_through_an_outage() {
     assert!(read_at().all(|consistency| consistency == Consistency::Linearizable), "replicas are still asked");
 
     world.lock().down = vec![1, 2, 3];
-    let last = messages_within(60, &api, &mut alone).await.concat();
+    let (last, told) = tokio::join!(messages_within(60, &api, &mut alone), messages_within(60, &api, &mut watched));
+    let last = last.concat();
     assert!(last.starts_with("event: problem") && last.contains(r#""code":"unavailable""#), "{last}");
-    assert_eq!(reports(&api, &mut watched).await, ["0 stale unavailable"]);
+    assert!(matches!(&told[..], [only] if only.contains(r#""stale":true"#)), "{told:?}");
 }
 
 /// Opens a watch of these paths, which are named by their positions.
