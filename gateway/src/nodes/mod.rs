@@ -159,11 +159,12 @@ pub(crate) struct Config {
     pub(crate) client: peer::client::Config,
 }
 
+/// Every push takes a copy, so all parts are shared.
 #[derive(Clone, Debug, Default)]
 struct Snapshot {
     table: Arc<Table>,
     /// By address; ordered, to keep simulations deterministic.
-    clients: BTreeMap<String, Client>,
+    clients: Arc<BTreeMap<String, Client>>,
     members: Arc<Members>,
     replicas: Arc<Replicas>,
     cluster: Option<ClusterId>,
@@ -192,8 +193,9 @@ enum Change {
     Owners(Vec<ShardId>),
 }
 
-/// Maximum number of queued pushes of all nodes. Excess ones are dropped, and nodes repeat them.
-const PUSHES_MAX: usize = 1024;
+/// Maximum number of queued pushes of all nodes, each of which sends about four when it connects. Excess ones are dropped, and
+/// nodes repeat them.
+const PUSHES_MAX: usize = 5 * peer::NODES_MAX;
 
 impl Connections {
     /// Starts to connect to the seeds and to process pushes, until the connections are dropped.
@@ -293,7 +295,7 @@ impl Connections {
             }
             clients.insert(address.clone(), client);
         }
-        snapshot.clients = clients;
+        snapshot.clients = Arc::new(clients);
         self.polls.retain(|address| snapshot.clients.contains_key(address));
     }
 

@@ -1,4 +1,5 @@
-//! Takes in what nodes say about owners, members and readable replicas, unless they belong to another cluster.
+//! Takes in what nodes say about owners, members and readable replicas, unless they belong to another cluster. Every node repeats
+//! its pushes, so each is compared with the snapshot before anything is copied.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +12,7 @@ use berth_shared::round_trip::RoundTrip;
 use tokio::sync::mpsc;
 
 use super::members::Members;
-use super::replicas::{Distance, Replicas, Report};
+use super::replicas::{Distance, Report};
 use super::{Change, Connections, Snapshot};
 use crate::router;
 
@@ -44,12 +45,8 @@ impl Connections {
                 self.change_as_told(&pushed.from, |snapshot| {
                     let is_connected =
                         |address: &str| snapshot.clients.get(address).is_some_and(|client| client.peer().is_some());
-                    let mut known = Members::clone(&snapshot.members);
-                    if !known.hear(&pushed.from, members, is_connected) {
-                        return Ok(Change::Nothing);
-                    }
-                    snapshot.members = Arc::new(known);
-                    Ok(Change::Other)
+                    let is_news = Members::hear(&mut snapshot.members, &pushed.from, members, is_connected);
+                    Ok(if is_news { Change::Other } else { Change::Nothing })
                 });
             }
             Ok(Push::Replicas { shards, readable, zone }) => {
@@ -90,6 +87,9 @@ impl Connections {
     /// Learns the owners that the node at `from` has named.
     pub(super) fn take_in_owners(&self, from: &str, shards: u16, owners: Vec<ShardOwner>) {
         self.change_as_told(from, |snapshot| {
+            if snapshot.table.shards() == Some(shards) && owners.iter().all(|owner| snapshot.table.knows(owner)) {
+                return Ok(Change::Nothing);
+            }
             let first = snapshot.table.shards().is_none();
             let news = Arc::make_mut(&mut snapshot.table).learn(shards, owners)?;
             if news.is_empty() && !first {
@@ -133,13 +133,13 @@ impl Snapshot {
         // With another number of shards, the whole message is meaningless.
         let Some(map) = self.table.map().filter(|map| map.founded() == founded) else { return Change::Nothing };
         let new: Vec<ShardId> = report.readable.iter().filter(|shard| map.part(*shard).is_none()).collect();
-        let mut known = Replicas::clone(&self.replicas);
+        let is_known = |address: &str| self.clients.contains_key(address);
         if new.iter().any(|shard| Part::first_of(founded, *shard).is_none())
-            || !known.hear(from, report, |address| self.clients.contains_key(address))
+            || !self.replicas.is_news(from, &report, is_known)
         {
             return Change::Nothing;
         }
-        self.replicas = Arc::new(known);
+        Arc::make_mut(&mut self.replicas).hear(from, report, is_known);
         new.into_iter().for_each(|shard| Arc::make_mut(&mut self.table).learn_shard(shard));
         Change::Other
     }

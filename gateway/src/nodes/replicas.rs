@@ -41,14 +41,15 @@ impl Distance {
 }
 
 impl Replicas {
-    /// Replaces the report of the node at `from`, and forgets the nodes that are no longer known. Returns whether anything has
-    /// changed.
-    pub(crate) fn hear(&mut self, from: &str, report: Report, is_known: impl Fn(&str) -> bool) -> bool {
-        let before = self.nodes.len();
+    /// True if [`Self::hear`] would change anything.
+    pub(crate) fn is_news(&self, from: &str, report: &Report, is_known: impl Fn(&str) -> bool) -> bool {
+        self.nodes.get(from) != Some(report) || !self.nodes.keys().all(|address| is_known(address))
+    }
+
+    /// Replaces the report of the node at `from`, and forgets the nodes that are no longer known.
+    pub(crate) fn hear(&mut self, from: &str, report: Report, is_known: impl Fn(&str) -> bool) {
         self.nodes.retain(|address, _| is_known(address));
-        let forgot = self.nodes.len() < before;
-        let said = self.nodes.insert(from.to_owned(), report);
-        forgot || said.as_ref() != self.nodes.get(from)
+        self.nodes.insert(from.to_owned(), report);
     }
 
     /// The longest round trip that a node has stated. Nodes differ while the setting is changed.
@@ -95,7 +96,7 @@ mod tests {
         let mut replicas = Replicas::default();
         for (address, is_near) in nodes {
             let distance = if *is_near { Distance::SameZone } else { Distance::Far };
-            assert!(replicas.hear(address, report(&[SHARD], distance), |_| true));
+            replicas.hear(address, report(&[SHARD], distance), |_| true);
         }
         replicas
     }
@@ -144,10 +145,13 @@ mod tests {
         assert_eq!(replicas.choose(SHARD, 0, 0, |address| address != "a").unwrap(), "b");
         assert_eq!(replicas.choose(SHARD, 0, 0, |_| false), None);
         assert_eq!(replicas.choose(ShardId(4), 0, 0, |_| true), None);
-        assert!(replicas.hear("a", report(&[], Distance::SameZone), |_| true));
-        assert!(!replicas.hear("a", report(&[], Distance::SameZone), |_| true), "nothing new");
+        let none = report(&[], Distance::SameZone);
+        assert!(replicas.is_news("a", &none, |_| true));
+        replicas.hear("a", none.clone(), |_| true);
+        assert!(!replicas.is_news("a", &none, |_| true));
         assert_eq!(chosen(&replicas, 0), ["b"; 4]);
-        assert!(replicas.hear("a", report(&[], Distance::SameZone), |address| address != "b"));
+        assert!(replicas.is_news("a", &none, |address| address != "b"));
+        replicas.hear("a", none, |address| address != "b");
         assert!(chosen(&replicas, 0).is_empty(), "one that is gone is forgotten");
     }
 }

@@ -18,6 +18,7 @@ use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::report::{Member, NodeReport, ReplicaReport};
 use futures_util::future::join_all;
 
+use super::members::Members;
 use super::{Change, Connections, Snapshot};
 
 /// Interval between checks, and time limit for the seeds' answers.
@@ -184,7 +185,7 @@ impl Connections {
             let succession =
                 Arc::new(Succession { count: count + 1, former: former.collect(), last: Some(replacement) });
             *snapshot = Snapshot { cluster: Some(new), succession, ..Snapshot::default() };
-            Arc::make_mut(&mut snapshot.members).hear(&seed, members, |_| true);
+            Members::hear(&mut snapshot.members, &seed, members, |_| true);
             self.polls.retain(|_| false);
             tracing::error!("{replacement}");
             Change::Other
