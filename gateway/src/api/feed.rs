@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_shared::auth::Principal;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
-use http::header::{HeaderMap, HeaderName};
+use http::header::HeaderMap;
 use http::request::Parts;
 use http::{Method, Response};
 use schemars::JsonSchema;
@@ -20,10 +20,10 @@ use crate::operations::body::{self, BODY_BYTES_MAX};
 use crate::operations::feed::parameters::invalid_partition;
 use crate::operations::feed::{FeedEvent, Page, Parameters};
 use crate::operations::guard::about;
+use crate::operations::header::LAST_EVENT_ID;
 use crate::operations::parse::parse_upcast;
 use crate::operations::problem::Problem;
 
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Buffer capacity for a page, besides its events and cursor.
 const PAGE_OVERHEAD_BYTES: usize = 64;
 

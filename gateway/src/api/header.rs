@@ -7,12 +7,10 @@ use berth_shared::protocol::idempotency_key;
 use berth_shared::protocol::sequence::Sequence;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
-use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, invalid_key, is_idempotency_key};
+use crate::operations::header::{BERTH_SESSION, IDEMPOTENCY_KEY, LAST_EVENT_ID, invalid_key, is_idempotency_key};
 use crate::operations::problem::Problem;
 use crate::operations::sequence;
 use crate::operations::session::Session;
-
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// The client's idempotency key for this command, if there is one.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<HeaderValue>, Problem> {

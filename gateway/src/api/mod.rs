@@ -59,7 +59,7 @@ use crate::nodes::Nodes;
 use crate::operations::body;
 use crate::operations::credential::unless_lapsed;
 use crate::operations::guard::{check_framing, check_host};
-use crate::operations::header::{check_size, trace_context, tracestate};
+use crate::operations::header::{check_feed_size, check_size, trace_context, tracestate};
 use crate::operations::problem::Problem;
 use crate::operations::{self, HistoryRequest, Operations, StateRequest};
 
@@ -154,6 +154,7 @@ impl<N: Nodes> Api<N> {
         resource: Option<&Resource<'_>>,
         now: BootInstant,
     ) -> (Result<Principal, Problem>, Option<Quota>) {
+        let check_size = if matches!(resource, Some(Resource::Feed)) { check_feed_size } else { check_size };
         let checked = check_size(&parts.uri, &parts.headers)
             .and_then(|()| check_host(parts))
             .and_then(|()| check_framing(parts))

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use berth_shared::telemetry::TraceContext;
-use http::header::{HeaderMap, HeaderName};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use super::problem::Problem;
 
@@ -12,6 +12,7 @@ pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("ide
 pub(crate) const BERTH_SESSION: HeaderName = HeaderName::from_static("berth-session");
 /// Upper bound of a stale read's staleness: milliseconds, or `unknown`.
 pub(crate) const BERTH_LAG: HeaderName = HeaderName::from_static("berth-lag");
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
@@ -23,9 +24,19 @@ pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 const LINE_OVERHEAD_BYTES: usize = 4;
 
 pub(crate) fn check_size(uri: &http::Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    if fits(uri, headers.iter()) { Ok(()) } else { Err(Problem::headers_too_large()) }
+}
+
+/// Like [`check_size`], for the feed. `Last-Event-ID` does not count, because a browser has no other way to continue a stream.
+pub(crate) fn check_feed_size(uri: &http::Uri, headers: &HeaderMap) -> Result<(), Problem> {
+    let counted = headers.iter().filter(|(name, _)| **name != LAST_EVENT_ID);
+    if fits(uri, counted) { Ok(()) } else { Err(Problem::feed_request_too_large()) }
+}
+
+fn fits<'a>(uri: &http::Uri, headers: impl Iterator<Item = (&'a HeaderName, &'a HeaderValue)>) -> bool {
     let target = uri.path_and_query().map_or(0, |target| target.as_str().len());
-    let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + LINE_OVERHEAD_BYTES);
-    if target + lines.sum::<usize>() > HEADER_BYTES_MAX { Err(Problem::headers_too_large()) } else { Ok(()) }
+    let lines = headers.map(|(name, value)| name.as_str().len() + value.len() + LINE_OVERHEAD_BYTES);
+    target + lines.sum::<usize>() <= HEADER_BYTES_MAX
 }
 
 /// Returns whether a client may choose this key, given without quotes.

@@ -11,6 +11,7 @@ mod failover;
 mod faulty_network;
 mod grpc;
 mod hostile;
+mod large;
 mod live;
 mod names;
 mod process;
@@ -139,7 +140,7 @@ async fn long_headers_are_431_and_a_long_body_413() {
     let (node, _gateway) = node_and_gateway(&seams, Config::default()).await;
     let long = ask(&seams, "GET", PUBLIC, ALICE, &[("x", &"x".repeat(9 * 1024))], "").await;
     assert_eq!((long.status, long.code().as_str()), (431, "too-large"));
-    let head = format!("GET {ALICE} HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "x".repeat(100 * 1024));
+    let head = format!("GET {ALICE} HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n", "x".repeat(160 * 1024));
     assert!(raw(&seams, head.as_bytes()).await.starts_with("HTTP/1.1 431"), "beyond what is buffered");
     let many = format!("GET {ALICE} HTTP/1.1\r\nhost: x\r\n{}\r\n", "a:b\r\n".repeat(200));
     assert!(raw(&seams, many.as_bytes()).await.starts_with("HTTP/1.1 431"));

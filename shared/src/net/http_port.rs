@@ -33,11 +33,9 @@ use activity::{Activity, Over};
 use framing::IsAmbiguous;
 use stalled::Stalled;
 
-/// Maximum size of HTTP/1.1 headers. It is more than the contract allows, so that a client that exceeds the contract gets a
-/// problem document, up to this size.
-const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Maximum size of HTTP/2 headers.
-const HEADER_LIST_BYTES: u32 = 16 * 1024;
+/// Maximum size of a request's line and headers. It has room for the feed cursor of 4,096 shards in `Last-Event-ID`. Other
+/// headers have a lower limit, and a client that exceeds that gets a problem document, up to this size.
+const HEAD_BYTES_MAX: u32 = 128 * 1024;
 /// Concurrent requests per HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 /// Maximum number of streams that a client has reset before they were handled ("rapid reset", CVE-2023-44487), and of streams
@@ -220,13 +218,13 @@ where
             .http1()
             .timer(TokioTimer::new())
             .header_read_timeout(self.config.header_timeout)
-            .max_buf_size(READ_BUFFER_BYTES);
+            .max_buf_size(HEAD_BYTES_MAX as usize);
         builder
             .http2()
             .timer(TokioTimer::new())
             .keep_alive_interval(self.config.header_timeout)
             .keep_alive_timeout(PONG_MAX)
-            .max_header_list_size(HEADER_LIST_BYTES)
+            .max_header_list_size(HEAD_BYTES_MAX)
             .max_concurrent_streams(STREAMS_MAX)
             .max_send_buf_size(SEND_BUFFER_BYTES)
             .max_pending_accept_reset_streams(RESETS_PENDING_MAX)
