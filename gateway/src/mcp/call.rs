@@ -1,5 +1,5 @@
 //! Parses the name and the arguments of a tool. A mistake names the argument and its right form, so that a model can correct
-//! itself. The arguments of a command stay as they were written, for the kind to check. Pure.
+//! itself. The arguments of a command keep their values as written, for the kind to check. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use http::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::Config;
+use super::{Config, message};
 use crate::forward::Action;
 use crate::operations::header::is_idempotency_key;
 use crate::operations::parse::{entity_key, parse_time};
@@ -209,17 +209,21 @@ impl<'a> Arguments<'a> {
             return Err(Problem::invalid("arguments must be a JSON object, and not a text that contains one"));
         }
         let body = operations::arguments(Action::Run(name), Bytes::copy_from_slice(body.as_bytes()))?;
+        // Nodes recognize a repetition by its bytes, but a model writes its JSON anew.
+        let body = idempotency_key.as_ref().and_then(|_| message::canonical(&body)).unwrap_or(body);
         Ok(Command { kind, name, entity, version, idempotency_key, body, waiting: self.waiting()? })
     }
 
     fn get(&self, served: Served<'_>, now_micros: u64) -> Result<Get, Problem> {
         let (key, waiting) = (self.key(served)?, self.waiting()?);
-        let moment = match (self.integer("version")?, self.text("at")?, waiting.until.is_empty()) {
-            (None, None, _) => None,
-            (Some(version), None, true) => Some(Moment::Version(version)),
-            (None, Some(at), true) => Some(Moment::Time(parse_time(&at, now_micros)?)),
-            _ => return Err(Problem::invalid("send only one of version, at and until")),
-        };
+        let moment =
+            match (self.integer("version")?.filter(|version| *version > 0), self.text("at")?, waiting.until.is_empty())
+            {
+                (None, None, _) => None,
+                (Some(version), None, true) => Some(Moment::Version(version)),
+                (None, Some(at), true) => Some(Moment::Time(parse_time(&at, now_micros)?)),
+                _ => return Err(Problem::invalid("send only one of version, at and until")),
+            };
         let pointer = self.text("pointer")?.unwrap_or_default();
         if !pointer.is_empty() && !pointer.starts_with('/') {
             return Err(Problem::invalid("pointer must be a JSON Pointer into the state, such as /items/0"));
@@ -332,6 +336,19 @@ mod tests {
             r#"{"id":"a","version":3.0,"idPrefix":"","until":null,"arguments": {"n":0.12345678901234567890123}}"#;
         let Ok(Call::Command(command)) = parse("cart_add-item", json) else { panic!("refused") };
         assert_eq!((command.version, &*command.body), (Some(3), &br#"{"n":0.12345678901234567890123}"#[..]));
+    }
+
+    #[test]
+    fn a_key_makes_the_order_of_members_irrelevant() {
+        let body = |arguments: &str| {
+            let json = format!(r#"{{"id":"a","idempotencyKey":"k","arguments":{arguments}}}"#);
+            let Ok(Call::Command(command)) = parse("counter_add", &json) else { panic!("refused") };
+            command.body
+        };
+        assert_eq!(body(r#"{"b": [{"d":1.5, "c":"\"1e9"}], "a":-2}"#), r#"{"a":-2,"b":[{"c":"\"1e9","d":1.5}]}"#);
+        for inexact in [r#"{"b":1, "a":0.12345678901234567890123}"#, r#"{"b":1, "a":1e-400}"#] {
+            assert_eq!(body(inexact), inexact);
+        }
     }
 
     #[test]

@@ -53,6 +53,10 @@ impl Exchange {
     pub(super) async fn list_tools(&self) -> Result<Vec<Tool>, Problem> {
         let deadline = self.operations().seams.clock.now() + DEADLINE_DEFAULT;
         let mut kinds = self.kinds().await?;
+        if let Some(kind) = self.served().only.filter(|_| kinds.is_empty()) {
+            let detail = format!("there is no kind {kind} that this caller may use; check the address");
+            return Err(Problem::new(Code::UnknownKind, detail));
+        }
         for kinds in kinds.chunks_mut(FETCHES_MAX) {
             let indexes = join_all(kinds.iter().map(|kind| self.indexes(&kind.name, deadline))).await;
             kinds.iter_mut().zip(indexes).for_each(|(kind, indexes)| kind.indexes = indexes);
@@ -88,8 +92,10 @@ impl Exchange {
         let kind = |(name, whole): (String, Description)| {
             let may = |role| grants.allow(role, Target::Kind(&name));
             let used = of_users.remove(&name).filter(|_| may(Role::Use));
-            let state = if may(Role::Read) { &whole.state } else { &used.as_ref()?.state };
-            let summary = state["description"].as_str().map(str::to_owned);
+            if !may(Role::Read) && used.is_none() {
+                return None;
+            }
+            let summary = whole.state["description"].as_str().map(str::to_owned);
             let commands =
                 if may(Role::Write) { whole.commands } else { used.map(|used| used.commands).unwrap_or_default() };
             Some(Kind { name, summary, commands, indexes: None })

@@ -9,20 +9,16 @@ use berth_shared::protocol::message::Precondition;
 use http::HeaderValue;
 use tokio_util::sync::CancellationToken;
 
-use super::call::{self, Entity, History, Waiting};
+use super::call::{self, Entity, Waiting};
 use super::exchange::{Exchange, Failure};
 use super::output::Object;
 use crate::admission::Access;
 use crate::forward::{Action, Command};
+use crate::operations::Executed;
 use crate::operations::creation::Creation;
 use crate::operations::problem::{Problem, ProblemCode};
 use crate::operations::session::Session;
 use crate::operations::wait::Wait;
-use crate::operations::{DEADLINE_DEFAULT, Executed};
-
-/// Limit on the events in the result of a mismatch.
-const EVENTS_MAX: u32 = 10;
-const MISMATCH: ProblemCode = ProblemCode::Shared(Code::VersionMismatch);
 
 impl Exchange {
     /// `left` ends only the wait for `until`.
@@ -93,7 +89,7 @@ impl Exchange {
         };
         let mut result = operations.execute(command(precondition, call.idempotency_key.clone()), &session).await;
         if let (Err(problem), Some(version)) = (&result, call.version)
-            && problem.code() == MISMATCH
+            && problem.code() == ProblemCode::Shared(Code::VersionMismatch)
             && problem.current_version() == Some(version)
         {
             // The entity was deleted at the version that the caller saw, and no precondition can say that. The key keeps two
@@ -123,48 +119,6 @@ impl Exchange {
             trace_id = self.trace.traceparent.trace_id_text(),
             "command through MCP"
         );
-    }
-
-    /// Says what the caller can do about a problem. A mismatch gets the state, and the events that the caller has not seen.
-    async fn explain(&self, problem: Problem, call: &call::Command<'_>, key: &EntityKey) -> Failure {
-        if problem.is_unknown_outcome() {
-            let detail = "the command may or may not have been applied; repeat this call with exactly the same arguments, which \
-                          has no second effect";
-            return Problem::new(Code::UnknownOutcome, detail).into();
-        }
-        let is_named = matches!(call.entity, Entity::Named(_));
-        let Some(seen) = call.version.filter(|_| is_named && problem.code() == MISMATCH) else { return problem.into() };
-        let mut members = Object::entity(key);
-        let mut current = problem.current_version().unwrap_or_default();
-        // Both reads follow the kind's rules. A caller who may not read gets only the version.
-        let state = self.read(key, None, DEADLINE_DEFAULT).await;
-        let is_deleted = state.as_ref().is_err_and(|problem| problem.code() == ProblemCode::Shared(Code::Deleted));
-        if let Ok(state) = state {
-            (current, members) = (state.version, members.with_state(state.json.as_deref()));
-        }
-        if current > seen
-            && let Ok(page) = self.events(&History { key: key.clone(), after: seen, limit: EVENTS_MAX }).await
-        {
-            members = members.with_all(page);
-        }
-        let detail = match current {
-            0 => {
-                "this call was not applied, because the entity does not exist; check the id, or send version 0 to create it"
-            }
-            _ if is_deleted => {
-                "this call was not applied, because the entity was deleted. If you sent it before and got no answer, the first of \
-                 the events shows whether it was applied then. Otherwise, to start the entity anew, send it with currentVersion"
-            }
-            _ if current < seen => {
-                "this call was not applied, because the entity has not reached that version; use currentVersion"
-            }
-            _ => {
-                "this call was not applied, because the entity has changed since that version. If you sent it before and got no \
-                 answer, the first of the events shows whether it was applied then; if so, do not repeat it. Otherwise check the \
-                 state, and if the command is still right, send it with currentVersion"
-            }
-        };
-        Failure { members, ..Problem::version_mismatch(current).with_detail(detail).into() }
     }
 }
 

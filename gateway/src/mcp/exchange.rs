@@ -150,6 +150,14 @@ impl Exchange {
             // A caller who is limited to some ids has probably named a wrong one, and should not ask for all.
             let has_some = [role, Role::Use].into_iter().any(|role| principal.grants.allow(role, Target::Kind(kind)));
             let name = if role == Role::Write { "write" } else { "read" };
+            let mut prefixes = [principal.grants.readable(kind, ""), principal.grants.usable(kind, "")].concat();
+            prefixes.retain(|prefix| has_some && !prefix.is_empty());
+            let problem = match prefixes.is_empty() {
+                true => problem,
+                false => {
+                    problem.with_hint(&format!("this caller's id or idPrefix must begin with one of {prefixes:?}"))
+                }
+            };
             let may_ask = !has_some && self.mcp.oauth.as_ref().is_some_and(|oauth| oauth.has_roles_of(principal));
             Refused { problem, scope: may_ask.then(|| format!("{name}:{kind}")) }
         })
@@ -157,8 +165,9 @@ impl Exchange {
 
     /// `left` is cancelled when the client leaves.
     async fn call(&self, name: &str, left: CancellationToken) -> Result<CallToolResult, ErrorData> {
-        let unknown = |why: &str| ErrorData::invalid_params(format!("there is no such tool: {why}"), None);
-        let tool = Tool::parse(name, self.served()).ok_or_else(|| unknown("tools/list has their names"))?;
+        // A node's detail would name commands that the list hides from this caller.
+        let unknown = || ErrorData::invalid_params("there is no such tool; tools/list has their names", None);
+        let tool = Tool::parse(name, self.served()).ok_or_else(unknown)?;
         let result = self.run(tool, left).await;
         let code = result.as_ref().err().map(|failure| failure.refused.problem.code());
         self.observe(tool, name, code);
@@ -169,7 +178,7 @@ impl Exchange {
         self.outcome.lock().status = Some(refused.problem.status());
         if let Some(ProblemCode::Shared(Code::UnknownKind | Code::UnknownCommand)) = code {
             if matches!(tool, Tool::Command { .. }) {
-                return Err(unknown(&refused.problem.into_content().detail));
+                return Err(unknown());
             }
             refused.problem = refused.problem.with_hint("the tool's schema lists the kinds");
         }
@@ -244,7 +253,12 @@ impl ServerHandler for Handler {
         }
         let tools = self.0.list_tools().await.map_err(|problem| {
             self.0.outcome.lock().status = Some(problem.status());
-            ErrorData::internal_error(problem.into_content().detail, None)
+            match problem.code() {
+                ProblemCode::Shared(Code::UnknownKind) => {
+                    ErrorData::invalid_params(problem.into_content().detail, None)
+                }
+                _ => ErrorData::internal_error(problem.into_content().detail, None),
+            }
         })?;
         Ok(ListToolsResult::with_all_items(tools).with_ttl_ms(LIST_MILLIS).with_cache_scope(CacheScope::Private))
     }

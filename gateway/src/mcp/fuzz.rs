@@ -25,7 +25,9 @@ pub fn mcp(data: &[u8]) {
                     has_key || (command.version.is_some() && matches!(command.entity, Entity::Named(_))),
                     "not safe to repeat"
                 );
-                assert!(arguments.contains(&*String::from_utf8_lossy(&command.body)) || command.body == "{}");
+                let read = |json: &[u8]| serde_json::from_slice::<Value>(json).ok();
+                let given = read(arguments.as_bytes()).map(|mut all| all["arguments"].take()).filter(Value::is_object);
+                assert!(given.is_none() || given == read(&command.body), "the arguments have changed");
                 Ok(Object::default().with_part("reply", &command.body))
             }
             Ok(Call::Get(get)) => output::select(arguments.as_bytes(), &get.pointer)

@@ -2,6 +2,7 @@
 //! decides whether the message is valid. Pure.
 
 use berth_shared::telemetry::TraceContext;
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -56,4 +57,23 @@ impl Message {
     pub(super) fn trace_context(&self) -> Option<TraceContext<'_>> {
         TraceContext::of_headers(&self.traceparent, &self.tracestate)
     }
+}
+
+/// The same JSON with sorted members and without blanks. `None` if a number would be written differently.
+pub(super) fn canonical(json: &[u8]) -> Option<Bytes> {
+    let mut value: Value = serde_json::from_slice(json).ok()?;
+    let (mut in_string, mut is_escaped) = (false, false);
+    // What lies between these bytes is a number, `true`, `false` or `null`.
+    let is_separator = |byte: &u8| {
+        let is_quote = *byte == b'"' && !is_escaped;
+        is_escaped = in_string && *byte == b'\\' && !is_escaped;
+        in_string ^= is_quote;
+        in_string || is_quote || byte.is_ascii_whitespace() || b"{}[],:".contains(byte)
+    };
+    let is_exact =
+        |word: &[u8]| serde_json::from_slice::<Value>(word).is_ok_and(|value| value.to_string().as_bytes() == word);
+    json.split(is_separator).all(|word| word.is_empty() || is_exact(word)).then(|| {
+        value.sort_all_objects();
+        value.to_string().into()
+    })
 }

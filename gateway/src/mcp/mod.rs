@@ -6,11 +6,13 @@
 //! | `address`, `oauth` | paths, origins, and what a client needs in order to sign in |
 //! | `message`, `call` | parse a request and the arguments of a tool |
 //! | `catalog`, `tools` | fetch the kinds, and describe them as tools |
-//! | `commands`, `reads`, `output` | run the tools through `operations`, and write their results |
+//! | `commands`, `reads` | run the tools through `operations` |
+//! | `output`, `advice` | write results, and tell a model what to do after a refusal |
 //!
 //! The SDK spawns tasks outside the seams, so the simulation leaves this module out.
 
 mod address;
+mod advice;
 mod call;
 mod catalog;
 mod commands;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_shared::auth::Role;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
+use berth_shared::protocol::access::HIDDEN;
 use berth_shared::protocol::message::{Consistency, Moment};
 
 use super::Refused;
@@ -16,6 +17,14 @@ use crate::operations::problem::{Problem, ProblemCode};
 use crate::operations::query::{Caller, ListRequest, QueryRequest, TotalsRequest};
 use crate::operations::session::Session;
 use crate::operations::{DEADLINE_DEFAULT, HistoryRequest, State, StateRequest};
+
+/// A page of a history.
+pub(super) struct Events {
+    /// `events` and `next`.
+    pub(super) members: Object,
+    /// True if the event right after the requested version is there, and not hidden.
+    pub(super) shows_next_event: bool,
+}
 
 impl Exchange {
     pub(super) async fn get(&self, Get { key, moment, pointer, waiting }: Get) -> Result<Object, Refused> {
@@ -37,24 +46,39 @@ impl Exchange {
 
     pub(super) async fn history(&self, history: History) -> Result<Object, Refused> {
         self.authorize(Role::Read, history.key.kind(), Some(&history.key))?;
-        Ok(Object::entity(&history.key).with_all(self.events(&history).await?))
+        Ok(Object::entity(&history.key).with_all(self.events(&history).await?.members))
     }
 
     pub(super) async fn list(&self, request: ListRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        let found = self.operations().list(&request, self.caller(&Session::none())).await?;
+        let found = self.operations().list(&request, self.caller(&Session::none())).await;
+        let found = found.map_err(|problem| self.with_other_ways(problem))?;
         Ok(output::found(&request.kind, &found.content))
     }
 
     pub(super) async fn query(&self, request: QueryRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        let found = self.operations().query(&request, self.caller(&Session::none())).await?;
+        let found = self.operations().query(&request, self.caller(&Session::none())).await;
+        let found = found.map_err(|problem| self.with_other_ways(problem))?;
         Ok(output::found(&request.kind, &found.content))
     }
 
     pub(super) async fn totals(&self, request: TotalsRequest) -> Result<Object, Refused> {
         self.authorize(Role::Read, &request.kind, None)?;
-        Ok(output::totals(&self.operations().totals(&request, self.caller(&Session::none())).await?.content))
+        let totals = self.operations().totals(&request, self.caller(&Session::none())).await;
+        Ok(output::totals(&totals.map_err(|problem| self.with_other_ways(problem))?.content))
+    }
+
+    /// Tells a model what works in place of a refused search. An end user cannot declare an index, so it is not told how to.
+    fn with_other_ways(&self, problem: Problem) -> Problem {
+        const WAYS: &str = "this tool's description lists the indexes, and get reads one entity by its id";
+        match problem.code() {
+            ProblemCode::Shared(Code::NoIndex) if self.principal.is_end_user => {
+                problem.with_detail("no index fits this request").with_hint(WAYS)
+            }
+            ProblemCode::Shared(Code::NoIndex) | ProblemCode::Forbidden { .. } => problem.with_hint(WAYS),
+            _ => problem,
+        }
     }
 
     /// Admits a read of a state, and runs it.
@@ -63,8 +87,8 @@ impl Exchange {
         self.operations().read(self.state_request(key, moment, &Session::none(), time)).await
     }
 
-    /// Admits a read of a history, and returns `events` and `next`.
-    pub(super) async fn events(&self, &History { ref key, after, limit }: &History) -> Result<Object, Problem> {
+    /// Admits a read of a history, and runs it.
+    pub(super) async fn events(&self, &History { ref key, after, limit }: &History) -> Result<Events, Problem> {
         let _permits = self.operations().admit_read(key)?;
         let page = Page {
             after,
@@ -79,7 +103,10 @@ impl Exchange {
         let Caller { principal, session, time, traceparent } = self.caller(&session);
         let history =
             self.operations().history(HistoryRequest { key, page, principal, session, time, traceparent }).await?;
-        Ok(output::events(&history.events(), history.next))
+        let events = history.events();
+        let shows_next_event =
+            events.first().is_some_and(|event| event.version - 1 == after && event.event_type != HIDDEN);
+        Ok(Events { members: output::events(&events, history.next), shows_next_event })
     }
 
     fn caller<'a>(&'a self, session: &'a Session) -> Caller<'a> {
@@ -116,6 +143,8 @@ fn with_next_step(problem: Problem, moment: Option<Moment>) -> Problem {
         (ProblemCode::Shared(Code::Deleted), None) => {
             problem.with_hint("to start it anew, send a command with version 0, which returns the version to use")
         }
+        (ProblemCode::Shared(Code::NotFound), Some(_)) => problem
+            .with_detail("there is no state at that version or time; leave out version and at for the current state"),
         _ => problem,
     }
 }

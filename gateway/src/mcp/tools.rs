@@ -67,11 +67,11 @@ pub(super) fn command(kind: &str, name: &str, schema: Value, is_busy: bool) -> T
         false => (
             "version",
             "The entity's version as you last saw it; 0 for a new entity. Keep it if you repeat the call.",
-            "Needed only for a generated id: a new random text, and the same one if you repeat the call.",
+            "A new random text for each action. A repeated call with it returns the first result. Required for a generated id.",
         ),
     };
     let properties = json!({
-        "id": text(&format!("The id of the {kind}. To generate one, leave it out and send version 0.")),
+        "id": text(&format!("The id of the {kind}. To generate one, leave it out, and send version 0 and a key.")),
         "version": { "type": "integer", "minimum": 0, "description": version },
         "arguments": schema,
         "idempotencyKey": text(key),

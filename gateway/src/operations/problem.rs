@@ -276,7 +276,7 @@ impl Problem {
     }
 
     /// Replaces the detail.
-    pub(crate) fn with_detail(mut self, detail: &'static str) -> Self {
+    pub(crate) fn with_detail(mut self, detail: impl Into<Cow<'static, str>>) -> Self {
         self.0.detail = detail.into();
         self
     }

@@ -68,6 +68,30 @@ async fn a_repeated_call_has_no_second_effect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_user_is_never_told_that_an_applied_call_has_failed() {
+    let cluster = cluster([]).start().await;
+    let alice = Caller(&cluster, "alice");
+    let repeated = async |tool, arguments: Value| {
+        assert!(alice.call(tool, arguments.clone()).await["version"].is_u64());
+        let again = alice.call(tool, arguments).await;
+        (again["code"].clone(), again["detail"].as_str().unwrap().to_owned())
+    };
+    // Only a new room can be opened, and its event is hidden.
+    let (code, detail) = repeated("room_open", json!({ "id": "a", "version": 0 })).await;
+    assert!(code == "version-mismatch" && detail.contains("cannot see the event"), "{detail}");
+    let (code, detail) = repeated("room_say", json!({ "id": "a", "version": 1, "arguments": { "text": "hi" } })).await;
+    assert!(code == "version-mismatch" && detail.contains("the first of the events"), "{detail}");
+    alice.run("room/a/invite", json!({ "users": ["key:bob"] })).await;
+    let (bob, leave) = (Caller(&cluster, "bob"), json!({ "id": "a", "version": 3 }));
+    bob.call("room_leave", leave.clone()).await;
+    let again = bob.call("room_leave", leave).await;
+    assert!(
+        again["code"] == "forbidden" && again["detail"].as_str().unwrap().contains("may have been applied"),
+        "{again}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_list_follows_the_callers_roles() {
     let cluster =
         cluster([key("auditor", &["read:profile", "use:profile"]), key("reader", &["read:room"])]).start().await;
@@ -76,6 +100,10 @@ async fn the_list_follows_the_callers_roles() {
     assert_eq!(names("reader", "/mcp").await, "find get history totals");
     assert_eq!(names("auditor", "/mcp").await, "find get history profile_say totals");
     assert_eq!(names("bob", "/mcp/board").await, "board_say find get history totals");
+    for path in ["/mcp/boat", "/mcp/cart"] {
+        let list = Caller(&cluster, "bob").rpc(path, "tools/list", json!({})).await;
+        assert!(list.text().contains("check the address"), "{list:?}");
+    }
     assert!(!names("admin", "/mcp").await.contains("berth-"));
     for (name, is_shown) in [("server", true), ("bob", false)] {
         let list = Caller(&cluster, name).rpc("/mcp/room", "tools/list", json!({})).await;
@@ -97,6 +125,8 @@ async fn mistakes_are_results_that_name_their_cause() {
         let refused = caller.call("room_say", say.clone()).await;
         assert_eq!(json!([refused["code"], refused["currentVersion"]]), json!(["forbidden", null]));
     }
+    let creation = acme.call("room_open", json!({ "version": 0, "idempotencyKey": "k" })).await;
+    assert!(creation["detail"].as_str().unwrap().contains("acme/"), "{creation}");
     assert_eq!(nobody.call_at("/mcp", "room_say", say.clone()).await.status, 401);
     for (path, tool) in
         [("/mcp", "room_fly"), ("/mcp", "boat_sail"), ("/mcp", "berth-consumer_reset"), ("/mcp/cart", "room_say")]
