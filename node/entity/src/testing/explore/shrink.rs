@@ -309,7 +309,9 @@ fn simpler_values(value: &Value, plan: &Plan) -> Vec<Value> {
             let near = number.as_i64().into_iter().flat_map(|whole| [whole / 10, whole / 2, whole - whole.signum()]);
             let near: Vec<i64> =
                 near.filter(|near| near.unsigned_abs() < 1_000 || number.as_i64() == near.checked_mul(10)).collect();
-            [1, 2, 3, 10, 100].into_iter().chain(near).map(Value::from).collect()
+            let sign = if number.as_f64() < Some(0.0) { -1 } else { 1 };
+            let round = (3..=18).map(|power| sign * 10_i64.pow(power));
+            [1, 2, 3, 10, 100].into_iter().chain(round).chain(near).map(Value::from).collect()
         }
         Value::String(text) => {
             let principals = plan.callers[1..].iter().map(|user| user.principal.as_str());
