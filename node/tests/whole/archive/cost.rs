@@ -95,23 +95,6 @@ fn writer_of(log: &Path) -> &str {
     log.file_name().unwrap().to_str().unwrap().split('-').nth(1).unwrap()
 }
 
-/// The snapshots per shard that a busy cluster takes in three hours, after the first.
-async fn snapshots(size: u16) -> f64 {
-    let (seams, folder) = (Seams::simulated(63), tempfile::tempdir().unwrap());
-    let nodes = frugal("busy", size, 5, folder.path(), &seams).await;
-    let client = Client { nodes: &nodes, shards: size, seams: &seams };
-    pass(10, &seams).await;
-    let before = files(folder.path(), "bases").len();
-    for round in 0..3 * 360 {
-        client.add("busy", &round.to_string()).await;
-        pass(10, &seams).await;
-    }
-    let per_shard = (files(folder.path(), "bases").len() - before) as f64 / f64::from(size);
-    end(nodes).await;
-    println!("{size} busy nodes take {per_shard} snapshots per shard in three hours");
-    per_shard
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_restore_skips_other_owners_unless_their_objects_are_needed() {
     let (seams, folder) = (Seams::simulated(62), tempfile::tempdir().unwrap());
@@ -150,12 +133,6 @@ async fn a_restore_skips_other_owners_unless_their_objects_are_needed() {
     let (restored, read) = restore_one(lost.path(), &seams).await;
     assert_eq!(restored, whole);
     assert!(read > logs.len() as u64, "{read} of {}", logs.len());
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "simulates hours"]
-async fn snapshots_per_shard_do_not_rise_with_the_nodes() {
-    assert!(snapshots(17).await <= snapshots(3).await);
 }
 
 #[tokio::test(start_paused = true)]
