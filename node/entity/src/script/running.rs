@@ -262,8 +262,9 @@ impl ScriptKind {
         host.engine.invoke(&self.code, invocation).map_err(|mut failure| {
             if failure.cause == Cause::Time && state.len() >= LARGE_STATE_BYTES {
                 let advice = if function == Function::Decide { "write fewer events at once, " } else { "" };
-                failure.message += &format!(
-                    "; each event copies the state, which has {} KiB, so {advice}keep less in one entity, or raise scripts.time_max",
+                failure.message = format!(
+                    "{}; each event copies the state, which has {} KiB, so {advice}keep less in one entity, or raise scripts.time_max",
+                    failure.message,
                     state.len() / 1024
                 );
             }
