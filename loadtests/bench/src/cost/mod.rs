@@ -32,10 +32,11 @@ struct Load {
     requests: usize,
 }
 
+/// So many writes that a change of gossip in their aftermath adds only about 1 % to their allocations.
 const LOADS: [Load; 3] = [
     Load { name: "lone read", writes: false, at_once: 1, requests: 256 },
-    Load { name: "lone write", writes: true, at_once: 1, requests: 256 },
-    Load { name: "64 writes at once", writes: true, at_once: stepped::COUNTERS, requests: 1024 },
+    Load { name: "lone write", writes: true, at_once: 1, requests: 512 },
+    Load { name: "64 writes at once", writes: true, at_once: stepped::COUNTERS, requests: 2048 },
 ];
 
 /// Figures of the gateway, and of all nodes together.
@@ -110,10 +111,8 @@ fn count_wake_ups(mut cluster: Stepped) -> Result<Vec<ByProgram<f64>>> {
 
 fn count_work(mut cluster: Stepped) -> Result<Vec<ByProgram<Counts>>> {
     warm_up(&mut cluster)?;
-    cluster.pass(AFTERMATH)?;
     cluster.dump("start")?;
-    cluster.pass(AFTERMATH)?;
-    let idle = cluster.dump("idle")?;
+    let idle = idle_work(&mut cluster)?;
     let count = |load: &Load| {
         println!("counting: {}", load.name);
         cluster.send(*load)?;
@@ -127,6 +126,14 @@ fn count_work(mut cluster: Stepped) -> Result<Vec<ByProgram<Counts>>> {
         Ok([0, 1].map(|program| (spent[program] - idle[program]) / load.requests as f64))
     };
     LOADS.iter().map(count).collect()
+}
+
+/// The work of the quietest of three spans without requests. In some, nodes gossip a change, which is no regular work.
+fn idle_work(cluster: &mut Stepped) -> Result<ByProgram<Counts>> {
+    let span = |_| cluster.pass(AFTERMATH).and_then(|()| cluster.dump("idle"));
+    let mut spans = (0..3).map(span).collect::<Result<Vec<_>>>()?;
+    spans.sort_by(|[_, nodes], [_, others]| nodes.allocations.total_cmp(&others.allocations));
+    Ok(spans[0])
 }
 
 fn render(rows: &[Row]) -> String {
