@@ -794,6 +794,10 @@ spec:
             pathType: ImplementationSpecific
             backend:
               service: {name: berth-grpc, port: {number: 443}}
+          - path: /berth.v1.Workflows/
+            pathType: ImplementationSpecific
+            backend:
+              service: {name: berth-grpc, port: {number: 443}}
           - path: /grpc.health.v1.Health/
             pathType: ImplementationSpecific
             backend:
@@ -832,6 +836,7 @@ spec:
         - method: {service: berth.v1.Histories}
         - method: {service: berth.v1.Feed}
         - method: {service: berth.v1.Queries}
+        - method: {service: berth.v1.Workflows}
         - method: {service: grpc.health.v1.Health}
         - method: {service: grpc.reflection.v1.ServerReflection}
         - method: {service: grpc.reflection.v1alpha.ServerReflection}
@@ -869,6 +874,7 @@ spec:
         - path: {type: PathPrefix, value: /berth.v1.Histories}
         - path: {type: PathPrefix, value: /berth.v1.Feed}
         - path: {type: PathPrefix, value: /berth.v1.Queries}
+        - path: {type: PathPrefix, value: /berth.v1.Workflows}
         - path: {type: PathPrefix, value: /grpc.health.v1.Health}
         - path: {type: PathPrefix, value: /grpc.reflection.v1.ServerReflection}
         - path: {type: PathPrefix, value: /grpc.reflection.v1alpha.ServerReflection}

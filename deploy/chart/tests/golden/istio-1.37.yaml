@@ -626,6 +626,7 @@ spec:
         - method: {service: berth.v1.Histories}
         - method: {service: berth.v1.Feed}
         - method: {service: berth.v1.Queries}
+        - method: {service: berth.v1.Workflows}
         - method: {service: grpc.health.v1.Health}
         - method: {service: grpc.reflection.v1.ServerReflection}
         - method: {service: grpc.reflection.v1alpha.ServerReflection}
