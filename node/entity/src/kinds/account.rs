@@ -25,13 +25,9 @@ pub enum Command {
     /// Opens an account that is new, or reopens one that was closed.
     Open,
     /// Pays into an open account.
-    Deposit {
-        amount_cents: NonZeroU64,
-    },
+    Deposit { amount_cents: NonZeroU64 },
     /// Pays out at most the balance.
-    Withdraw {
-        amount_cents: NonZeroU64,
-    },
+    Withdraw { amount_cents: NonZeroU64 },
     /// Closes an account whose balance is 0.
     Close,
 }
