@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::Consistency;
+use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::seam::BootInstant;
 
 use super::verdict::{Attempt, Operation};
@@ -50,11 +50,15 @@ impl Demand {
     }
 
     /// The consistency that an attempt asks of `shard`. If the key has left its shard meanwhile, the session's position says nothing
-    /// about the new one, whose replicas all have what the client has seen before the split.
+    /// about the new one, whose replicas all have what the client has seen before the split. After a recovery, that holds only for
+    /// replicas of the same incarnation.
     pub(super) fn of_attempt(&mut self, shard: ShardId, attempt: u32) -> Consistency {
         let has_left = *self.shard.get_or_insert(shard) != shard;
         match of_attempt(self.consistency, attempt) {
-            Consistency::Session { .. } if has_left => Consistency::Session { at_least: None },
+            Consistency::Session { at_least } if has_left => {
+                let recovered = at_least.filter(|seen| seen.incarnation > 0);
+                Consistency::Session { at_least: recovered.map(|seen| ReadPosition { index: 0, ..seen }) }
+            }
             other => other,
         }
     }

@@ -42,6 +42,11 @@ impl Session {
         }
     }
 
+    /// True if the client has seen an ancestor of `part` in a later incarnation than the part itself.
+    pub(crate) fn knows_later_ancestor(&self, part: Part) -> bool {
+        self.0.as_ref().is_some_and(|token| token.knows_later_ancestor(part))
+    }
+
     /// The session token for the response, which includes that of the request.
     pub(crate) fn after(&self, cluster: Option<ClusterId>, shard: ShardId, seen: ReadPosition) -> Option<HeaderValue> {
         self.after_all(cluster, [(shard, seen)])

@@ -52,6 +52,12 @@ impl<N: Nodes> Operations<N> {
         if !matches!(wanted, Consistency::Session { .. }) {
             return wanted;
         }
+        // Former members that return may have this shard from a split that the recovery has lost, without the client's writes.
+        let is_recovered =
+            || self.forward.nodes().table().map().is_some_and(|map| map.descends_from_recovered(part.shard()));
+        if session.knows_later_ancestor(part) && is_recovered() {
+            return Consistency::Linearizable;
+        }
         match session.requirement(self.forward.nodes().cluster(), part) {
             Requirement::Nothing => Consistency::Session { at_least: None },
             Requirement::AtLeast(seen) => Consistency::Session { at_least: Some(seen) },

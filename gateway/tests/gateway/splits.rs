@@ -203,8 +203,11 @@ impl Cluster {
 
     /// Reads a counter of `part` with a token that has seen `shard`, and returns the reads that nodes have got for it.
     async fn read_in_session(&self, part: Part, shard: u16) -> Vec<(ShardId, Consistency)> {
-        let (path, token) =
-            (path_in(part) + "?consistency=session", Token::single(CLUSTER, ShardId(shard), SEEN).encode());
+        self.read_with(part, &Token::single(CLUSTER, ShardId(shard), SEEN)).await
+    }
+
+    async fn read_with(&self, part: Part, token: &Token) -> Vec<(ShardId, Consistency)> {
+        let (path, token) = (path_in(part) + "?consistency=session", token.encode());
         json(&ask(&self.seams, "GET", PUBLIC, &path, &[("berth-session", &token)], "").await);
         std::mem::take(&mut self.world.lock().reads)
     }
@@ -318,6 +321,42 @@ async fn a_position_in_the_parent_is_not_demanded_of_the_new_shard() {
     let (reads, ()) = tokio::join!(cluster.read_in_session(part(8, 5), 1), announcement);
     assert_eq!(reads[0], (ShardId(1), Consistency::Session { at_least: Some(SEEN) }));
     assert_eq!(reads.last(), Some(&(ShardId(5), Consistency::Session { at_least: None })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_recovery_a_session_is_not_left_to_a_replica_from_a_lost_split() {
+    let (cluster, term) = (Cluster::start(World::founded()).await, 1 << 20);
+    cluster.nodes[0].push_to_all(&Push::Recovered { parts: vec![(part(4, 1), term)] });
+    cluster.announce(&[1]).await;
+    cluster.split(part(4, 1), Some(2));
+    let recovered = ReadPosition { incarnation: 1, ..SEEN };
+    let token = |half: Option<ReadPosition>| {
+        Token::of(CLUSTER, half.map(|seen| (ShardId(5), seen)).into_iter().chain([(ShardId(1), recovered)]))
+    };
+    cluster.nodes[1].push(SHARDS, vec![ShardOwner { term, ..owner(ShardId(5), 2) }]);
+    cluster.announce(&[1, 5]).await;
+    for (half, asked) in [
+        (None, Consistency::Linearizable),
+        (Some(SEEN), Consistency::Linearizable),
+        (Some(recovered), Consistency::Session { at_least: Some(recovered) }),
+    ] {
+        assert_eq!(cluster.read_with(part(8, 5), &token(half)).await, [(ShardId(5), asked)], "{half:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_follows_a_split_demands_the_incarnation_of_the_parent() {
+    let cluster = Cluster::start(World::founded()).await;
+    cluster.announce(&[1]).await;
+    cluster.split(part(4, 1), None);
+    let announcement = async {
+        cluster.seams.spawner.sleep(100 * MOMENT).await;
+        cluster.announce(&[1, 5]).await;
+    };
+    let token = Token::single(CLUSTER, ShardId(1), ReadPosition { incarnation: 1, ..SEEN });
+    let (reads, ()) = tokio::join!(cluster.read_with(part(8, 5), &token), announcement);
+    let at_least = Some(ReadPosition { incarnation: 1, index: 0 });
+    assert_eq!(reads.last(), Some(&(ShardId(5), Consistency::Session { at_least })));
 }
 
 #[tokio::test(start_paused = true)]

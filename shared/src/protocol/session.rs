@@ -21,7 +21,8 @@
 //! never happens.
 //!
 //! Tokens need no translation when a shard splits. The lower half continues the shard's log, and every readable replica of the
-//! upper half has all writes from before the split.
+//! upper half has all writes from before the split. The exception is a replica from a split that a recovery has lost, so gateways
+//! ask the owner of such a half until the client has seen it in the new incarnation.
 
 use std::collections::BTreeMap;
 
@@ -118,6 +119,15 @@ impl Token {
             return Requirement::Owner;
         }
         self.requirement(part.shard())
+    }
+
+    /// True if the client has seen an ancestor of `part` in a later incarnation than the part itself.
+    pub fn knows_later_ancestor(&self, part: Part) -> bool {
+        let incarnation = |part: Part| match self.requirement(part.shard()) {
+            Requirement::AtLeast(seen) => seen.incarnation,
+            Requirement::Nothing | Requirement::Owner => 0,
+        };
+        part.lineage().any(|ancestor| incarnation(ancestor) > incarnation(part))
     }
 
     /// What the token says about one shard, regardless of splits.

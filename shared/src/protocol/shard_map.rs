@@ -143,6 +143,11 @@ impl ShardMap {
         Some(void)
     }
 
+    /// True if `shard` descends from a recovered part. Former members may then have a shard of that number from a lost split.
+    pub fn descends_from_recovered(&self, shard: ShardId) -> bool {
+        self.first_term(shard) > 0
+    }
+
     /// The first term in which an owner of `shard` counts. It is 0 unless the shard descends from a recovered part.
     fn first_term(&self, shard: ShardId) -> Term {
         let ancestors = Part::first_of(self.founded, shard).into_iter().flat_map(|first| first.lineage().skip(1));
