@@ -58,7 +58,7 @@ jobs:
           - { runner: ubuntu-24.04, architecture: x86_64 }
           - { runner: ubuntu-24.04-arm, architecture: aarch64 }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     env:
       VERSION: ${{ needs.version.outputs.version }}
       ARCHITECTURE: ${{ matrix.architecture }}
@@ -67,10 +67,10 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
-      - name: Build the archive, and an image of the same programs
+      - name: Train and build the archive, and pack an image of the same programs
         run: |
           mkdir out
-          deploy/image/build archive --profile dist --out "out/berth-$VERSION-linux-$ARCHITECTURE.tar.gz"
+          deploy/image/build archive --profile dist --pgo --out "out/berth-$VERSION-linux-$ARCHITECTURE.tar.gz"
           tar --extract --file out/berth-*.tar.gz
           deploy/image/build image --programs "berth-$VERSION-linux-$ARCHITECTURE" --name "berth:$VERSION-$ARCHITECTURE" \
             --out "out/image-$ARCHITECTURE.tar"

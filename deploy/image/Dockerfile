@@ -1,7 +1,8 @@
 # syntax=docker/dockerfile:1
 # The image of Berth: its four programs, statically linked, and nothing else. From the root of the repository:
 #   docker build --file deploy/image/Dockerfile --tag berth:0.2.0 .
-# It runs as a user without rights, and with a read-only root; nodes write to /data only.
+# It runs as a user without rights, and with a read-only root; nodes write to /data only. The image of a release is faster, because it
+# comes from `deploy/image/build --pgo`.
 #
 # Kinds of your own: build your node program the same way, put it into an image as its ENTRYPOINT, and name that image in the chart's
 # nodes.image.repository.
