@@ -138,7 +138,7 @@ impl<R: Runtime> Inbox<R> {
     /// Starts the task; it ends when the sender is dropped.
     pub(super) fn start(self) -> mpsc::Sender<Arrived> {
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
-        self.seams.spawner.spawn(self.run(inbox));
+        self.seams.spawner.spawn_direct(self.run(inbox));
         sender
     }
 

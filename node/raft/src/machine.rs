@@ -15,6 +15,7 @@ use tokio_util::sync::DropGuard;
 use berth_node_shard::Shard;
 use berth_shared::ids::{ReplicaId, Term};
 use berth_shared::planted::{self, Bug};
+use berth_shared::seam::direct;
 use berth_shared::seam::simulation::{self, SplitStep};
 
 use super::snapshot::{self, SnapshotHandle};
@@ -105,6 +106,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
             if applied_at_once % APPLIED_AT_ONCE == 0 {
                 tokio::task::yield_now().await;
             }
+            direct::before_long_work().await;
             let (entry, responder) = item?;
             let log_id = from_raft(&entry.log_id);
             let applied = match entry.payload {

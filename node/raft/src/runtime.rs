@@ -13,7 +13,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMutex, TokioOneshot};
 
 use berth_shared::seam::clock::{BootInstant, system_now};
-use berth_shared::seam::simulation;
+use berth_shared::seam::{direct, simulation};
 
 /// Traits that [`super::Types`] requires of a runtime.
 pub trait Runtime: AsyncRuntime + Copy + Default + Ord + Send + Sync + fmt::Debug {}
@@ -110,7 +110,7 @@ impl<S: Source> AsyncRuntime for TokioRuntime<S> {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        tokio::spawn(future)
+        tokio::spawn(direct::task(future))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is openraft's side of the seam")]

@@ -189,7 +189,7 @@ where
                         let connection = self.connection(stream, from.into(), &builder);
                         let connection = abort.clone().run_until_cancelled_owned(connection);
                         let connections = self.connections.clone();
-                        spawner.spawn(async move {
+                        spawner.spawn_direct(async move {
                             connections.fetch_add(1, Ordering::Relaxed);
                             connection.await;
                             connections.fetch_sub(1, Ordering::Relaxed);
@@ -330,6 +330,6 @@ where
     F::Output: Send + 'static,
 {
     fn execute(&self, future: F) {
-        self.0.spawn(future);
+        self.0.spawn_direct(future);
     }
 }

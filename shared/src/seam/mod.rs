@@ -3,6 +3,7 @@
 
 mod accepted;
 pub mod clock;
+pub mod direct;
 pub mod dns;
 pub mod network;
 pub mod random;

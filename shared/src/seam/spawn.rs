@@ -1,12 +1,14 @@
 //! Task seam: starts every task, blocking call and sleep.
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::simulation;
+use super::{direct, simulation};
 
 /// Runs tasks and blocking work.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +34,15 @@ impl Spawner {
             Self::On(runtime) => runtime.spawn(future),
             Self::Threads | Self::Inline => tokio::spawn(future),
         }
+    }
+
+    /// Like [`Self::spawn`], for a task that every request passes. It is a [`direct`] task.
+    pub fn spawn_direct<F>(self, future: F) -> JoinHandle<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        self.spawn(direct::task(future))
     }
 
     /// Runs `future` in the calling task. Tasks that a library starts in it run where those of [`Self::spawn`] do.
@@ -63,11 +74,34 @@ impl Spawner {
                 let task = tokio::task::spawn_blocking(work);
                 match task.await {
                     Ok(value) => value,
-                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
                     // The runtime is shutting down and will not poll this task again.
                     Err(_) => std::future::pending().await,
                 }
             }
+        }
+    }
+
+    /// Like [`Self::blocking`], but a [`direct`] task may go on in the thread that did the work.
+    pub async fn blocking_direct<T, F>(self, work: F) -> T
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        if matches!(self, Self::Inline) {
+            return self.blocking(work).await;
+        }
+        let (sender, result) = oneshot::channel();
+        let work = move || {
+            let result = catch_unwind(AssertUnwindSafe(work));
+            direct::after_blocking(|| drop(sender.send(result)));
+        };
+        #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+        drop(tokio::task::spawn_blocking(work));
+        match result.await {
+            Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
+            // The runtime is shutting down and will not poll this task again.
+            Err(_) => std::future::pending().await,
         }
     }
 

@@ -42,7 +42,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{ReadPosition, Response};
 use berth_shared::replicated::Origin;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{Seams, direct};
 use berth_shared::telemetry::{Role, Tracing};
 
 use crate::Shard;
@@ -216,7 +216,7 @@ impl Executor {
             time: ShardTime::new(seams.clock.now(), 0),
             unknown_kinds: BTreeSet::new(),
         };
-        seams.spawner.spawn(executor.run());
+        seams.spawner.spawn_direct(executor.run());
         Handle { mailbox: mailbox_sender, internal: internal_sender, pause }
     }
 
@@ -381,6 +381,7 @@ impl Executor {
                 });
             }
         };
+        direct::before_long_work().await;
         if *self.leading.borrow() != Some(term) {
             // Leadership changed while entities were read.
             return self.leadership_changed();

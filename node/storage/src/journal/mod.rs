@@ -209,7 +209,7 @@ impl Journal {
             files: Mutex::new(log.files().to_vec()),
             closed: CancellationToken::new(),
         });
-        seams.spawner.spawn(writer::run(shared.clone(), log));
+        seams.spawner.spawn_direct(writer::run(shared.clone(), log));
         Ok(Self { _last_handle: Arc::new(CloseOnDrop(shared.clone())), shared })
     }
 

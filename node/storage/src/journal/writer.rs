@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use berth_shared::seam::direct;
+
 use super::Shared;
 use super::copier::Copier;
 use super::layout::Rows;
@@ -31,7 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>, log: Log) {
     while let Some(current) = writer.take() {
         // The runtime runs a woken task next, so the first append of a round would get a sync of its own, and all others would wait
         // for it. This lets the tasks that are ready queue theirs first.
-        tokio::task::yield_now().await;
+        direct::let_others_go_first().await;
         let (next, is_closing) = {
             let mut state = shared.state.lock();
             (state.take(), state.is_closing())
@@ -86,7 +88,7 @@ impl Writer {
             let result = writer.commit(&transaction);
             (writer, transaction, result)
         };
-        let (writer, transaction, result) = spawner.blocking(work).await;
+        let (writer, transaction, result) = spawner.blocking_direct(work).await;
         if let Err(error) = result {
             writer.fail(transaction.callbacks, &error);
             return None;

@@ -284,7 +284,7 @@ impl Store {
         let open = move || Shared::open(&*disk, journal_flushed, config, seams);
         let shared = Arc::new(spawner.blocking(open).await?);
         let (ended_sender, ended) = watch::channel(false);
-        let flusher = spawner.spawn(flush::run(shared.clone(), ended_sender)).abort_handle();
+        let flusher = spawner.spawn_direct(flush::run(shared.clone(), ended_sender)).abort_handle();
         let vacuum = spawner.spawn(vacuum::run(shared.clone())).abort_handle();
         let scrub = spawner.spawn(scrub::run(shared.clone())).abort_handle();
         let abandon = Arc::new(Abandon { shared: shared.clone(), tasks: [flusher, vacuum, scrub] });

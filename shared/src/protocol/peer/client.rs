@@ -211,7 +211,7 @@ impl Client {
         });
         let closing = CancellationToken::new();
         let connection = Reconnecting { shared: shared.clone(), class, identity, pushes };
-        seams.spawner.spawn(closing.clone().run_until_cancelled_owned(connection.run()));
+        seams.spawner.spawn_direct(closing.clone().run_until_cancelled_owned(connection.run()));
         Self { handle: Arc::new(Handle { shared, closing }) }
     }
 

@@ -292,7 +292,7 @@ impl Serving {
             match accepted {
                 Ok((stream, address)) if self.connections.len() < server.config.connections_max => {
                     let connection = server.clone().connection(stream, address);
-                    server.seams.spawner.spawn(self.connections.track_future(connection));
+                    server.seams.spawner.spawn_direct(self.connections.track_future(connection));
                 }
                 Ok((stream, address)) => server.turn_away(stream, &address).await,
                 Err(error) => {
@@ -346,7 +346,7 @@ impl Server {
             Some(Some(Ok(peer))) => match self.seams.consensus.filter(|_| peer.identity.role == Role::Node) {
                 // Awaited, so that a shutdown waits for it. A panic has been printed, and has closed the connection.
                 Some(consensus) => {
-                    drop(consensus.spawn(async move { self.answer(stream, &address, peer).await }).await);
+                    drop(consensus.spawn_direct(async move { self.answer(stream, &address, peer).await }).await);
                 }
                 None => self.answer(stream, &address, peer).await,
             },
