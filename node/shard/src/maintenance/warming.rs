@@ -20,6 +20,12 @@ impl Shard {
         keys
     }
 
+    /// Prepares this replica for a hand-off to it. The shard's pause then includes neither loading `keys` nor a checkpoint.
+    pub async fn prepare_to_own(&self, keys: &[EntityKey]) -> Result<(), store::Error> {
+        self.warm(keys).await?;
+        self.store.checkpoint_early().await
+    }
+
     /// Loads `keys`, which [`Self::busiest`] of another replica returned, and marks them as used in that order. Stops once they
     /// take an eighth of the node's budget. Returns how many of them are in memory. Commands, reads and applying continue
     /// meanwhile.

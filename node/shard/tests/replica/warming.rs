@@ -24,6 +24,11 @@ fn key(number: usize) -> EntityKey {
 
 /// A replica on a node with this memory budget, whose store has documents of `state_bytes`.
 async fn replica(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Residency>) {
+    let (shard, residency, _) = replica_with_store(bytes_max, state_bytes).await;
+    (shard, residency)
+}
+
+async fn replica_with_store(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Residency>, Store) {
     let seams = Seams::simulated(1);
     let flushed: JournalFlushed = Arc::new(|| Box::pin(async { Ok(()) }));
     let store = Store::open(&SimulatedDisk::new(), flushed, Config::default(), seams.clone()).await.unwrap();
@@ -58,8 +63,35 @@ async fn replica(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Resid
         .await
         .unwrap();
     let residency = Residency::new(bytes_max);
-    let shard = Shard::open(SHARD, 64, Arc::new(Registry::built_in()), store, residency.clone(), seams).unwrap();
-    (shard, residency)
+    let shard = Shard::open(SHARD, 64, Arc::new(Registry::built_in()), store.clone(), residency.clone(), seams);
+    (shard.unwrap(), residency, store)
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_checkpoint_is_due_soon_after_the_preparation_for_a_hand_off() {
+    let (target, _, store) = replica_with_store(64 << 20, 10).await;
+    let interval = Config::default().checkpoint_interval;
+    let write = async |index| {
+        let head = ShardHead { applied: Some(LogId { term: 1, index }), ..store.shard_head(SHARD).unwrap() };
+        let (entities, outcomes, expired) = (vec![], vec![], RowBounds::default());
+        let changes = Changes { shard: SHARD, head, entities, outcomes, expired, agenda: vec![], rows: vec![] };
+        store.write(changes).await.unwrap();
+    };
+    let durable = || store.checkpointed().applied.get(&SHARD).map(|applied| applied.index);
+    target.prepare_to_own(&[]).await.unwrap();
+    assert_eq!(durable(), Some(1), "the first checkpoint of a new node");
+
+    write(2).await;
+    tokio::time::sleep(interval / 4).await;
+    target.prepare_to_own(&[]).await.unwrap();
+    assert_eq!(durable(), Some(1), "a series of hand-offs shares one");
+
+    tokio::time::sleep(interval / 2).await;
+    target.prepare_to_own(&[]).await.unwrap();
+    assert_eq!(durable(), Some(2));
+    write(3).await;
+    tokio::time::sleep(interval / 2).await;
+    assert_eq!(durable(), Some(2), "the regular one has not come after all");
 }
 
 #[tokio::test(start_paused = true)]

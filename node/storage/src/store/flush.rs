@@ -16,10 +16,23 @@ use super::change::Change;
 use super::layer::Layer;
 use super::model::{Checkpointed, Prefix, ShardHead};
 use super::queue::{CheckpointTask, Step};
-use super::{Error, Shared, cleaning, file, sweep};
+use super::{Error, Shared, Store, cleaning, file, sweep};
 
 /// Bytes of pages that a byte of a layer may change, if its rows are small and scattered.
 const PAGE_BYTES_PER_BYTE: u64 = 8;
+
+impl Store {
+    /// Runs the next checkpoint now, unless it is at least half an interval away. Its sync would delay those of the journal, so
+    /// this comes before a step that needs them to be quick. Frequent calls at most double the number of checkpoints.
+    pub async fn checkpoint_early(&self) -> Result<(), Error> {
+        let started = self.shared.queue.lock().checkpoint_started();
+        let age = started.map(|started| self.shared.seams.clock.now().since(started));
+        if age.is_none_or(|age| age >= self.shared.config.checkpoint_interval / 2) {
+            self.checkpoint().await?;
+        }
+        Ok(())
+    }
+}
 
 /// Runs until the store is closed, dropped or has failed. A panic is a failure.
 pub(super) async fn run(shared: Arc<Shared>, ended: watch::Sender<bool>) {
@@ -136,7 +149,7 @@ async fn make_durable(
     // Nobody else syncs the file, so the transactions of `write` become durable together with this one.
     let commit = move || replacements.write(&blocking).and_then(|()| blocking.sync(&replacements.heads));
     shared.seams.spawner.blocking(commit).await?;
-    shared.queue.lock().finish_checkpoint(checkpointed.clone());
+    shared.queue.lock().finish_checkpoint(checkpointed.clone(), started);
     shared.counters.count_checkpoint(shared.seams.clock.now().since(started));
     Ok(checkpointed)
 }

@@ -49,6 +49,8 @@ pub(super) struct Queue {
     /// At most one per waiting task; they share the next checkpoint.
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
+    /// Start of the last checkpoint that has finished.
+    checkpoint_started: Option<BootInstant>,
     generations: Generations,
     /// Shards that take no changes, because their rows are being copied for a split.
     frozen: BTreeSet<ShardId>,
@@ -116,6 +118,7 @@ impl Queue {
             taken_bytes: 0,
             waiters: Vec::new(),
             checkpointed,
+            checkpoint_started: None,
             generations,
             frozen: BTreeSet::new(),
             sweeps: BTreeSet::new(),
@@ -155,6 +158,10 @@ impl Queue {
 
     pub(super) fn writing(&self) -> Option<&Arc<Layer>> {
         self.writing.as_ref()
+    }
+
+    pub(super) fn checkpoint_started(&self) -> Option<BootInstant> {
+        self.checkpoint_started
     }
 
     pub(super) fn checkpointed(&self) -> &Checkpointed {
@@ -330,8 +337,8 @@ impl Queue {
         CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed }
     }
 
-    pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed) {
-        self.checkpointed = checkpointed;
+    pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed, started: BootInstant) {
+        (self.checkpointed, self.checkpoint_started) = (checkpointed, Some(started));
         self.dirty_bytes = 0;
         self.got_pages_back();
     }
