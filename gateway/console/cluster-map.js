@@ -1,14 +1,14 @@
 // Draws where the shards are: as a picture of the nodes by region and zone, and as a table with the same facts for the
 // keyboard.
 
-import { describeFailure, describeMove, keyOf, silentOf } from "./cluster-model.js";
+import { describeFailure, describeMove, describeShift, keyOf, silentOf, timesMean } from "./cluster-model.js";
 import { h } from "./dom.js";
 import { bytes, count, plural, rate, time } from "./format.js";
 import { badge, card, empty, paged, table } from "./notices.js";
 import { current, link, numberParam } from "./routes.js";
 
 /**
- * @import { Member, Namer, Overview, Shard } from "./cluster-model.js"
+ * @import { Member, Namer, NodeLoad, Overview, Shard, Shift } from "./cluster-model.js"
  * @import { Child } from "./dom.js"
  * @typedef {{ shard: number, role: "owner" | "follower" | "incoming", isMoving: boolean, isOwnerless: boolean }} Replica
  */
@@ -23,7 +23,7 @@ const ROWS_PER_PAGE = 24;
  * @param {Overview} overview
  * @param {Namer} name
  */
-export function nodeMap({ cluster: { members, regions }, shards }, name) {
+export function nodeMap({ cluster: { members, regions, balance }, shards }, name) {
   const held = replicasByNode(shards);
   const order = new Intl.Collator("en", { numeric: true }).compare;
   const sorted = members.toSorted(
@@ -34,6 +34,7 @@ export function nodeMap({ cluster: { members, regions }, shards }, name) {
     node: current().params.get("node"),
     shard: numberParam("shard"),
     tiles: Math.min(128, Math.ceil(TILES_MAX / members.length)),
+    loads: new Map(balance?.nodes.map((load) => [load.id, load])),
   };
   const draw = (/** @type {Member} */ member) => nodeCard(member, held.get(keyOf(member)) ?? [], view);
   const sections = regions ? regionSections(sorted, regions.preferred, draw) : zoneSections(sorted, "h3", draw);
@@ -95,6 +96,7 @@ export function shardTable({ cluster, shards }, name) {
     ({ shard, replicas, learners }) =>
       (number === null || shard === number) && (!node || [...replicas, ...learners].includes(node)),
   );
+  const shifts = new Map(cluster.balance?.shifts.map((shift) => [shift.shard, shift]));
   const { shown, pager } = paged(selected, ROWS_PER_PAGE);
   const rows = shown.map((shard) =>
     h(
@@ -113,7 +115,7 @@ export function shardTable({ cluster, shards }, name) {
           .filter((each) => each !== shard.owner)
           .map((each, index) => [index > 0 && ", ", h(silent.has(each) ? "s.name" : "span.name", null, name(each))]),
       ),
-      h("td", null, statusOf(shard, silent, name)),
+      h("td", null, statusOf(shard, shifts.get(shard.shard), silent, name)),
       h("td.number", null, shard.term),
       h("td.number", null, shard.appliedIndex !== null && count(shard.appliedIndex)),
     ),
@@ -128,11 +130,13 @@ export function shardTable({ cluster, shards }, name) {
 
 /**
  * @param {Shard} shard
+ * @param {Shift | undefined} shift
  * @param {Set<string>} silent
  * @param {Namer} name
  */
-function statusOf(shard, silent, name) {
+function statusOf(shard, shift, silent, name) {
   const [failure, move] = [describeFailure(shard, silent, name), describeMove(shard, silent, name)];
+  if (!failure && shift) return [move ?? "Shifted", h("p.cause", null, describeShift(shift, name))];
   if (!failure) return move ?? h("span.muted", null, "In place");
   return [badge(failure.tone, failure.label), h("p.cause", null, failure.text), move && h("p.cause", null, move)];
 }
@@ -154,11 +158,12 @@ function replicasByNode(shards) {
 /**
  * @param {Member} member
  * @param {Replica[]} replicas
- * @param {{ name: Namer, node: string | null, shard: number | null, tiles: number }} view
+ * @param {{ name: Namer, node: string | null, shard: number | null, tiles: number, loads: Map<string, NodeLoad> }} view
  */
 function nodeCard(member, replicas, view) {
   const key = keyOf(member);
   const isSelected = view.node === key;
+  const load = member.answered ? view.loads.get(key) : undefined;
   /** @type {(replica: Replica) => number} */
   const rank = ({ shard, role, isMoving, isOwnerless }) =>
     shard === view.shard || isMoving || isOwnerless ? 0 : role === "owner" ? 1 : 2;
@@ -175,7 +180,7 @@ function nodeCard(member, replicas, view) {
       "div.node-head",
       null,
       h("a", { href, title, "aria-current": isSelected && "true" }, view.name(key)),
-      stateBadge(member),
+      load?.hot ? badge("warn", "hot") : stateBadge(member),
     ),
     // Thousands of tab stops would help nobody. The table of shards has the same links.
     h(
@@ -195,6 +200,7 @@ function nodeCard(member, replicas, view) {
           : `Has ${plural(followed, "replica")} out of reach`,
       ),
       h("span.load", null, loadOf(member)),
+      load && loadMeter(load),
     ),
   );
 }
@@ -211,6 +217,15 @@ function tile({ shard, role, isMoving, isOwnerless }, selected) {
     { key: shard, class: marks.filter(Boolean).join(" "), href, tabindex: -1, title: `Shard ${shard}: ${role}` },
     shard,
   );
+}
+
+/**
+ * The bar is half full at the mean.
+ * @param {NodeLoad} load
+ */
+function loadMeter({ percentOfMean, hot }) {
+  const style = { "--share": `${Math.min(percentOfMean / 2, 100)}%`, "--tone": `var(--${hot ? "warn" : "accent"})` };
+  return h("span.metered", null, h("span.meter", { style, "aria-hidden": "true" }), timesMean(percentOfMean));
 }
 
 /** @param {Member} member */

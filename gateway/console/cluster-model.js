@@ -26,12 +26,16 @@ import { link } from "./routes.js";
  * @property {{ owner: string, replicas: string[] } | null} planned
  * @property {{ step: string, target: string, matchedIndex: number, lastIndex: number } | null} move
  *
+ * @typedef {{ id: string, percentOfMean: number, hot: boolean }} NodeLoad
+ * @typedef {{ shard: number, from: string, to: string, copied: boolean, percentOfMean: number, since: string | null }} Shift
+ *
  * @typedef {object} Cluster
  * @property {string | null} cluster
  * @property {number} planEpoch
  * @property {{ committed: number, waitsFor: string[] }} [version]
  * @property {{ shards: number, planned: number, waiting: { shard: number, reason: string }[], policy: string | null }} [splits]
  * @property {{ preferred: string[] }} [regions]
+ * @property {{ paused: string | null, nodes: NodeLoad[], shifts: Shift[] }} [balance]
  * @property {Member[]} members
  * @property {{ owner: string | null } | null} system
  * @property {string[]} [notices]
@@ -125,6 +129,21 @@ export function describeMove({ move, planned, owner, replicas }, silent, name) {
   const missing = planned.replicas.filter((node) => !replicas.includes(node) && !silent.has(node));
   if (missing.length) return `Waiting to move to ${some(missing.map(name))}`;
   return planned.owner === owner || silent.has(planned.owner) ? null : `Waiting to hand over to ${name(planned.owner)}`;
+}
+
+/**
+ * Says why a shard is not where counting alone would place it.
+ * @param {Shift} shift
+ * @param {Namer} name
+ */
+export function describeShift({ from, to, copied, percentOfMean }, name) {
+  const result = copied ? `its replica moved to ${name(to)}` : `${name(to)} became the owner`;
+  return `${name(from)} had ${timesMean(percentOfMean)} load, so ${result}`;
+}
+
+/** @param {number} percent */
+export function timesMean(percent) {
+  return `${(percent / 100).toFixed(2)} times the mean`;
 }
 
 /**

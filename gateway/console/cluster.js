@@ -2,7 +2,7 @@
 
 import { call, gatewayNow } from "./api.js";
 import { nodeMap, shardTable } from "./cluster-map.js";
-import { attention, changes, describeMove, namer, silentOf } from "./cluster-model.js";
+import { attention, changes, describeMove, describeShift, namer, silentOf, timesMean } from "./cluster-model.js";
 import { announce, h, render } from "./dom.js";
 import { count, duration, plural, rate, time } from "./format.js";
 import { badge, card, heading, progressOf, sentence, stat } from "./notices.js";
@@ -103,6 +103,7 @@ function page(loaded, parked) {
         { class: findings.length > 0 && "urgent" },
         findings.length > 0 && attentionCard(findings),
         movesCard(overview, name),
+        loadCard(overview, name),
         activityCard(),
       ),
     ),
@@ -219,6 +220,37 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
     moving.length > 0 && plural(moving.length, "shard"),
     h("ul.lines.moves", null, lines),
   );
+}
+
+/**
+ * Shown only while a node is hot or a shard is shifted.
+ * @param {Overview} overview
+ * @param {Namer} name
+ */
+function loadCard({ cluster: { balance } }, name) {
+  const hot = balance?.nodes.filter((node) => node.hot) ?? [];
+  if (!balance || (!hot.length && !balance.shifts.length)) return null;
+  const warnings = hot.map(({ id, percentOfMean }) =>
+    h(
+      "li",
+      { key: id },
+      h("span.dot.warn"),
+      h("span", null, `${name(id)} has ${timesMean(percentOfMean)} load, and no hand-off would help.`),
+    ),
+  );
+  const latest = balance.shifts.toSorted((a, b) => (b.since ?? "").localeCompare(a.since ?? "")).slice(0, LINES_MAX);
+  const shifts = latest.map((shift) =>
+    h(
+      "li",
+      { key: shift.shard },
+      h("a", { href: link(["cluster"], { shard: shift.shard }) }, `Shard ${shift.shard}`),
+      h("span", null, `${describeShift(shift, name)}.`),
+      shift.since && time(shift.since),
+    ),
+  );
+  const paused = balance.paused && h("li.muted", null, `No shard shifts while ${balance.paused}.`);
+  const shifted = balance.shifts.length > 0 && `${plural(balance.shifts.length, "shard")} shifted`;
+  return card("Load", shifted, h("ul.lines.shifts", null, warnings, shifts, paused));
 }
 
 function activityCard() {

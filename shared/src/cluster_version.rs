@@ -18,6 +18,7 @@
 //! | 15 | 0.2.0 | requests of end users, creation, message tags, self-deletion, unique values, array indexes, and calls |
 //! | 16 | 0.2.0 | deployments of scripted kinds, and events with deltas. Nothing is stored in a new format before the first deployment |
 //! | 17 | 0.2.0 | requests about the capacity of a node, the pending messages of an entity, and the changes of indexes |
+//! | 18 | 0.2.0 | plans with shifts, the removal of old plans, requests about load, and brief reports |
 
 use std::fmt;
 use std::sync::Arc;
@@ -105,15 +106,19 @@ impl ClusterVersion {
     pub const CONSOLE: Self = Self(17);
     /// Owners tell gateways which keys of their indexes have changed.
     pub const INDEX_CHANGES: Self = Self(17);
+    /// Plans may have shifts, old plans may be removed, and nodes answer requests about load.
+    pub const SHIFTS: Self = Self(18);
+    /// Nodes give brief reports, without what they know of others.
+    pub const BRIEF_REPORTS: Self = Self(18);
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self(17);
+    pub const NEWEST: Self = Self(18);
 
     /// Names the programs that support this version, for messages.
     pub fn programs(self) -> String {
         match self.0 {
             7 => "release 0.1.0 or later".to_owned(),
             8..=13 => "release 0.1.1 or later".to_owned(),
-            14..=17 => "release 0.2.0 or later".to_owned(),
+            14..=18 => "release 0.2.0 or later".to_owned(),
             _ => "the release that the other nodes run".to_owned(),
         }
     }

@@ -421,6 +421,26 @@ function withFailingNodes() {
     await sees(page, "The feed is switched off");
   });
 
+  it("nodes show their load, and shifted shards say why", async ({ page, visit }) => {
+    const [first, second] = cluster.nodes;
+    // A real shift takes minutes of load, so the answer is changed on its way.
+    await page.route("**/v1/cluster", async (route) => {
+      const view = await (await route.fetch()).json();
+      const [from, to] = [first, second].map(({ address }) => view.members.find((it) => it.address === address).id);
+      const nodes = view.members.map(({ id }) => ({ id, percentOfMean: id === from ? 160 : 70, hot: id === from }));
+      const shifts = [{ shard: 1, from, to, copied: false, percentOfMean: 205, since: inHours(-1) }];
+      await route.fulfill({ json: { ...view, balance: { paused: null, nodes, shifts } } });
+    });
+    await visit(["cluster"]);
+    const reason = `${first.address} had 2.05 times the mean load, so ${second.address} became the owner`;
+    await sees(card(page, "Load"), `${first.address} has 1.60 times the mean load, and no hand-off would help`);
+    await sees(card(page, "Load"), reason);
+    await sees(card(page, "Shards"), reason);
+    await shows(page.getByText("0.70 times the mean"), ["0.70 times the mean", "0.70 times the mean"]);
+    await isAccessible(page);
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   it("shards say what a dead node means for them", async ({ page, visit }) => {
     const [first, second] = cluster.nodes;
     const [shards, attention] = [card(page, "Shards"), card(page, "Needs attention")];

@@ -7,10 +7,12 @@ use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer::client::NotSent;
 use berth_shared::protocol::peer::{self, Client};
 use berth_shared::round_trip::TimeLimit;
+use berth_shared::views::balance_view::BalanceView;
 use berth_shared::views::cluster_view::Gathered;
 use berth_shared::views::region_view::RegionReport;
 use berth_shared::views::report::NodeReport;
 use berth_shared::views::split_view::{Answer, Ask, Refusal, SplitRequest, SplitView};
+use berth_shared::views::witnesses::{self, WITNESSES};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
@@ -39,10 +41,13 @@ impl Connections {
 
     async fn gather_waiting(&self, awaits_connections: bool) -> Gathered {
         let clients: Vec<Client> = self.snapshot.load().clients.values().cloned().collect();
+        // Of more nodes than that, only some are asked about the others, once it is known which ones answer.
+        let is_brief = clients.len() > WITNESSES;
         let asked = clients.iter().map(|client| async {
-            let (report, notices, version) = (self.report_of(client), self.notices_of(client), self.version_of(client));
-            let (splits, regions) =
-                (self.ask_splits(client, Ask::Report, self.seams.time(GATHER_TIME)), self.regions_of(client));
+            let (report, notices, version) =
+                (self.report_of(client, is_brief), self.notices_of(client), self.version_of(client));
+            let splits = self.ask_splits(client, Ask::Report, self.seams.time(GATHER_TIME));
+            let regions = async { if is_brief { None } else { self.regions_of(client).await } };
             let answers = async { tokio::join!(report, notices, version, splits, regions) };
             // A refused connection fails at once, with the reason as a notice.
             let answers = match awaits_connections || client.peer().is_some() {
@@ -69,11 +74,26 @@ impl Connections {
             }
             gathered.reports.push(report);
         }
-        // The reports name all members. DNS and the gateway's own lists still have a node for a while after it has left.
-        if !gathered.reports.is_empty() {
+        let names_all =
+            if is_brief { self.ask_witnesses(&clients, &mut gathered).await } else { !gathered.reports.is_empty() };
+        // DNS and the gateway's own lists still have a node for a while after it has left.
+        if names_all {
             gathered.silent.retain(|address| self.config.seeds.contains(address));
         }
+        gathered.balance = self.balance_of(&clients, &gathered).await;
         gathered
+    }
+
+    /// Adds what a few nodes know of the others. Returns whether any of them has answered.
+    async fn ask_witnesses(&self, clients: &[Client], gathered: &mut Gathered) -> bool {
+        let client_of = |node| clients.iter().find(|client| client.peer().is_some_and(|peer| peer.node == Some(node)));
+        let chosen = witnesses::choose(&gathered.reports).into_iter().filter_map(client_of);
+        let asked = chosen.map(|client| async { tokio::join!(self.report_of(client, false), self.regions_of(client)) });
+        let (wholes, regions): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+        let has_answer = wholes.iter().any(Option::is_some);
+        witnesses::complete(&mut gathered.reports, wholes.into_iter().flatten());
+        gathered.regions.extend(regions.into_iter().flatten());
+        has_answer
     }
 
     /// The number of shards with which the cluster was founded, once a node has reported it.
@@ -137,6 +157,20 @@ impl Connections {
         Some(report)
     }
 
+    /// Asks the planner, which has just answered.
+    async fn balance_of(&self, clients: &[Client], gathered: &Gathered) -> Option<BalanceView> {
+        let planner = gathered.planner()?;
+        let is_planner = |client: &&Client| {
+            let peer = client.peer();
+            peer.is_some_and(|peer| peer.node == Some(planner) && peer.versions.supported() >= ClusterVersion::SHIFTS)
+        };
+        let (request, deadline) =
+            (peer::encode(&Request::Balance).ok()?, self.seams.clock.now() + self.seams.time(GATHER_TIME));
+        let answer = clients.iter().find(is_planner)?.call(request, deadline).await.ok()?;
+        let Ok(Response::Balance(view)) = peer::decode(&answer) else { return None };
+        view.map(|view| *view)
+    }
+
     async fn regions_of(&self, client: &Client) -> Option<RegionReport> {
         client.peer().filter(|peer| peer.versions.supported() >= ClusterVersion::REGIONS)?;
         let request = peer::encode(&Request::Regions).ok()?;
@@ -145,8 +179,11 @@ impl Connections {
         Some(report)
     }
 
-    async fn report_of(&self, client: &Client) -> Option<NodeReport> {
-        let request = peer::encode(&Request::Report).ok()?;
+    /// Older programs give their whole report in any case.
+    async fn report_of(&self, client: &Client, is_brief: bool) -> Option<NodeReport> {
+        let can_be_brief = client.peer().is_some_and(|peer| peer.versions.supported() >= ClusterVersion::BRIEF_REPORTS);
+        let request =
+            peer::encode(&if is_brief && can_be_brief { Request::BriefReport } else { Request::Report }).ok()?;
         let deadline = self.seams.clock.now() + self.seams.time(GATHER_TIME);
         let answer = client.call(request, deadline).await.ok()?;
         let Ok(Response::Report(report)) = peer::decode(&answer) else { return None };

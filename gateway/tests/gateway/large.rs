@@ -1,6 +1,7 @@
-//! The largest clusters: 500 nodes, and a feed of 4,096 shards.
+//! The largest clusters: 500 nodes and more, and a feed of 4,096 shards.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::key::EntityKey;
@@ -18,9 +19,10 @@ fn owner(shard: u16, node: u64) -> ShardOwner {
     ShardOwner { shard: ShardId(shard), node: NodeId(node), address: format!("node-{node}:1"), term: 1, index: 1 }
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_default_settings_reach_every_owner_of_the_largest_cluster() {
-    let (seams, shards) = (Seams::simulated(1), NODES_MAX as u16);
+/// Starts nodes that each own a shard and list all, and a gateway with the default settings. It must reach the last of them, and
+/// show all in its status, for which only three send their lists.
+async fn follow(count: usize) {
+    let (seams, shards) = (Seams::simulated(1), count as u16);
     let all: Vec<_> = (0..shards).map(|shard| owner(shard, shard.into())).collect();
     let addresses: Vec<&str> = all.iter().map(|owner| owner.address.as_str()).collect();
     let mut nodes = Vec::new();
@@ -33,11 +35,32 @@ async fn the_default_settings_reach_every_owner_of_the_largest_cluster() {
     let gateway = gateway(&seams, Config { nodes: vec![addresses[0].to_owned()], ..Config::default() }).await;
     gateway.ready().await;
     seams.spawner.sleep(Duration::from_millis(100)).await;
-    assert_eq!(nodes.iter().map(ScriptedNode::gateways).sum::<usize>(), NODES_MAX);
+    assert_eq!(nodes.iter().map(ScriptedNode::gateways).sum::<usize>(), count);
     let is_in_last_shard = |id: &String| EntityKey::new("counter", id).unwrap().shard(shards).0 == shards - 1;
     let id = (0..100_000).map(|number| number.to_string()).find(is_in_last_shard).unwrap();
     assert_eq!(ask(&seams, "GET", PUBLIC, &format!("/v1/entities/counter/{id}"), &[], "").await.status, 200);
-    assert_eq!(nodes[NODES_MAX - 1].asked(), 1);
+    assert_eq!(nodes[count - 1].asked(), 1);
+
+    // The first choice is gone, and only the lists of the others name it.
+    drop(nodes.remove(0));
+    let wholes = || nodes.iter().map(|node| node.handler.whole_reports.load(Ordering::Relaxed)).sum::<usize>();
+    let before = wholes();
+    let status: Value = serde_json::from_slice(&ask(&seams, "GET", ADMIN, "/v1/cluster", &[], "").await.body).unwrap();
+    let members = status["members"].as_array().unwrap();
+    assert_eq!((members.len(), members.iter().filter(|member| member["answered"] == true).count()), (count, count - 1));
+    assert!(members.iter().all(|member| member["id"].is_string()));
+    assert_eq!(wholes() - before, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_settings_reach_every_owner_of_the_largest_cluster() {
+    follow(NODES_MAX).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes a million addresses"]
+async fn a_gateway_follows_twice_the_largest_cluster() {
+    follow(2 * NODES_MAX).await;
 }
 
 /// Shard 0 gives the next event of alice with every read. The other shards have none, and their times are hours apart.

@@ -96,6 +96,8 @@ pub(crate) struct Script {
     /// Number of requests by clients, without those for owners and reports.
     pub(crate) asked: AtomicUsize,
     inquiries: AtomicUsize,
+    /// Number of reports with the list of all members.
+    pub(crate) whole_reports: AtomicUsize,
     /// Principal of every command, in order of arrival. Deletions are left out.
     pub(crate) principals: Mutex<Vec<String>>,
     /// Time left for every request by a client.
@@ -166,6 +168,7 @@ impl ScriptedNode {
             does: Mutex::new(Does::Answer),
             asked: AtomicUsize::new(0),
             inquiries: AtomicUsize::new(0),
+            whole_reports: AtomicUsize::new(0),
             principals: Mutex::default(),
             time_left: Mutex::default(),
             clock: seams.clock.clone(),
@@ -279,8 +282,15 @@ impl Handler for Script {
                 let known = Response::Owners { shards: self.shards, owners: self.owners.lock().clone() };
                 return incoming.reply.send(peer::encode(&known).unwrap());
             }
-            Request::Report if self.hides.load(Ordering::Relaxed) => return self.hanging.lock().push(incoming),
+            Request::Report | Request::BriefReport if self.hides.load(Ordering::Relaxed) => {
+                return self.hanging.lock().push(incoming);
+            }
+            Request::BriefReport => {
+                let report = Response::Report(Box::new(self.report().brief()));
+                return incoming.reply.send(peer::encode(&report).unwrap());
+            }
             Request::Report => {
+                self.whole_reports.fetch_add(1, Ordering::Relaxed);
                 let report = Response::Report(Box::new(self.report()));
                 return incoming.reply.send(peer::encode(&report).unwrap());
             }
@@ -428,13 +438,14 @@ fn answer(incoming: Incoming) {
         Request::Kinds => Response::Kinds { json: br#"[{"kind":"counter"}]"# },
         Request::Notices => Response::Notices(vec!["its disk is nearly full".to_owned()]),
         Request::Version => Response::Version(berth_shared::cluster_version::VersionReport::of_first_release()),
+        Request::Balance => Response::Balance(None),
         Request::Splits(_)
         | Request::Agenda(_)
         | Request::Regions
         | Request::Deployment(_)
         | Request::Capacity
         | Request::Changes(_) => return,
-        Request::Report | Request::Owners => panic!("these are answered before"),
+        Request::Report | Request::BriefReport | Request::Owners => panic!("these are answered before"),
         Request::Feed(_) | Request::Query(_) | Request::ListStates(_) => panic!("these need `Does::Say`"),
         Request::Replica { .. }
         | Request::Merge(_)

@@ -1,6 +1,8 @@
-//! Metrics of shard moves and splits.
+//! Metrics of shard moves, splits and shifts.
 
 use berth_shared::telemetry::{self, Counter, Histogram, LATENCY_SECONDS};
+
+use crate::planner::load::Kind;
 
 #[derive(Clone, Debug)]
 pub struct Metrics {
@@ -10,6 +12,8 @@ pub struct Metrics {
     pub split_pause_seconds: Histogram,
     /// Counted by the owner.
     pub splits: Counter,
+    /// Counted by the planner, in the order of [`Kind`].
+    shifts: [Counter; 3],
 }
 
 impl Metrics {
@@ -19,7 +23,14 @@ impl Metrics {
         let help = "Time for which an attempt to split paused a shard's commands.";
         let split_pause_seconds = page.histogram("berth_node_split_pause_seconds", help, &LATENCY_SECONDS, &[]);
         let splits = page.counter("berth_node_splits_total", "Splits of shards that this node owned.", &[]);
-        Self { page: page.clone(), hand_off_seconds, split_pause_seconds, splits }
+        let help = "Changes of a shard's place because of load, which this node has made as the planner.";
+        let shifts = ["hand-off", "copy", "undo"]
+            .map(|shift| page.counter("berth_node_shifts_total", help, &[("shift", shift)]));
+        Self { page: page.clone(), hand_off_seconds, split_pause_seconds, splits, shifts }
+    }
+
+    pub fn count_shift(&self, kind: Kind) {
+        self.shifts[kind as usize].increment();
     }
 
     /// Counts a step of a move, by its result.

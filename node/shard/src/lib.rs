@@ -1,6 +1,7 @@
 //! One shard on one node: its state machine, its entities in memory, and its reads of the store. The executor decides on it,
 //! the consensus group applies to it, readers read it. It knows neither sockets nor the consensus library.
 
+mod announced;
 pub mod derived;
 pub mod executor;
 pub mod group;
@@ -14,6 +15,7 @@ mod room;
 mod split_hold;
 pub mod state;
 pub mod table;
+pub mod work;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,6 +29,7 @@ use hashbrown::{HashMap, HashSet};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use announced::Announced;
 use berth_node_entity::Registry;
 use berth_node_storage::record::{AgendaChange, Batch, MEMORY_LANE_MAX, Scope};
 use berth_node_storage::store::keys::{self, KeyRow};
@@ -41,12 +44,13 @@ use kinds::{Kinds, Program};
 use messaging::agenda;
 use messaging::attempts::Attempts;
 use reads::waiting::Waiting;
-use state::entities::{LoadTicket, Resident};
+use state::entities::Resident;
 use state::machine::{Applied, Machine};
 use state::refold::{self, Read};
 use state::residency::{READS_MAX, Residency};
 use state::segments::{Lookup, Segments};
 use state::window::{RowId, Window};
+use work::Work;
 
 /// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
 pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
@@ -57,6 +61,7 @@ const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;
 /// A shard, shared by all its users on this node. Only its asynchronous locks are held across an await.
 #[derive(Debug)]
 pub struct Shard {
+    pub work: Work,
     id: ShardId,
     program: Arc<Program>,
     /// Replaced under the machine's lock.
@@ -158,6 +163,7 @@ impl Shard {
         seams: Seams,
     ) -> Arc<Self> {
         let shard = Arc::new(Self {
+            work: Work::default(),
             id: machine.shard,
             program,
             kinds: ArcSwap::new(kinds),
@@ -365,6 +371,7 @@ impl Shard {
             loaded.extend(entities);
             on_disk.extend(keys.into_keys());
         };
+        self.work.count_records(batch.records().len());
         if have_filters_grown {
             self.residency.fit_filters();
         }
@@ -448,42 +455,6 @@ impl Shard {
         let keys = machine.window.len_in_memory();
         self.residency.keys_changed(self.reported_keys.swap(keys, Ordering::Relaxed), keys);
         self.oldest_use.store(machine.entities.oldest_use().unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-}
-
-/// Loads that are registered and not finished. Dropping this cancels them.
-struct Announced<'a> {
-    shard: &'a Shard,
-    loads: Vec<(EntityKey, LoadTicket)>,
-}
-
-impl<'a> Announced<'a> {
-    fn new(shard: &'a Shard, keys: Vec<EntityKey>) -> Self {
-        let mut machine = shard.machine();
-        let announce = |key: EntityKey| {
-            let ticket = machine.entities.begin_load(&key);
-            (key, ticket)
-        };
-        let loads = keys.into_iter().map(announce).collect();
-        drop(machine);
-        Self { shard, loads }
-    }
-
-    fn into_loads(mut self) -> Vec<(EntityKey, LoadTicket)> {
-        std::mem::take(&mut self.loads)
-    }
-}
-
-impl Drop for Announced<'_> {
-    fn drop(&mut self) {
-        // Loads that were taken out are finished by the caller, who may hold the machine's lock.
-        if self.loads.is_empty() {
-            return;
-        }
-        let mut machine = self.shard.machine();
-        for (key, ticket) in self.loads.drain(..) {
-            machine.entities.finish_load(&key, ticket, None, 0);
-        }
     }
 }
 

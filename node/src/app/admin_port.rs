@@ -84,6 +84,9 @@ async fn gather(context: Option<Arc<NodeContext>>, seams: Seams) -> Gathered {
     let (splits, limit) = (&context.splits, seams.time(admin::GATHER_MAX));
     let mut gathered = splits.gatherer.gather(&context.standing.notices, &context.versions, limit).await;
     gathered.splits.push(splits.report());
+    if let Some(planner) = gathered.planner() {
+        gathered.balance = context.load.view_of(planner).await;
+    }
     gathered
 }
 

@@ -27,6 +27,7 @@ use crate::deployments::Deployments;
 use crate::error::Error;
 use crate::health::capacity::Findings;
 use crate::health::gather::Gatherer;
+use crate::health::load::LoadReporter;
 use crate::health::{clocks, observe};
 use crate::journal::Journal;
 use crate::lifecycle::announce::{self, Readings};
@@ -58,6 +59,7 @@ pub(super) struct NodeContext {
     pub(super) reporter: Arc<Reporter>,
     pub(super) moves: Arc<Moves>,
     pub(super) splits: Arc<Splits>,
+    pub(super) load: Arc<LoadReporter>,
     pub(super) calls: Operations,
     pub(super) deployments: Arc<Deployments>,
     pub(super) clock: Arc<NodeClock>,
@@ -151,6 +153,7 @@ impl NodeContext {
         Ok(Self {
             cluster,
             deployments: deployments(node, &links, &versions),
+            load: load_reporter(node, &links, &store),
             calls: Operations::new(links.clone(), node.endpoints.clone(), seams.clone()),
             links,
             standing,
@@ -194,6 +197,7 @@ impl NodeContext {
         observe::residency(metrics, &self.residency);
         observe::conflicts(metrics, &self.standing.conflicts);
         observe::moves(metrics, &self.moves);
+        self.load.observe(metrics);
         observe::splits(metrics, shard_table.founded(), &*self.links.gossip, &self.links.plans);
         observe::clock(metrics, &self.clock, shard_table);
     }
@@ -258,6 +262,17 @@ fn deployments(node: &Node, links: &Links, versions: &NodeVersions) -> Arc<Deplo
         links: links.clone(),
         committed: versions.committed.clone(),
         turn: tokio::sync::Mutex::default(),
+        seams: node.seams.clone(),
+    })
+}
+
+fn load_reporter(node: &Node, links: &Links, store: &Store) -> Arc<LoadReporter> {
+    Arc::new(LoadReporter {
+        links: links.clone(),
+        disk: Arc::downgrade(&node.disk),
+        store: store.clone(),
+        config: node.config.clone(),
+        view: tokio::sync::watch::Sender::default(),
         seams: node.seams.clone(),
     })
 }

@@ -13,7 +13,7 @@ use crate::cluster::plan::Plan;
 use crate::cluster::system;
 use crate::error::Error;
 use crate::replica_files;
-use crate::shard::SYSTEM_SHARD;
+use crate::shard::{SYSTEM_SHARD, Shard};
 
 /// Pause between attempts to read the first plan.
 const FIRST_PLAN_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
@@ -47,8 +47,14 @@ pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archive
         shard_count::check_plan(node, &context.standing, &context.stored_identity, plan).await?;
     }
     if founder.is_some() {
-        let Some(first) = first_plan(node, context).await else { return Ok(()) };
+        let Some(system) = context.links.shard_table.system() else { return Ok(()) };
         let restore = restore(node, context);
+        let Some(first) = first_plan(node, &system.shard).await else {
+            // The groups have long gone on without this node, so it gets its replicas like any new member.
+            restore.mark_founded().await?;
+            context.replicas.are_restored();
+            return Ok(());
+        };
         match Box::pin(restore.to_restore(archives)).await? {
             Some(source) => Box::pin(restore.restore_groups(&first, &source)).await?,
             // Other nodes may have restored their part already.
@@ -63,14 +69,14 @@ pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archive
     Ok(())
 }
 
-/// Waits for the first plan, which need not be the newest. `None` if the node is stopping.
-async fn first_plan(node: &Node, context: &NodeContext) -> Option<Plan> {
-    let system = context.links.shard_table.system()?;
+/// Waits for the first plan, which need not be the newest. `None` if it has been removed.
+async fn first_plan(node: &Node, system: &Shard) -> Option<Plan> {
     loop {
-        match system::first_plan(&system.shard).await {
+        match system::first_plan(system).await {
             Ok(Some(plan)) => return Some(plan),
             // The newest plan came from another member, and the local replica has not caught up.
             Ok(None) => {}
+            Err(system::Error::FirstPlanRemoved) => return None,
             Err(error) => tracing::error!("cannot read the first plan: {error}"),
         }
         node.seams.spawner.sleep(FIRST_PLAN_PAUSE).await;

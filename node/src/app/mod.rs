@@ -30,6 +30,7 @@ use berth_shared::views::report::{NodeReport, NodeState};
 
 use crate::cluster::identity::{self, Identity};
 use crate::cluster::membership;
+use crate::cluster::plan::Plan;
 use crate::config::{ClusterConfig, Config};
 use crate::disk::Disk;
 use crate::entity::Registry;
@@ -39,6 +40,7 @@ use crate::lifecycle::stage::Stage;
 use crate::lifecycle::{attempts, drain, hand_over};
 use crate::metrics::{Metrics, REFUSALS};
 use crate::shard::kinds::{Kinds, Program};
+use crate::shard::work::Work;
 use crate::store;
 use crate::{admin, calls};
 use admin_port::Current;
@@ -185,6 +187,20 @@ impl Handle {
     pub fn parts(&self) -> Vec<Part> {
         let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
         hosted.iter().map(|hosted| hosted.shard.part()).collect()
+    }
+
+    /// The requests and the applied records that this node's open replicas have counted.
+    #[doc(hidden)]
+    pub fn work(&self) -> (u64, u64) {
+        let hosted = self.current.get().map(|context| context.links.shard_table.all()).unwrap_or_default();
+        let work = || hosted.iter().map(|hosted| &hosted.shard.work);
+        (work().map(Work::requests).sum(), work().map(Work::records).sum())
+    }
+
+    /// The newest plan that this node knows.
+    #[doc(hidden)]
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        self.current.get()?.links.plans.newest()
     }
 
     /// Live bytes in the node's journal; 0 before it is open.

@@ -23,7 +23,7 @@ use crate::cluster::plans;
 use crate::cluster::reconcile::{Departing, Reconciler};
 use crate::health::capacity::Capacity;
 use crate::health::{
-    clocks, conflicts, disk_space, free_pages, journal_marks, observe, round_trips, shard_sizes, stored_size,
+    clocks, conflicts, disk_space, free_pages, journal_marks, observe, pressure, round_trips, shard_sizes, stored_size,
 };
 use crate::lifecycle::announce::{self, Announcer};
 use crate::lifecycle::{drain, readiness, regions};
@@ -36,6 +36,13 @@ use crate::service::{self, Service};
 pub(super) fn as_member(node: &Node, context: &NodeContext) {
     announce(node, context);
     measure_links(node, context);
+    let files = pressure::Files {
+        disk: Arc::downgrade(&node.disk),
+        store: context.store.clone(),
+        journal: context.journal.clone(),
+        reserve: node.config.store.reserve.0,
+    };
+    pressure::observe(&node.metrics, &context.standing, files, node.seams.clone());
     node.while_running(context.deployments.clone().pull());
     let (standing, deadline) = (context.standing.clone(), node.config.cluster.drain_deadline.0);
     node.while_running(drain::when_asked(node.drain.clone(), standing, deadline, &node.metrics, node.seams.clone()));
@@ -43,7 +50,11 @@ pub(super) fn as_member(node: &Node, context: &NodeContext) {
         context.links.clone(),
         context.standing.identity.clone(),
         node.config.clone(),
-        system_shard::Policy { version: context.versions.committed.clone(), outlook: context.splits.outlook.clone() },
+        system_shard::Policy {
+            version: context.versions.committed.clone(),
+            outlook: context.splits.outlook.clone(),
+            balance: context.load.for_planner(&node.metrics),
+        },
         node.seams.clone(),
     ));
 }
@@ -165,6 +176,7 @@ pub(super) fn serve(
         splits: Arc::new(move |ask| Box::pin(splits.clone().answer(ask))),
         agendas: Arc::new(move |ask| Box::pin(agenda::answer(agendas.clone(), ask))),
         capacity: capacity(node, context),
+        load: context.load.clone(),
         gossip: context.links.gossip.clone(),
         plans: context.links.plans.clone(),
         admit: Arc::new(move |shard, term, plan| {

@@ -33,6 +33,12 @@ pub struct ClusterConfig {
     pub shard_size: ByteSize,
     /// Time for which a healthy, unchanging cluster must want more shards before it splits.
     pub split_after: HumanDuration,
+    /// Whether hot nodes pass shards to quieter ones.
+    pub balance: BalanceMode,
+    /// Time for which a node must be too busy before it does. All other waits of placement by load are multiples of it.
+    pub balance_after: HumanDuration,
+    /// Processor use above its share that a hot node has at least, in percent of one core. 1 to 10,000.
+    pub balance_cpu_percent: u32,
     /// Replicas per shard, fixed when the cluster is founded: 1, 3 or 5. A smaller cluster has one on each node.
     pub replicas: u16,
     /// The longest round trip between two regions, up to 400 ms. Every time limit grows by the round trips that it contains.
@@ -62,6 +68,14 @@ pub enum SplitMode {
     Auto,
     /// Only `berth split` doubles the shards.
     Manual,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", expecting = r#""load" and "count""#)]
+pub enum BalanceMode {
+    Load,
+    /// Every node has its share of the shards, however busy they are.
+    Count,
 }
 
 impl ClusterConfig {
@@ -101,6 +115,9 @@ impl Default for ClusterConfig {
             shards_per_node: 2,
             shard_size: ByteSize(4 << 30),
             split_after: HumanDuration(Duration::from_secs(900)),
+            balance: BalanceMode::Load,
+            balance_after: HumanDuration(Duration::from_secs(180)),
+            balance_cpu_percent: 25,
             replicas,
             round_trip: HumanDuration::default(),
             preferred_regions: Vec::new(),
@@ -128,6 +145,8 @@ impl Validate for ClusterConfig {
         within("shards_per_node", self.shards_per_node, 1..=64)?;
         within("shard_size", self.shard_size, ByteSize(1 << 20)..=ByteSize(1 << 40))?;
         within("split_after", self.split_after, seconds(1)..=seconds(7 * 24 * 3600))?;
+        within("balance_after", self.balance_after, seconds(3)..=seconds(24 * 3600))?;
+        within("balance_cpu_percent", self.balance_cpu_percent, 1..=10_000)?;
         within("moves_per_node", self.moves_per_node, 1..=100)?;
         within("drain_deadline", self.drain_deadline, seconds(1)..=seconds(7 * 24 * 3600))?;
         within("successor_wait", self.successor_wait, seconds(0)..=seconds(7 * 24 * 3600))?;

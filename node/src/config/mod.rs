@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::bootstrap::{self, Settings};
 pub use archive::{ArchiveConfig, Restore};
-pub use cluster::{ClusterConfig, SplitMode};
+pub use cluster::{BalanceMode, ClusterConfig, SplitMode};
 pub use derived::{FeedConfig, IndexConfig, QueryConfig};
 pub use endpoints::{EndpointConfig, HeaderConfig};
 pub use scripts::ScriptsConfig;

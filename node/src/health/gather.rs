@@ -13,6 +13,7 @@ use berth_shared::views::cluster_view::Gathered;
 use berth_shared::views::region_view::RegionReport;
 use berth_shared::views::report::{Member, NodeReport};
 use berth_shared::views::split_view::{Answer, Ask, SplitReport};
+use berth_shared::views::witnesses;
 
 use super::notices::Notices;
 use crate::cluster::version::{self, NodeVersions};
@@ -47,25 +48,24 @@ impl Gatherer {
             Some((member.address.clone(), report))
         });
         let splits = members.iter().filter(|member| member.node != own).map(|member| self.ask_splits(time, member));
-        let regions = members.iter().filter(|member| member.node != own).map(|member| self.ask_regions(time, member));
-        let (gathered, said, versions, splits, regions) = tokio::join!(
-            self.gather_from(time, |_| true),
-            join_all(said),
-            join_all(versions),
-            join_all(splits),
-            join_all(regions)
-        );
+        let (mut gathered, said, versions, splits) =
+            tokio::join!(self.gather_from(time, |_| true), join_all(said), join_all(versions), join_all(splits));
+        let chosen = witnesses::choose(&gathered.reports).into_iter().filter(|node| *node != own);
+        let asked =
+            chosen.map(|node| async move { tokio::join!(self.ask(time, node, false), self.ask_regions(time, node)) });
+        let (wholes, regions): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+        witnesses::complete(&mut gathered.reports, wholes.into_iter().flatten());
         let regions = regions.into_iter().flatten().chain([self.reporter.regions()]).collect();
         let (versions, splits) = (versions.into_iter().flatten().collect(), splits.into_iter().flatten().collect());
         Gathered { notices: said.concat(), versions, splits, regions, ..gathered }
     }
 
-    /// Collects the reports of the nodes selected by `is_asked`, and of this node.
+    /// Collects brief reports of the nodes selected by `is_asked`, and this node's whole one.
     pub(crate) async fn gather_from(&self, time: Duration, is_asked: impl Fn(NodeId) -> bool) -> Gathered {
         let own = self.reporter.report();
         let others = own.members.iter().filter(|member| member.node != own.node && is_asked(member.node));
-        let asked =
-            others.map(|member| async move { self.ask(time, member).await.ok_or_else(|| member.address.clone()) });
+        let asked = others
+            .map(|member| async move { self.ask(time, member.node, true).await.ok_or_else(|| member.address.clone()) });
         let mut gathered = Gathered::default();
         for answer in join_all(asked).await {
             match answer {
@@ -91,17 +91,20 @@ impl Gatherer {
         Some(report)
     }
 
-    async fn ask_regions(&self, time: Duration, member: &Member) -> Option<RegionReport> {
-        self.peers.version(member.node).filter(|version| *version >= ClusterVersion::REGIONS)?;
+    async fn ask_regions(&self, time: Duration, node: NodeId) -> Option<RegionReport> {
+        self.peers.version(node).filter(|version| *version >= ClusterVersion::REGIONS)?;
         let payload = peer::encode(&NodeRequest::Regions).ok()?;
-        let answer = self.peers.call(member.node, Class::Control, payload, self.seams.clock.now() + time).await.ok()?;
+        let answer = self.peers.call(node, Class::Control, payload, self.seams.clock.now() + time).await.ok()?;
         peer::decode(&answer).ok()
     }
 
-    async fn ask(&self, time: Duration, member: &Member) -> Option<NodeReport> {
-        let payload = peer::encode(&NodeRequest::Report).ok()?;
+    /// Older programs give their whole report in any case.
+    async fn ask(&self, time: Duration, node: NodeId, is_brief: bool) -> Option<NodeReport> {
+        let can_be_brief = self.peers.version(node).is_some_and(|version| version >= ClusterVersion::BRIEF_REPORTS);
+        let request = if is_brief && can_be_brief { NodeRequest::BriefReport } else { NodeRequest::Report };
+        let payload = peer::encode(&request).ok()?;
         let deadline = self.seams.clock.now() + time;
-        let answer = self.peers.call(member.node, Class::Control, payload, deadline).await.ok()?;
+        let answer = self.peers.call(node, Class::Control, payload, deadline).await.ok()?;
         peer::decode(&answer).inspect_err(|error| tracing::warn!(%error, "cannot decode a node's report")).ok()
     }
 }

@@ -1,5 +1,5 @@
-//! Tasks of a node that hosts the system shard: it follows the plan, requests the first one when the cluster is founded, and
-//! makes new plans while it leads.
+//! Tasks of a node that hosts the system shard: it follows the plan, requests the first one when the cluster is founded,
+//! removes old ones, and makes new plans while it leads.
 
 use std::sync::Arc;
 
@@ -10,17 +10,18 @@ use berth_shared::cluster_version::Committed;
 use berth_shared::seam::Seams;
 
 use crate::cluster::identity::Identity;
-use crate::cluster::planner::Planner;
 use crate::cluster::planner::growth::Outlook;
+use crate::cluster::planner::{Balance, Planner};
 use crate::cluster::system;
 use crate::config::Config;
 use crate::links::Links;
 use crate::shard::table::Replica;
 
-/// What the planner needs for automatic splits, besides the settings.
+/// What the planner needs for automatic splits and for shifts, besides the settings.
 pub(crate) struct Policy {
     pub(crate) version: Committed,
     pub(crate) outlook: watch::Sender<Option<Outlook>>,
+    pub(crate) balance: Balance,
 }
 
 /// Runs these tasks for each replica of the system shard that is hosted here, until dropped.
@@ -50,6 +51,8 @@ fn begin(
     until: &CancellationToken,
 ) {
     system::follow(hosted.shard.clone(), links.plans.clone(), seams, until.clone());
+    let remove = system::remove_old_plans(hosted.shard.clone(), policy.version.clone(), seams.clone());
+    seams.spawner.spawn(until.clone().run_until_cancelled_owned(remove));
     let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry());
     if let Some(record) = identity.record().filter(|_| !identity.founded).cloned() {
         let plan = links.plans.watch();
@@ -65,6 +68,7 @@ fn begin(
         split_after: config.cluster.split_after.0,
         version: policy.version.clone(),
         outlook: policy.outlook.clone(),
+        balance: policy.balance.clone(),
         shard: hosted.shard.clone(),
         group,
         mailbox,

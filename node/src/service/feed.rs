@@ -23,7 +23,7 @@ impl Service {
             return refuse(reply, Code::InvalidRequest, OTHER_SHARDS);
         }
         let readers: Vec<_> =
-            ranges.iter().map(|range| self.shard_table.get(range.shard).map(|hosted| hosted.reader.clone())).collect();
+            ranges.iter().map(|range| self.requested(range.shard).map(|hosted| hosted.reader.clone())).collect();
         // Without any replica, the gateway is sent to the owners.
         if readers.iter().any(Option::is_some)
             && let Err((code, detail)) = self.check_selection(&selection, &self.program.newest().definitions)

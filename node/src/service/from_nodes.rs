@@ -29,6 +29,7 @@ impl Service {
             }
             Ok(NodeRequest::Bootstrap(ask)) => self.answerer.answer(ask, peer.node, reply),
             Ok(NodeRequest::Report) => send(reply, &self.reporter.report()),
+            Ok(NodeRequest::BriefReport) => send(reply, &self.reporter.report().brief()),
             Ok(NodeRequest::Notices) => send(reply, &(self.notices)()),
             Ok(NodeRequest::Gossip { from, message }) => {
                 self.gossip.receive(from, payload.slice_ref(message));
@@ -45,10 +46,7 @@ impl Service {
                     send(reply, &holdings.await.into_iter().map(Holding::unsplit).collect::<Vec<_>>());
                 });
             }
-            Ok(NodeRequest::FamilyHoldings { shards }) => {
-                let holdings = (self.holdings)(shards);
-                self.seams.spawner.spawn(async move { send(reply, &holdings.await) });
-            }
+            Ok(NodeRequest::FamilyHoldings { shards }) => self.send_later(reply, (self.holdings)(shards)),
             Ok(NodeRequest::FamilyIncarnation { shard }) => send(reply, &self.incarnations.latest_in_family(shard)),
             Ok(NodeRequest::MembersAndPart { shard }) => self.confirm_members_and_part(shard, reply),
             Ok(NodeRequest::Deliver(delivery)) => {
@@ -72,14 +70,10 @@ impl Service {
                 send(reply, &JournalProgress { start: self.start, opened, reached });
             }
             Ok(NodeRequest::PrepareSplit { part }) => self.prepare_split(part, reply),
-            Ok(NodeRequest::Splits(ask)) => {
-                let answer = (self.splits)(ask);
-                self.seams.spawner.spawn(async move { send(reply, &answer.await) });
-            }
-            Ok(NodeRequest::Agenda(ask)) => {
-                let answer = (self.agendas)(ask);
-                self.seams.spawner.spawn(async move { send(reply, &answer.await) });
-            }
+            Ok(NodeRequest::Splits(ask)) => self.send_later(reply, (self.splits)(ask)),
+            Ok(NodeRequest::Agenda(ask)) => self.send_later(reply, (self.agendas)(ask)),
+            Ok(NodeRequest::Usage) => self.report_usage(reply),
+            Ok(NodeRequest::Balance) => send(reply, &self.load.view()),
             Ok(NodeRequest::Deployment) => send(reply, &&self.program.newest().stored[..]),
             Ok(NodeRequest::Deployed(row)) => {
                 let (deployments, row) = (self.deployments.clone(), payload.slice_ref(row));
@@ -91,6 +85,10 @@ impl Service {
             // Left unanswered, because no answer fits every request.
             Err(error) => tracing::warn!(node = ?peer.node, %error, "cannot decode a node's request"),
         }
+    }
+
+    fn send_later<T: Serialize>(&self, reply: Reply, answer: impl Future<Output = T> + Send + 'static) {
+        self.seams.spawner.spawn(async move { send(reply, &answer.await) });
     }
 
     fn deliver<T: Serialize + 'static>(
@@ -125,6 +123,11 @@ impl Service {
         });
     }
 
+    fn report_usage(&self, reply: Reply) {
+        let usage = self.load.clone().usage();
+        self.seams.spawner.spawn(async move { send(reply, &usage.await) });
+    }
+
     fn prepare_split(&self, part: Part, reply: Reply) {
         if !self.versions.committed.allows(ClusterVersion::SPLITS) {
             return send(reply, &Err::<(), _>("it has not learned the cluster's version yet"));
@@ -138,8 +141,8 @@ impl Service {
             keys.iter().take(WARMED_MAX).filter_map(|(kind, id)| EntityKey::new(kind, id).ok()).collect();
         let Some(hosted) = self.shard_table.get(shard) else { return send(reply, &()) };
         self.seams.spawner.spawn(async move {
-            if let Err(error) = hosted.shard.warm(&keys).await {
-                tracing::warn!(%shard, %error, "cannot preload entities before a hand-off");
+            if let Err(error) = hosted.shard.prepare_to_own(&keys).await {
+                tracing::warn!(%shard, %error, "cannot prepare for a hand-off");
             }
             send(reply, &());
         });

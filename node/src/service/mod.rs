@@ -49,6 +49,7 @@ use crate::cluster::reconcile::Admission;
 use crate::cluster::version::NodeVersions;
 use crate::deployments::Deployments;
 use crate::entity::Registry;
+use crate::health::load::LoadReporter;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::raft::Groups;
@@ -107,6 +108,7 @@ pub struct Service {
     pub splits: Splits,
     pub agendas: Agendas,
     pub capacity: Capacity,
+    pub load: Arc<LoadReporter>,
     /// Limits concurrent long polls.
     pub polls: Arc<Semaphore>,
     /// The origin of clients' keys, which says how long they are kept.
@@ -246,7 +248,9 @@ impl Service {
             }
             Request::Kinds => send(reply, &Response::Kinds { json: &self.registry().descriptions() }),
             Request::Capacity => self.capacity(reply),
+            Request::Balance => send(reply, &Response::Balance(self.load.view().map(Box::new))),
             Request::Report => send(reply, &Response::Report(Box::new(self.reporter.report()))),
+            Request::BriefReport => send(reply, &Response::Report(Box::new(self.reporter.report().brief()))),
             Request::Regions => send(reply, &Response::Regions(self.reporter.regions())),
             Request::Notices => send(reply, &Response::Notices((self.notices)())),
             Request::Version => send(reply, &Response::Version(self.versions.report())),
@@ -404,7 +408,12 @@ impl Service {
     /// the executor check that again, because the shard may split meanwhile.
     fn locate(&self, shard: ShardId, kind: &str, id: &str) -> Option<(EntityKey, Arc<Replica>)> {
         let key = EntityKey::new(kind, id).ok()?;
-        self.shard_table.get(shard).filter(|hosted| hosted.shard.holds(&key)).map(|hosted| (key, hosted))
+        self.requested(shard).filter(|hosted| hosted.shard.holds(&key)).map(|hosted| (key, hosted))
+    }
+
+    /// Returns the replica that a request is for, and counts the request as its work.
+    fn requested(&self, shard: ShardId) -> Option<Arc<Replica>> {
+        self.shard_table.get(shard).inspect(|hosted| hosted.shard.work.count_request())
     }
 
     fn refuse_unlocated(&self, shard: ShardId, kind: &str, id: &str, reply: Reply) {
@@ -423,7 +432,7 @@ impl Service {
         parts.dedup();
         let (mut readers, mut not_hosted) = (Vec::with_capacity(parts.len()), Vec::new());
         for part in parts {
-            match self.shard_table.get(part.shard()) {
+            match self.requested(part.shard()) {
                 Some(hosted) => readers.push((hosted.reader.clone(), part.id())),
                 None => not_hosted.push(part.id()),
             }

@@ -105,7 +105,7 @@ impl Service {
         let asked: BTreeMap<_, _> = parts.into_iter().zip(&selection.parts).collect();
         let (mut hosted, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
         for (part, &(id, consistency)) in asked {
-            match self.shard_table.get(part.shard()) {
+            match self.requested(part.shard()) {
                 Some(replica) => hosted.push((replica.reader.clone(), id, consistency)),
                 None => not_hosted.push(id),
             }

@@ -82,6 +82,13 @@ pub enum NodeRequest<'a> {
     Deployment,
     /// Take this committed deployment, in its stored form. Answered with nothing.
     Deployed(&'a [u8]),
+    /// Answered with [`berth_node_cluster::planner::usage::Usage`]. Since version 18, like the next one.
+    Usage,
+    /// Answered with a [`berth_shared::views::balance_view::BalanceView`] in an `Option`, which is `None` unless the node is the
+    /// planner.
+    Balance,
+    /// Like `Report`, without what the node knows of others. Since version 18.
+    BriefReport,
 }
 
 /// The newest events of a replica.

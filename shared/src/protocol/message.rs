@@ -26,6 +26,7 @@ use crate::protocol::shard_map::ShardOwner;
 use crate::protocol::shard_set::ShardSet;
 use crate::round_trip::RoundTrip;
 use crate::views::agenda_view;
+use crate::views::balance_view::BalanceView;
 use crate::views::capacity_view::CapacityReport;
 use crate::views::deployment_view;
 use crate::views::region_view::RegionReport;
@@ -124,6 +125,10 @@ pub enum Request<'a> {
     Changes(changes::Ask),
     /// Answered with [`Response::Capacity`]. Since version 17.
     Capacity,
+    /// Answered with [`Response::Balance`]. Since version 18.
+    Balance,
+    /// Like [`Request::Report`], without what the node knows of others. Since version 18.
+    BriefReport,
 }
 
 impl Request<'_> {
@@ -302,6 +307,8 @@ pub enum Response<'a> {
     Deployment(deployment_view::Answer),
     Changes(changes::Answer),
     Capacity(Box<CapacityReport>),
+    /// `None` unless the node is the planner.
+    Balance(Option<Box<BalanceView>>),
 }
 
 /// Response to [`List`].

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster_version::{VersionReport, VersionView};
 use crate::ids::{ClusterId, LogIndex, NodeId, ShardId, Term};
 use crate::key::EntityKey;
+use crate::views::balance_view::BalanceView;
 use crate::views::region_view::{RegionReport, RegionsView, Survey};
 use crate::views::report::{
     LastMovement, Load, Member, Movement, NodeReport, NodeState, Placement, ReplicaReport, Sighting,
@@ -35,6 +36,8 @@ pub struct Gathered {
     pub splits: Vec<SplitReport>,
     /// What nodes know about regions. Older programs say nothing.
     pub regions: Vec<RegionReport>,
+    /// What [`Self::planner`] knows about load. An older program says nothing.
+    pub balance: Option<BalanceView>,
 }
 
 /// `/v1/cluster`
@@ -54,6 +57,9 @@ pub struct ClusterView {
     /// The regions and their risks, if a node has a region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<RegionsView>,
+    /// The load of the nodes and the shards that have shifted because of it, if the planner has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance: Option<BalanceView>,
     /// Sorted by id; members without a known id come last.
     pub members: Vec<MemberView>,
     /// The group that holds the plan, once some node has a replica of it.
@@ -238,11 +244,21 @@ impl Gathered {
             plan_epoch: self.reports.iter().map(|report| report.plan_epoch).max().unwrap_or(0),
             version: VersionView::of(&self.versions),
             splits: SplitsView::of(&self.splits),
+            balance: self.balance.clone(),
             regions,
             members: members.into_values().chain(unnamed).collect(),
             system: replicas.get(&SYSTEM).map(|replicas| group(replicas, self.planned().get(&SYSTEM).copied())),
             notices: warnings.into_iter().flatten().chain(self.notices.iter().cloned()).collect(),
         }
+    }
+
+    /// The node that owns the system shard, if it has answered.
+    pub fn planner(&self) -> Option<NodeId> {
+        let term = |report: &NodeReport| {
+            let system = report.replicas.iter().find(|replica| replica.shard == SYSTEM && replica.owns)?;
+            Some((system.term, report.node))
+        };
+        self.reports.iter().filter_map(term).max().map(|(_, node)| node)
     }
 
     /// All shards of a cluster that was founded with `founded`.
@@ -293,13 +309,15 @@ impl Gathered {
         if replicas.is_empty() {
             return format!("{hashed}, and no node that answered has a replica of that shard");
         }
+        let shift = self.balance.iter().flat_map(|balance| &balance.shifts).find(|shift| shift.shard == placed.shard);
         let epoch = self.cluster().plan_epoch;
         let names = replicas.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
         let placed =
             format!("{hashed}; the group of that shard has the replicas {names}, by the plan of epoch {epoch}");
+        let shifted = shift.map(|shift| format!("; {}", shift.describe(|node| node.to_string()))).unwrap_or_default();
         match (owner, term) {
-            (Some(owner), Some(term)) => format!("{placed}, and {owner} owns it since term {term}"),
-            _ => format!("{placed}, and none of those that answered owns it just now"),
+            (Some(owner), Some(term)) => format!("{placed}, and {owner} owns it since term {term}{shifted}"),
+            _ => format!("{placed}, and none of those that answered owns it just now{shifted}"),
         }
     }
 
@@ -567,6 +585,7 @@ mod tests {
             versions: Vec::new(),
             splits: Vec::new(),
             regions: Vec::new(),
+            balance: None,
             reports: vec![report(2, vec![replica(u16::MAX, true, 4, 9)]), report(1, vec![])],
             silent: vec!["n3:1".to_owned(), "seed:1".to_owned()],
             notices: vec![],

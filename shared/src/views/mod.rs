@@ -1,6 +1,7 @@
 //! The cluster as operators see it, and the reports of nodes from which these views are built. Plain values, without I/O.
 
 pub mod agenda_view;
+pub mod balance_view;
 pub mod calls_view;
 pub mod capacity_view;
 pub mod cluster_view;
@@ -10,3 +11,4 @@ pub mod region_view;
 pub mod report;
 mod shown;
 pub mod split_view;
+pub mod witnesses;

@@ -3,6 +3,7 @@
 
 mod client;
 mod deployment;
+mod load;
 mod quorum;
 mod show;
 #[cfg(test)]

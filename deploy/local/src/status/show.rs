@@ -66,6 +66,7 @@ pub(super) fn show(seen: &Seen, style: Style) -> String {
     members(&mut out, seen, style);
     regions(&mut out, seen, style);
     splits(&mut out, seen, style);
+    balance(&mut out, seen, style);
     moves(&mut out, seen, style);
     seen.deployment.iter().flat_map(super::deployment::summary).for_each(|text| line(&mut out, &text));
     let mut waited_for = waiting(seen);
@@ -120,15 +121,29 @@ fn title(out: &mut String, seen: &Seen, style: Style) {
 
 // ---- Members
 
-const HEADINGS: [&str; 11] =
-    ["node", "address", "state", "region", "zone", "program", "cpu", "memory", "requests/s", "owns", "holds"];
+const HEADINGS: [&str; 12] = [
+    "node",
+    "address",
+    "state",
+    "region",
+    "zone",
+    "program",
+    "cpu",
+    "of mean",
+    "memory",
+    "requests/s",
+    "owns",
+    "holds",
+];
 /// The column that is shown only in a cluster with regions.
 const REGION: usize = 3;
+/// The column that is shown only once the planner has measured the load.
+const OF_MEAN: usize = 7;
 /// First column with numbers, which are aligned to the right.
 const NUMBERS_FROM: usize = 6;
 
 struct Row {
-    cells: [String; 11],
+    cells: [String; 12],
     colour: Option<Colour>,
     held: u64,
 }
@@ -140,8 +155,13 @@ fn members(out: &mut String, seen: &Seen, style: Style) {
         cells.chain([HEADINGS[column].len()]).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..HEADINGS.len()).map(width).collect();
+    let is_shown = |column: usize| match column {
+        REGION => seen.cluster.regions.is_some(),
+        OF_MEAN => seen.cluster.balance.as_ref().is_some_and(|balance| !balance.nodes.is_empty()),
+        _ => true,
+    };
     let text = |cells: &[&str], colour: Option<Colour>| {
-        let shown = cells.iter().enumerate().filter(|(column, _)| *column != REGION || seen.cluster.regions.is_some());
+        let shown = cells.iter().enumerate().filter(|(column, _)| is_shown(*column));
         let padded = shown.map(|(column, cell)| {
             let pad = " ".repeat(widths[column] - cell.chars().count());
             let text = if column >= NUMBERS_FROM { format!("{pad}{cell}") } else { format!("{cell}{pad}") };
@@ -179,6 +199,7 @@ fn row(seen: &Seen, member: &MemberView) -> Row {
             member.zone.clone().unwrap_or_else(unknown),
             member.version.clone().unwrap_or_else(unknown),
             load.map_or_else(unknown, |load: Load| format!("{} %", load.cpu_percent)),
+            super::load::of_node(seen, member.id).unwrap_or_else(unknown),
             load.map_or_else(unknown, |load| bytes(load.resident_bytes)),
             load.map_or_else(unknown, |load| load.requests_per_second.to_string()),
             owned.to_string(),
@@ -233,7 +254,16 @@ fn regions(out: &mut String, seen: &Seen, style: Style) {
     line(out, "");
 }
 
-// ---- Splits and moves
+// ---- Load, splits and moves
+
+fn balance(out: &mut String, seen: &Seen, style: Style) {
+    let lines = super::load::lines(seen);
+    if !lines.is_empty() {
+        line(out, &style.paint(Colour::Bold, "Load"));
+        lines.iter().for_each(|text| line(out, &format!("  - {text}")));
+        line(out, "");
+    }
+}
 
 fn splits(out: &mut String, seen: &Seen, style: Style) {
     let Some(SplitsView { shards, planned, policy, .. }) = &seen.cluster.splits else { return };

@@ -44,6 +44,7 @@ fn settled() -> Seen {
     let replicas = [[1, 2, 3], [2, 3, 1], [3, 1, 2]];
     let shards = (0..).zip(&replicas).map(|(shard, replicas)| ShardView { shard, group: group(replicas) }).collect();
     let cluster = ClusterView {
+        balance: None,
         splits: None,
         regions: None,
         version: None,
@@ -114,6 +115,38 @@ As planned  [####################]  3 of 3 shards
 The cluster waits for nothing.
 ";
     assert_eq!(show(&settled(), PLAIN), expected);
+}
+
+#[test]
+fn load_is_shown_with_the_reasons_for_shifts() {
+    use berth_shared::views::balance_view::{BalanceView, NodeLoadView, PercentOfMean, ShiftView};
+    let load =
+        |id, percent| NodeLoadView { id: NodeId(id), percent_of_mean: PercentOfMean(percent), hot: percent > 125 };
+    let shift = |shard, copied, since: &str| ShiftView {
+        shard,
+        from: NodeId(1),
+        to: NodeId(2),
+        copied,
+        percent_of_mean: PercentOfMean(205),
+        since: Some(format!("2025-12-31T{since}:00Z")),
+    };
+    let mut seen = settled();
+    let (nodes, shifts) =
+        (vec![load(1, 160), load(2, 90), load(3, 50)], vec![shift(0, false, "23:40"), shift(2, true, "23:55")]);
+    seen.cluster.balance = Some(BalanceView { paused: None, nodes, shifts });
+    let expected = "\
+node              address  state  zone  program            cpu  of mean   memory  requests/s  owns  holds
+0000000000000001  n1:7400  ready  -     berth-node/0.1.0  12 %     1.60  3.0 MiB         120     1      3  [####################]
+0000000000000002  n2:7400  ready  -     berth-node/0.1.0  12 %     0.90  3.0 MiB         120     1      3  [####################]
+0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %     0.50  3.0 MiB         120     1      3  [####################]
+
+Load
+  - n1:7400 has 1.60 times the mean load, and no hand-off would help
+  - shard 2, 5 min ago: n1:7400 had 2.05 times the mean load, so its replica moved to n2:7400
+  - shard 0, 20 min ago: n1:7400 had 2.05 times the mean load, so n2:7400 became the owner
+";
+    let shown = show(&seen, PLAIN);
+    assert!(shown.contains(expected) && shown.contains("The cluster waits for nothing."), "{shown}");
 }
 
 #[test]
@@ -314,6 +347,7 @@ fn the_check_needs_an_owner_of_every_shard_and_nothing_else() {
 fn before_there_is_a_cluster_it_is_said_so() {
     let nothing = Seen {
         cluster: ClusterView {
+            balance: None,
             regions: None,
             splits: None,
             cluster: None,

@@ -2,20 +2,21 @@
 //! and the current members, because a function of the members alone cannot be both even and stable. Everything here is pure and
 //! deterministic. [`Plan::next`] lists the guarantees. `next` places the replicas by the shares that `shares` computes,
 //! `owners` chooses among them, and both pass shards on along the chains that `chain` finds. `regions` applies `next` to regions
-//! first, and then within each. `system` places the system shard separately.
+//! first, and then within each. `system` places the system shard separately. `shifts` has the exceptions that follow from load.
 //!
 //! # Size
 //!
 //! As JSON, a plan is a table of members and, for each shard, the indexes of its replicas in that table. With [`MEMBERS_MAX`]
 //! members, 16,384 shards and 5 replicas, the indexes take at most 22 bytes per shard, 361 kB in all, and a member takes 41
-//! bytes and its address. A host name has at most 253 bytes, so the largest plan has 665 kB. The limit for the state of an
-//! entity is 1 MiB.
+//! bytes and its address. A host name has at most 253 bytes, so the largest plan has 665 kB, and under 800 kB with
+//! [`SHIFTS_MAX`] shifts. The limit for the state of an entity is 1 MiB.
 
 mod chain;
 mod next;
 mod owners;
 mod regions;
 mod shares;
+mod shifts;
 mod system;
 
 use std::num::NonZeroU32;
@@ -25,10 +26,13 @@ use berth_shared::part;
 use berth_shared::regions::{Regions, Site};
 use berth_shared::views::report::Member;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use berth_node_shard::SYSTEM_SHARD;
 use berth_node_transport::hex_ids;
+use shifts::Shift;
+pub use shifts::{SHIFTS_MAX, Shifting};
 
 /// Limit on the members of a plan.
 pub const MEMBERS_MAX: usize = 1000;
@@ -65,7 +69,7 @@ impl Candidate {
 }
 
 /// Placement of all shards. Epoch 0 means that there is no plan.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
     /// Number of the plan, from 1.
@@ -83,19 +87,48 @@ pub struct Plan {
     /// The replicas of the system shard, in the same form.
     system: Vec<u16>,
     /// The number of shards at the cluster's founding. It is absent until the first doubling, so that older programs can read
-    /// all plans before that. It must stay the last field.
+    /// all plans before that.
     ///
     /// Invariant: the number of rows is this times 2, 4, 8 and so on.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "trailing")]
+    #[serde(default, deserialize_with = "trailing")]
     #[schemars(with = "Option<u16>")]
     founded: Option<u16>,
+    /// Exceptions to `shards`, ascending by shard. Absent if there are none, as before cluster version 18.
+    #[serde(default, deserialize_with = "trailing")]
+    shifts: Vec<Shift>,
 }
 
-/// Reads a last field that may be absent. The peer protocol has no field names, so there the message just ends early. A plan
+/// Leaves out the last fields while they are empty.
+impl Serialize for Plan {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        #[serde(transparent)]
+        struct Members<'a>(#[serde(with = "hex_ids::members")] &'a [Member]);
+
+        let has_shifts = !self.shifts.is_empty();
+        // Without field names, it must keep the place before the shifts.
+        let has_founded = self.founded.is_some() || (has_shifts && !serializer.is_human_readable());
+        let mut fields = serializer.serialize_struct("Plan", 5 + usize::from(has_founded) + usize::from(has_shifts))?;
+        fields.serialize_field("epoch", &self.epoch)?;
+        fields.serialize_field("replicas", &self.replicas)?;
+        fields.serialize_field("members", &Members(&self.members))?;
+        fields.serialize_field("shards", &self.shards)?;
+        fields.serialize_field("system", &self.system)?;
+        if has_founded {
+            fields.serialize_field("founded", &self.founded)?;
+        }
+        if has_shifts {
+            fields.serialize_field("shifts", &self.shifts)?;
+        }
+        fields.end()
+    }
+}
+
+/// Reads one of the last fields, which may be absent. The peer protocol has no field names, so there the message just ends early. A plan
 /// must therefore be the last thing in a message.
-fn trailing<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u16>, D::Error> {
+fn trailing<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
     let has_names = deserializer.is_human_readable();
-    Option::deserialize(deserializer).or_else(|error| if has_names { Err(error) } else { Ok(None) })
+    T::deserialize(deserializer).or_else(|error| if has_names { Err(error) } else { Ok(T::default()) })
 }
 
 /// Differences between two plans.
@@ -149,6 +182,9 @@ impl Plan {
     /// replicas move, and its owner stays if it is still there and no replica is in a more preferred region. Weights do not matter
     /// to it.
     ///
+    /// Guarantees 3 to 5 hold for the rows without their shifts. A shift ends when its row changes, or when it would break another
+    /// guarantee.
+    ///
     /// The result is stable: it has no next plan for the same candidates.
     pub fn next(&self, candidates: &[Candidate]) -> Option<Self> {
         let candidates = self.chosen(candidates);
@@ -170,20 +206,23 @@ impl Plan {
             true => next::place(&candidates, &rows_before, self.replicas.into()),
             false => regions::place(&candidates, &regions, &rows_before, self.replicas.into()),
         };
-        let shards = owners::choose(rows, &rows_before, &candidates, &regions).into_iter().map(row).collect();
+        let shards: Vec<_> = owners::choose(rows, &rows_before, &candidates, &regions).into_iter().map(row).collect();
+        let shifts = self.lasting_shifts(&shards, &candidates, &regions);
         let system = row(system::place(&candidates, &regions, &before(&self.system), self.replicas.into()));
         let members: Vec<Member> = candidates.into_iter().map(|candidate| candidate.member).collect();
-        let changes = (&members, &shards, &system) != (&self.members, &self.shards, &self.system);
-        changes.then(|| Self { epoch: self.epoch + 1, members, shards, system, ..*self })
+        let changes =
+            (&members, &shards, &system, &shifts) != (&self.members, &self.shards, &self.system, &self.shifts);
+        changes.then(|| Self { epoch: self.epoch + 1, members, shards, system, shifts, ..*self })
     }
 
-    /// Makes the next plan, with `count` shards. Each new shard is placed like the one from which it splits off, and nothing
-    /// else changes. `None` unless doubling once or several times leads to `count`.
+    /// Makes the next plan, with `count` shards. Each new shard is placed like the one from which it splits off, and all
+    /// shifts end. `None` unless doubling once or several times leads to `count`.
     pub fn doubled_to(&self, count: u16) -> Option<Self> {
         (count > self.shards() && part::is_reachable(self.shards(), count)).then(|| Self {
             epoch: self.epoch + 1,
             shards: self.shards.iter().cycle().take(count.into()).cloned().collect(),
             founded: Some(self.founded()),
+            shifts: Vec::new(),
             ..self.clone()
         })
     }
@@ -234,7 +273,8 @@ impl Plan {
             self.members.is_sorted_by(|one, other| one.node < other.node) && self.members.len() <= MEMBERS_MAX;
         let is_doubled = |founded| founded < self.shards() && part::is_reachable(founded, self.shards());
         let has_count = self.shards.len() <= part::SHARDS_MAX.into() && self.founded.is_none_or(is_doubled);
-        self.epoch > 0 && is_table && has_count && self.shards.iter().chain([&self.system]).all(sound)
+        let mut rows = self.shards.iter().chain([&self.system]).chain(self.shifts.iter().map(|shift| &shift.row));
+        self.epoch > 0 && is_table && has_count && self.has_sound_shifts() && rows.all(sound)
     }
 
     /// True if `node` is one of the members.
@@ -269,8 +309,9 @@ impl Plan {
 
     /// The nodes that hold `shard`, the owner first. Empty for an unknown shard. [`SYSTEM_SHARD`] is allowed.
     pub fn replicas_of(&self, shard: ShardId) -> impl Iterator<Item = &Member> {
-        let row = match shard {
-            SYSTEM_SHARD => &self.system,
+        let row = match (shard, self.shift_of(shard)) {
+            (SYSTEM_SHARD, _) => &self.system,
+            (_, Some(shift)) => &shift.row,
             _ => self.shards.get(usize::from(shard.0)).unwrap_or(const { &Vec::new() }),
         };
         row.iter().filter_map(|place| self.members.get(usize::from(*place)))

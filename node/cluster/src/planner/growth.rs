@@ -89,7 +89,7 @@ fn need(Seen { plan, members, .. }: Seen<'_>) -> Option<Need> {
 }
 
 /// Returns why the cluster is not calm.
-fn unrest(Seen { plan, members, .. }: Seen<'_>) -> Option<String> {
+pub fn unrest(Seen { plan, members, .. }: Seen<'_>) -> Option<String> {
     let live = || members.iter().filter(|member| member.suspected.is_none());
     if let Some(outsider) = live().find(|member| !plan.names(member.node)) {
         return Some(format!("the node at {} is joining or leaving", outsider.facts.address));

@@ -14,6 +14,7 @@ use berth_shared::seam::Seams;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::balancing::{Balance, Balancing};
 use super::command::is_founding;
 use super::decide::{Concerns, Decider, Proposal, Seen};
 use super::growth::{Growth, Next, Outlook};
@@ -43,6 +44,7 @@ pub struct Planner {
     pub version: Committed,
     /// Receives the policy's outlook at every look. It is out of date while this node does not lead.
     pub outlook: watch::Sender<Option<Outlook>>,
+    pub balance: Balance,
     pub shard: Arc<Shard>,
     pub group: Arc<dyn Group>,
     pub mailbox: Mailbox,
@@ -81,6 +83,7 @@ impl Planner {
         tracing::info!(node = %self.node, ?term, "this node is now the planner");
         let mut decider = Decider::new(self.node, self.replace_after, self.seams.clock.now());
         let mut growth = Growth::new(self.split_after);
+        let mut balancing = Balancing::new(&self.balance, &self.seams);
         let mut in_force = InForce::default();
         let mut told = Concerns::default();
         loop {
@@ -100,7 +103,12 @@ impl Planner {
                     let adopted = match (self.count_reached(&plan), proposal) {
                         (Some(count), _) => self.double(&plan, count, "members have more shards than the plan").await,
                         (None, Some(proposal)) => self.adopt(&mut decider, plan, proposal).await,
-                        (None, None) => self.grow(&plan, outlook).await,
+                        (None, None) => match outlook {
+                            Some(Outlook { need, count, next: Next::Double }) => {
+                                self.double(&plan, count, &need.to_string()).await
+                            }
+                            _ => self.shift(&mut balancing, &plan, outlook.is_some()).await,
+                        },
                     };
                     if let Err(error) = adopted {
                         tracing::warn!("plan not adopted: {error}");
@@ -163,9 +171,23 @@ impl Planner {
         Some(members.count_max(plan.founded())).filter(|count| *count > plan.shards() && !is_founding(plan, &members))
     }
 
-    async fn grow(&self, plan: &Plan, outlook: Option<Outlook>) -> Result<(), system::Error> {
-        let Some(Outlook { need, count, next: Next::Double }) = outlook else { return Ok(()) };
-        self.double(plan, count, &need.to_string()).await
+    async fn shift(
+        &self,
+        balancing: &mut Balancing<'_>,
+        before: &Plan,
+        split_waits: bool,
+    ) -> Result<(), system::Error> {
+        if !self.version.allows(ClusterVersion::SHIFTS) {
+            return Ok(());
+        }
+        let members = self.members.borrow().clone();
+        let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
+        let seen = Seen { now: self.seams.clock.now(), plan: before, members: &members, connected: &connected };
+        let Some(shifted) = balancing.look(seen, split_waits).await else { return Ok(()) };
+        system::adopt(&shifted.plan, &shifted.reason, &self.mailbox, &self.registry, &self.seams).await?;
+        shifted.kinds.into_iter().for_each(|kind| self.balance.metrics.count_shift(kind));
+        tracing::info!(epoch = shifted.plan.epoch, "the plan follows the load: {}", shifted.reason);
+        Ok(())
     }
 
     async fn double(&self, before: &Plan, count: u16, reason: &str) -> Result<(), system::Error> {

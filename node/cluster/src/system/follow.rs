@@ -13,6 +13,7 @@ use crate::plan::Plan;
 use crate::plans::Plans;
 use berth_node_shard::reads::waiting::Awaited;
 use berth_node_shard::{SYSTEM_SHARD, Shard};
+use berth_node_storage::record::SUMMARY;
 use berth_node_storage::store::Store;
 
 /// Pause after the plan could not be read.
@@ -66,8 +67,9 @@ pub(super) async fn applied_state(shard: &Shard, key: EntityKey) -> Result<Optio
 /// it are the founding voters of all groups.
 pub async fn first_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
     let key = plan_key()?;
-    if shard.events(&key, 0, 1).await?.is_none() {
-        return Ok(None);
+    let Some(page) = shard.events(&key, 0, 1).await? else { return Ok(None) };
+    if page.events.first().is_some_and(|first| first.event_type == SUMMARY) {
+        return Err(Error::FirstPlanRemoved);
     }
     let json = shard.state_at(&key, 1).await?;
     let json = json.ok_or_else(|| Error::Unreadable("this program cannot fold its first event".to_owned()))?;
@@ -76,13 +78,16 @@ pub async fn first_plan(shard: &Shard) -> Result<Option<Plan>, Error> {
 
 /// Returns the cluster's founding number of shards if `store` has a plan. No replica needs to be open. Blocks.
 pub fn stored_shards(store: &Store) -> Result<Option<u16>, Error> {
-    /// The data of any event of the plan's entity.
+    /// The data of any event of the plan's entity but a summary, whose data is the plan itself.
     #[derive(serde::Deserialize)]
     struct Data {
         plan: Plan,
     }
     let page = store.events(SYSTEM_SHARD, &plan_key()?, 0, 1, usize::MAX)?;
     let Some(stored) = page.and_then(|page| page.events.into_iter().next()) else { return Ok(None) };
+    if stored.event_type == SUMMARY {
+        return read(&stored.data).map(|plan| Some(plan.founded()));
+    }
     let data: Data = serde_json::from_slice(&stored.data).map_err(|error| Error::Unreadable(error.to_string()))?;
     Ok(Some(data.plan.founded()))
 }

@@ -12,6 +12,7 @@ mod follow;
 mod founding;
 #[cfg(test)]
 pub(super) mod pair;
+mod retention;
 #[cfg(test)]
 mod tests;
 mod version;
@@ -22,12 +23,13 @@ use serde::{Deserialize, Serialize};
 
 use super::bootstrap::InitRecord;
 use super::plan::{MEMBERS_MAX, Plan};
-use berth_node_entity::{Context, Decision, Entity, Registry, Rejection, registry};
+use berth_node_entity::{Context, Decision, Entity, Registry, Rejection, Retention, registry};
 use berth_node_storage::store;
 
 pub use ask::{adopt, initialise, restore};
 pub use follow::{applied_plan, first_plan, follow, stored_shards};
 pub use founding::{Founding, Settings};
+pub use retention::remove_old_plans;
 pub use version::{applied_version, raise_version};
 
 /// Id of the plan's entity.
@@ -39,6 +41,8 @@ pub enum Error {
     Store(#[from] store::Error),
     #[error("the system shard cannot be read: {0}")]
     Unreadable(String),
+    #[error("the first plan has been removed, because many others have followed it")]
+    FirstPlanRemoved,
     #[error("the plan cannot be written as a command: {0}")]
     Unwritable(String),
     /// Not executed.
@@ -99,6 +103,7 @@ pub enum Refusal {
 
 impl Entity for Cluster {
     const KIND: &'static str = "cluster";
+    const RETENTION: Retention = Retention::Last(100);
     type State = Plan;
     type Command = Instruction;
     type Event = Event;

@@ -171,6 +171,33 @@ async fn a_plan_is_adopted_once_and_the_first_one_stays_readable() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn old_plans_are_removed_once_no_older_program_can_return() {
+    use berth_shared::cluster_version::{ClusterVersion, Committed};
+    let seams = Seams::simulated(2);
+    let disks = [SimulatedDisk::new(), SimulatedDisk::new()];
+    let System { group, mailbox, registry, shards, stores } = System::open(&disks, &seams).await;
+    group.lead(Some(3)).await;
+    ask::begin(&record().into(), &mailbox, &registry, &seams).await;
+    let mut plan = applied_plan(&shards[0]).await.unwrap().unwrap().doubled_to(128).unwrap();
+    for epoch in 2..=130 {
+        plan.epoch = epoch;
+        adopt(&plan, "a test", &mailbox, &registry, &seams).await.unwrap();
+    }
+    let version = Committed::new(ClusterVersion(ClusterVersion::SHIFTS.0 - 1));
+    let removing = seams.spawner.spawn(remove_old_plans(shards[1].clone(), version.clone(), seams.clone()));
+    seams.spawner.sleep(Duration::from_secs(1000)).await;
+    assert_eq!(first_plan(&shards[1]).await.unwrap().unwrap().epoch, 1);
+    version.raise(ClusterVersion::SHIFTS);
+    seams.spawner.sleep(Duration::from_secs(1000)).await;
+    removing.abort();
+    let events = shards[1].events(&plan_key().unwrap(), 0, 1000).await.unwrap().unwrap().events;
+    assert_eq!(events.len(), 101, "the last hundred, and a summary");
+    assert!(matches!(first_plan(&shards[1]).await, Err(Error::FirstPlanRemoved)));
+    assert_eq!(stored_shards(&stores[1]).unwrap(), Some(64));
+    assert_eq!(applied_plan(&shards[1]).await.unwrap(), Some(plan));
+}
+
 #[test]
 fn a_record_without_members_shards_or_replicas_makes_no_plan() {
     let key = EntityKey::new(Cluster::KIND, PLAN).unwrap();

@@ -7,6 +7,7 @@ use berth_node::archive::Requests;
 use berth_node::cluster::membership::Simulated;
 use berth_node::entity::EntityKey;
 use berth_shared::telemetry::{Counter, Tracing};
+use berth_testkit::SteppedClock;
 
 use super::*;
 
@@ -77,6 +78,41 @@ async fn read_after(interval: u64, seconds: u64, losses: u64) -> f64 {
     most
 }
 
+/// The snapshots per shard in 70 rounds with writes to every shard. Each of 100 nodes uploads a log object in each round, which
+/// together are more than call for a snapshot. The wall clock skips the half hour that must pass between two snapshots.
+async fn snapshots(size: u16) -> f64 {
+    let (seams, folder) = (Seams::simulated(63), tempfile::tempdir().unwrap());
+    let clock = SteppedClock::new(&seams);
+    let seams = Seams { clock: clock.clone(), ..seams };
+    let nodes = frugal("busy", size, 1, folder.path(), &seams).await;
+    let owned_by = |node: &app::Handle| {
+        let is_owned = |id: &String| EntityKey::new("counter", id).unwrap().shard(size) == node.owned()[0];
+        ((0..100_000).map(|id| id.to_string()).find(is_owned).unwrap(), Caller::at(&seams, node.address(), size))
+    };
+    let callers: Vec<(String, Caller)> = nodes.iter().map(owned_by).collect();
+    let mut before = BTreeSet::new();
+    for round in 0..75 {
+        if round == 5 {
+            before.extend(files(folder.path(), "bases"));
+            assert_eq!(before.len(), usize::from(size));
+            clock.set(31 * 60);
+        }
+        let key = round.to_string();
+        let add =
+            async |(id, caller): &(String, Caller)| caller.execute(&Call::new("counter", id, "add", "{}", &key)).await;
+        for answer in futures_util::future::try_join_all(callers.iter().map(add)).await.unwrap() {
+            assert!(matches!(decode(&answer), Response::Executed(_)), "{:?}", decode(&answer));
+        }
+        pass(1, &seams).await;
+    }
+    let logs = files(folder.path(), "log").len();
+    let bases = files(folder.path(), "bases").iter().filter(|base| !before.contains(*base)).count();
+    end_together(nodes).await;
+    println!("{size} busy nodes upload {logs} log objects and {bases} further snapshots");
+    assert!(logs > 65 * usize::from(size));
+    bases as f64 / f64::from(size)
+}
+
 /// Restores shard 0 alone. Returns it, and the number of objects that were read after the cluster was found.
 async fn restore_one(archive: &Path, seams: &Seams) -> (Restored, u64) {
     let [get, put, list, delete] = [(); 4].map(|()| Counter::default());
@@ -133,6 +169,12 @@ async fn a_restore_skips_other_owners_unless_their_objects_are_needed() {
     let (restored, read) = restore_one(lost.path(), &seams).await;
     assert_eq!(restored, whole);
     assert!(read > logs.len() as u64, "{read} of {}", logs.len());
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "simulates 100 nodes"]
+async fn snapshots_per_shard_do_not_rise_with_the_nodes() {
+    assert!(snapshots(100).await <= snapshots(3).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -182,6 +182,34 @@ async fn a_drained_node_is_gone_at_once_and_a_blocked_drain_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pressure_holds_an_autoscaler_until_a_node_can_be_spared() {
+    let mut cluster = Cluster::start(4, |_| {}).await;
+    let pressure = |cluster: &Cluster| -> f64 {
+        let page = metrics(cluster, 0);
+        let line = page.lines().find(|line| line.starts_with("berth_node_pressure")).unwrap();
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    let holds = |cluster: &Cluster| (pressure(cluster) - 1.0).abs() < f64::EPSILON;
+    cluster.pass(5).await;
+    assert!(pressure(&cluster) < 0.01);
+    cluster.machines[0].disk.set_free(Some(1 << 20));
+    assert!(pressure(&cluster) > 1.4, "a full disk asks for more nodes");
+    cluster.machines[0].disk.set_free(None);
+
+    for place in [3, 2] {
+        cluster.pass(30).await;
+        assert!(pressure(&cluster) < 0.01);
+        cluster.node(place).drain();
+        cluster.node(place).left().await;
+        cluster.pass(3).await;
+        assert!(holds(&cluster), "another node is still leaving");
+        cluster.stop(place).await;
+    }
+    cluster.pass(60).await;
+    assert!(holds(&cluster), "two nodes cannot have three replicas");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_quorum_names_its_admin_port() {
     let mut cluster = Cluster::start(3, |_| {}).await;
     cluster.stop(1).await;

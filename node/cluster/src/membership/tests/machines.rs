@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use berth_shared::ids::{ClusterId, NodeId, ShardId};
@@ -59,17 +59,20 @@ pub(super) struct Machine {
     pub(super) gossip: Arc<dyn Gossip>,
     /// While set, the node ignores messages and sends nothing.
     pub(super) is_stuck: Arc<AtomicBool>,
+    pub(super) received_bytes: Arc<AtomicUsize>,
     server: CancellationToken,
 }
 
 struct Door {
     gossip: Mutex<Option<Arc<dyn Gossip>>>,
     is_stuck: Arc<AtomicBool>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Handler for Door {
     fn handle(&self, incoming: Incoming) {
         let Incoming { payload, reply, .. } = incoming;
+        self.received_bytes.fetch_add(payload.len(), Ordering::Relaxed);
         let request = peer::decode::<NodeRequest<'_>>(&payload).unwrap();
         let NodeRequest::Gossip { from, message } = request else { panic!("{request:?}") };
         if let Some(gossip) = &*self.gossip.lock()
@@ -103,7 +106,8 @@ impl Machine {
             versions: peer::Versions::default(),
         };
         let is_stuck = Arc::new(AtomicBool::new(false));
-        let door = Arc::new(Door { gossip: Mutex::default(), is_stuck: is_stuck.clone() });
+        let door =
+            Arc::new(Door { gossip: Mutex::default(), is_stuck: is_stuck.clone(), received_bytes: Arc::default() });
         let (server, listener) = (CancellationToken::new(), seams.network.listen(&address(number)).await.unwrap());
         let config = server::Config { drain_timeout: Duration::ZERO, ..server::Config::default() };
         let serving = peer::serve(seams.clone(), config, listener, speaker.clone(), door.clone(), server.clone());
@@ -119,7 +123,7 @@ impl Machine {
         };
         let gossip = engine.join(here, facts(number, NodeState::Ready));
         *door.gossip.lock() = Some(gossip.clone());
-        Self { number, gossip, is_stuck, server }
+        Self { number, gossip, is_stuck, received_bytes: door.received_bytes.clone(), server }
     }
 
     /// Stops the node without notice.

@@ -7,4 +7,5 @@ mod flapping;
 mod growing;
 mod regions;
 mod running;
+mod shifting;
 mod world;

@@ -14,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::InitRecord;
 use crate::membership::{GossipState, Member, Members};
-use crate::planner::Planner;
+use crate::metrics::Metrics;
+use crate::planner::{Balance, Planner};
 use crate::plans::Plans;
 use crate::system::{self, pair::System};
 use berth_node_storage::disk::SimulatedDisk;
@@ -78,6 +79,13 @@ async fn whoever_leads_has_the_next_plan_adopted_and_begins_anew_with_each_term(
         split_after: Duration::from_secs(900),
         version: Committed::new(ClusterVersion::NEWEST),
         outlook: watch::Sender::new(None),
+        balance: Balance {
+            after: Duration::from_secs(180),
+            cpu_percent: 25,
+            ask: Arc::new(|_| Box::pin(std::future::ready(None))),
+            view: watch::Sender::default(),
+            metrics: Metrics::new(&berth_shared::telemetry::Metrics::new(&[]).unwrap()),
+        },
         shard: shards[0].clone(),
         group: group.clone(),
         mailbox: mailbox.clone(),
