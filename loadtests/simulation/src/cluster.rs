@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node::app;
-use berth_node::cluster::membership::Simulated;
+use berth_node::cluster::membership::{Chitchat, Engine, Simulated};
 use berth_node::config::{FeedConfig, IndexConfig};
 use berth_node::disk::SimulatedDisk;
 use berth_node::entity::Registry;
@@ -21,7 +21,7 @@ use crate::plan::stretch::Site;
 use crate::relay::Relay;
 use crate::{lifecycle, provider, ticket};
 
-/// Number of seed nodes. Further nodes are numbered after them.
+/// Number of seed nodes, unless the cluster has more founders. Further nodes are numbered after them.
 pub const NODES: usize = 3;
 /// Few shards, so that the entities of a run share them.
 pub const SHARDS: u16 = 4;
@@ -80,11 +80,15 @@ pub struct Settings {
     pub has_calls: bool,
     /// True if it runs scripts.
     pub has_scripts: bool,
+    /// True if it shifts shards at the slightest load, and within a second.
+    pub balances: bool,
     /// True if it keeps the feed of all kinds, and the indexes of the kinds of [`ticket`].
     pub declares: bool,
     /// Set in a stretched cluster.
     pub site: Option<Site>,
     pub configure: Option<Configure>,
+    /// True if it gossips over the network with the library, which bypasses the seams.
+    pub has_real_gossip: bool,
 }
 
 /// The pace of background work, which must fit into the seconds of a run.
@@ -102,7 +106,7 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
         ..berth_node::config::Config::default()
     };
     config.cluster.shards = Some(settings.shards);
-    config.cluster.seeds = (0..NODES).map(peer_address).collect();
+    config.cluster.seeds = (0..NODES.max(settings.founders)).map(peer_address).collect();
     // Nodes that join a smaller cluster expect all seeds, or they would found another one while its members are down.
     let expect = if number < settings.founders { settings.founders } else { settings.founders.max(NODES) };
     config.cluster.expect = Some(expect as u16);
@@ -133,6 +137,9 @@ fn node_config(number: usize, settings: Settings) -> berth_node::config::Config 
         config.scripts.enabled = true;
         config.scripts.examples = Registry::all_examples().iter().map(|kind| kind.name().to_owned()).collect();
     }
+    if settings.balances {
+        (config.cluster.balance_after, config.cluster.balance_cpu_percent) = (HumanDuration::from_millis(600), 1);
+    }
     if let Some(site) = settings.site {
         config.region = Some(site.region.to_owned());
         config.cluster.round_trip = HumanDuration(site.round_trip);
@@ -162,7 +169,8 @@ pub async fn start_node(
     if settings.pace.is_some() {
         kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;
     }
-    app::start(config, kinds, Arc::new(disk), Arc::new(gossip), seams, Tracing::OFF).await
+    let gossip: Arc<dyn Engine> = if settings.has_real_gossip { Arc::new(Chitchat) } else { Arc::new(gossip) };
+    app::start(config, kinds, Arc::new(disk), gossip, seams, Tracing::OFF).await
 }
 
 /// Starts a gateway, which is configured with the seed nodes.

@@ -12,8 +12,13 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
     let (seen, erased) = (&history.lifecycle, |end| matches!(end, End::Erased(_)));
     let erased_payers = history.calls.lives.iter().filter(|life| erased(life.end)).count();
     let has_split = history.observed.changes.doubled > 0;
+    let shifts = history.observed.changes.shifts;
     let mut counts = vec![
         ("seeds with a split", has_split.into()),
+        ("seeds with a shift", (shifts.plans > 0).into()),
+        ("shifts of an owner", shifts.hand_offs),
+        ("shifts of a replica", shifts.copies),
+        ("shifts undone", shifts.undone),
         ("seeds with a failover", has_failover(history).into()),
         ("seeds with erased members or payers", (seen.erasures + erased_payers > 0).into()),
         ("live queries compared", history.derived.live.len()),

@@ -1,7 +1,8 @@
-//! Splits the traffic between pods into frames, so that a frame can be delivered twice, late or never. Knows only where messages of the peer
-//! protocol (`shared/src/protocol/peer`) begin and end. Pure.
+//! Splits the traffic between pods into frames, so that a frame can be delivered twice, late or never. Knows only the
+//! headers of the peer protocol (`shared/src/protocol/peer`). Pure.
 
 use std::collections::VecDeque;
+use std::fmt::{self, Write};
 
 use tokio::io::ReadBuf;
 
@@ -10,6 +11,17 @@ const GREETING: &[u8] = b"BRTH";
 const GREETING_PREFIX_BYTES: usize = 9;
 /// Size of the length field of a frame, which is little-endian and counts the bytes after it.
 const LENGTH_BYTES: usize = 4;
+/// Length and kind.
+pub const PREFIX_BYTES: usize = LENGTH_BYTES + 1;
+/// Length, kind, correlation id and deadline.
+pub const REQUEST_HEADER_BYTES: usize = PREFIX_BYTES + 8 + 4;
+
+// The kinds of frames.
+pub const REQUEST: u8 = 1;
+pub const REPLY: u8 = 2;
+pub const PUSH: u8 = 5;
+pub const PING: u8 = 6;
+pub const PONG: u8 = 7;
 
 /// One direction of a connection.
 #[derive(Debug, Default)]
@@ -48,6 +60,27 @@ impl Frames {
         self.whole.drain(..length);
         length > 0
     }
+}
+
+pub fn kind(frame: &[u8]) -> Option<u8> {
+    frame.get(LENGTH_BYTES).copied()
+}
+
+/// The name of a request's or a push's variant.
+pub fn variant_name(message: &dyn fmt::Debug) -> String {
+    /// Keeps the first piece of text, which is the variant's name, and refuses the fields.
+    struct First(String);
+
+    impl Write for First {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            self.0.push_str(text);
+            Err(fmt::Error)
+        }
+    }
+
+    let mut first = First(String::new());
+    let _ = write!(first, "{message:?}");
+    first.0
 }
 
 /// Length of the first message, and whether it is a frame. `None` while it is incomplete.

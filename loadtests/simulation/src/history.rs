@@ -179,6 +179,8 @@ pub struct History {
     /// When the clients began, since the start.
     pub begun: Duration,
     pub splits: Splits,
+    /// Empty unless the run counts it.
+    pub traffic: Vec<crate::growth::Phase>,
     /// In a run of several clusters, this is all that there is.
     pub replicated: crate::replicated::history::History,
 }
@@ -266,7 +268,7 @@ pub struct Departure {
     pub counted_on: Vec<ShardId>,
 }
 
-/// Changes of the membership, the only reasons for a new plan.
+/// Changes of the membership and shifts, the only reasons for a new plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Silence after which a node is replaced.
@@ -280,6 +282,17 @@ pub struct Changes {
     /// True if regions are preferred. The first plan ignores that for the system shard.
     pub has_preferences: bool,
     pub absences: Vec<Absence>,
+    pub shifts: Shifts,
+}
+
+/// What placement by load has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shifts {
+    /// Plans that differ from the one before only by their shifts.
+    pub plans: u64,
+    pub hand_offs: usize,
+    pub copies: usize,
+    pub undone: usize,
 }
 
 /// A period in which some hosts could not hear this one.

@@ -56,6 +56,9 @@
 //! **Directed plans** ([`plan::directed`]) are written by hand, and last a few seconds. [`planted`] uses them to show that the
 //! checks catch every planted bug, and the tests use them to reach the rare [`situation`]s that once revealed a real one.
 //!
+//! **Large clusters** ([`plan::large`]) of up to 100 nodes lose a zone and have every node replaced, under the same checks. Or their
+//! [`traffic`] is counted, and its [`growth`] must be at most linear.
+//!
 //! **Determinism.** Each host is a tokio runtime with paused time, which turmoil steps by a millisecond at a time. Turmoil seeds
 //! the runtimes and the network. All other nondeterminism goes through the seams, which this crate implements.
 
@@ -66,6 +69,7 @@ pub mod cluster;
 pub mod coverage;
 pub mod echo;
 pub mod frames;
+pub mod growth;
 pub mod history;
 pub mod lifecycle;
 pub mod logging;
@@ -83,6 +87,7 @@ pub mod situation;
 pub mod summary;
 pub mod ticket;
 pub mod trace;
+pub mod traffic;
 pub mod watch;
 pub mod world;
 
@@ -102,6 +107,8 @@ use run::Report;
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// Limit on the wall time of a run, which ends a deadlock.
 const LASTS_MAX: Duration = Duration::from_mins(20);
+/// A large cluster gets this multiple of both limits.
+const LARGE_FACTOR: u32 = 15;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Large enough for deeply nested polls of unoptimised code.
 const STACK_BYTES: usize = 32 << 20;
@@ -115,6 +122,8 @@ pub fn simulate(seed: u64, keeps_trace: bool) -> Result<Report, String> {
 pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
     let (sender, receiver) = mpsc::channel();
     let name = format!("seed {}", plan.seed);
+    let factor = if plan.large.is_some() { LARGE_FACTOR } else { 1 };
+    let (work_max, time_max) = (factor * TIMEOUT, factor * LASTS_MAX);
     let run = move || {
         let report = panic::catch_unwind(AssertUnwindSafe(|| run::run(&plan, keeps_trace)));
         // Fails if the caller no longer waits, because the run took too long.
@@ -123,7 +132,7 @@ pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
     #[expect(clippy::disallowed_methods, reason = "the simulation's own thread is outside of what is simulated")]
     let running = thread::Builder::new().name(name).stack_size(STACK_BYTES).spawn(run);
     running.map_err(|error| error.to_string())?;
-    match wait(&receiver) {
+    match wait(&receiver, work_max, time_max) {
         Some(Ok(report)) => Ok(report),
         Some(Err(panic)) => {
             let message = panic.downcast_ref::<String>().cloned();
@@ -131,13 +140,13 @@ pub fn simulate_plan(plan: Plan, keeps_trace: bool) -> Result<Report, String> {
             Err(format!("panicked: {}", message.unwrap_or_default()))
         }
         None => Err(format!(
-            "no end after {TIMEOUT:?} of work or {LASTS_MAX:?}: tasks that never wait, or threads that wait for each other"
+            "no end after {work_max:?} of work or {time_max:?}: tasks that never wait, or threads that wait for each other"
         )),
     }
 }
 
 /// Waits for the result of a run, within the limits on CPU and wall time.
-fn wait<T>(receiver: &mpsc::Receiver<T>) -> Option<T> {
+fn wait<T>(receiver: &mpsc::Receiver<T>, work_max: Duration, time_max: Duration) -> Option<T> {
     let clock = Seams::system().clock;
     let (begun, worked) = (clock.now(), clock.processor_time());
     loop {
@@ -146,7 +155,7 @@ fn wait<T>(receiver: &mpsc::Receiver<T>) -> Option<T> {
             Err(RecvTimeoutError::Disconnected) => return None,
             Err(RecvTimeoutError::Timeout) => {}
         }
-        if clock.processor_time().saturating_sub(worked) > TIMEOUT || clock.now().since(begun) > LASTS_MAX {
+        if clock.processor_time().saturating_sub(worked) > work_max || clock.now().since(begun) > time_max {
             return None;
         }
     }

@@ -11,7 +11,9 @@ use std::thread;
 
 use berth_shared::planted::Bug;
 use berth_shared::seam::Seams;
+use berth_simulation::growth::Counts;
 use berth_simulation::history::History;
+use berth_simulation::plan::large::{Size, Trial};
 use berth_simulation::plan::replicated::Step;
 use berth_simulation::plan::{self, Flaw, Plan};
 use berth_simulation::planted::{Case, Controls, Directed};
@@ -30,7 +32,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Range of seeds, from..to, without `to`.
-    #[arg(long, value_parser = parse_range, required_unless_present = "planted")]
+    #[arg(long, value_parser = parse_range, required_unless_present_any = ["planted", "count"])]
     seeds: Option<Range<u64>>,
     /// Runs every seed twice and compares the traces.
     #[arg(long)]
@@ -41,6 +43,12 @@ struct Arguments {
     /// Runs the directed plan of this name with each seed, instead of the seed's own plan.
     #[arg(long, value_name = "NAME", value_parser = parse_plan, conflicts_with_all = ["planted", "no_splits", "no_regions"])]
     plan: Option<Directed>,
+    /// Runs a cluster of this size with each seed. It loses a zone, and then has all nodes replaced one by one.
+    #[arg(long, value_name = "NODES:SHARDS", conflicts_with_all = ["planted", "plan", "lifecycle", "calls", "deployments", "live"])]
+    large: Option<Size>,
+    /// Counts the traffic of clusters of these sizes, and fails if any of it grows faster than the nodes from one to the next.
+    #[arg(long, value_name = "NODES:SHARDS,...", value_delimiter = ',', conflicts_with_all = ["planted", "plan", "large", "seeds"])]
+    count: Vec<Size>,
     /// Leaves the doublings out of the plans of the seeds.
     #[arg(long, conflicts_with = "planted")]
     no_splits: bool,
@@ -59,6 +67,9 @@ struct Arguments {
     /// Adds live queries, which must end equal to fresh ones.
     #[arg(long, conflicts_with = "planted")]
     live: bool,
+    /// Charges processor time for work, on machines of different speeds, so that shards shift.
+    #[arg(long, conflicts_with = "planted")]
+    shifts: bool,
     /// Changes a number that a plan reads with `knob`.
     #[arg(long, value_name = "NAME=NUMBER", value_parser = parse_knob, value_delimiter = ',')]
     set: Vec<(String, u64)>,
@@ -152,7 +163,10 @@ fn main() -> ExitCode {
     if let Some(Cases(cases)) = &arguments.planted {
         return prove(cases, &arguments);
     }
-    let seeds = arguments.seeds.clone().expect("it is required without --planted");
+    if !arguments.count.is_empty() {
+        return count(&arguments.count);
+    }
+    let seeds = arguments.seeds.clone().expect("it is required without --planted and --count");
     if arguments.print_plan {
         seeds.for_each(|seed| print_plan(plan_of(seed, &arguments)));
         return ExitCode::SUCCESS;
@@ -227,6 +241,31 @@ fn prove(cases: &[Case], arguments: &Arguments) -> ExitCode {
     if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Prints the traffic of each size, and compares it with that of the size before.
+fn count(sizes: &[Size]) -> ExitCode {
+    let (mut before, mut violations): (Option<Counts>, _) = (None, Vec::new());
+    for size in sizes {
+        let report = match simulate_plan(Plan::large(1, *size, Trial::Count), false) {
+            Ok(report) => report,
+            Err(error) => {
+                eprintln!("{size}: {error}");
+                return ExitCode::FAILURE;
+            }
+        };
+        let counts = Counts { size: *size, phases: report.history.traffic };
+        println!("{}", counts.table());
+        violations.extend(report.violations);
+        if let Some(smaller) = before.filter(|before| before.size.nodes < size.nodes) {
+            violations.extend(counts.faster_than_linear(&smaller));
+        }
+        before = Some(counts);
+    }
+    for violation in &violations {
+        println!("{violation}");
+    }
+    if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
 /// Runs a seed, once or twice, and prints the result.
 fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
     let mut report = run_once(seed, 1, arguments);
@@ -237,7 +276,8 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
         report = Err("two runs differ".to_owned());
     }
     if !report.as_ref().is_ok_and(|report| report.violations.is_empty()) {
-        let plan = arguments.plan.map(|plan| format!(" --plan {}", plan.name)).unwrap_or_default();
+        let plan = arguments.plan.map(|plan| format!(" --plan {}", plan.name));
+        let plan = plan.or(arguments.large.map(|size| format!(" --large {size}"))).unwrap_or_default();
         let flags = [
             (arguments.no_splits, " --no-splits"),
             (arguments.no_regions, " --no-regions"),
@@ -245,6 +285,7 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
             (arguments.calls, " --calls"),
             (arguments.deployments, " --deployments"),
             (arguments.live, " --live"),
+            (arguments.shifts, " --shifts"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         lines.push(format!("again: {}{plan}{flags}", command(seed)));
@@ -256,6 +297,10 @@ fn run(seed: u64, arguments: &Arguments, summary: &Mutex<Summary>) {
 }
 
 fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
+    if let Some(size) = arguments.large {
+        let plan = Plan::large(seed, size, Trial::Survive);
+        return Plan { only_begins: arguments.only_begin, flaw: arguments.flaw, bug: arguments.bug, ..plan };
+    }
     let mut plan = match arguments.plan {
         Some(directed) => directed.of_seed(seed),
         None if arguments.no_splits => Plan::without_splits(seed),
@@ -275,6 +320,9 @@ fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
     }
     if arguments.live {
         plan = plan.with_live_queries();
+    }
+    if arguments.shifts {
+        plan = plan.with_shifts();
     }
     leave_out(&mut plan.actions, &arguments.without);
     if let Some(replication) = &mut plan.replication {

@@ -71,7 +71,7 @@ impl Majority {
         if applied > 0 && shard.0 >= part.founded() {
             self.births.entry(shard).or_insert(applied);
         }
-        if applied > 0 {
+        if applied > 0 && part.parent().is_some() {
             self.split_towards(part, incarnation);
         }
         let known = self.owed.get(&shard);

@@ -2,6 +2,7 @@
 //! never if the host's network does so, and fall silent when their process has ended.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
 use crate::frames::Frames;
+use crate::traffic::End;
 use crate::world::Host;
 
 /// A connection, or `None` once its process has been killed.
@@ -39,15 +41,20 @@ impl HostNetwork {
     }
 
     fn stream(&self, stream: TcpStream) -> io::Result<Stream> {
-        let ports = [stream.local_addr()?.port(), stream.peer_addr()?.port()];
-        let is_http = ports.contains(&HTTP_PORT) || ports.contains(&ADMIN_PORT);
+        let (ends, is_http) = ([stream.peer_addr()?, stream.local_addr()?], is_http(&stream));
         let from = stream.peer_addr()?.to_string();
         let sender = turmoil::reverse_lookup(stream.peer_addr()?.ip()).unwrap_or_default();
         let socket: Socket = Arc::new(Mutex::new(Some(stream)));
         self.host.keep_socket(&socket);
         let frames = (!is_http).then(Frames::default);
-        Ok(Box::new(Noted { host: self.host.clone(), socket, from, sender, frames, withheld: Mutex::default() }))
+        Ok(Box::new(Noted { host: self.host.clone(), socket, from, ends, sender, frames, withheld: Mutex::default() }))
     }
+}
+
+/// False for a connection between pods.
+pub fn is_http(stream: &TcpStream) -> bool {
+    let ends = [stream.local_addr(), stream.peer_addr()];
+    ends.iter().flatten().any(|end| [HTTP_PORT, ADMIN_PORT].contains(&end.port()))
 }
 
 impl Network for HostNetwork {
@@ -89,6 +96,8 @@ struct Noted {
     host: Arc<Host>,
     socket: Socket,
     from: String,
+    /// The other end, and this one.
+    ends: [SocketAddr; 2],
     /// `None` for HTTP.
     frames: Option<Frames>,
     /// The host at the other end.
@@ -139,6 +148,9 @@ impl Noted {
 
     /// Decides how often a frame arrives now, and keeps it if it is to arrive later.
     fn copies(&self, frame: &[u8]) -> usize {
+        let (from, to) =
+            (End { host: &self.sender, address: self.ends[0] }, End { host: &self.host.name, address: self.ends[1] });
+        self.host.trace.meter.count(from, to, frame);
         match self.host.filter_for(&self.sender, frame) {
             None => return 1 + usize::from(self.host.repeats_frame()),
             Some((filter, _)) if filter.is_lost => {}

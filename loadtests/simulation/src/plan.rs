@@ -9,6 +9,7 @@ pub mod directed;
 mod elastic;
 mod filter;
 mod hooks;
+pub mod large;
 mod links;
 mod recovery;
 pub mod replicated;
@@ -76,6 +77,8 @@ pub struct Plan {
     pub call_pause: Option<Duration>,
     /// Mean pause between two deployments; `None` for a cluster without scripts.
     pub deployment_pause: Option<Duration>,
+    /// True if work costs processor time, so that shards shift.
+    pub balances: bool,
     /// The feed, the indexes and their users; `None` for a cluster without them.
     pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
@@ -98,6 +101,8 @@ pub struct Plan {
     /// A doubling before that loss.
     pub early_split: Option<EarlySplit>,
     pub configure: Option<Configure>,
+    /// Set for the trial of a large cluster, which takes the place of the actions.
+    pub large: Option<large::Large>,
     /// Set if the cluster spans regions.
     pub stretch: Option<stretch::Stretch>,
     /// Set if several clusters replicate to each other. Of the other fields, only `seed`, `latency_max` and `bug` apply then.
@@ -192,6 +197,12 @@ impl Plan {
         Self { deployment_pause: Some(Duration::from_millis(700)), replication: None, ..self }
     }
 
+    /// Lets shards shift because of load, also in one cluster.
+    #[must_use]
+    pub fn with_shifts(self) -> Self {
+        Self { balances: true, replication: None, ..self }
+    }
+
     /// The plan of a seed with one cluster in one region.
     pub fn without_regions(seed: u64) -> Self {
         let mut plan = Self::without_splits(seed);
@@ -255,6 +266,7 @@ impl Plan {
             lifecycle_pause: None,
             call_pause: None,
             deployment_pause: None,
+            balances: false,
             derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,
@@ -267,6 +279,7 @@ impl Plan {
             loss: None,
             early_split: None,
             configure: None,
+            large: None,
             stretch: None,
             replication: None,
             resumed: Vec::new(),

@@ -1,17 +1,21 @@
 //! Runs a plan: builds its world, steps it, injects the faults, heals them, and checks the history. `processes` starts and stops
 //! nodes and gateways, `faults` injects and heals, `elastic` changes the membership, `disks` watches and limits disks,
 //! `recovery` plays a lost quorum, `derived` switches feeds and indexes, `splits` follows splits, `stretch` has the
-//! regions, `calls` the provider, `scripts` runs the clients that actions start, and `directing` has what only directed plans use.
+//! regions, `calls` the provider, `clients` starts the clients, `scripts` those that actions start, `directing` has what only
+//! directed plans use, and `large` plays the trials of large clusters.
 
 mod calls;
+mod clients;
 mod derived;
 mod directing;
 mod disks;
 mod elastic;
 mod faults;
+mod large;
 mod processes;
 mod recovery;
 mod scripts;
+mod shifts;
 mod splits;
 mod stretch;
 
@@ -31,9 +35,8 @@ use parking_lot::Mutex;
 use turmoil::Sim;
 
 use crate::check;
-use crate::client::Client;
 use crate::cluster::{self, CLIENTS};
-use crate::history::{Absence, Changes, Departure, History, Outcome, Parts, Resumed, Splits, Violation};
+use crate::history::{Absence, Changes, Departure, History, Outcome, Parts, Splits, Violation};
 use crate::observer::Observer;
 use crate::plan::{Action, Ambush, Cut, Ending, Plan, Scheduled, Stop};
 use crate::situation::Situation;
@@ -145,7 +148,7 @@ pub(crate) fn network(plan: &Plan) -> Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(plan.seed)
         .simulation_duration(Duration::from_secs(3600))
-        .tick_duration(TICK)
+        .tick_duration(plan.large.map_or(TICK, |large| large.tick))
         .min_message_latency(TICK)
         .max_message_latency(plan.latency_max)
         .tcp_capacity(4096)
@@ -202,6 +205,7 @@ struct Run<'a> {
     /// The parts of their replicas.
     parts: Parts,
     splitting: splits::Splitting,
+    shifting: shifts::Shifting,
     stretching: stretch::Stretching,
     scripts: scripts::Scripts,
     /// When the faults end, since the start.
@@ -265,6 +269,7 @@ impl<'a> Run<'a> {
             reports: Vec::new(),
             parts: Parts::new(),
             splitting: splits::Splitting::default(),
+            shifting: shifts::Shifting::default(),
             stretching: stretch::Stretching::new(plan),
             scripts: scripts::Scripts::default(),
             heal_at: READY_MAX,
@@ -295,88 +300,6 @@ impl<'a> Run<'a> {
         run
     }
 
-    /// Starts the clients. They work until the quiet phase after the healing is over, and then read the event logs.
-    fn add_clients(&mut self, begun: Duration) {
-        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, deployment_pause, ending, .. } =
-            *self.plan;
-        let Ending { settling, quiet, timeout } = ending;
-        let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
-        let end = healed + quiet.as_nanos() as u64;
-        self.record_times(begun, healed);
-        let probes_timers = !self.plan.resumed.is_empty();
-        let host = self.world.host(CLIENTS).clone();
-        let (world, history) = (self.world.clone(), self.history.clone());
-        let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
-        let derived = self.plan.derived.clone();
-        self.sim.client(CLIENTS, async move {
-            world.run_here(CLIENTS);
-            let seams = host.seams();
-            let client = |number: usize| {
-                let own_first = (0..gateways).map(|place| cluster::gateway_address((number + place) % gateways));
-                let seams = berth_shared::seam::Seams { random: host.seams().random, ..seams.clone() };
-                Client::new(number, host.clone(), seams, own_first.collect(), style, history.clone())
-            };
-            client(count).open_accounts().await;
-            let working = (0..count).map(|number| {
-                let mut client = client(number);
-                seams.spawner.spawn(async move { client.work_until(end).await })
-            });
-            let mut moving = client(count + 2);
-            let transfers = transfer_pause
-                .map(|pause| seams.spawner.spawn(async move { moving.transfer_until(end, pause, timeout).await }));
-            let mut scheduling = client(count + 3);
-            // It stops with the faults, so that a run seldom has to wait for a timer.
-            let last = healed - settling.as_nanos() as u64;
-            let agenda = agenda_pause.map(|pause| {
-                seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
-            });
-            // Its client exists only if it is needed, because making one draws random numbers.
-            let competing = lifecycle_pause.map(|pause| {
-                let mut client = client(count + 7);
-                seams.spawner.spawn(async move { client.compete_until(last, end, pause, timeout).await })
-            });
-            let paying = call_pause.map(|pause| seams.spawner.spawn(client(count + 8).pay_until(end, pause, timeout)));
-            let deploying = deployment_pause.map(|pause| client(count + 9).deploy_until(last, end, pause, timeout));
-            let deploying = deploying.map(|deploying| seams.spawner.spawn(deploying));
-            let working: Vec<_> = working.collect();
-            let using = derived.clone().map(|derived| {
-                let client = client(count + 5);
-                seams.spawner.spawn(async move { client.use_derived_until(&derived, end).await })
-            });
-            if probes_timers {
-                let probes = client(count + 4).probe_until(end).await;
-                history.lock().probes = probes;
-            }
-            for worker in working.into_iter().chain(using).chain(deploying) {
-                worker.await?;
-            }
-            if let Some(transfers) = transfers {
-                history.lock().wrong_transfers = transfers.await?;
-            }
-            if let Some(agenda) = agenda {
-                history.lock().agenda = agenda.await??;
-            }
-            if let Some(competing) = competing {
-                history.lock().lifecycle = competing.await?;
-            }
-            if let Some(paying) = paying {
-                history.lock().calls.lives = paying.await?;
-            }
-            client(count + 1).read_logs().await?;
-            if let Some(derived) = &derived {
-                client(count + 5).finish_derived(derived, timeout / 2).await;
-            }
-            Ok(())
-        });
-    }
-
-    fn record_times(&self, begun: Duration, healed: u64) {
-        let mut history = self.history.lock();
-        let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
-        (history.begun, history.healed) = (begun, healed);
-        history.resumed = self.plan.resumed.iter().map(since_start).collect();
-    }
-
     /// Runs everything from the first start of the processes until the cluster is at rest.
     fn play(&mut self) -> Result<(), Violation> {
         self.step_until_ready()?;
@@ -384,6 +307,9 @@ impl<'a> Run<'a> {
             return Ok(());
         }
         let plan = self.plan;
+        if let Some(large) = plan.large {
+            return self.play_large(large.trial);
+        }
         if let Some(loss) = &plan.loss {
             self.lose_and_recover(loss)?;
         }
@@ -412,6 +338,7 @@ impl<'a> Run<'a> {
             }
             if self.step()? {
                 self.has_event_logs = true;
+                self.end_load()?;
                 self.come_to_rest(2 * timeout)?;
                 return self.inspect_replicas(timeout);
             }
@@ -454,13 +381,24 @@ impl<'a> Run<'a> {
         self.steps += 1;
         crate::logging::set_time(self.sim.elapsed());
         self.note_split_steps();
-        if self.steps.is_multiple_of(STEPS_PER_LOOK) {
+        if self.is_look_due() {
             self.look();
             if let Some(split) = self.observer.split() {
                 return Err(Violation::new("single writer", split.to_owned()));
             }
         }
         Ok(finished)
+    }
+
+    fn look_interval(&self) -> Duration {
+        self.plan.large.map_or(TICK * STEPS_PER_LOOK as u32, |large| large.look_interval)
+    }
+
+    /// A large cluster is sampled seldom, but at once when a node has left, to see who still counts on it.
+    fn is_look_due(&self) -> bool {
+        let Some(large) = self.plan.large else { return self.steps.is_multiple_of(STEPS_PER_LOOK) };
+        let steps = large.look_interval.div_duration_f64(large.tick).ceil() as u64;
+        self.steps.is_multiple_of(steps.max(1)) || self.departures.borrow().len() > self.departed
     }
 
     fn look(&mut self) {
@@ -488,6 +426,7 @@ impl<'a> Run<'a> {
         self.reports = reports;
         self.check_majorities();
         self.note_departures();
+        self.charge_work();
         self.note_situations();
     }
 

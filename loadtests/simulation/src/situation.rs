@@ -1,6 +1,8 @@
 //! Rare situations of a cluster. A directed plan can wait for one, and a test can assert that its run has reached one. Pure.
 
-use berth_shared::ids::NodeId;
+use std::collections::BTreeMap;
+
+use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::views::report::{NodeReport, NodeState, ReplicaReport};
 
 /// The steps with which an owner ends a change of voters that it has not begun.
@@ -25,7 +27,10 @@ pub enum Situation {
 impl Situation {
     /// The situations that the reports of all running nodes show. Reports cannot show [`Self::DrainBeforeReplicasOpen`].
     pub fn in_reports(reports: &[NodeReport]) -> Vec<Self> {
-        let mut seen = Vec::new();
+        let (mut seen, mut owned) = (Vec::new(), BTreeMap::new());
+        for replica in reports.iter().flat_map(|report| &report.replicas).filter(|replica| replica.owns) {
+            owned.entry(replica.shard).or_insert(replica);
+        }
         for report in reports {
             for replica in &report.replicas {
                 if report.state == NodeState::Leaving && replica.is_joint {
@@ -41,7 +46,7 @@ impl Situation {
                 }
                 if replica.planned.as_ref().is_some_and(|planned| planned.replicas.contains(&report.node))
                     && replica.voters.contains(&report.node)
-                    && is_removed(reports, report.node, replica)
+                    && is_removed(&owned, report.node, replica)
                 {
                     seen.push(Self::RemovedReplicaPlannedAgain);
                 }
@@ -55,10 +60,8 @@ impl Situation {
 }
 
 /// True if the owner of the replica's shard does not have `node` as a member.
-fn is_removed(reports: &[NodeReport], node: NodeId, replica: &ReplicaReport) -> bool {
-    let mut replicas = reports.iter().flat_map(|report| &report.replicas);
-    let owned = replicas.find(|other| other.shard == replica.shard && other.owns);
-    owned.is_some_and(|owned| !owned.voters.contains(&node) && !owned.learners.contains(&node))
+fn is_removed(owned: &BTreeMap<ShardId, &ReplicaReport>, node: NodeId, replica: &ReplicaReport) -> bool {
+    owned.get(&replica.shard).is_some_and(|owned| !owned.voters.contains(&node) && !owned.learners.contains(&node))
 }
 
 /// True if `node` runs without a replica of the same shard.

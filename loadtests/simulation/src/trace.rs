@@ -6,8 +6,11 @@ use std::fmt;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::traffic::Meter;
+
 /// Everything observable in a run: bytes that arrive, outcomes of requests, faults, and processes that end.
 pub struct Trace {
+    pub meter: Meter,
     state: Mutex<State>,
 }
 
@@ -19,7 +22,8 @@ struct State {
 
 impl Trace {
     pub fn new(keeps_lines: bool) -> Self {
-        Self { state: Mutex::new(State { hasher: Xxh3::new(), events: 0, lines: keeps_lines.then(Vec::new) }) }
+        let state = State { hasher: Xxh3::new(), events: 0, lines: keeps_lines.then(Vec::new) };
+        Self { meter: Meter::default(), state: Mutex::new(state) }
     }
 
     /// Records `what` happened on `host`, `nanos` after the start. `bytes` are hashed but not kept.
@@ -30,9 +34,8 @@ impl Trace {
         state.hasher.update(line.as_bytes());
         state.hasher.update(&(bytes.len() as u64).to_le_bytes());
         state.hasher.update(bytes);
-        let hash = state.hasher.digest128();
-        if let Some(lines) = &mut state.lines {
-            lines.push(format!("{line} [{} bytes] {:08x}", bytes.len(), hash as u32));
+        if let State { hasher, lines: Some(lines), .. } = &mut *state {
+            lines.push(format!("{line} [{} bytes] {:08x}", bytes.len(), hasher.digest128() as u32));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Hosts of a run, and their simulated environment: clocks, randomness, disk latency, and the end of a process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use tokio::runtime;
 use tokio::sync::Notify;
 use turmoil::net::TcpStream;
 
-use crate::network::{HostNetwork, Socket};
+use crate::network::{self, HostNetwork, Socket};
 use crate::plan::Filter;
 use crate::trace::Trace;
 
@@ -36,7 +36,7 @@ pub struct World {
     pub trace: Arc<Trace>,
     hosts: Vec<Arc<Host>>,
     /// Index of the host on each runtime. A restarted host has a new runtime.
-    runtimes: Mutex<Vec<(runtime::Id, usize)>>,
+    runtimes: Mutex<HashMap<runtime::Id, usize>>,
     /// The host that is being inspected between steps.
     looked_into: Mutex<Option<Arc<Host>>>,
     /// Bug in every process.
@@ -61,6 +61,8 @@ pub struct Host {
     clock: Mutex<Rate>,
     /// Latest time that was read, for destructors that run outside of a host.
     newest_nanos: AtomicU64,
+    /// The processor time that its processes have been charged.
+    processor: Mutex<Duration>,
     disk_pause_max: Mutex<Duration>,
     /// Percentage of frames from other pods that arrive twice.
     repeats_percent: AtomicU64,
@@ -68,6 +70,8 @@ pub struct Host {
     filters: Mutex<Vec<(Filter, Duration)>>,
     /// Time before which its clients begin no request.
     paused_until: Mutex<Duration>,
+    /// Time at which its clients stop, if that is before their own end; in nanoseconds.
+    clients_stop_at: AtomicU64,
     /// Set when its process has ended, whose traffic the network then drops.
     is_mute: AtomicBool,
     /// Its connections, in the order of their creation.
@@ -130,7 +134,7 @@ impl World {
     pub fn run_here(&self, name: &str) {
         let number = self.hosts.iter().position(|host| host.name == name);
         let number = number.unwrap_or_else(|| panic!("the world has no host {name}"));
-        self.runtimes.lock().push((runtime::Handle::current().id(), number));
+        self.runtimes.lock().insert(runtime::Handle::current().id(), number);
         self.hosts[number].is_mute.store(false, Ordering::Relaxed);
         self.hosts[number].sockets.lock().clear();
     }
@@ -153,8 +157,7 @@ impl World {
     /// The host whose task is running, or that is being inspected.
     fn running(&self) -> Option<Arc<Host>> {
         let Ok(handle) = runtime::Handle::try_current() else { return self.looked_into.lock().clone() };
-        let runtimes = self.runtimes.lock();
-        let number = runtimes.iter().rev().find(|(runtime, _)| *runtime == handle.id())?.1;
+        let number = *self.runtimes.lock().get(&handle.id())?;
         self.hosts.get(number).cloned()
     }
 }
@@ -219,10 +222,12 @@ impl Host {
             random: SeededRandom::new(seed),
             clock: Mutex::new(rate),
             newest_nanos: AtomicU64::new(0),
+            processor: Mutex::default(),
             disk_pause_max: Mutex::default(),
             repeats_percent: AtomicU64::new(0),
             filters: Mutex::default(),
             paused_until: Mutex::default(),
+            clients_stop_at: AtomicU64::new(u64::MAX),
             is_mute: AtomicBool::new(false),
             sockets: Mutex::default(),
             killed: Notify::new(),
@@ -267,6 +272,10 @@ impl Host {
     pub fn set_clock_rate(&self, now_nanos: u64, per_million: u64) {
         let mut rate = self.clock.lock();
         *rate = Rate { since_nanos: now_nanos, shown_nanos: rate.shown_nanos(now_nanos), per_million, ..*rate };
+    }
+
+    pub fn charge(&self, processor_time: Duration) {
+        *self.processor.lock() += processor_time;
     }
 
     /// Sets the error of the wall clock.
@@ -316,6 +325,21 @@ impl Host {
     /// Keeps the clients on this host from beginning requests until the run is this old.
     pub fn pause_until(&self, until: Duration) {
         *self.paused_until.lock() = until;
+    }
+
+    /// Stops the clients on this host when the run is this old, also if they were to work for longer.
+    pub fn stop_clients_at(&self, at: Duration) {
+        self.clients_stop_at.store(at.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// When clients that were to work until `end` stop. Both are nanoseconds since the start.
+    pub fn end_of_work(&self, end: u64) -> u64 {
+        end.min(self.clients_stop_at.load(Ordering::Relaxed))
+    }
+
+    /// True while such clients go on.
+    pub fn is_before(&self, end: u64) -> bool {
+        self.elapsed_nanos() < self.end_of_work(end)
     }
 
     /// The rest of the clients' pause, if they have one.
@@ -374,6 +398,12 @@ impl Host {
         sockets.push(Arc::downgrade(socket));
     }
 
+    /// The number of its open connections to other pods.
+    pub fn peer_connections(&self) -> usize {
+        let is_to_a_pod = |socket: &Socket| socket.lock().as_ref().is_some_and(|stream| !network::is_http(stream));
+        self.sockets.lock().iter().filter_map(Weak::upgrade).filter(is_to_a_pod).count()
+    }
+
     pub fn is_mute(&self) -> bool {
         self.is_mute.load(Ordering::Relaxed)
     }
@@ -385,6 +415,10 @@ impl Host {
 }
 
 impl Clock for Host {
+    fn processor_time(&self) -> Duration {
+        *self.processor.lock()
+    }
+
     fn now(&self) -> BootInstant {
         let elapsed = self.elapsed_nanos();
         BootInstant(self.clock.lock().shown_nanos(elapsed))

@@ -1,4 +1,5 @@
-//! A new plan is made only when a node joins, leaves, is replaced or returns, or when the shards double. A flapping node causes none.
+//! A new plan is made only when a node joins, leaves, is replaced or returns, when the shards double, or for shifts. A flapping node
+//! causes none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +34,13 @@ fn explained(changes: &Changes) -> u64 {
     // Two plans each: a silent node is replaced and may return; a node that loses its disk is replaced and joins as another.
     // A doubling also doubles the differences between the nodes, which a second plan evens out.
     let founding = 1 + u64::from(changes.has_preferences);
-    founding + 2 * changes.doubled + changes.joined + changes.left + 2 * changes.replaced + 2 * given_up
+    founding
+        + changes.shifts.plans
+        + 2 * changes.doubled
+        + changes.joined
+        + changes.left
+        + 2 * changes.replaced
+        + 2 * given_up
 }
 
 /// Counts the absences after which the cluster may have replaced the host. Short returns do not end an absence.

@@ -62,7 +62,9 @@ pub fn owned_twice(reports: &[NodeReport], parts: &Parts, proposers: &BTreeSet<(
         owned.extend(parts.get(&report.node).into_iter().flatten().filter(owns).map(|part| (report.node, *part)));
     }
     owned.retain(|owner| !proposers.contains(owner));
-    owned.iter().find_map(|(node, part)| {
+    // Only a part of a lower count can cover another shard.
+    let count_max = owned.iter().map(|(_, part)| part.count()).max()?;
+    owned.iter().filter(|(_, part)| part.count() < count_max).find_map(|(node, part)| {
         let (other, half) = owned.iter().find(|(_, half)| half.shard() != part.shard() && part.covers(*half))?;
         Some(Violation::new(ONE_SHARD, format!("{node} owns {part} while {other} owns {half}")))
     })

@@ -28,7 +28,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Agenda, String> {
         let (mut agenda, mut reminders) = (Agenda::default(), 0);
-        while self.host.elapsed_nanos() < last {
+        while self.host.is_before(last) {
             if self.is_drawn(65) {
                 self.send_notes(&mut agenda.notes).await;
             } else {
@@ -38,6 +38,7 @@ impl Client {
             let pause = self.draw(2 * pause.as_nanos() as u64 + 1);
             self.seams.spawner.sleep(Duration::from_nanos(pause)).await;
         }
+        let end = self.host.end_of_work(end);
         self.seams.spawner.sleep(Duration::from_nanos(end.saturating_sub(self.host.elapsed_nanos()))).await;
         let deadline = end + timeout.as_nanos() as u64;
         for number in 0..reminders {

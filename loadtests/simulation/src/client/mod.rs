@@ -7,6 +7,7 @@ mod calls;
 mod deployments;
 mod derived;
 mod http;
+mod large;
 mod lifecycle;
 mod probe;
 mod recovery;
@@ -27,6 +28,7 @@ use crate::world::Host;
 use answer::outcome;
 pub use http::Answer;
 use http::Connection;
+pub use large::counter_per_shard;
 pub use workload::{Style, entities};
 
 /// Time that a client waits beyond the deadline, for a response in flight.
@@ -111,7 +113,7 @@ impl Client {
 
     /// Sends requests until the run is `end` nanoseconds old.
     pub async fn work_until(&mut self, end: u64) {
-        while self.host.elapsed_nanos() < end {
+        while self.host.is_before(end) {
             if let Some(left) = self.host.pause_left() {
                 self.seams.spawner.sleep(left).await;
             }

@@ -26,7 +26,7 @@ impl Client {
     pub async fn transfer_until(&mut self, end: u64, pause: Duration, timeout: Duration) -> Vec<String> {
         self.open_transfer_accounts().await;
         let mut started = 0;
-        while self.host.elapsed_nanos() < end {
+        while self.host.is_before(end) {
             let (from, to) = (self.draw(ACCOUNTS), self.draw(ACCOUNTS + 1));
             // The last receiver has no account, and some amounts are more than there is.
             let body =

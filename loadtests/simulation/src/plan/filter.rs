@@ -1,6 +1,6 @@
 //! Selects frames between pods that arrive late or never, while all others on their connection pass. Pure.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::time::Duration;
 
 use berth_node::transport::wire::NodeRequest;
@@ -9,11 +9,7 @@ use berth_shared::protocol::message::Request;
 use berth_shared::protocol::peer;
 use bytes::Bytes;
 
-/// The kinds of frames, which follow the length field (`shared/src/protocol/peer`).
-const REQUEST: u8 = 1;
-const PUSH: u8 = 5;
-/// Length, kind, correlation id and deadline.
-const REQUEST_HEADER_BYTES: usize = 4 + 1 + 8 + 4;
+use crate::frames::{self, PUSH, REQUEST, REQUEST_HEADER_BYTES, variant_name};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter {
@@ -50,7 +46,7 @@ impl Filter {
         if self.from.as_ref().is_some_and(|from| from != sender) {
             return false;
         }
-        let (kind, is_node) = (frame.get(4).copied(), sender.starts_with("node"));
+        let (kind, is_node) = (frames::kind(frame), sender.starts_with("node"));
         let payload = || Bytes::copy_from_slice(frame.get(REQUEST_HEADER_BYTES..).unwrap_or_default());
         match self.traffic {
             Traffic::Pushes => kind == Some(PUSH),
@@ -72,19 +68,7 @@ impl Filter {
 }
 
 fn is_named(request: &dyn fmt::Debug, name: &str) -> bool {
-    /// Keeps the first piece of text, which is the variant's name, and refuses the fields.
-    struct First(String);
-
-    impl Write for First {
-        fn write_str(&mut self, text: &str) -> fmt::Result {
-            self.0.push_str(text);
-            Err(fmt::Error)
-        }
-    }
-
-    let mut first = First(String::new());
-    let _ = write!(first, "{request:?}");
-    first.0.starts_with(name)
+    variant_name(request).starts_with(name)
 }
 
 #[cfg(test)]

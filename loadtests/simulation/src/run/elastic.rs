@@ -101,7 +101,7 @@ impl Run<'_> {
         }
         let returning = std::mem::take(&mut self.returning);
         for (host, ambush) in returning {
-            if self.come_back(&host)? {
+            if self.come_back(&host, Stop::Kill)? {
                 self.ambushes.push(ambush);
             } else {
                 self.returning.push((host, ambush));
@@ -122,8 +122,8 @@ impl Run<'_> {
         due.iter().try_for_each(|scheduled| self.act(&scheduled.action))
     }
 
-    /// Restarts a node on its disk if it has left, and returns whether it has.
-    fn come_back(&mut self, name: &str) -> Result<bool, Violation> {
+    /// Restarts a node on what `how` leaves of its disk if it has left, and returns whether it has.
+    pub(super) fn come_back(&mut self, name: &str, how: Stop) -> Result<bool, Violation> {
         let number = self.node_number(name);
         let mut departures = self.departures.borrow_mut();
         let seen = &departures[..self.departed];
@@ -134,7 +134,7 @@ impl Run<'_> {
         self.departed -= 1;
         self.leaving.borrow_mut().remove(&number);
         self.changes.joined += 1;
-        self.stop(name, Stop::Kill)?;
+        self.stop(name, how)?;
         self.start(name);
         Ok(true)
     }
@@ -225,6 +225,7 @@ impl Run<'_> {
         let shards = crate::check::splits::count(&self.parts, splits);
         wrong.extend(crate::check::unplaced(&self.reports, shards, &self.stretching.sites));
         wrong.extend(crate::check::incomplete(&self.reports));
+        wrong.extend(self.lasting_shifts());
         wrong
     }
 

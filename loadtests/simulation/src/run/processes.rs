@@ -9,6 +9,7 @@ use berth_shared::views::report::NodeReport;
 use super::Run;
 use crate::cluster::{self, CLIENTS, Pace, Settings};
 use crate::history::{Departure, Violation};
+use crate::plan::large::Trial;
 use crate::plan::{Cut, Flaw, OWNER, Plan, Stop};
 use crate::situation::Situation;
 
@@ -111,10 +112,12 @@ impl Run<'_> {
             has_lifecycle: self.plan.lifecycle_pause.is_some(),
             has_calls: self.plan.call_pause.is_some(),
             has_scripts: self.plan.deployment_pause.is_some(),
+            balances: self.plan.balances,
             pace,
             declares: false,
             site: None,
             configure: self.plan.configure,
+            has_real_gossip: self.plan.large.is_some_and(|large| large.trial == Trial::Count),
         }
     }
 

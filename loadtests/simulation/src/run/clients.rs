@@ -1,0 +1,93 @@
+//! Starts the clients of a run, on a host of their own, and records in the history when they must succeed.
+
+use std::time::Duration;
+
+use super::Run;
+use crate::client::Client;
+use crate::cluster::{self, CLIENTS};
+use crate::history::Resumed;
+use crate::plan::{Ending, Plan};
+
+impl Run<'_> {
+    /// Starts the clients. They work until the quiet phase after the healing is over, and then read the event logs.
+    pub(super) fn add_clients(&mut self, begun: Duration) {
+        let Plan { transfer_pause, agenda_pause, lifecycle_pause, call_pause, deployment_pause, ending, .. } =
+            *self.plan;
+        let Ending { settling, quiet, timeout } = ending;
+        let healed = (begun + self.plan.heal_at + settling).as_nanos() as u64;
+        let end = healed + quiet.as_nanos() as u64;
+        self.record_times(begun, healed);
+        let probes_timers = !self.plan.resumed.is_empty();
+        let host = self.world.host(CLIENTS).clone();
+        let (world, history) = (self.world.clone(), self.history.clone());
+        let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
+        let derived = self.plan.derived.clone();
+        self.sim.client(CLIENTS, async move {
+            world.run_here(CLIENTS);
+            let seams = host.seams();
+            let client = |number: usize| {
+                let own_first = (0..gateways).map(|place| cluster::gateway_address((number + place) % gateways));
+                let seams = berth_shared::seam::Seams { random: host.seams().random, ..seams.clone() };
+                Client::new(number, host.clone(), seams, own_first.collect(), style, history.clone())
+            };
+            client(count).open_accounts().await;
+            let working = (0..count).map(|number| {
+                let mut client = client(number);
+                seams.spawner.spawn(async move { client.work_until(end).await })
+            });
+            let mut moving = client(count + 2);
+            let transfers = transfer_pause
+                .map(|pause| seams.spawner.spawn(async move { moving.transfer_until(end, pause, timeout).await }));
+            let mut scheduling = client(count + 3);
+            // It stops with the faults, so that a run seldom has to wait for a timer.
+            let last = healed - settling.as_nanos() as u64;
+            let agenda = agenda_pause.map(|pause| {
+                seams.spawner.spawn(async move { scheduling.schedule_until(last, end, pause, timeout).await })
+            });
+            // Its client exists only if it is needed, because making one draws random numbers.
+            let competing = lifecycle_pause.map(|pause| {
+                let mut client = client(count + 7);
+                seams.spawner.spawn(async move { client.compete_until(last, end, pause, timeout).await })
+            });
+            let paying = call_pause.map(|pause| seams.spawner.spawn(client(count + 8).pay_until(end, pause, timeout)));
+            let deploying = deployment_pause.map(|pause| client(count + 9).deploy_until(last, end, pause, timeout));
+            let deploying = deploying.map(|deploying| seams.spawner.spawn(deploying));
+            let working: Vec<_> = working.collect();
+            let using = derived.clone().map(|derived| {
+                let client = client(count + 5);
+                seams.spawner.spawn(async move { client.use_derived_until(&derived, end).await })
+            });
+            if probes_timers {
+                let probes = client(count + 4).probe_until(end).await;
+                history.lock().probes = probes;
+            }
+            for worker in working.into_iter().chain(using).chain(deploying) {
+                worker.await?;
+            }
+            if let Some(transfers) = transfers {
+                history.lock().wrong_transfers = transfers.await?;
+            }
+            if let Some(agenda) = agenda {
+                history.lock().agenda = agenda.await??;
+            }
+            if let Some(competing) = competing {
+                history.lock().lifecycle = competing.await?;
+            }
+            if let Some(paying) = paying {
+                history.lock().calls.lives = paying.await?;
+            }
+            client(count + 1).read_logs().await?;
+            if let Some(derived) = &derived {
+                client(count + 5).finish_derived(derived, timeout / 2).await;
+            }
+            Ok(())
+        });
+    }
+
+    fn record_times(&self, begun: Duration, healed: u64) {
+        let mut history = self.history.lock();
+        let since_start = |span: &Resumed| Resumed { from: begun + span.from, until: begun + span.until, ..*span };
+        (history.begun, history.healed) = (begun, healed);
+        history.resumed = self.plan.resumed.iter().map(since_start).collect();
+    }
+}
