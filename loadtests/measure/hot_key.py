@@ -4,14 +4,15 @@ while a crowd constantly sends more commands to one counter than may queue for i
 
     cargo build --release --workspace
     loadtests/measure/hot_key.py
-    loadtests/measure/hot_key.py --rounds 5 --seconds 10
+    loadtests/measure/hot_key.py --rounds 10 --seconds 10
     loadtests/measure/hot_key.py --prove            # without the limits per entity: it must be noticed
 
 The other counters form three groups: in the shard of the hot one, in other shards of the same owner, and of other owners. Each
-round measures all groups three times: alone; beside a crowd in which each connection has its own counter, which shows the cost of
-the load itself; and beside the hot counter.
+round measures all groups three times: alone, beside the hot counter, and beside the same load spread over many counters. That load
+keeps as many commands running as the gateway lets the hot counter run. It takes the same processors from clients and cluster, so
+only a further delay is the hot counter's fault. Every other round swaps the two loads.
 
-Ends with 0 if all of this holds: the p99 of each group beside the hot counter is at most --within (2) times what it is alone; the
+Ends with 0 if all of this holds: the p99 of each group beside the hot counter is at most --within (2) times that beside many; the
 crowd was refused (429) in every round, always with Retry-After, and otherwise executed; no other command was refused; and no
 shard has moved. The measuring clients and the crowd are processes of their own. Run it on an otherwise idle machine. Needs only
 Python's standard library.
@@ -20,6 +21,7 @@ Python's standard library.
 import argparse
 import asyncio
 import collections
+import itertools
 import json
 import multiprocessing
 import random
@@ -35,8 +37,11 @@ from harness import Cluster, Shape, Stuck, add_programs_option
 HOT = ("counter", "hot")
 GROUPS = ("in its shard", "of its owner", "of other owners")
 PATIENCE_SECONDS = 7
-# Pause before each measurement, so that it does not include background work of the last one (checkpoints, log purges).
-SETTLE_SECONDS = 4
+# Pause before each measurement, in which the commands of the last one end.
+SETTLE_SECONDS = 0.5
+# The default of the gateway's `entity_share`.
+SHARE = 4
+MANY = 512
 EXPLAINED_AT_ONCE = 8
 EXPLAINED_MAX = 20_000
 UNBOUND = 1_000_000
@@ -84,16 +89,18 @@ class Tally:
 
 
 async def steady(address, groups, options):
-    """Open-model load: sends commands to each group at a fixed rate, to its entities in turn. Returns a tally per group."""
+    """Open-model load: sends commands to each group at a fixed rate, to its entities in turn. Returns a tally per group, of the
+    commands after --warm."""
     come_first()
     pool, running = wire.Pool(*address), set()
     tallies = [Tally() for _ in groups]
     begin, number = time.monotonic(), 0
-    while (now := time.monotonic()) < begin + options.seconds:
+    while (now := time.monotonic()) < begin + options.warm + options.seconds:
         while number < (now - begin) * options.rate * len(groups):
             turn, group = divmod(number, len(groups))
             entities = groups[group]
-            asking = asyncio.create_task(tallies[group].ask(pool, entities[turn % len(entities)]))
+            tally = tallies[group] if now >= begin + options.warm else Tally()
+            asking = asyncio.create_task(tally.ask(pool, entities[turn % len(entities)]))
             running.add(asking)
             asking.add_done_callback(running.discard)
             number += 1
@@ -108,8 +115,8 @@ class Insistent(asyncio.Protocol):
     refused: `--pause`, or else one to two times Retry-After. It parses only the necessary part of a response, so that the crowd
     is faster than the cluster."""
 
-    def __init__(self, request, pause, tally, over):
-        self.request, self.pause, self.tally, self.over = request, pause, tally, over
+    def __init__(self, requests, pause, tally, over):
+        self.requests, self.pause, self.tally, self.over = requests, pause, tally, over
         self.buffer, self.transport, self.is_waiting = b"", None, False
 
     def connection_made(self, transport):
@@ -121,7 +128,7 @@ class Insistent(asyncio.Protocol):
             self.transport.abort()
             return
         self.is_waiting = True
-        self.transport.write(self.request)
+        self.transport.write(next(self.requests))
 
     def data_received(self, data):
         self.buffer += data
@@ -161,11 +168,12 @@ def request_bytes(address, entity):
 
 
 async def crowd(address, entities, options, until):
-    """Opens all connections of the crowd, which send commands to `entities` until they are told to end."""
+    """Opens all connections of the crowd, which send commands to `entities` in turn until they are told to end."""
     tally, over, loop = Tally(), asyncio.Event(), asyncio.get_running_loop()
-    for number in range(options.crowd):
-        request = request_bytes(address, entities[number % len(entities)])
-        await loop.create_connection(lambda request=request: Insistent(request, options.pause, tally, over), *address)
+    requests = itertools.cycle([request_bytes(address, entity) for entity in entities])
+    share = int(dict(options.gateway_env).get("BERTH_ENTITY_SHARE", SHARE))
+    for _ in range(options.crowd if entities == [HOT] else min(share, options.crowd)):
+        await loop.create_connection(lambda: Insistent(requests, options.pause, tally, over), *address)
     # Signals that the crowd is complete.
     until.send(None)
     await loop.run_in_executor(None, until.recv)
@@ -192,7 +200,6 @@ def phase(address, groups, options, entities=None):
     crowding = in_process(lambda until: crowd(address, entities, options, until)) if entities else None
     if crowding:
         crowding.recv()
-        time.sleep(options.warm)
     measured = in_process(lambda _: steady(address, groups, options)).recv()
     if not crowding:
         return measured, Tally()
@@ -260,20 +267,17 @@ class Findings:
 
     def measure(self, address, groups, many, options):
         """Runs one round."""
-        for entities, tallies, crowd_tally in (
-            (None, self.alone, Tally()),
-            (many, self.beside_many, self.many),
-            ([HOT], self.beside_hot, self.hot),
-        ):
+        phases = [(many, self.beside_many, self.many), ([HOT], self.beside_hot, self.hot)]
+        for entities, tallies, crowd_tally in [(None, self.alone, Tally()), *phases[:: -1 if len(self.refused) % 2 else 1]]:
             time.sleep(SETTLE_SECONDS)
             measured, crowding = phase(address, groups, options, entities)
             for tally, more in zip(tallies, measured):
                 tally.add(more)
             crowd_tally.add(crowding)
-        self.refused.append(crowding.statuses[429])
+        self.refused.append(self.hot.statuses[429] - sum(self.refused))
 
     def ratio(self, group):
-        return self.beside_hot[group].percentile(0.99) / self.alone[group].percentile(0.99)
+        return self.beside_hot[group].percentile(0.99) / self.beside_many[group].percentile(0.99)
 
     def print(self, options):
         print(
@@ -284,9 +288,9 @@ class Findings:
         for group, name in enumerate(GROUPS):
             for beside, tallies in (("alone", self.alone), ("many", self.beside_many), ("hot", self.beside_hot)):
                 tally, label = tallies[group], name + (", alone" if beside == "alone" else f", beside {beside}")
-                ratio = tally.percentile(0.99) / self.alone[group].percentile(0.99)
+                ratio = tally.percentile(0.99) / self.beside_many[group].percentile(0.99)
                 print(f"{label:<36}{tally.counts()}{tally.percentile(0.5):>9.1f}{tally.percentile(0.99):>9.1f}{ratio:>7.2f}")
-        for label, tally in (("the crowd that wants many", self.many), ("the crowd that wants one", self.hot)):
+        for label, tally in (("the load on many counters", self.many), ("the crowd on the hot one", self.hot)):
             seconds = options.rounds * (options.seconds + options.warm)
             executed, refused = (tally.statuses[status] / seconds for status in (200, 429))
             print(f"{label:<36}{tally.counts()}   {executed:.0f} executed/s, {refused:.0f} refused/s")
@@ -294,7 +298,7 @@ class Findings:
     def slowed(self, options):
         """Groups that are slower than allowed."""
         slow = [group for group in range(len(GROUPS)) if not self.ratio(group) <= options.within]
-        return [f"{GROUPS[group]}: the p99 beside the hot one is {self.ratio(group):.2f} times what it is alone" for group in slow]
+        return [f"{GROUPS[group]}: the p99 beside the hot one is {self.ratio(group):.2f} times that beside many" for group in slow]
 
     def unrefused(self):
         """Rounds in which nothing was refused to the crowd."""
@@ -327,7 +331,7 @@ def run(options):
     shape = Shape(
         options.programs, gateways=1, shards=options.shards, node_settings=unbound[0], gateway_settings=settings | unbound[1]
     )
-    many = [("counter", f"many-{number}") for number in range(options.crowd)]
+    many = [("counter", f"many-{number}") for number in range(MANY)]
     with Cluster(shape) as cluster:
         groups = asyncio.run(prepare(cluster, options, many))
         before, findings = asyncio.run(placed(cluster, groups)), Findings()
@@ -362,9 +366,9 @@ def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_programs_option(parser)
     parser.add_argument("--shards", type=int, default=6, help="of the cluster")
-    parser.add_argument("--rounds", type=int, default=3, help="how often everything is measured")
-    parser.add_argument("--seconds", type=float, default=10, help="per measurement")
-    parser.add_argument("--warm", type=float, default=1, help="seconds that the crowd is there before anything is measured")
+    parser.add_argument("--rounds", type=int, default=5, help="how often everything is measured")
+    parser.add_argument("--seconds", type=float, default=5, help="per measurement")
+    parser.add_argument("--warm", type=float, default=1, help="seconds of load before each measurement")
     parser.add_argument("--rate", type=float, default=60, help="commands per second to each group")
     parser.add_argument("--entities", type=int, default=8, help="of each group")
     parser.add_argument("--crowd", type=int, default=512, help="connections, each of which waits for an answer or was refused")
@@ -372,7 +376,7 @@ def arguments():
     parser.add_argument(
         "--gateway-env", action="append", type=setting, default=[], metavar="NAME=VALUE", help="a setting of the gateway"
     )
-    parser.add_argument("--within", type=float, default=2.0, help="how many times slower the others may be")
+    parser.add_argument("--within", type=float, default=2.0, help="how many times slower the others may be than beside many")
     parser.add_argument("--prove", action="store_true", help="without the bounds of entities: fail unless that is noticed")
     return parser.parse_args()
 

@@ -48,6 +48,7 @@ public final class Node extends AllDirectives {
         Route routes = concat(
                 pathPrefix(segment("v1").slash("entities").slash("counter").slash(segment()), this::counter),
                 path("readyz", this::ready),
+                path("shards", this::shardCount),
                 path("heap", this::liveHeapBytes));
         Http.get(system).newServerAt("127.0.0.1", port).bind(routes).whenComplete((binding, failure) -> {
             if (failure == null) {
@@ -89,11 +90,21 @@ public final class Node extends AllDirectives {
 
     /** Ready once all nodes have registered with the coordinator, so that shards are spread evenly from the start. */
     private Route ready() {
-        var region = org.apache.pekko.cluster.sharding.ClusterSharding.get(system).shardRegion(Counter.KEY.name());
-        return onSuccess(Patterns.ask(region, ShardRegion.getCurrentRegionsInstance(), TIMEOUT), answer -> {
+        return askRegion(ShardRegion.getCurrentRegionsInstance(), answer -> {
             boolean isComplete = ((ShardRegion.CurrentRegions) answer).getRegions().size() >= NODES;
             return complete(isComplete ? StatusCodes.OK : StatusCodes.SERVICE_UNAVAILABLE);
         });
+    }
+
+    private Route shardCount() {
+        return askRegion(
+                ShardRegion.getRegionStatsInstance(),
+                answer -> complete(Integer.toString(((ShardRegion.ShardRegionStats) answer).getStats().size())));
+    }
+
+    private Route askRegion(Object question, java.util.function.Function<Object, Route> then) {
+        var region = org.apache.pekko.cluster.sharding.ClusterSharding.get(system).shardRegion(Counter.KEY.name());
+        return onSuccess(Patterns.ask(region, question, TIMEOUT), then);
     }
 
     /** Collects first, so that garbage does not count as the entities' memory. */

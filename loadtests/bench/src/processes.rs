@@ -216,12 +216,14 @@ impl Berth {
 
     /// How often a shard has got an owner since the start. The gateway's retries hide elections from clients.
     pub(crate) fn terms_led(&self) -> Result<u64> {
-        let of_node = |port: &u16| {
-            let (_, page) = Connection::open(*port)?.send("GET", "/metrics", "")?;
-            let value = page.lines().find_map(|line| line.strip_prefix("berth_node_terms_led")?.rsplit(' ').next());
-            value.and_then(|value| value.parse::<u64>().ok()).context("a node has no metric berth_node_terms_led")
-        };
-        self.admin_ports.iter().map(of_node).sum()
+        (0..self.nodes.len() as u16).map(|node| self.metric(node, "berth_node_terms_led")).sum()
+    }
+
+    /// A node's metric that has one series, with a whole number.
+    pub(crate) fn metric(&self, node: u16, name: &str) -> Result<u64> {
+        let (_, page) = Connection::open(self.admin_ports[usize::from(node)])?.send("GET", "/metrics", "")?;
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.rsplit(' ').next());
+        value.and_then(|value| value.parse().ok()).with_context(|| format!("a node has no metric {name}"))
     }
 }
 

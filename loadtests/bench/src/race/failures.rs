@@ -19,7 +19,8 @@ const PATIENT: Duration = Duration::from_secs(30);
 const IMPATIENT: Duration = Duration::from_secs(1);
 /// Time before and after each step. It lets the requests to a node end once it is out of the load balancer.
 const CALM: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_mins(3);
+/// A client gives up after this long without a success.
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 
 /// What the clients have seen.
 #[derive(Debug, Default)]
@@ -48,6 +49,11 @@ pub(super) fn rolling_restart(cluster: &mut dyn Contender) -> Result<Seen> {
 pub(super) fn kill(cluster: &dyn Contender) -> Result<Duration> {
     const VICTIM: u16 = 1;
     let seen = under_load(cluster.port(Some(VICTIM)), IMPATIENT, |_| {
+        let begun = crate::now();
+        while cluster.owned_shards(VICTIM)? == 0 {
+            ensure!(begun.elapsed() < PAUSE_MAX, "the node to kill has owned no shard for {PAUSE_MAX:?}");
+            crate::pause(WRITE_INTERVAL);
+        }
         crate::pause(CALM);
         cluster.kill(VICTIM);
         crate::pause(CALM);

@@ -3,9 +3,9 @@
 
 mod failures;
 mod pekko;
+mod rates;
+mod table;
 
-use std::fmt::Write;
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -14,165 +14,132 @@ use anyhow::{Context, Result, anyhow};
 use crate::machine::{self, resident_bytes};
 use crate::output::Output;
 use crate::processes::{Berth, Programs};
-use crate::report::Case;
-use crate::spread::Spread;
 use crate::{Options, client, wrk};
 use pekko::Pekko;
+use table::Table;
 
 pub(crate) use pekko::port as pekko_port;
 
 const NODES: u16 = 3;
-/// Each workload on Berth and on Pekko.
-const PAIRS: [[Case; 2]; 3] =
-    [[Case::Writes, Case::PekkoWrites], [Case::Reads, Case::PekkoReads], [Case::Hot, Case::PekkoHot]];
 /// A cluster counts as started once it has written to this many counters, which reaches most of its shards.
 const FIRST_COUNTERS: u32 = 64;
 /// Connections that create counters.
 const CREATORS: u32 = 32;
-const WARM_UP_CONNECTIONS: u32 = 64;
+/// Failed requests that each of them repeats, because a cold JVM may miss its own time limit.
+const CREATOR_RETRIES: u32 = 10;
 
 /// A running cluster. Its nodes are numbered from the oldest.
 trait Contender {
+    fn name(&self) -> &'static str;
     /// The port that takes requests while `absent` is away, as a load balancer would choose it.
     fn port(&self, absent: Option<u16>) -> u16;
     fn node_processes(&self) -> Vec<u32>;
     /// The memory of all nodes in which entities show.
     fn used_bytes(&self) -> Result<f64>;
+    fn owned_shards(&self, node: u16) -> Result<u64>;
     /// Ends a node with SIGTERM, starts it again, and waits until it is ready.
     fn restart(&mut self, node: u16) -> Result<()>;
     fn kill(&self, node: u16);
 }
 
 /// What a new cluster takes.
-struct Footprint {
-    start: Duration,
+struct Memory {
     idle_node_bytes: f64,
     entity_bytes: f64,
 }
 
-/// Returns whether all requests succeeded while rates were measured.
+/// Returns whether every figure was measured. Only a cluster that does not start ends the race.
 pub(crate) fn measure(options: &Options) -> Result<bool> {
+    let begun = crate::now();
     wrk::check_installed()?;
     let out = Output::prepare(&options.out)?.work;
-    let mut pekko = Pekko::prepare(options, &out)?;
     let mut programs = Programs::find(options)?;
     // Pekko's data stays in its database during a restart, so Berth's stays on its disks.
     programs.node.set_default("BERTH_CLUSTER__LEAVE_ON_SIGTERM", "false");
-    let mut text = format!("{}\n{}\n{}\n", machine::describe(&out)?, machine::fdatasync_latency(&out)?, pekko.java()?);
-    println!("{text}");
+    let mut pekko = Pekko::prepare(options, &out)?;
+    let heading = format!("{}\n{}\n{}\n", machine::describe(&out)?, machine::fdatasync_latency(&out)?, pekko.java()?);
+    println!("{heading}");
+    let mut table = Table::new(out.join("race.md"), &heading, begun);
 
     let begun = crate::now();
     let mut berth = Berth::start(&programs, options, &out)?;
-    let ours = footprint("Berth", &berth, begun, options)?;
+    let ours = started(&berth, begun)?;
     let begun = crate::now();
     pekko.start()?;
-    let theirs = footprint("Pekko", &pekko, begun, options)?;
+    table.compare("start until all nodes take writes, s", [Some(ours), Some(started(&pekko, begun)?)]);
+    let mut clusters: [&mut dyn Contender; 2] = [&mut berth, &mut pekko];
 
-    warm_up(options, &out)?;
-    text.push_str("\n| | Berth | Pekko | Berth ÷ Pekko |\n| --- | ---: | ---: | ---: |\n");
-    let errors = rates(options, &out, &mut text)?;
-    let mut row = |name: &str, of: fn(&Footprint) -> f64| add_row(&mut text, name, of(&ours), of(&theirs));
-    row("start until all nodes take writes, s", |footprint| footprint.start.as_secs_f64());
-    row("resident memory of an idle node, MB", |footprint| footprint.idle_node_bytes / 1e6);
-    row("memory per entity on all nodes, kB", |footprint| footprint.entity_bytes / 1e3);
+    crate::pause(crate::SETTLE);
+    let memory = each(&mut clusters, &mut table, "memory", |cluster| memory(cluster, options));
+    let of = |figure: fn(&Memory) -> f64| memory.each_ref().map(|memory| memory.as_ref().map(figure));
+    table.compare("resident memory of an idle node, MB", of(|memory| memory.idle_node_bytes / 1e6));
+    table.compare("memory per entity on all nodes, kB", of(|memory| memory.entity_bytes / 1e3));
 
-    // Last, because they change the clusters. A failure must not cost the other figures.
-    let disturbed = disturb(&mut berth, &mut pekko, &mut text);
-    if errors > 0 {
-        let _ = writeln!(text, "\n{errors} requests failed while rates were measured: the rates do not count.");
-    }
-    let report = out.join("race.md");
-    crate::write(&report, &text)?;
-    println!("\n{text}\nwritten to {}, beside the logs", report.display());
-    disturbed.map(|()| errors == 0)
+    each(&mut clusters, &mut table, "counters", |cluster| create(cluster.port(None), 0, options.counters));
+    rates::warm_up(options, &out);
+    rates::measure(options, &out, &mut table);
+
+    // Last, because they change the clusters.
+    let seen = each(&mut clusters, &mut table, "rolling restart", failures::rolling_restart);
+    table.add("failed requests in a rolling restart", seen.each_ref().map(Option::as_ref), "");
+    table.compare("longest pause in it, s", seen.map(|seen| Some(seen?.pause.as_secs_f64())));
+    let pauses = each(&mut clusters, &mut table, "kill -9", |cluster| Ok(failures::kill(cluster)?.as_secs_f64()));
+    table.compare("pause after `kill -9` of an owner, s", pauses);
+    table.finish()
 }
 
-/// Measures a cluster whose start has `begun`, and leaves it with the counters for the rates.
-fn footprint(name: &str, cluster: &dyn Contender, begun: Instant, options: &Options) -> Result<Footprint> {
-    let port = cluster.port(None);
-    // A cold JVM may miss its own time limit.
-    let attempt = || create(port, 0, FIRST_COUNTERS);
-    attempt().or_else(|_| attempt()).or_else(|_| attempt()).with_context(|| format!("{name} takes no writes"))?;
-    let start = begun.elapsed();
-    println!("{name} has started in {:.1} s", start.as_secs_f64());
-    crate::pause(crate::SETTLE);
+/// Runs a step on Berth, and then on Pekko.
+fn each<T>(
+    clusters: &mut [&mut dyn Contender; 2],
+    table: &mut Table,
+    name: &str,
+    step: impl Fn(&mut dyn Contender) -> Result<T>,
+) -> [Option<T>; 2] {
+    clusters.each_mut().map(|cluster| table.attempt(&format!("{name} of {}", cluster.name()), || step(&mut **cluster)))
+}
+
+/// Returns the seconds since the start has `begun`, once the cluster has taken writes.
+fn started(cluster: &dyn Contender, begun: Instant) -> Result<f64> {
+    create(cluster.port(None), 0, FIRST_COUNTERS).with_context(|| format!("{} takes no writes", cluster.name()))?;
+    let seconds = begun.elapsed().as_secs_f64();
+    println!("{} has started in {seconds:.1} s", cluster.name());
+    Ok(seconds)
+}
+
+fn memory(cluster: &dyn Contender, options: &Options) -> Result<Memory> {
     // First, because it makes the JVMs collect their garbage.
     let before = cluster.used_bytes()?;
     crate::pause(crate::BETWEEN_CASES);
     let idle_node_bytes = resident_bytes(&cluster.node_processes())? / f64::from(NODES);
-    let end = FIRST_COUNTERS + options.entities;
-    create(port, FIRST_COUNTERS, end)?;
+    create(cluster.port(None), FIRST_COUNTERS, FIRST_COUNTERS + options.entities)?;
     crate::pause(crate::SETTLE);
     let entity_bytes = (cluster.used_bytes()? - before) / f64::from(options.entities);
-    create(port, end, options.counters)?;
-    Ok(Footprint { start, idle_node_bytes, entity_bytes })
+    Ok(Memory { idle_node_bytes, entity_bytes })
 }
 
 fn create(port: u16, from: u32, end: u32) -> Result<()> {
+    let create = |first: u32| {
+        let (mut next, mut retries) = (first, 0);
+        loop {
+            let numbers = (next..end).step_by(CREATORS as usize).inspect(|number| next = *number);
+            match client::create_some_counters(port, numbers) {
+                Err(_) if retries < CREATOR_RETRIES => retries += 1,
+                result => return result,
+            }
+            crate::pause(Duration::from_millis(200));
+        }
+    };
     thread::scope(|scope| {
-        let create = |first| client::create_some_counters(port, (from + first..end).step_by(CREATORS as usize));
-        let threads: Vec<_> = (0..CREATORS).map(|first| scope.spawn(move || create(first))).collect();
+        let threads: Vec<_> = (from..from + CREATORS).map(|first| scope.spawn(move || create(first))).collect();
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| anyhow!("a client panicked"))?)
     })
 }
 
-/// Runs every workload twice, and prints the rates, which show whether the JVMs still got faster.
-fn warm_up(options: &Options, out: &Path) -> Result<()> {
-    let shares = 2 * PAIRS.len() as u32;
-    let [short, long] =
-        [1, options.warm_up.div_ceil(shares).max(1)].map(|seconds| Options { seconds, ..options.clone() });
-    for [ours, theirs] in PAIRS.repeat(2) {
-        wrk::run(&short, ours, WARM_UP_CONNECTIONS, &[], out)?;
-        println!("warm-up: {:<19} {}", theirs.name(), wrk::run(&long, theirs, WARM_UP_CONNECTIONS, &[], out)?);
-    }
-    Ok(())
-}
-
-/// Adds the rates to the table, and returns the number of failed requests.
-fn rates(options: &Options, out: &Path, text: &mut String) -> Result<u64> {
-    let mut runs = Vec::new();
-    for round in 1..=options.rounds {
-        for &connections in &options.connections {
-            for case in crate::in_round(PAIRS.as_flattened(), round) {
-                crate::pause(crate::BETWEEN_CASES);
-                let measured = wrk::run(options, case, connections, &[], out)?;
-                println!("round {round}: {connections:>3} {:<15} {measured}", case.name());
-                runs.push(((case, connections), measured));
-            }
-        }
-    }
-    for pair in PAIRS {
-        for &connections in &options.connections {
-            let [ours, theirs] = pair.map(|case| {
-                let rounds = runs.iter().filter(move |(run, _)| *run == (case, connections));
-                rounds.map(|(_, measured)| measured.requests_per_second)
-            });
-            let ratios = Spread::of_ratios(ours.clone(), theirs.clone());
-            if let (Some(ours), Some(theirs), Some(ratios)) = (Spread::of(ours), Spread::of(theirs), ratios) {
-                let name = format!("{}, requests/s at {connections} connections", pair[0].describe());
-                let _ = writeln!(text, "| {name} | {ours} | {theirs} | {ratios:.2} |");
-            }
-        }
-    }
-    Ok(runs.iter().map(|(_, measured)| measured.errors).sum())
-}
-
-fn disturb(berth: &mut Berth, pekko: &mut Pekko, text: &mut String) -> Result<()> {
-    println!("restarting all nodes");
-    let (ours, theirs) = (failures::rolling_restart(berth)?, failures::rolling_restart(pekko)?);
-    let _ = writeln!(text, "| failed requests in a rolling restart | {ours} | {theirs} | |");
-    add_row(text, "longest pause in it, s", ours.pause.as_secs_f64(), theirs.pause.as_secs_f64());
-    println!("killing a node");
-    let (ours, theirs) = (failures::kill(berth)?, failures::kill(pekko)?);
-    add_row(text, "pause after `kill -9` of an owner, s", ours.as_secs_f64(), theirs.as_secs_f64());
-    Ok(())
-}
-
-fn add_row(text: &mut String, name: &str, ours: f64, theirs: f64) {
-    let _ = writeln!(text, "| {name} | {ours:.1} | {theirs:.1} | {:.2} |", ours / theirs);
-}
-
 impl Contender for Berth {
+    fn name(&self) -> &'static str {
+        "Berth"
+    }
+
     fn port(&self, _: Option<u16>) -> u16 {
         self.gateway_port()
     }
@@ -184,6 +151,10 @@ impl Contender for Berth {
     /// This includes the caches of journal and store, which grow only up to their limits.
     fn used_bytes(&self) -> Result<f64> {
         resident_bytes(&self.nodes())
+    }
+
+    fn owned_shards(&self, node: u16) -> Result<u64> {
+        self.metric(node, "berth_node_owned_shards")
     }
 
     fn restart(&mut self, node: u16) -> Result<()> {

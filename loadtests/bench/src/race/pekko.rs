@@ -83,6 +83,11 @@ impl Pekko {
         Process::try_start(&mut command, Some(&log)).context("cannot start java")
     }
 
+    fn number(&self, node: u16, path: &str) -> Result<u64> {
+        let (status, body) = Connection::open(port(self.base_port, node))?.send("GET", path, "")?;
+        body.parse().with_context(|| format!("GET {path} was answered with {status}: {body}"))
+    }
+
     fn wait_until_ready(&mut self, node: u16) -> Result<()> {
         wait_until_answering(&mut self.nodes[usize::from(node)], port(self.base_port, node), "/readyz")
             .with_context(|| format!("a node of Pekko did not start; see the logs in {}", self.folder.display()))
@@ -110,6 +115,10 @@ fn java(folder: &Path) -> Command {
 }
 
 impl Contender for Pekko {
+    fn name(&self) -> &'static str {
+        "Pekko"
+    }
+
     fn port(&self, absent: Option<u16>) -> u16 {
         port(self.base_port, u16::from(absent == Some(0)))
     }
@@ -120,11 +129,11 @@ impl Contender for Pekko {
 
     /// The live objects only. A JVM's resident memory depends more on its collector than on its entities.
     fn used_bytes(&self) -> Result<f64> {
-        let of_node = |node| {
-            let (status, bytes) = Connection::open(port(self.base_port, node))?.send("GET", "/heap", "")?;
-            bytes.parse::<f64>().with_context(|| format!("GET /heap was answered with {status}: {bytes}"))
-        };
-        (0..NODES).map(of_node).sum()
+        (0..NODES).map(|node| Ok(self.number(node, "/heap")? as f64)).sum()
+    }
+
+    fn owned_shards(&self, node: u16) -> Result<u64> {
+        self.number(node, "/shards")
     }
 
     fn restart(&mut self, node: u16) -> Result<()> {
