@@ -41,6 +41,16 @@ These install their own:
 | upgrade | `helm upgrade` from --old-chart and --old-image under load: no request fails |
 | upgrade-volumes | the same with volumes, which then outlive an uninstall |
 | old-volumes | volumes that an uninstall of --old-chart has left are served |
+| shop | customers of the example shop order while all pods are replaced: each order is paid once. Needs --shop-image |
+| rehearse | the Job stops a faulty release of the shop, and lets a correct one pass. Also needs --next-shop-image and --archive-url |
+
+These install their own too, and need the metrics of shared/manual/operate/autoscaling.md. trials/adapter.py can stand in for the adapter.
+
+| step | what must hold |
+| --- | --- |
+| autoscale | --rate makes 3 nodes grow to 8, and under a light load they leave one by one: no request fails. Takes 18 minutes |
+| autoscale-enable | switching the autoscaler on or off, upgrading, and a missing metric remove no pod |
+| autoscale-blocked | a drain is blocked: no other node is removed until it has ended |
 
 Under load, a request that had to be sent again counts as failed. The load is loadtests/k6/rollout.js, which takes its other settings,
 such as P95_MS, from the environment.
@@ -51,7 +61,7 @@ import sys
 import time
 from pathlib import Path
 
-from trials import daily, grpc, load, losses, mistakes
+from trials import autoscaling, daily, grpc, load, losses, mistakes, shop
 from trials.release import Failure, Release
 
 STEPS = {
@@ -61,7 +71,8 @@ STEPS = {
         (load.smoke, load.rollout, load.rollout_volumes, load.scale, load.upgrade, load.upgrade_volumes),
         (losses.kill, losses.reinstall, losses.before_restart, losses.after_restart, losses.restore, losses.replaced),
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
-        (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install),
+        (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install, shop.shop, shop.rehearse),
+        (autoscaling.autoscale, autoscaling.autoscale_enable, autoscaling.autoscale_blocked),
     )
     for step in steps
 }
@@ -85,6 +96,10 @@ def main() -> int:
     parser.add_argument("--gateway-url", metavar="URL", help="where that Gateway is reached (default: --url)")
     parser.add_argument("--old-chart", type=Path, metavar="FOLDER", help="the chart of an earlier release")
     parser.add_argument("--old-image", metavar="NAME:TAG", help="the image of that release")
+    parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
+    parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
+    text = "for autoscale: 5 nodes must use 1.5 times this each under --rate, and 4 less than 0.75 times this at the rate 1"
+    parser.add_argument("--target-cpu", default="50m", metavar="CORES", help=text)
     options = parser.parse_args(own)
     wrong = 0
     for step in options.steps:

@@ -71,12 +71,13 @@ cluster:
   # the addresses of their pods, also of those that are not ready. Needs `expect`, existingSecret and networkPolicy.peersFrom.
   extraSeeds: []
 
-# Overrides the chart's refusal of a new cluster.shards, cluster.replicas, nodes.replicas, clusterId or name of the objects. Each must
-# repeat the new value. Remove it afterwards. See shared/manual/operate/chart-refusals.md.
+# Overrides the chart's refusal of a new cluster.shards, cluster.replicas, nodes.replicas, nodes.autoscaling.maxReplicas, clusterId or name
+# of the objects. Each must repeat the new value. Remove it afterwards. See shared/manual/operate/chart-refusals.md.
 force:
   shards: null
   replicas: null
   nodes: null
+  maxReplicas: null
   clusterId: null
   fullname: null
 
@@ -220,7 +221,26 @@ endpoints: {}
 
 nodes:
   # The chart refuses an upgrade to fewer nodes than the shards have copies. With persistence, remove one node at a time.
+  # Ignored while autoscaling is enabled.
   replicas: 3
+  # Adds nodes when they are busy or their disks fill, and removes them when that is safe: see shared/manual/operate/autoscaling.md. It needs
+  # Kubernetes 1.23 and a metrics server. With persistence it only adds nodes.
+  autoscaling:
+    enabled: false
+    # At least cluster.replicas. A new cluster starts with this many.
+    minReplicas: 3
+    # At most four times minReplicas, because shards split for more nodes and never merge.
+    maxReplicas: 12
+    # The cores that a node should use on average, such as 1.5 or 500m. Request at least as many in `resources`.
+    targetCpu: 1
+    # Whether a metrics adapter serves berth_node_pressure to Kubernetes. With false, the autoscaler follows only processor time, and
+    # never removes a node.
+    adapter: true
+    # Nodes are added after this long a need, and at most half as many again within twice this time. From 60 to 900.
+    growAfterSeconds: 300
+    # One node is removed each time that the cluster has been calm and too large for this long. From 60 to 1800, and at least twice the
+    # interval of Prometheus's scrapes.
+    shrinkAfterSeconds: 900
   # The image of nodes with kinds of your own. Its ENTRYPOINT is run. What is empty is taken from `image` above.
   image:
     repository: ""

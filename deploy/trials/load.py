@@ -23,12 +23,13 @@ def seconds_of(duration: str) -> int:
 
 
 @contextlib.contextmanager
-def load(release: Release) -> Iterator[None]:
+def load(release: Release, rate: int | None = None, duration: str | None = None) -> Iterator[None]:
     """Runs the load around the block. Unlike rollout.js itself, it also fails if a request succeeded only when it was sent again."""
-    options, seconds = release.options, seconds_of(release.options.duration)
+    options = release.options
+    seconds = seconds_of(duration or options.duration)
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
-    settings = {"BASE_URL": release.url, "API_KEY": release.key(), "RATE": str(options.rate), "DURATION": options.duration}
+    settings = {"BASE_URL": release.url, "API_KEY": release.key(), "RATE": str(rate or options.rate), "DURATION": f"{seconds}s"}
     command = [*options.k6.split(), "run", "--quiet", "--address", address, *(f"--env={name}={value}" for name, value in settings.items())]
 
     def has_begun() -> bool:

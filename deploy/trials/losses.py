@@ -77,10 +77,7 @@ def lose_all_nodes(release: Release, counters: Counters, data: str) -> int:
     return found
 
 
-def restore(release: Release) -> None:
-    require(release.options.archive_url, "this step needs --archive-url")
-    release.install_anew(NO_VOLUMES, NO_SUCCESSORS, f"archive.url={release.options.archive_url.rstrip('/')}/{uuid.uuid4().hex[:8]}")
-    counters = Counters(release).write()
+def wait_until_archived(release: Release) -> None:
     written = time.monotonic()
 
     def is_archived() -> bool:
@@ -89,6 +86,13 @@ def restore(release: Release) -> None:
         return bool(lags) and max(lags) < since
 
     wait_for("the writes to be archived", is_archived)
+
+
+def restore(release: Release) -> None:
+    require(release.options.archive_url, "this step needs --archive-url")
+    release.install_anew(NO_VOLUMES, NO_SUCCESSORS, f"archive.url={release.options.archive_url.rstrip('/')}/{uuid.uuid4().hex[:8]}")
+    counters = Counters(release).write()
+    wait_until_archived(release)
     require(lose_all_nodes(release, counters, "restored") == ENTITIES, "archived entities were lost")
 
 

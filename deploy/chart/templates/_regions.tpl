@@ -36,8 +36,9 @@
 {{- define "berth.checkExtraSeeds" -}}
 {{- $values := .Values -}}
 {{- if $values.cluster.extraSeeds -}}
-{{- if le (int $values.cluster.expect) (int $values.nodes.replicas) -}}
-{{- fail (printf "cluster.expect: with cluster.extraSeeds, set it to the number of nodes of all releases together. It must exceed this release's %d, or these could found a cluster of their own" (int $values.nodes.replicas)) -}}
+{{- $most := ternary $values.nodes.autoscaling.maxReplicas $values.nodes.replicas $values.nodes.autoscaling.enabled | int -}}
+{{- if le (int $values.cluster.expect) $most -}}
+{{- fail (printf "cluster.expect: with cluster.extraSeeds, set it to the number of nodes of all releases together. It must exceed this release's %d, or these could found a cluster of their own" $most) -}}
 {{- end -}}
 {{- if not (or $values.existingSecret (and $values.clusterId (or $values.peer.secret (ne $values.peer.security "secret")))) -}}
 {{- fail "existingSecret: with cluster.extraSeeds, all releases need the same cluster id and peer secret, but the chart would make them at random. Create the same Secret in each Kubernetes cluster and name it here, or set clusterId and peer.secret" -}}

@@ -49,7 +49,7 @@ replaces the others from the highest number down, each once the previous one is 
 {{- include "berth.findPods" . -}}
 {{- $pods := .berthPods -}}
 {{- $name := printf "%s-nodes" (include "berth.fullname" .) -}}
-{{- $wanted := int .Values.nodes.replicas -}}
+{{- $wanted := include "berth.nodeCount" . | int -}}
 {{- $count := add (len ($pods.ready | default list)) (len ($pods.away | default list)) -}}
 {{- $copies := ternary (min .Values.cluster.replicas $count) .Values.cluster.replicas (empty .Values.cluster.extraSeeds) | int -}}
 {{- /* With fewer than three copies, every restart interrupts the shards. */ -}}

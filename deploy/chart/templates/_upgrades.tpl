@@ -12,7 +12,8 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
   shardsChosen      the nodes have chosen the number of shards themselves, so the chart does not know it
   name              the label app.kubernetes.io/name of running nodes
   nodes             the present number of nodes, also if kubectl or an autoscaler has changed it
-  nodesRecorded     nodes.replicas of the last install or upgrade
+  nodesRecorded     the number of nodes at the last install or upgrade
+  nodesMax          the maximum of the nodes' autoscaler, or 0 if the last install or upgrade had none
 */}}
 {{- define "berth.findInstalled" -}}
 {{- if not (hasKey . "berthInstalled") -}}
@@ -31,16 +32,19 @@ Sets .berthInstalled to what is known of the existing cluster. It is empty if th
 {{- end }}{{ end }}{{ end -}}
 {{- else if or .Values.nodes.persistence.enabled $record -}}
 {{- /* Any one of the first volumes may be lost. Claims that a person has made in advance lack the StatefulSet's labels. */ -}}
-{{- range until (max 3 (int $record.nodes) | int) -}}
+{{- range until (max 3 (int $record.nodes) (int $record.nodesMax) | int) -}}
 {{- $labels := dig "metadata" "labels" dict (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-%d" $name .)) -}}
 {{- if and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (eq (get $labels "app.kubernetes.io/component") "nodes") -}}
 {{- $found = dict "volumes" true "shards" (int $record.shards) "replicas" (int $record.replicas) -}}
+{{- /* Only the volumes tell how many nodes an autoscaler has added since the last upgrade. */ -}}
+{{- if $record.nodesMax }}{{ $_ := set $found "nodes" (max (add1 .) (int $record.nodes)) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 {{- if $found -}}
 {{- /* Release 0.1.0 has recorded only `expect`, which is nodes.replicas by default. */ -}}
 {{- $_ := set $found "nodesRecorded" (int ($record.nodes | default $record.expect)) -}}
+{{- $_ := set $found "nodesMax" (int $record.nodesMax) -}}
 {{- $_ := set $found "shardsChosen" (and (not $found.shards) (eq (toString $record.shards) "auto")) -}}
 {{- $_ := set $found "nodes" ($found.nodes | default $found.nodesRecorded) -}}
 {{- end -}}
@@ -106,7 +110,7 @@ kubectl --namespace {{ .Release.Namespace }} delete pvc,secret,configmap --selec
 
 {{- define "berth.checkNodeCount" -}}
 {{- $installed := .berthInstalled -}}
-{{- $wanted := int .Values.nodes.replicas -}}
+{{- $wanted := include "berth.nodeCount" . | int -}}
 {{- $copies := min .Values.cluster.replicas (max $installed.nodes $installed.nodesRecorded) | int -}}
 {{- /* Other releases have nodes too, so this one may have fewer nodes than the shards have copies. */ -}}
 {{- if .Values.cluster.extraSeeds }}{{ $copies = int .Values.cluster.replicas }}{{ end -}}

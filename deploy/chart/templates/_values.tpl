@@ -17,6 +17,8 @@ release after `helm upgrade --reuse-values`.
 {{- range list (list $values.peer "security") (list $values.auth "mode") (list $values.adminAuth "mode") -}}
 {{- if not (get (first .) (last .)) }}{{ $_ := set (first .) (last .) "off" }}{{ end -}}
 {{- end -}}
+{{- /* The first start and the alerts count on this many nodes. berth.nodeCount has the number of pods. */ -}}
+{{- if $values.nodes.autoscaling.enabled }}{{ $_ := set $values.nodes "replicas" $values.nodes.autoscaling.minReplicas }}{{ end -}}
 {{- if not $values.enabled -}}
 {{- fail (printf "enabled: false has an effect only in a parent chart that lists this one with `condition: %s.enabled`. Add that condition, or remove the value" .Chart.Name) -}}
 {{- end -}}

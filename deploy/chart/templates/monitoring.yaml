@@ -49,10 +49,15 @@ spec:
 {{- $peers = $peers | replace "< vector(1)" (printf "< %d" (len .)) }}
 {{- $rules = print $rules ($peers | replace "service=\"berth-replicate\"" (printf "service=\"%s-replicate\"" $full)) }}
 {{- end }}
+{{- $scaling := .Values.nodes.autoscaling }}
+{{- if $scaling.enabled }}
+{{- $rules = print $rules (.Files.Get "files/autoscaling-alerts.yaml" | regexFind "(?s)  - name: berth-autoscaling.*") }}
+{{- end }}
 {{- $rules = $rules | replace "namespace=\"default\"" (printf "namespace=%q" .Release.Namespace) }}
 {{- $rules = $rules | replace "service=\"berth-nodes\"" (printf "service=\"%s-nodes\"" $full) | replace "service=\"berth-admin\"" (printf "service=\"%s-admin\"" $full) }}
 {{- $copies := min (int .Values.cluster.replicas) (int .Values.nodes.replicas) }}
 {{- $rules = $rules | replace "vector(3)" (printf "vector(%d)" (int .Values.nodes.replicas)) }}
+{{- $rules = $rules | replace ">= vector(12)" (printf ">= vector(%d)" (int $scaling.maxReplicas)) }}
 {{- $rules = $rules | replace "3 * max(berth_node_cluster_shards" (printf "%d * max(berth_node_cluster_shards" $copies) }}
 ---
 apiVersion: monitoring.coreos.com/v1

@@ -10,6 +10,7 @@
 {{- include "berth.checkMemory" . }}
 {{- include "berth.checkArchiveFolders" . }}
 {{- include "berth.checkExtraSeeds" . }}
+{{- include "berth.checkAutoscaling" . }}
 {{- include "berth.checkChanges" . }}
 {{- include "berth.checkRollout" . }}
 {{- /* A number that an earlier install has set stays set, so that later changes can be compared with it. */}}
@@ -34,7 +35,10 @@ data:
   # How many nodes a first start waits for. Outside of the pods' template, so that scaling restarts no pod.
   expect: {{ .Values.cluster.expect | default $nodes.replicas | int | quote }}
   # The chart compares later upgrades, and installs on kept volumes, with these.
-  nodes: {{ $nodes.replicas | int | quote }}
+  nodes: {{ include "berth.nodeCount" . | quote }}
+  {{- if $nodes.autoscaling.enabled }}
+  nodesMax: {{ $nodes.autoscaling.maxReplicas | quote }}
+  {{- end }}
   shards: {{ $shards | default "auto" | quote }}
   replicas: {{ .Values.cluster.replicas | int | quote }}
 ---
@@ -43,7 +47,7 @@ kind: {{ ternary "StatefulSet" "Deployment" $persistent }}
 {{- $checksum := ternary (dict "checksum/pods" (include "berth.nodePod" . | sha256sum)) dict $persistent }}
 {{ include "berth.metadata" (dict "root" $ "component" "nodes" "name" $name "annotations" $checksum) }}
 spec:
-  replicas: {{ $nodes.replicas }}
+  replicas: {{ include "berth.nodeCount" . }}
   selector:
     matchLabels:
       {{- include "berth.selector" $component | nindent 6 }}

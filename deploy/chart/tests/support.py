@@ -53,6 +53,7 @@ class Cluster(http.server.BaseHTTPRequestHandler):
         kinds = {
             "v1": ["Secret", "ConfigMap", "Service", "Pod", "PersistentVolumeClaim"],
             "apps/v1": ["Deployment", "StatefulSet"],
+            "autoscaling/v2": ["HorizontalPodAutoscaler"],
             "batch/v1": ["Job"],
             "policy/v1": ["PodDisruptionBudget"],
             "networking.k8s.io/v1": ["NetworkPolicy", "Ingress"],
@@ -63,7 +64,7 @@ class Cluster(http.server.BaseHTTPRequestHandler):
             "/apis": {
                 "kind": "APIGroupList",
                 "groups": [
-                    {"name": group.partition("/")[0], "versions": [{"groupVersion": group, "version": "v1"}]}
+                    {"name": group.partition("/")[0], "versions": [{"groupVersion": group, "version": group.partition("/")[2]}]}
                     for group in kinds
                     if "/" in group
                 ],
