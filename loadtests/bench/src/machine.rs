@@ -31,13 +31,15 @@ impl CpuTime {
 
     /// Total of several processes.
     pub(crate) fn of_processes(ids: &[u32]) -> Result<Self> {
-        ids.iter().try_fold(Self::default(), |sum, id| {
-            let one = Self::of_process(*id)?;
-            Ok(Self {
-                user_seconds: sum.user_seconds + one.user_seconds,
-                kernel_seconds: sum.kernel_seconds + one.kernel_seconds,
-            })
-        })
+        ids.iter().try_fold(Self::default(), |sum, id| Ok(sum.plus(Self::of_process(*id)?)))
+    }
+
+    /// Runs `work`, and returns what the processes have spent meanwhile. One that ends is left out, as those of PostgreSQL may.
+    pub(crate) fn during<T>(ids: &[u32], work: impl FnOnce() -> T) -> (T, Self) {
+        let read = || ids.iter().map(|id| Self::of_process(*id).ok()).collect::<Vec<_>>();
+        let (before, result, after) = (read(), work(), read());
+        let spent = before.into_iter().zip(after).filter_map(|(before, after)| Some(after?.since(before?)));
+        (result, spent.fold(Self::default(), Self::plus))
     }
 
     /// Id, name and CPU time of every thread of a process.
@@ -70,6 +72,13 @@ impl CpuTime {
         let fields: Vec<&str> = stat[stat.rfind(')')? + 1..].split_whitespace().collect();
         let seconds = |field: usize| Some(fields.get(field - 3)?.parse::<f64>().ok()? / TICKS_PER_SECOND);
         Some(Self { user_seconds: seconds(14)?, kernel_seconds: seconds(15)? })
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            user_seconds: self.user_seconds + other.user_seconds,
+            kernel_seconds: self.kernel_seconds + other.kernel_seconds,
+        }
     }
 
     pub(crate) fn since(self, earlier: Self) -> Self {

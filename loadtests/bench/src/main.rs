@@ -196,14 +196,11 @@ fn measure(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for connections in options.connections.iter().copied() {
             for case in in_round(&cases, round) {
-                // The gateway's fair queue takes the entities of the last second into account.
-                pause(BETWEEN_CASES);
-                let measured = match case {
-                    Case::Messages => messages::run(options, connections, &processes(case))?,
-                    _ => wrk::run(options, case, connections, &processes(case), &out)?,
-                };
+                let measured = run(options, case, connections, &|| processes(case), &out)?;
                 println!("round {round}: {connections:>3} {:<15} {measured}", case.name());
                 report.add(case, connections, measured);
+                // A benchmark that is cut short keeps its figures.
+                write(&report_file, &format!("Unfinished, in round {round}.\n\n{}", report.render()))?;
             }
         }
     }
@@ -231,6 +228,26 @@ fn measure(options: &Options) -> Result<bool> {
     println!("written to {}; logs are in {}", report_file.display(), out.display());
     pauses.context("hand-offs were not measured")?;
     Ok(report.is_clean())
+}
+
+/// Measures a case. A run without figures is repeated once, because a stall of the machine can outlast it.
+fn run(
+    options: &Options,
+    case: Case,
+    connections: u32,
+    processes: &dyn Fn() -> Vec<u32>,
+    out: &Path,
+) -> Result<wrk::Measured> {
+    let attempt = || {
+        // The gateway's fair queue takes the entities of the last second into account.
+        pause(BETWEEN_CASES);
+        match case {
+            Case::Messages => messages::run(options, connections, &processes()),
+            _ => wrk::run(options, case, connections, &processes(), out),
+        }
+        .with_context(|| format!("{} failed with {connections} connections", case.name()))
+    };
+    attempt().inspect_err(|error| eprintln!("berth-bench: {error:#}; trying again")).or_else(|_| attempt())
 }
 
 /// The service on PostgreSQL, and its database.

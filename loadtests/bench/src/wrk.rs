@@ -34,9 +34,9 @@ pub(crate) fn check_installed() -> Result<()> {
 }
 
 pub(crate) fn run(options: &Options, case: Case, connections: u32, server: &[u32], out: &Path) -> Result<Measured> {
-    let before = CpuTime::of_processes(server)?;
-    let output = command(options, case, connections, out)?.output().context("cannot run wrk")?;
-    let spent = CpuTime::of_processes(server)?.since(before);
+    let mut command = command(options, case, connections, out)?;
+    let (output, spent) = CpuTime::during(server, || command.output());
+    let output = output.context("cannot run wrk")?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         bail!("wrk failed: {text}{}", String::from_utf8_lossy(&output.stderr));

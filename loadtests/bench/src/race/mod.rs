@@ -76,8 +76,9 @@ pub(crate) fn measure(options: &Options) -> Result<bool> {
     table.compare("memory per entity on all nodes, kB", of(|memory| memory.entity_bytes / 1e3));
 
     each(&mut clusters, &mut table, "counters", |cluster| create(cluster.port(None), 0, options.counters));
-    rates::warm_up(options, &out);
-    rates::measure(options, &out, &mut table);
+    let jvms = clusters[1].node_processes();
+    rates::warm_up(options, &jvms, &out);
+    rates::measure(options, &jvms, &out, &mut table);
 
     // Last, because they change the clusters.
     let seen = each(&mut clusters, &mut table, "rolling restart", failures::rolling_restart);

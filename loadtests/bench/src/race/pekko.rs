@@ -69,6 +69,8 @@ impl Pekko {
         let mut command = java(&self.folder);
         // G1 is the default on servers. The heap may grow far beyond what the counters need.
         command.args(["-XX:+UseG1GC", "-Xmx2g", "-Dorg.slf4j.simpleLogger.showDateTime=true"]);
+        // The time of a compiler's thread can only be read while it exists.
+        command.arg("-XX:-UseDynamicNumberOfCompilerThreads");
         // A node that is its own first seed founds a cluster if the others are slow to answer.
         for (at, seed) in (0..NODES).filter(|seed| version == 1 || *seed != node).enumerate() {
             command.arg(format!("-Dpekko.cluster.seed-nodes.{at}=pekko://counters@127.0.0.1:{}", peer_port(seed)));

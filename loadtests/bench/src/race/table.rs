@@ -43,6 +43,16 @@ impl Table {
         self.save();
     }
 
+    /// The end of the rows so far, for [`Self::truncate`].
+    pub(super) fn end(&self) -> usize {
+        self.text.len()
+    }
+
+    /// Removes the rows after `end`, so that newer ones can take their place.
+    pub(super) fn truncate(&mut self, end: usize) {
+        self.text.truncate(end);
+    }
+
     /// Prints the results, and returns whether nothing failed.
     pub(super) fn finish(self) -> Result<bool> {
         let (text, seconds) = (self.render(), self.begun.elapsed().as_secs());
