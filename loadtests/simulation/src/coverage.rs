@@ -19,6 +19,8 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
         ("shifts of an owner", shifts.hand_offs),
         ("shifts of a replica", shifts.copies),
         ("shifts undone", shifts.undone),
+        ("other plans while a shard was shifted", shifts.replanned),
+        ("seeds with a node away while a shard was shifted", shifts.met_absence.into()),
         ("seeds with a failover", has_failover(history).into()),
         ("seeds with erased members or payers", (seen.erasures + erased_payers > 0).into()),
         ("live queries compared", history.derived.live.len()),

@@ -293,6 +293,10 @@ pub struct Shifts {
     pub hand_offs: usize,
     pub copies: usize,
     pub undone: usize,
+    /// Plans that were made for other reasons while a shard was shifted.
+    pub replanned: usize,
+    /// True if a node was down or cut off while a shard was shifted.
+    pub met_absence: bool,
 }
 
 /// A period in which some hosts could not hear this one.

@@ -49,6 +49,9 @@ struct Arguments {
     /// Counts the traffic of clusters of these sizes, and fails if any of it grows faster than the nodes from one to the next.
     #[arg(long, value_name = "NODES:SHARDS,...", value_delimiter = ',', conflicts_with_all = ["planted", "plan", "large", "seeds"])]
     count: Vec<Size>,
+    /// Counts only a short phase of writes, and checks their history.
+    #[arg(long, requires = "count")]
+    only_load: bool,
     /// Leaves the doublings out of the plans of the seeds.
     #[arg(long, conflicts_with = "planted")]
     no_splits: bool,
@@ -67,7 +70,7 @@ struct Arguments {
     /// Adds live queries, which must end equal to fresh ones.
     #[arg(long, conflicts_with = "planted")]
     live: bool,
-    /// Charges processor time for work, on machines of different speeds, so that shards shift.
+    /// Charges processor time for work in every seed, on machines of different speeds, so that shards shift.
     #[arg(long, conflicts_with = "planted")]
     shifts: bool,
     /// Changes a number that a plan reads with `knob`.
@@ -164,7 +167,7 @@ fn main() -> ExitCode {
         return prove(cases, &arguments);
     }
     if !arguments.count.is_empty() {
-        return count(&arguments.count);
+        return count(&arguments.count, if arguments.only_load { Trial::Load } else { Trial::Count });
     }
     let seeds = arguments.seeds.clone().expect("it is required without --planted and --count");
     if arguments.print_plan {
@@ -242,10 +245,10 @@ fn prove(cases: &[Case], arguments: &Arguments) -> ExitCode {
 }
 
 /// Prints the traffic of each size, and compares it with that of the size before.
-fn count(sizes: &[Size]) -> ExitCode {
+fn count(sizes: &[Size], trial: Trial) -> ExitCode {
     let (mut before, mut violations): (Option<Counts>, _) = (None, Vec::new());
     for size in sizes {
-        let report = match simulate_plan(Plan::large(1, *size, Trial::Count), false) {
+        let report = match simulate_plan(Plan::large(1, *size, trial), false) {
             Ok(report) => report,
             Err(error) => {
                 eprintln!("{size}: {error}");

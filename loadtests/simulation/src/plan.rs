@@ -208,6 +208,8 @@ impl Plan {
         let mut plan = Self::without_splits(seed);
         // After steps of clocks, service must resume in a limited time, which other faults would use up.
         splits::draw(&mut Draw(SeededRandom::new(seed ^ SPLITS_STREAM)), &mut plan, seed % 10 != 4);
+        // Seven has no factor in common with ten or three, so shifts meet every kind of fault and of client.
+        plan.balances = matches!(seed % 7, 2..=4);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
         plan
     }

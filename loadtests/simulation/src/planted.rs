@@ -5,6 +5,7 @@ mod calls;
 mod lifecycle;
 mod plans;
 mod replicated;
+mod shifts;
 mod splits;
 mod stretched;
 
@@ -84,7 +85,8 @@ pub fn cases() -> Vec<Case> {
 
 /// All directed plans, each once.
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
-    let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain());
+    let of_load = [plan!(shifts::skewed_load), plan!(shifts::even_load), plan!(shifts::old_plans_are_removed)];
+    let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain()).chain(of_load);
     plans.map(|plan| (plan.name, plan)).collect()
 }
 

@@ -4,6 +4,7 @@
 //! regions, `calls` the provider, `clients` starts the clients, `scripts` those that actions start, `directing` has what only
 //! directed plans use, and `large` plays the trials of large clusters.
 
+mod balancing;
 mod calls;
 mod clients;
 mod derived;
@@ -397,7 +398,7 @@ impl<'a> Run<'a> {
     /// A large cluster is sampled seldom, but at once when a node has left, to see who still counts on it.
     fn is_look_due(&self) -> bool {
         let Some(large) = self.plan.large else { return self.steps.is_multiple_of(STEPS_PER_LOOK) };
-        let steps = large.look_interval.div_duration_f64(large.tick).ceil() as u64;
+        let steps = (large.look_interval.as_millis() / large.tick.as_millis()) as u64;
         self.steps.is_multiple_of(steps.max(1)) || self.departures.borrow().len() > self.departed
     }
 

@@ -51,6 +51,7 @@ pub(super) async fn found(node: &Node, context: &NodeContext, archives: &Archive
         let restore = restore(node, context);
         let Some(first) = first_plan(node, &system.shard).await else {
             // The groups have long gone on without this node, so it gets its replicas like any new member.
+            tracing::info!("the cluster has begun without this founder, which now joins it");
             restore.mark_founded().await?;
             context.replicas.are_restored();
             return Ok(());

@@ -51,7 +51,9 @@ fn begin(
     until: &CancellationToken,
 ) {
     system::follow(hosted.shard.clone(), links.plans.clone(), seams, until.clone());
-    let remove = system::remove_old_plans(hosted.shard.clone(), policy.version.clone(), seams.clone());
+    let (version, interval) = (policy.version.clone(), config.store.forced_trim_interval);
+    let remove =
+        system::remove_old_plans(hosted.shard.clone(), version, links.gossip.members(), interval, seams.clone());
     seams.spawner.spawn(until.clone().run_until_cancelled_owned(remove));
     let (group, mailbox, registry) = (hosted.group.clone(), hosted.mailbox.clone(), hosted.shard.registry());
     if let Some(record) = identity.record().filter(|_| !identity.founded).cloned() {

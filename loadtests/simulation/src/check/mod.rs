@@ -35,7 +35,7 @@ mod single_writer;
 pub mod splits;
 
 pub use complete::incomplete;
-pub use placed::unplaced;
+pub use placed::{unfollowed, unplaced};
 
 use crate::history::{History, Violation};
 

@@ -1,5 +1,5 @@
 //! After all faults are healed, every shard has exactly its planned voters and its planned owner, and no move is left unfinished.
-//! Replicas and owners are spread evenly over the nodes, or in a stretched cluster over those of each region.
+//! Owners are spread evenly over the nodes of each region, and replicas over those of each zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,9 @@ use crate::history::{History, Violation};
 
 const PROMISE: &str = "placed as planned";
 
+/// The replicas of one shard.
+type Replicas<'a> = BTreeMap<NodeId, &'a ReplicaReport>;
+
 pub(super) fn check(history: &History) -> Vec<Violation> {
     unplaced(&history.observed.last, history.observed.shards, &history.observed.sites)
 }
@@ -19,26 +22,42 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
 /// Finds deviations from the plan in the reports of all running nodes, for a cluster with `shards` shards.
 pub fn unplaced(reports: &[NodeReport], shards: u16, sites: &Sites) -> Vec<Violation> {
     let mut wrong = Vec::new();
+    let (mut by_region, mut by_zone) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+    for report in reports {
+        let region = sites.get(&report.node).map(|site| site.region);
+        let zone = report.sightings.iter().find(|seen| seen.node == report.node).and_then(|own| own.zone.as_deref());
+        by_region.entry(region).or_default().push(report);
+        by_zone.entry((region, zone)).or_default().push(report);
+    }
+    wrong.extend(by_zone.values().filter_map(|reports| uneven("replicas", reports, 1, |_| true)));
+    // Zones may put a node one owner further from its share, in either direction.
+    let spread_max = if by_zone.len() > by_region.len() { 3 } else { 1 };
+    wrong
+        .extend(by_region.values().filter_map(|reports| uneven("owners", reports, spread_max, |replica| replica.owns)));
+    let uneven = wrong.into_iter().map(|what| Violation::new(PROMISE, what));
+    unfollowed(reports, shards).into_iter().chain(uneven).chain(regions::misplaced(reports, sites)).collect()
+}
+
+/// The same without judging the plan itself, which shifts make uneven.
+pub fn unfollowed(reports: &[NodeReport], shards: u16) -> Vec<Violation> {
+    let mut wrong = Vec::new();
     let epoch = reports.iter().map(|report| report.plan_epoch).max().unwrap_or(0);
     for behind in reports.iter().filter(|report| report.plan_epoch != epoch) {
         wrong.push(format!("{} follows plan {}, and there is {epoch}", behind.node, behind.plan_epoch));
     }
-    (0..shards).map(ShardId).chain([SYSTEM_SHARD]).for_each(|shard| wrong.extend(misplaced(shard, reports)));
-    let mut by_region: BTreeMap<Option<&str>, Vec<&NodeReport>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Replicas<'_>> = BTreeMap::new();
     for report in reports {
-        by_region.entry(sites.get(&report.node).map(|site| site.region)).or_default().push(report);
+        for replica in &report.replicas {
+            by_shard.entry(replica.shard).or_default().insert(report.node, replica);
+        }
     }
-    for reports in by_region.values() {
-        wrong.extend(uneven("replicas", reports, |_| true));
-        wrong.extend(uneven("owners", reports, |replica| replica.owns));
+    for shard in (0..shards).map(ShardId).chain([SYSTEM_SHARD]) {
+        wrong.extend(misplaced(shard, &by_shard.remove(&shard).unwrap_or_default()));
     }
-    wrong.into_iter().map(|what| Violation::new(PROMISE, what)).chain(regions::misplaced(reports, sites)).collect()
+    wrong.into_iter().map(|what| Violation::new(PROMISE, what)).collect()
 }
 
-fn misplaced(shard: ShardId, reports: &[NodeReport]) -> Vec<String> {
-    let of = |report: &'_ NodeReport| report.replicas.iter().find(|replica| replica.shard == shard).cloned();
-    let replicas: BTreeMap<NodeId, ReplicaReport> =
-        reports.iter().filter_map(|report| Some((report.node, of(report)?))).collect();
+fn misplaced(shard: ShardId, replicas: &Replicas<'_>) -> Vec<String> {
     let Some(planned) = replicas.values().find_map(|replica| replica.planned.clone()) else {
         return vec![format!("nobody hosts shard {shard}, or nobody knows who should")];
     };
@@ -52,7 +71,7 @@ fn misplaced(shard: ShardId, reports: &[NodeReport]) -> Vec<String> {
     if owners != [planned.owner] {
         wrong.push(format!("shard {shard} is owned by {owners:?}, and should be by {}", planned.owner));
     }
-    for (node, replica) in &replicas {
+    for (node, replica) in replicas {
         let voters: BTreeSet<NodeId> = replica.voters.iter().copied().collect();
         if voters != wanted || !replica.learners.is_empty() || replica.is_joint {
             let ReplicaReport { voters, learners, is_joint, .. } = replica;
@@ -69,13 +88,18 @@ fn misplaced(shard: ShardId, reports: &[NodeReport]) -> Vec<String> {
 }
 
 /// Compares the nodes by their number of matching replicas. The system shard does not count.
-fn uneven(what: &str, reports: &[&NodeReport], counts: impl Fn(&ReplicaReport) -> bool) -> Option<String> {
+fn uneven(
+    what: &str,
+    reports: &[&NodeReport],
+    spread_max: usize,
+    counts: impl Fn(&ReplicaReport) -> bool,
+) -> Option<String> {
     let count = |report: &NodeReport| {
         report.replicas.iter().filter(|replica| replica.shard != SYSTEM_SHARD && counts(replica)).count()
     };
     let counted: BTreeMap<NodeId, usize> = reports.iter().map(|report| (report.node, count(report))).collect();
     let (least, most) = (counted.values().min()?, counted.values().max()?);
-    (most - least > 1).then(|| format!("{what} are uneven: {counted:?}"))
+    (most - least > spread_max).then(|| format!("{what} are uneven: {counted:?}"))
 }
 
 #[cfg(test)]

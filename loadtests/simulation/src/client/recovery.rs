@@ -25,6 +25,18 @@ impl Client {
         }
     }
 
+    /// Reads from all shards in turn for this long, and records nothing.
+    pub async fn read_all_shards(&mut self, time: Duration) {
+        let until = self.host.elapsed() + time;
+        for entity in super::counter_per_shard(crate::cluster::SHARDS).iter().cycle() {
+            if self.host.elapsed() > until {
+                return;
+            }
+            drop(self.send("GET", &super::path(entity), &[], "").await);
+            self.sleep(1).await;
+        }
+    }
+
     /// Recovers every shard that the node at this client's address offers, until the node is ready. It may end meanwhile.
     pub async fn recover_all(&mut self) {
         while !self.send("GET", "/readyz", &[], "").await.is_ok_and(|answer| answer.status == 200) {

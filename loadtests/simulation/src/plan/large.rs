@@ -34,6 +34,10 @@ pub enum Trial {
     Survive,
     /// The traffic is counted. Nodes gossip with the real library, so two runs of a seed differ.
     Count,
+    /// The same for one short phase of writes, beside the usual clients. This keeps thousands of shards affordable.
+    Load,
+    /// Shards are placed by load; see `run/balancing.rs`.
+    Balance { is_skewed: bool },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +49,7 @@ pub struct Size {
 impl Plan {
     /// All nodes found the cluster together. Each zone has one more machine, for replacements.
     pub fn large(seed: u64, size: Size, trial: Trial) -> Self {
-        let (tick, look_interval) = (millis(knob("tick", 10)), millis(knob("look", 100)));
+        let (tick, look_interval) = (millis(knob("tick", 10).max(1)), millis(knob("look", 100)));
         let style = Style {
             pause: millis(150),
             deadline: millis(5000),

@@ -223,9 +223,13 @@ impl Run<'_> {
         let splits = self.history.lock().splits;
         let mut wrong = Vec::from_iter(crate::check::splits::unfinished(&self.parts, splits));
         let shards = crate::check::splits::count(&self.parts, splits);
-        wrong.extend(crate::check::unplaced(&self.reports, shards, &self.stretching.sites));
+        if self.is_shifted() && !self.has_event_logs {
+            wrong.extend(crate::check::unfollowed(&self.reports, shards));
+        } else {
+            wrong.extend(crate::check::unplaced(&self.reports, shards, &self.stretching.sites));
+            wrong.extend(self.lasting_shifts());
+        }
         wrong.extend(crate::check::incomplete(&self.reports));
-        wrong.extend(self.lasting_shifts());
         wrong
     }
 

@@ -29,6 +29,8 @@ impl Run<'_> {
         match trial {
             Trial::Survive => self.survive(),
             Trial::Count => self.count_traffic(),
+            Trial::Load => self.take_load(),
+            Trial::Balance { is_skewed } => self.play_load(is_skewed),
         }
     }
 
@@ -41,6 +43,19 @@ impl Run<'_> {
         self.history.lock().healed = self.now();
         self.replace(self.plan.founders)?;
         self.rest("has new nodes only")?;
+        self.end_clients()
+    }
+
+    fn take_load(&mut self) -> Result<(), Violation> {
+        self.add_clients(self.sim.elapsed());
+        self.history.lock().healed = self.now();
+        self.add_roamers(LIGHT_LOAD);
+        self.count_phase("100 commands a second", |_| Ok(()))?;
+        self.end_clients()
+    }
+
+    /// Completes the history, for all checks.
+    fn end_clients(&mut self) -> Result<(), Violation> {
         self.stop_roamers()?;
         self.world.host(CLIENTS).stop_clients_at(self.sim.elapsed() + self.plan.ending.quiet);
         let until = self.sim.elapsed() + 2 * self.plan.ending.timeout;
@@ -83,7 +98,8 @@ impl Run<'_> {
         let begun = self.sim.elapsed();
         self.world.trace.meter.start();
         work(self)?;
-        let lasted = PHASE * (1 + (self.sim.elapsed() - begun).div_duration_f64(PHASE) as u32);
+        let phases = 1 + self.sim.elapsed().saturating_sub(begun).as_millis() / PHASE.as_millis();
+        let lasted = PHASE * phases as u32;
         self.pass((begun + lasted).saturating_sub(self.sim.elapsed()))?;
         let hosts = self.world.trace.meter.stop();
         let running = self.world.hosts().iter().filter(|host| self.is_there(&host.name));
@@ -118,6 +134,7 @@ impl Run<'_> {
             }
             self.step_until_all_have_left()?;
             self.act(&Action::Leave { host: node_name(old) })?;
+            self.note(&format!("{} takes the place of {}", node_name(new), node_name(old)));
             let address = cluster::peer_address(new);
             self.wait_until("the new node is planned", |run| {
                 run.reports.iter().any(|report| report.address == address && report.state != NodeState::Joining)
@@ -141,7 +158,7 @@ impl Run<'_> {
         }
     }
 
-    fn stop_roamers(&mut self) -> Result<(), Violation> {
+    pub(super) fn stop_roamers(&mut self) -> Result<(), Violation> {
         self.world.host(super::scripts::HOST).stop_clients_at(self.sim.elapsed());
         self.wait_until("the writers end", |run| run.scripts.running() == 0)
     }
@@ -171,7 +188,7 @@ impl Run<'_> {
         }
     }
 
-    fn pass(&mut self, time: Duration) -> Result<(), Violation> {
+    pub(super) fn pass(&mut self, time: Duration) -> Result<(), Violation> {
         let until = self.sim.elapsed() + time;
         self.wait_until("time passes", |run| run.sim.elapsed() >= until)
     }

@@ -23,6 +23,8 @@ const CLIENT_MAX: Duration = Duration::from_secs(60);
 const RESTING_MAX: Duration = Duration::from_secs(60);
 /// Time for all nodes to sync what a majority has acknowledged.
 const SYNCING: Duration = Duration::from_millis(200);
+/// Time of load before the loss, so that the recovered plan may have shifts.
+const SHIFTING: Duration = Duration::from_secs(4);
 
 impl Run<'_> {
     pub(super) fn lose_and_recover(&mut self, loss: &Loss) -> Result<(), Violation> {
@@ -30,7 +32,7 @@ impl Run<'_> {
         let (survivor, how, transfers) = (node_name(loss.survivor), loss.how, loss.transfers);
         let derived = self.plan.derived.clone();
         let (has_feed, has_calls) = (derived.is_some(), self.plan.call_pause.is_some());
-        let deploys = self.plan.deployment_pause.is_some();
+        let (deploys, balances) = (self.plan.deployment_pause.is_some(), self.plan.balances);
         self.run_client(opener, gateway.clone(), async move |mut client| {
             client.open_transfer_accounts().await;
             if let Some(derived) = &derived {
@@ -41,6 +43,9 @@ impl Run<'_> {
             }
             if deploys {
                 client.deploy_what_survives().await;
+            }
+            if balances {
+                client.read_all_shards(SHIFTING).await;
             }
         })?;
         self.come_to_rest(RESTING_MAX)?;
@@ -91,6 +96,9 @@ impl Run<'_> {
         self.run_client(operator, admin, async |mut client| client.recover_all().await)?;
         self.watches[loss.survivor].disarm();
         self.count("recoveries of all shards");
+        if self.is_shifted() {
+            self.count("recoveries with a shifted shard");
+        }
         Ok(())
     }
 

@@ -14,12 +14,15 @@ use berth_shared::seam::random::SeededRandom;
 use super::Run;
 use crate::cluster;
 use crate::history::{Shifts, Violation};
+use crate::plan::knob;
 
 /// Processor time on the fastest machines. The planner weighs them otherwise, as it will be wrong about real ones too.
 const REQUEST_COST: Duration = Duration::from_micros(2000);
 const RECORD_COST: Duration = Duration::from_micros(500);
-/// How many times slower a machine may be.
+/// How many times slower a machine may be, as beside a noisy neighbour. It is drawn again every few seconds.
 const SLOWNESS: [u32; 4] = [1, 1, 2, 4];
+/// The machines of a large cluster are alike, and so slow that each uses about a core.
+const LARGE_SLOWNESS: u32 = 12;
 /// Time after the last charge within which the planner may still act on it.
 const AFTERMATH: Duration = Duration::from_secs(2);
 
@@ -44,8 +47,7 @@ impl Run<'_> {
             let added = cost.saturating_sub(self.shifting.charged.insert(number, cost).unwrap_or_default());
             // The load ends with the clients, so that every shift must be undone.
             if !self.has_event_logs {
-                let draw = SeededRandom::new(self.plan.seed ^ ((number as u64) << 32)).next_u64();
-                self.world.host(&cluster::node_name(number)).charge(added * SLOWNESS[draw as usize % SLOWNESS.len()]);
+                self.world.host(&cluster::node_name(number)).charge(added * self.slowness(number));
             }
             let epoch = self.shifting.newest.as_ref().map_or(0, |newest| newest.epoch);
             if let Some(plan) = node.plan().filter(|plan| plan.epoch > epoch)
@@ -53,6 +55,9 @@ impl Run<'_> {
             {
                 count(&mut self.changes.shifts, &before, &plan);
             }
+        }
+        if self.shifting.newest.as_ref().is_some_and(|plan| plan.shifted_shards().len() > 0) {
+            self.changes.shifts.met_absence |= self.away.iter().any(|away| away.host.starts_with("node"));
         }
     }
 
@@ -66,19 +71,37 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// The newest plan of the running nodes.
+    pub(super) fn plan_in_force(&self) -> Option<Arc<Plan>> {
+        self.nodes.borrow().iter().flatten().filter_map(|node| node.plan()).max_by_key(|plan| plan.epoch)
+    }
+
+    pub(super) fn is_shifted(&self) -> bool {
+        self.plan_in_force().is_some_and(|plan| plan.shifted_shards().len() > 0)
+    }
+
     pub(super) fn lasting_shifts(&self) -> Option<Violation> {
-        let shifts = self.shifting.newest.as_ref()?.shift_views();
+        let shifts = self.plan_in_force()?.shift_views();
         (!shifts.is_empty()).then(|| Violation::new("shifts end with their load", format!("{shifts:?} last")))
+    }
+
+    fn slowness(&self, number: usize) -> u32 {
+        if self.plan.large.is_some() {
+            return LARGE_SLOWNESS;
+        }
+        let period = self.sim.elapsed().as_millis() as u64 / knob("speed_lasts", 3000);
+        let draw = SeededRandom::new(self.plan.seed ^ ((number as u64) << 32) ^ (period << 40)).next_u64();
+        SLOWNESS[draw as usize % SLOWNESS.len()]
     }
 }
 
-/// Counts `plan` if it differs from `before` by its shifts, and by nothing else.
 fn count(shifts: &mut Shifts, before: &Plan, plan: &Plan) {
     let shards = || (0..plan.shards()).map(ShardId);
     let is_same = |shard| plan.replicas_of(shard).eq(before.replicas_of(shard));
     let has_same_rows = (plan.members(), plan.shards()) == (before.members(), before.shards())
         && shards().all(|shard| plan.replicas_by_count(shard) == before.replicas_by_count(shard));
     if !has_same_rows || !is_same(SYSTEM_SHARD) || shards().all(is_same) {
+        shifts.replanned += usize::from(before.shifted_shards().len() > 0);
         return;
     }
     shifts.plans += 1;

@@ -2,7 +2,7 @@
 //!
 //! A node's processor use is apportioned among its replicas by their work. A request counts once, and a record once for applying
 //! it and once more on the owner, which decides and replicates it. Idle work is apportioned too, so a shard seems rather too heavy
-//! than too light. That is the safe side: a target that gets more than was predicted might pass the shard back.
+//! than too light. That is the safe side: a target that gets more than was predicted would be hot in its turn.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,9 @@ impl<'a> Forecast<'a> {
         let before = self.replicas_of(shard);
         let cost = |node: NodeId| self.nodes[&node].costs.get(&shard).copied().unwrap_or_default();
         let owners = before.first().zip(after.first()).filter(|(from, to)| from != to);
-        let owning = owners.map(|(from, to)| (*from, *to, cost(*from).owning));
+        // Deciding may cost far more than its count says, as with a script. The follower shows how little holding costs then.
+        let surplus = |from, to| if before.contains(&to) { cost(from).holding - cost(to).holding } else { 0.0 };
+        let owning = owners.map(|(&from, &to)| (from, to, cost(from).owning + surplus(from, to).max(0.0)));
         let holding = copies(&before, after).map(|(from, to)| (from, to, cost(from).holding));
         let mut changes = BTreeMap::new();
         for (from, to, cores) in holding.chain(owning) {

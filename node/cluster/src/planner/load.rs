@@ -22,6 +22,8 @@ const GAIN_MIN: f64 = 0.05;
 const HAND_OFFS_MAX: usize = 16;
 /// Rounds for which a shifted shard stays where it is.
 const SHARD_REST: u64 = 15;
+/// The same while its new owner is hot. The shard may be heavier than its counts say, and would then make every owner hot in turn.
+const HEAVY_SHARD_REST: u64 = 360;
 /// Rounds for which a node must be hot without a useful hand-off, before one of its replicas moves.
 const COPY_AFTER: u32 = 10;
 /// Rounds for which undoing a shift must have made no node hot, before it is undone.
@@ -77,6 +79,7 @@ impl Balancer {
         let Some(mut forecast) = Forecast::new(plan, members, &self.meters, self.margin) else {
             return Round::default();
         };
+        self.end_rests(&forecast);
         let mut hot: Vec<NodeId> = forecast.nodes.keys().copied().filter(|node| forecast.is_hot(*node)).collect();
         hot.sort_by_key(|node| Reverse(forecast.nodes[node].load().0));
         self.unhelped.retain(|node, _| hot.contains(node));
@@ -103,7 +106,6 @@ impl Balancer {
             self.interrupt();
         }
         self.round += 1;
-        self.resting.retain(|_, since| self.round - *since < SHARD_REST);
         let shifted: BTreeSet<ShardId> = plan.shifted_shards().collect();
         self.needless.retain(|shard, _| shifted.contains(shard));
         for (node, usage) in usages {
@@ -114,10 +116,21 @@ impl Balancer {
         }
     }
 
+    fn end_rests(&mut self, forecast: &Forecast<'_>) {
+        let is_hot = |node: NodeId| forecast.is_hot_at(node, forecast.nodes[&node].busy);
+        self.resting.retain(|shard, since| {
+            let is_heavy = forecast.plan.owner_of(*shard).is_some_and(|owner| is_hot(owner.node));
+            self.round - *since < if is_heavy { HEAVY_SHARD_REST } else { SHARD_REST }
+        });
+    }
+
     /// Adds shifts to those of the round. Their shards and nodes rest from now on.
     fn take(&mut self, found: Vec<(Kind, Shifting)>, forecast: &mut Forecast<'_>, shifts: &mut Vec<(Kind, Shifting)>) {
-        for (_, shift) in &found {
-            self.resting.insert(shift.shard, self.round);
+        for (kind, shift) in &found {
+            // An undone shift that is needed after all must not count as the move of a heavy shard.
+            if *kind != Kind::Undo {
+                self.resting.insert(shift.shard, self.round);
+            }
             self.needless.remove(&shift.shard);
             for node in forecast.changes(shift.shard, &shift.replicas).into_keys() {
                 self.meters.entry(node).and_modify(Meter::rest);

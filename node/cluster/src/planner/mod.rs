@@ -12,7 +12,7 @@ pub mod growth;
 pub mod load;
 mod run;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod usage;
 
 pub use balancing::{AskUsage, Balance};

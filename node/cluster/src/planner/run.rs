@@ -83,7 +83,7 @@ impl Planner {
         tracing::info!(node = %self.node, ?term, "this node is now the planner");
         let mut decider = Decider::new(self.node, self.replace_after, self.seams.clock.now());
         let mut growth = Growth::new(self.split_after);
-        let mut balancing = Balancing::new(&self.balance, &self.seams);
+        let mut balancing = Balancing::new(&self.balance, &self.version, &self.seams);
         let mut in_force = InForce::default();
         let mut told = Concerns::default();
         loop {
@@ -177,9 +177,6 @@ impl Planner {
         before: &Plan,
         split_waits: bool,
     ) -> Result<(), system::Error> {
-        if !self.version.allows(ClusterVersion::SHIFTS) {
-            return Ok(());
-        }
         let members = self.members.borrow().clone();
         let connected: BTreeSet<NodeId> = (self.connected)().into_iter().collect();
         let seen = Seen { now: self.seams.clock.now(), plan: before, members: &members, connected: &connected };

@@ -1,26 +1,48 @@
 //! Removes old plans from the local replica of the system shard. Each is stored whole, and shifts make new ones for ever.
+//!
+//! Only the first plan is ever read again: a founder starts or restores its groups by it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_node_entity::Entity;
 use berth_node_shard::Shard;
 use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::ids::ShardId;
 use berth_shared::seam::Seams;
+use tokio::sync::watch;
 
-use super::Cluster;
+use super::{Cluster, Error, applied_plan};
+use crate::membership::Members;
 
 const INTERVAL: Duration = Duration::from_secs(900);
 
-/// Runs until dropped. Older programs read the first plan when they start, so nothing is removed while one may return.
-pub async fn remove_old_plans(shard: Arc<Shard>, version: Committed, seams: Seams) {
+/// Runs until dropped.
+pub async fn remove_old_plans(
+    shard: Arc<Shard>,
+    version: Committed,
+    members: watch::Receiver<Arc<Members>>,
+    forced_interval: Option<Duration>,
+    seams: Seams,
+) {
     loop {
-        seams.spawner.sleep(INTERVAL).await;
-        if version.allows(ClusterVersion::SHIFTS)
-            && let Err(error) = shard.trim_histories(Cluster::KIND, Cluster::RETENTION, String::new()).await
-        {
+        seams.spawner.sleep(forced_interval.unwrap_or(INTERVAL)).await;
+        let members = members.borrow().clone();
+        if let Err(error) = remove(&shard, &version, &members).await {
             // Such as while a snapshot is installed.
             tracing::info!(%error, "old plans are removed later");
         }
     }
+}
+
+/// Older programs read the first plan whenever they start, so nothing is removed while one may return. Nor while a founding shard has
+/// no owner, because an absent founder may still have to begin it.
+pub(super) async fn remove(shard: &Shard, version: &Committed, members: &Members) -> Result<(), Error> {
+    let Some(plan) = applied_plan(shard).await? else { return Ok(()) };
+    let led: BTreeSet<ShardId> = members.iter().flat_map(|member| &member.facts.led).map(|(shard, _)| *shard).collect();
+    if version.allows(ClusterVersion::SHIFTS) && (0..plan.founded()).all(|shard| led.contains(&ShardId(shard))) {
+        shard.trim_histories(Cluster::KIND, Cluster::RETENTION, String::new()).await?;
+    }
+    Ok(())
 }

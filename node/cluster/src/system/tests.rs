@@ -172,7 +172,7 @@ async fn a_plan_is_adopted_once_and_the_first_one_stays_readable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_plans_are_removed_once_no_older_program_can_return() {
+async fn old_plans_are_removed_once_nobody_needs_the_first() {
     use berth_shared::cluster_version::{ClusterVersion, Committed};
     let seams = Seams::simulated(2);
     let disks = [SimulatedDisk::new(), SimulatedDisk::new()];
@@ -184,13 +184,13 @@ async fn old_plans_are_removed_once_no_older_program_can_return() {
         plan.epoch = epoch;
         adopt(&plan, "a test", &mailbox, &registry, &seams).await.unwrap();
     }
-    let version = Committed::new(ClusterVersion(ClusterVersion::SHIFTS.0 - 1));
-    let removing = seams.spawner.spawn(remove_old_plans(shards[1].clone(), version.clone(), seams.clone()));
-    seams.spawner.sleep(Duration::from_secs(1000)).await;
-    assert_eq!(first_plan(&shards[1]).await.unwrap().unwrap().epoch, 1);
-    version.raise(ClusterVersion::SHIFTS);
-    seams.spawner.sleep(Duration::from_secs(1000)).await;
-    removing.abort();
+    let owned = crate::planner::tests::cluster::Cluster::with_plan(plan.clone());
+    let mut ownerless = owned.clone();
+    ownerless.facts(0).led.remove(0);
+    for (version, cluster) in [(17, &owned), (18, &ownerless), (18, &owned)] {
+        assert_eq!(first_plan(&shards[1]).await.unwrap().unwrap().epoch, 1);
+        retention::remove(&shards[1], &Committed::new(ClusterVersion(version)), &cluster.gossip()).await.unwrap();
+    }
     let events = shards[1].events(&plan_key().unwrap(), 0, 1000).await.unwrap().unwrap().events;
     assert_eq!(events.len(), 101, "the last hundred, and a summary");
     assert!(matches!(first_plan(&shards[1]).await, Err(Error::FirstPlanRemoved)));

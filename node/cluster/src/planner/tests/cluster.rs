@@ -14,7 +14,7 @@ use crate::plan::{Candidate, Plan};
 pub(super) const GIB: u64 = 1 << 30;
 
 #[derive(Clone, Debug)]
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) plan: Plan,
     pub(super) members: Vec<Member>,
     /// Size of one copy of all data.
@@ -29,6 +29,12 @@ impl Cluster {
         cluster
     }
 
+    pub(crate) fn with_plan(plan: Plan) -> Self {
+        let mut cluster = Self { plan, members: Vec::new(), data_bytes: 0 };
+        cluster.members = cluster.plan.members().iter().map(|planned| cluster.member(planned)).collect();
+        cluster
+    }
+
     /// Plans for these nodes, and completes all moves and splits.
     pub(super) fn settle(&mut self, nodes: impl IntoIterator<Item = u64>) {
         let candidates: Vec<Candidate> = nodes.into_iter().map(candidate).collect();
@@ -36,7 +42,7 @@ impl Cluster {
         self.members = self.plan.members().iter().map(|planned| self.member(planned)).collect();
     }
 
-    pub(super) fn facts(&mut self, place: usize) -> &mut GossipState {
+    pub(crate) fn facts(&mut self, place: usize) -> &mut GossipState {
         Arc::make_mut(&mut self.members[place].facts)
     }
 
@@ -44,7 +50,7 @@ impl Cluster {
         self.members[place].suspected = Some(BootInstant(1));
     }
 
-    pub(super) fn gossip(&self) -> Members {
+    pub(crate) fn gossip(&self) -> Members {
         self.members.iter().cloned().collect()
     }
 

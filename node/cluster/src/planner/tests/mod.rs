@@ -1,6 +1,6 @@
 //! Tests of the planner in a simulated world, whose members join, leave, die and flap.
 
-mod cluster;
+pub(crate) mod cluster;
 mod command;
 mod deciding;
 mod flapping;

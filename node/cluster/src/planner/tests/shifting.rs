@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shared::cluster_version::{ClusterVersion, Committed};
 use berth_shared::ids::{NodeId, ShardId};
 use berth_shared::seam::random::SeededRandom;
 use berth_shared::seam::{Random, Seams};
@@ -22,18 +23,21 @@ use crate::planner::load::{Balancer, Kind};
 use crate::planner::usage::Usage;
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// A command's cost on a follower, as a part of that on the owner. The planner assumes a third.
-const FOLLOWER_COST: f64 = 0.25;
 
 struct Model {
     cluster: Cluster,
     /// The cores that each shard's commands use on its owner.
     demand: Vec<f64>,
+    /// A command's cost on a follower, as a part of that on the owner. The planner assumes a third.
+    follower_cost: f64,
+    /// How many times as much as the others a command of shard 0 costs.
+    first_price: f64,
     /// Each minute, a shard's demand is off by up to this part of it.
     noise: f64,
     random: SeededRandom,
     usages: BTreeMap<NodeId, Usage>,
     balancer: Balancer,
+    version: Committed,
     minute: u32,
     shifts: Vec<(u32, Kind, Shifting)>,
 }
@@ -56,8 +60,11 @@ impl Model {
             cluster,
             demand: vec![nodes as f64 / f64::from(shards); shards.into()],
             noise: 0.0,
+            follower_cost: 0.25,
+            first_price: 1.0,
             random: SeededRandom::new(seed),
             balancer: Balancer::new(25),
+            version: Committed::new(ClusterVersion::SHIFTS),
             minute: 0,
             shifts: Vec::new(),
         }
@@ -79,7 +86,7 @@ impl Model {
     /// Each replica with the cores that it uses.
     fn replicas(&self, demand: &[f64]) -> Vec<(NodeId, ShardId, bool, f64)> {
         let of_shard = |(shard, demand): (ShardId, &f64)| {
-            let costs = [(true, *demand), (false, demand * FOLLOWER_COST), (false, demand * FOLLOWER_COST)];
+            let costs = [(true, *demand), (false, demand * self.follower_cost), (false, demand * self.follower_cost)];
             self.cluster
                 .plan
                 .replicas_of(shard)
@@ -101,7 +108,9 @@ impl Model {
         let noise = || 1.0 + self.noise * ((self.random.next_u64() % 2001) as f64 / 1000.0 - 1.0);
         let demand: Vec<f64> = self.demand.iter().map(|demand| demand * noise()).collect();
         for (node, shard, owns, cores) in self.replicas(&demand) {
-            let (usage, commands) = (self.usages.get_mut(&node).unwrap(), (demand[usize::from(shard.0)] * 1e6) as u64);
+            let price = if shard.0 == 0 { self.first_price } else { 1.0 };
+            let (usage, commands) =
+                (self.usages.get_mut(&node).unwrap(), (demand[usize::from(shard.0)] * 1e6 / price) as u64);
             usage.processor += MINUTE.mul_f64(cores);
             let counts = usage.replicas.entry(shard).or_default();
             counts.records += commands;
@@ -206,6 +215,24 @@ fn a_hot_shard_stays_and_its_light_neighbours_leave() {
 }
 
 #[test]
+fn a_lone_busy_shard_is_not_passed_around() {
+    for follower_cost in [0.02, 0.25, 0.5] {
+        let mut model = Model { follower_cost, ..Model::of(6, 24) };
+        model.demand.fill(0.001);
+        model.demand[0] = 1.0;
+        assert_eq!(model.run(120), 0, "{follower_cost}");
+    }
+}
+
+#[test]
+fn a_shard_with_costly_commands_moves_once() {
+    let mut model = Model { follower_cost: 0.02, first_price: 10.0, ..Model::of(6, 24) };
+    model.demand[0] = 2.5;
+    model.run(300);
+    assert_eq!(model.shifts.iter().filter(|(_, _, shift)| shift.shard == ShardId(0)).count(), 1, "{:?}", model.shifts);
+}
+
+#[test]
 fn shifts_end_an_hour_after_their_load() {
     let mut model = Model::of(6, 24);
     let by_count = model.cluster.plan.clone();
@@ -259,7 +286,8 @@ async fn shell(model: &mut Model, split_waits: bool, change: impl Fn(&mut Cluste
         view: watch::Sender::default(),
         metrics: Metrics::new(&telemetry::Metrics::new(&[]).unwrap()),
     };
-    let mut balancing = Balancing::new(&parts, &seams);
+    let version = model.version.clone();
+    let mut balancing = Balancing::new(&parts, &version, &seams);
     for _ in 0..10 {
         seams.spawner.sleep(MINUTE).await;
         model.work_a_minute();
@@ -290,4 +318,14 @@ async fn only_a_calm_cluster_shifts_and_one_node_can_end_all_shifts() {
     model.usages.get_mut(&NodeId(4)).unwrap().follows_load = false;
     assert_eq!(shell(&mut model, false, moving).await.0, 0);
     assert_eq!(shell(&mut model, false, |_| {}).await, paused("a node has cluster.balance = \"count\""));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_shifts_while_an_older_program_may_return() {
+    let mut model = Model { version: Committed::new(ClusterVersion(17)), ..Model::of(6, 24) };
+    model.cluster.settle(1..=6);
+    model.heat_first_node(5.0);
+    assert_eq!(shell(&mut model, false, |_| {}).await, (0, Some("the cluster version does not allow that".to_owned())));
+    model.version.raise(ClusterVersion(18));
+    assert!(shell(&mut model, false, |_| {}).await.0 > 0);
 }
