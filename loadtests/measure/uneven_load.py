@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Checks that a cluster evens out a skewed load, and then leaves its shards where they are.
 
-Five nodes have 20 shards. Clients send commands and reads at a fixed rate, and 70 % of them go to the shards that one node owns at
-first. No request is repeated. The load of a node is the processor time of its process, so other work on the machine matters little.
-The cluster has settled once it has made no plan for five times `cluster.balance_after`, which is longer than a hot node waits before
-it gives away a replica.
+Five nodes have 15 shards. Clients send commands at a fixed rate, and 70 % of them go to the shards that one node owns at first. Each
+command runs a loop in a script, so that few are enough, and no request is repeated. The load of a node is the processor time of its
+process, so other work on the machine matters little. The cluster has settled once it has made no plan for five times
+`cluster.balance_after`, which is longer than a hot node waits before it gives away a replica.
 
 Passes if the busiest node begins above 1.4 times the mean and ends below that, no request fails, and the plan stays the same for ten
 minutes after the cluster has settled.
@@ -23,36 +23,57 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from chaos import clients, wire
+from deployments.tally import SETTINGS, upload
 from harness import Cluster, Shape, Stuck, add_programs_option
 
-NODES, SHARDS = 5, 20
+NODES, SHARDS = 5, 15
 HOT_SHARE = 0.7
 RATIO_MAX = 1.4
 CLIENTS = 8
 # In multiples of cluster.balance_after.
 SETTLED_AFTER, SETTLING_MAX = 5, 40
+SOURCE = """
+import { kind, t } from "berth";
+
+function work(state, { steps }) {
+  let sum = 0;
+  for (let step = 0; step < steps; step++) sum += step % 7;
+  return { events: [{ type: "worked" }], reply: sum };
+}
+
+kind({
+  name: "worker",
+  state: t.object({ count: t.integer() }),
+  initial: { count: 0 },
+  commands: { work: t.object({ steps: t.integer() }) },
+  events: { worked: t.object({}) },
+  decide: { work },
+  evolve: { worked: (state) => ({ count: state.count + 1 }) },
+});
+"""
 
 
-def find_counters(cluster: Cluster) -> dict[int, str]:
-    """Creates a counter in each shard, and returns their ids."""
-    counters: dict[int, str] = {}
-    for name in (f"counter-{number}" for number in itertools.count()):
-        answer = cluster.send("POST", f"/v1/entities/counter/{name}/add", {"by": 1})
-        counters.setdefault(clients.read_token(answer.headers["berth-session"])[1], name)
-        if len(counters) == SHARDS:
+def find_workers(cluster: Cluster) -> dict[int, str]:
+    """Creates an entity in each shard, and returns the paths of their command."""
+    upload(cluster, {"worker.js": SOURCE})
+    workers: dict[int, str] = {}
+    for path in (f"/v1/entities/worker/{number}/work" for number in itertools.count()):
+        answer = cluster.send("POST", path, {"steps": 0})
+        workers.setdefault(clients.read_token(answer.headers["berth-session"])[1], path)
+        if len(workers) == SHARDS:
             break
-    return counters
+    return workers
 
 
-async def keep_asking(pool: wire.Pool, weights: dict[str, float], pause: float, seed: int, outcomes: Counter[str]) -> None:
-    """Sends a request per `pause`, and skips those for which it is too late."""
+async def keep_asking(pool: wire.Pool, weights: dict[str, float], options: argparse.Namespace, seed: int, outcomes: Counter[str]) -> None:
+    """Sends one client's share of the commands, and skips those for which it is too late."""
+    pause = CLIENTS / options.rate
     chance, due = random.Random(seed), time.monotonic() + pause * seed / CLIENTS
     while True:
         await asyncio.sleep(due - time.monotonic())
         due = max(due + pause, time.monotonic())
-        path = f"/v1/entities/counter/{chance.choices(list(weights), list(weights.values()))[0]}"
         try:
-            answer = await (pool.request("GET", path) if chance.random() < 0.5 else pool.request("POST", f"{path}/add", {"by": 1}))
+            answer = await pool.request("POST", chance.choices(list(weights), list(weights.values()))[0], {"steps": options.steps})
             outcomes[str(answer.status)] += 1
         except OSError as error:
             outcomes[repr(error)] += 1
@@ -104,13 +125,13 @@ def judge(cluster: Cluster, options: argparse.Namespace) -> list[str]:
 
 
 async def run(cluster: Cluster, options: argparse.Namespace) -> list[str]:
-    counters = find_counters(cluster)
+    workers = find_workers(cluster)
     shards = cluster.view("/v1/cluster/shards")["shards"]
     hot = {shard["shard"] for shard in shards if shard["planned"]["owner"] == shards[0]["planned"]["owner"]}
-    weights = {name: HOT_SHARE / len(hot) if shard in hot else (1 - HOT_SHARE) / (SHARDS - len(hot)) for shard, name in counters.items()}
+    weights = {path: HOT_SHARE / len(hot) if shard in hot else (1 - HOT_SHARE) / (SHARDS - len(hot)) for shard, path in workers.items()}
     outcomes: Counter[str] = Counter()
     with contextlib.closing(wire.Pool(*cluster.address)) as pool:
-        asking = [asyncio.create_task(keep_asking(pool, weights, CLIENTS / options.rate, seed, outcomes)) for seed in range(CLIENTS)]
+        asking = [asyncio.create_task(keep_asking(pool, weights, options, seed, outcomes)) for seed in range(CLIENTS)]
         faults = await asyncio.to_thread(judge, cluster, options)
         for task in asking:
             if task.done():
@@ -124,11 +145,12 @@ async def run(cluster: Cluster, options: argparse.Namespace) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_programs_option(parser)
-    parser.add_argument("--rate", type=float, default=400, help="requests per second (default: 400)")
+    parser.add_argument("--rate", type=float, default=20, help="commands per second (default: 20)")
+    parser.add_argument("--steps", type=int, default=60_000, help="steps of each command's loop (default: 60000)")
     parser.add_argument("--after", type=int, default=30, metavar="SECONDS", help="cluster.balance_after (default: 30)")
     parser.add_argument("--watch", type=float, default=600, metavar="SECONDS", help="time in which nothing may move (default: 600)")
     options = parser.parse_args()
-    settings = {"BERTH_CLUSTER__BALANCE_AFTER": f"{options.after}s", "BERTH_CLUSTER__BALANCE_CPU_PERCENT": "1"}
+    settings = SETTINGS | {"BERTH_CLUSTER__BALANCE_AFTER": f"{options.after}s", "BERTH_CLUSTER__BALANCE_CPU_PERCENT": "1"}
     with Cluster(Shape(options.programs, nodes=NODES, shards=SHARDS, node_settings=settings)) as cluster:
         print("The console is at http://{}:{}/".format(*cluster.gateway.admin), flush=True)
         if faults := asyncio.run(run(cluster, options)):
