@@ -44,13 +44,15 @@ These install their own:
 | shop | customers of the example shop order while all pods are replaced: each order is paid once. Needs --shop-image |
 | rehearse | the Job stops a faulty release of the shop, and lets a correct one pass. Also needs --next-shop-image and --archive-url |
 
-These install their own too, and need the metrics of shared/manual/operate/autoscaling.md. trials/adapter.py can stand in for the adapter.
+These install their own too, and need the metrics server, Prometheus and its adapter, as in shared/manual/operate/autoscaling.md:
 
 | step | what must hold |
 | --- | --- |
-| autoscale | --rate makes 3 nodes grow to 8, and under a light load they leave one by one: no request fails. Takes 18 minutes |
+| autoscale | --busy-rate makes 3 nodes grow to 8, the shards split, and the nodes leave one by one: no request fails. 18 minutes |
 | autoscale-enable | switching the autoscaler on or off, upgrading, and a missing metric remove no pod |
 | autoscale-blocked | a drain is blocked: no other node is removed until it has ended |
+
+`all` stands for every step but the two around a restart. It takes over an hour.
 
 Under load, a request that had to be sent again counts as failed. The load is loadtests/k6/rollout.js, which takes its other settings,
 such as P95_MS, from the environment.
@@ -67,9 +69,10 @@ from trials.release import Failure, Release
 STEPS = {
     step.__name__.replace("_", "-"): step
     for steps in (
-        (daily.install, daily.notes, daily.neighbours, daily.too_few_nodes, daily.fixed_values, daily.status_after_rollout),
-        (load.smoke, load.rollout, load.rollout_volumes, load.scale, load.upgrade, load.upgrade_volumes),
-        (losses.kill, losses.reinstall, losses.before_restart, losses.after_restart, losses.restore, losses.replaced),
+        (daily.install, load.smoke, load.rollout, losses.kill, load.scale, losses.reinstall, daily.neighbours),
+        (losses.before_restart, losses.after_restart),
+        (daily.notes, daily.too_few_nodes, daily.fixed_values, daily.status_after_rollout),
+        (load.rollout_volumes, load.upgrade, load.upgrade_volumes, losses.restore, losses.replaced),
         (losses.kept_volumes, losses.old_volumes, losses.lost_quorum, grpc.grpc_ingress, grpc.grpc_routes),
         (mistakes.node_away, mistakes.wrong_flow, mistakes.wrong_install, shop.shop, shop.rehearse),
         (autoscaling.autoscale, autoscaling.autoscale_enable, autoscaling.autoscale_blocked),
@@ -84,7 +87,7 @@ def main() -> int:
         place = own.index("--")
         own, helm_arguments = own[:place], own[place + 1 :]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("steps", nargs="+", choices=list(STEPS), metavar="STEP")
+    parser.add_argument("steps", nargs="+", choices=[*STEPS, "all"], metavar="STEP")
     parser.add_argument("--url", required=True)
     parser.add_argument("--namespace", default="default")
     parser.add_argument("--release", default="berth")
@@ -98,9 +101,12 @@ def main() -> int:
     parser.add_argument("--old-image", metavar="NAME:TAG", help="the image of that release")
     parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
     parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
-    text = "for autoscale: 5 nodes must use 1.5 times this each under --rate, and 4 less than 0.75 times this at the rate 1"
-    parser.add_argument("--target-cpu", default="50m", metavar="CORES", help=text)
+    parser.add_argument("--busy-rate", type=int, default=90, metavar="RATE", help="journeys per second that make the nodes grow")
+    text = "5 nodes must use 1.5 times this each under --busy-rate, and 4 idle ones under 0.75 times this; the default suits debug builds"
+    parser.add_argument("--target-cpu", default="90m", metavar="CORES", help=text)
     options = parser.parse_args(own)
+    if "all" in options.steps:
+        options.steps = [step for step in STEPS if not step.endswith("-restart")]
     wrong = 0
     for step in options.steps:
         print(f"--- {step}", flush=True)

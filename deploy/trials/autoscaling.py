@@ -21,6 +21,10 @@ def size(release: Release) -> int:
     return int(release.kubectl("get", f"deployment/{release.object_name('nodes')}", "--output", "jsonpath={.spec.replicas}"))
 
 
+def shards(release: Release) -> int:
+    return int(max(release.metric("nodes", "berth_node_cluster_shards"), default=0))
+
+
 def conditions(release: Release) -> str:
     return release.kubectl("get", "hpa", release.object_name("nodes"), "--output", "jsonpath={.status.conditions[*].reason}")
 
@@ -46,15 +50,19 @@ def require_for(seconds: float, condition: Callable[[], object], otherwise: str)
 
 
 def autoscale(release: Release) -> None:
-    """A light load runs throughout, and that of --rate for the first minutes."""
-    release.install_anew(*ON, "nodes.autoscaling.maxReplicas=8", f"nodes.autoscaling.targetCpu={release.options.target_cpu}")
-    counters = Counters(release).write()
+    """A light load runs throughout, and that of --busy-rate for the first minutes."""
+    options = release.options
+    values = ["nodes.autoscaling.maxReplicas=8", f"nodes.autoscaling.targetCpu={options.target_cpu}"]
+    release.install_anew(*ON, *values, f"nodes.settings.cluster.split_after={WINDOW}s")
+    counters, founded = Counters(release).write(), shards(release)
     with load(release, rate=1, duration=f"{17 * WINDOW}s"):
-        with load(release, duration=f"{6 * WINDOW}s"):
-            grown = follow(release, 8, 6 * WINDOW)
-        shrunk = follow(release, 3, 11 * WINDOW)
+        with load(release, rate=options.busy_rate, duration=f"{5 * WINDOW}s"):
+            grown = follow(release, 8, 5 * WINDOW)
+        shrunk = follow(release, 3, 12 * WINDOW)
     require(grown == sorted(grown) and len(grown) > 2, f"the nodes did not grow in steps: {grown}")
     require(shrunk == [8, 7, 6, 5, 4, 3], f"the nodes did not leave one by one: {shrunk}")
+    print(f"the {founded} shards have become {shards(release)}")
+    require(shards(release) > founded, "the shards have not split")
     counters.require_all()
 
 
