@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "deploy", "examples", "calls", "deployments", "rehearsals", "mcp", "cost", "race", "placement", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
+        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "deploy", "examples", "calls", "deployments", "rehearsals", "mcp", "cost", "race", "placement", "large", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
     steps:
       - uses: actions/checkout@v6
         with:

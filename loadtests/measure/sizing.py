@@ -116,9 +116,10 @@ def run(programs: str, nodes: int) -> dict[str, Figures]:
     for name, it in phases.items():
         print(
             f"{nodes} nodes, {name}: each sends {it.kilobytes_per_second:.1f} kB/s, and has {it.connections:.1f} connections, "
-            f"{it.memory_mib:.0f} MiB, {it.cores:.3f} cores and {it.archive_requests_per_second:.2f} archive requests a second",
-            flush=True,
+            f"{it.memory_mib:.0f} MiB and {it.cores:.3f} cores"
         )
+    # An idle archive slows down only after minutes.
+    print(f"{nodes} nodes, {LOADED}: each makes {phases[LOADED].archive_requests_per_second:.2f} archive requests a second", flush=True)
     return phases
 
 
