@@ -1,5 +1,7 @@
-//! Preloads entities before a hand-off. The owner names the most recently used ones, and the next owner loads them into memory.
-//! Recently written ones are there already, because every replica applies them.
+//! Prepares the next owner for a hand-off. The owner names the most recently used entities, and the next owner loads them into
+//! memory. Recently written ones are there already, because every replica applies them.
+
+use std::time::Duration;
 
 use berth_node_storage::store;
 use berth_shared::key::EntityKey;
@@ -10,6 +12,8 @@ use crate::Shard;
 const WARMED_AT_ONCE: usize = 16;
 /// Warming may fill one part in this many of the node's memory budget; more would evict entities of other shards.
 const WARMED_SHARE: usize = 8;
+/// Covers a hand-off and the commands that waited for it. A longer time would put more checkpoints right before hand-offs.
+const WITHOUT_CHECKPOINT: Duration = Duration::from_millis(500);
 
 impl Shard {
     /// The most recently used entities in memory, newest first. Costs O(`count`).
@@ -20,10 +24,10 @@ impl Shard {
         keys
     }
 
-    /// Prepares this replica for a hand-off to it. The shard's pause then includes neither loading `keys` nor a checkpoint.
+    /// Prepares this replica for a hand-off to it. The pause then includes neither loading `keys` nor a regular checkpoint here.
     pub async fn prepare_to_own(&self, keys: &[EntityKey]) -> Result<(), store::Error> {
         self.warm(keys).await?;
-        self.store.checkpoint_early().await
+        self.store.checkpoint_early(WITHOUT_CHECKPOINT).await
     }
 
     /// Loads `keys`, which [`Self::busiest`] of another replica returned, and marks them as used in that order. Stops once they

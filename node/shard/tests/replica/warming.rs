@@ -2,6 +2,7 @@
 //! use, and within their part of the node's budget.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_node_entity::Registry;
 use berth_node_shard::Shard;
@@ -18,6 +19,12 @@ use bytes::Bytes;
 const SHARD: ShardId = ShardId(1);
 const ENTITIES: usize = 200;
 
+const CHECKPOINT_TAKES: Duration = Duration::from_millis(40);
+
+async fn sleep(duration: Duration) {
+    Seams::simulated(1).spawner.sleep(duration).await;
+}
+
 fn key(number: usize) -> EntityKey {
     EntityKey::new("document", &format!("d{number}")).unwrap()
 }
@@ -30,7 +37,12 @@ async fn replica(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Resid
 
 async fn replica_with_store(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>, Arc<Residency>, Store) {
     let seams = Seams::simulated(1);
-    let flushed: JournalFlushed = Arc::new(|| Box::pin(async { Ok(()) }));
+    let flushed: JournalFlushed = Arc::new(|| {
+        Box::pin(async {
+            sleep(CHECKPOINT_TAKES).await;
+            Ok(())
+        })
+    });
     let store = Store::open(&SimulatedDisk::new(), flushed, Config::default(), seams.clone()).await.unwrap();
     let state = Bytes::from(format!("{{\"text\":\"{}\"}}", "x".repeat(state_bytes)));
     let entity = |number| EntityChange {
@@ -68,7 +80,7 @@ async fn replica_with_store(bytes_max: usize, state_bytes: usize) -> (Arc<Shard>
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_checkpoint_is_due_soon_after_the_preparation_for_a_hand_off() {
+async fn a_near_checkpoint_comes_before_the_hand_off() {
     let (target, _, store) = replica_with_store(64 << 20, 10).await;
     let interval = Config::default().checkpoint_interval;
     let write = async |index| {
@@ -78,20 +90,26 @@ async fn no_checkpoint_is_due_soon_after_the_preparation_for_a_hand_off() {
         store.write(changes).await.unwrap();
     };
     let durable = || store.checkpointed().applied.get(&SHARD).map(|applied| applied.index);
-    target.prepare_to_own(&[]).await.unwrap();
-    assert_eq!(durable(), Some(1), "the first checkpoint of a new node");
+    store.checkpoint().await.unwrap();
 
     write(2).await;
-    tokio::time::sleep(interval / 4).await;
+    sleep(interval / 2).await;
     target.prepare_to_own(&[]).await.unwrap();
-    assert_eq!(durable(), Some(1), "a series of hand-offs shares one");
+    assert_eq!(durable(), Some(1), "a distant checkpoint keeps its time");
 
-    tokio::time::sleep(interval / 2).await;
+    sleep(interval * 9 / 20).await;
     target.prepare_to_own(&[]).await.unwrap();
-    assert_eq!(durable(), Some(2));
+    assert_eq!(durable(), Some(2), "a near one is brought forward");
+
     write(3).await;
-    tokio::time::sleep(interval / 2).await;
-    assert_eq!(durable(), Some(2), "the regular one has not come after all");
+    sleep(interval + CHECKPOINT_TAKES / 2).await;
+    assert_eq!(durable(), Some(2), "and does not also come at its time");
+    target.prepare_to_own(&[]).await.unwrap();
+    assert_eq!(durable(), Some(3), "a running one is waited for");
+
+    write(4).await;
+    target.prepare_to_own(&[]).await.unwrap();
+    assert_eq!(durable(), Some(3), "a series of hand-offs shares one");
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::sync::watch;
@@ -22,12 +23,12 @@ use super::{Error, Shared, Store, cleaning, file, sweep};
 const PAGE_BYTES_PER_BYTE: u64 = 8;
 
 impl Store {
-    /// Runs the next checkpoint now, unless it is at least half an interval away. Its sync would delay those of the journal, so
-    /// this comes before a step that needs them to be quick. Frequent calls at most double the number of checkpoints.
-    pub async fn checkpoint_early(&self) -> Result<(), Error> {
-        let started = self.shared.queue.lock().checkpoint_started();
-        let age = started.map(|started| self.shared.seams.clock.now().since(started));
-        if age.is_none_or(|age| age >= self.shared.config.checkpoint_interval / 2) {
+    /// Runs a checkpoint now if one is running or due `within` that time, so that the journal's syncs do not wait behind one
+    /// afterwards. Other tasks and large changes can still cause one.
+    pub async fn checkpoint_early(&self, within: Duration) -> Result<(), Error> {
+        let then = self.shared.seams.clock.now() + within;
+        let is_near = self.shared.queue.lock().checkpoints_by(then, &self.shared.config);
+        if is_near {
             self.checkpoint().await?;
         }
         Ok(())
@@ -149,7 +150,7 @@ async fn make_durable(
     // Nobody else syncs the file, so the transactions of `write` become durable together with this one.
     let commit = move || replacements.write(&blocking).and_then(|()| blocking.sync(&replacements.heads));
     shared.seams.spawner.blocking(commit).await?;
-    shared.queue.lock().finish_checkpoint(checkpointed.clone(), started);
+    shared.queue.lock().finish_checkpoint(checkpointed.clone());
     shared.counters.count_checkpoint(shared.seams.clock.now().since(started));
     Ok(checkpointed)
 }

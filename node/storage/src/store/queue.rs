@@ -49,8 +49,7 @@ pub(super) struct Queue {
     /// At most one per waiting task; they share the next checkpoint.
     waiters: Vec<Waiter>,
     checkpointed: Checkpointed,
-    /// Start of the last checkpoint that has finished.
-    checkpoint_started: Option<BootInstant>,
+    is_checkpointing: bool,
     generations: Generations,
     /// Shards that take no changes, because their rows are being copied for a split.
     frozen: BTreeSet<ShardId>,
@@ -118,7 +117,7 @@ impl Queue {
             taken_bytes: 0,
             waiters: Vec::new(),
             checkpointed,
-            checkpoint_started: None,
+            is_checkpointing: false,
             generations,
             frozen: BTreeSet::new(),
             sweeps: BTreeSet::new(),
@@ -160,8 +159,9 @@ impl Queue {
         self.writing.as_ref()
     }
 
-    pub(super) fn checkpoint_started(&self) -> Option<BootInstant> {
-        self.checkpoint_started
+    /// True if a checkpoint is running, or its interval ends by `then`.
+    pub(super) fn checkpoints_by(&self, then: BootInstant, config: &Config) -> bool {
+        self.is_checkpointing || self.dirty_since.is_some_and(|since| since + config.checkpoint_interval <= then)
     }
 
     pub(super) fn checkpointed(&self) -> &Checkpointed {
@@ -323,6 +323,7 @@ impl Queue {
     pub(super) fn begin_checkpoint(&mut self) -> CheckpointTask {
         let requests = self.generations.take_requests();
         let dirty = self.dirty_since.take().is_some() || !requests.is_empty();
+        self.is_checkpointing = dirty;
         let layer = self.take_to_write();
         let waiters = std::mem::take(&mut self.waiters);
         let checkpointed = if dirty {
@@ -337,8 +338,9 @@ impl Queue {
         CheckpointTask { dirty, layer, requests, sweeps, waiters, checkpointed }
     }
 
-    pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed, started: BootInstant) {
-        (self.checkpointed, self.checkpoint_started) = (checkpointed, Some(started));
+    pub(super) fn finish_checkpoint(&mut self, checkpointed: Checkpointed) {
+        self.checkpointed = checkpointed;
+        self.is_checkpointing = false;
         self.dirty_bytes = 0;
         self.got_pages_back();
     }
