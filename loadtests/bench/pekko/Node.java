@@ -40,7 +40,13 @@ public final class Node extends AllDirectives {
     private record Answer(String kind, String id, long version, Value state) {}
 
     public static void main(String[] arguments) {
-        new Node().serve(Integer.getInteger("counters.port"));
+        try {
+            new Node().serve(Integer.getInteger("counters.port"));
+        } catch (Throwable failure) {
+            // Pekko's threads would keep the JVM running, and the benchmark waiting.
+            failure.printStackTrace();
+            Runtime.getRuntime().halt(1);
+        }
     }
 
     private void serve(int port) {
