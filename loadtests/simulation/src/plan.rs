@@ -206,10 +206,10 @@ impl Plan {
     /// The plan of a seed with one cluster in one region.
     pub fn without_regions(seed: u64) -> Self {
         let mut plan = Self::without_splits(seed);
+        // Seven has no factor in common with ten or three, so shifts meet all clients and faults. Small disks fit only few shards.
+        plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
         // After steps of clocks, service must resume in a limited time, which other faults would use up.
         splits::draw(&mut Draw(SeededRandom::new(seed ^ SPLITS_STREAM)), &mut plan, seed % 10 != 4);
-        // Seven has no factor in common with ten or three, so shifts meet every kind of fault and of client.
-        plan.balances = matches!(seed % 7, 2..=4);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
         plan
     }

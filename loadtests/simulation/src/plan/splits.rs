@@ -16,6 +16,8 @@ use crate::script;
 
 /// The number of shards at the founding, and after each doubling. They are few, because the cost of a run grows with them.
 const COUNTS: [&[u16]; 7] = [&[1, 2], &[1, 2, 4], &[1, 2, 4], &[1, 4], &[2, 4], &[2, 4, 8], &[3, 6]];
+/// The same if shards are to shift, which helps only a node that owns several.
+const SHIFTING_COUNTS: [&[u16]; 2] = [&[4, 8], &[6, 12]];
 /// The steps that every split has.
 const SPLIT_STEPS: [SplitStep; 7] = [
     SplitStep::Prepare,
@@ -49,7 +51,7 @@ pub(super) fn draw(draw: &mut Draw, plan: &mut Plan, may_break: bool) {
         return older_copy(draw, plan);
     }
     // A cluster that grows from one node needs a long log in its first shard.
-    let counts = if plan.founders < NODES { COUNTS[0] } else { draw.one_of(&COUNTS) };
+    let counts = if plan.founders < NODES { COUNTS[0] } else { draw_counts(draw, plan) };
     plan.shards = counts[0];
     let mut doublings = counts.windows(2).peekable();
     if plan.loss.is_some() && draw.chance(85) {
@@ -82,6 +84,10 @@ pub(super) fn draw(draw: &mut Draw, plan: &mut Plan, may_break: bool) {
     }
 }
 
+fn draw_counts(draw: &mut Draw, plan: &Plan) -> &'static [u16] {
+    if plan.balances { draw.one_of(&SHIFTING_COUNTS) } else { draw.one_of(&COUNTS) }
+}
+
 /// The recovery goes back to before a doubling, and the former members return with the halves.
 fn missed_doubling(draw: &mut Draw, plan: &mut Plan) {
     let Some(survivor) = plan.loss.as_ref().map(|loss| node_name(loss.survivor)) else { return };
@@ -106,7 +112,7 @@ fn missed_doubling(draw: &mut Draw, plan: &mut Plan) {
 /// because it is safe only while the other nodes are up to date.
 fn older_copy(draw: &mut Draw, plan: &mut Plan) {
     plan.clear_faults();
-    let (counts, host) = (draw.one_of(&COUNTS), node_name(draw.below(NODES as u64) as usize));
+    let (counts, host) = (draw_counts(draw, plan), node_name(draw.below(NODES as u64) as usize));
     plan.shards = counts[0];
     plan.schedule(draw.millis(1000..2500), Action::CopyDisk { host: host.clone() });
     plan.schedule(millis(2000), Action::Split { to: counts[counts.len() - 1] });
