@@ -25,10 +25,11 @@ pub fn counter_per_shard(shards: u16) -> Vec<Entity> {
 }
 
 impl Client {
-    /// Writes to these entities in turn, once per `period`, until the host's clients are stopped. `place` tells it from other
-    /// clients that do the same.
-    pub async fn roam(&self, place: usize, entities: Vec<Entity>, period: Duration) {
+    /// Writes to these entities in turn, once per `period`, until the host's clients are stopped. It is number `place` of
+    /// `clients` that do the same, and whose writes are spread over the period.
+    pub async fn roam(&self, (place, clients): (usize, usize), entities: Vec<Entity>, period: Duration) {
         let mut client = self.another(FIRST_ROAMER + place);
+        self.seams.spawner.sleep(period * place as u32 / clients as u32).await;
         for entity in entities.iter().cycle().take_while(|_| self.host.is_before(u64::MAX)) {
             let next = self.host.elapsed() + period;
             client.writes += 1;

@@ -9,6 +9,7 @@ use crate::client::counter_per_shard;
 use crate::cluster::{self, CLIENTS, node_name};
 use crate::growth::Phase;
 use crate::history::Violation;
+use crate::plan::directed::knob;
 use crate::plan::large::{Trial, ZONES, zone_of};
 use crate::plan::{Action, Stop};
 
@@ -41,8 +42,9 @@ impl Run<'_> {
         self.lose_a_zone()?;
         // From here on, every request must succeed.
         self.history.lock().healed = self.now();
-        self.replace(self.plan.founders)?;
-        self.rest("has new nodes only")?;
+        let count = (knob("replaced", u64::MAX) as usize).min(self.plan.founders);
+        self.replace(count)?;
+        self.rest(&format!("has replaced {count} nodes"))?;
         self.end_clients()
     }
 
@@ -151,7 +153,7 @@ impl Run<'_> {
             entities.rotate_left(place * counters.len() / clients);
             self.start_script(Box::new(move |client| {
                 Box::pin(async move {
-                    client.roam(place, entities, period).await;
+                    client.roam((place, clients), entities, period).await;
                     Ok(())
                 })
             }));

@@ -117,7 +117,7 @@ impl Run<'_> {
             declares: false,
             site: None,
             configure: self.plan.configure,
-            has_real_gossip: self.plan.large.is_some_and(|large| large.trial == Trial::Count),
+            has_real_gossip: self.plan.large.is_some_and(|large| large.trial != Trial::Survive),
         }
     }
 
