@@ -53,7 +53,7 @@ struct Options {
     #[arg(long, conflicts_with_all = ["nodes", "hand_offs", "cases", "profile"])]
     race: bool,
     /// With --race: seconds of load on Pekko before its rates count, so that the JVMs have compiled their code.
-    #[arg(long, requires = "race", default_value_t = 150, value_name = "SECONDS")]
+    #[arg(long, requires = "race", default_value_t = 300, value_name = "SECONDS")]
     warm_up: u32,
     /// With --race: counters that are created to measure the memory per entity.
     #[arg(long, requires = "race", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=90_000))]
