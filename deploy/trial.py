@@ -48,14 +48,15 @@ These install their own too, and need the metrics server, Prometheus and its ada
 
 | step | what must hold |
 | --- | --- |
-| autoscale | --busy-rate makes 3 nodes grow to 8, the shards split, and the nodes leave one by one: no request fails. 18 minutes |
+| autoscale | --busy-rate makes 3 nodes grow to 8, the shards split, and the nodes leave one by one: no request fails. 19 minutes |
 | autoscale-enable | switching the autoscaler on or off, upgrading, and a missing metric remove no pod |
 | autoscale-blocked | a drain is blocked: no other node is removed until it has ended |
 
 `all` stands for every step but the two around a restart. It takes over an hour.
 
 Under load, a request that had to be sent again counts as failed. The load is loadtests/k6/rollout.js, which takes its other settings,
-such as P95_MS, from the environment.
+such as P95_MS, from the environment. Run one trial at a time, on a machine with idle processors: nodes that wait for a processor lose
+their connections, and requests time out.
 """
 
 import argparse
@@ -101,8 +102,8 @@ def main() -> int:
     parser.add_argument("--old-image", metavar="NAME:TAG", help="the image of that release")
     parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
     parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
-    parser.add_argument("--busy-rate", type=int, default=90, metavar="RATE", help="journeys per second that make the nodes grow")
-    text = "5 nodes must use 1.5 times this each under --busy-rate, and 4 idle ones under 0.75 times this; the default suits debug builds"
+    parser.add_argument("--busy-rate", type=int, default=120, metavar="RATE", help="journeys per second that make the nodes grow")
+    text = "5 nodes must each use 1.5 times this under --busy-rate, and 4 idle ones under 0.75 times this; the default suits debug builds"
     parser.add_argument("--target-cpu", default="90m", metavar="CORES", help=text)
     options = parser.parse_args(own)
     if "all" in options.steps:

@@ -6,10 +6,11 @@ from collections.abc import Callable
 
 from .load import load
 from .mistakes import ready
-from .release import NO_VOLUMES, Counters, Release, require, wait_for
+from .release import NO_VOLUMES, Counters, Release, require, run, wait_for
 
 WINDOW = 60
-ON = [NO_VOLUMES, *(f"nodes.autoscaling.{value}" for value in ("enabled=true", f"growAfterSeconds={WINDOW}", f"shrinkAfterSeconds={WINDOW}"))]
+WINDOWS = [f"nodes.autoscaling.{name}AfterSeconds={WINDOW}" for name in ("grow", "shrink")]
+ON = [NO_VOLUMES, "nodes.autoscaling.enabled=true", *WINDOWS]
 # No node reaches this, so processor time always asks for the minimum.
 IDLE = "nodes.autoscaling.targetCpu=100"
 # Kubernetes removes the pod with the lowest cost first.
@@ -53,9 +54,9 @@ def autoscale(release: Release) -> None:
     """A light load runs throughout, and that of --busy-rate for the first minutes."""
     options = release.options
     values = ["nodes.autoscaling.maxReplicas=8", f"nodes.autoscaling.targetCpu={options.target_cpu}"]
-    release.install_anew(*ON, *values, f"nodes.settings.cluster.split_after={WINDOW}s")
+    release.install_anew(*ON, *values, "cluster.shardsPerNode=1", f"nodes.settings.cluster.split_after={WINDOW}s")
     counters, founded = Counters(release).write(), shards(release)
-    with load(release, rate=1, duration=f"{17 * WINDOW}s"):
+    with load(release, rate=1, duration=f"{18 * WINDOW}s"):
         with load(release, rate=options.busy_rate, duration=f"{5 * WINDOW}s"):
             grown = follow(release, 8, 5 * WINDOW)
         shrunk = follow(release, 3, 12 * WINDOW)
@@ -80,9 +81,11 @@ def autoscale_enable(release: Release) -> None:
     pods = release.pods("nodes")
     release.upgrade(*ON, IDLE, closed)
     release.refuses("upgrade", [*ON, closed, "nodes.autoscaling.maxReplicas=4"], "there are 5 nodes")
-    release.refuses("upgrade", [NO_VOLUMES, closed, "nodes.autoscaling.enabled=false"], "Set nodes.replicas=5")
-    release.upgrade(NO_VOLUMES, closed, "nodes.replicas=5")
-    require(release.pods("nodes") == pods, "an upgrade has removed or replaced a pod")
+    run(*release.command("upgrade", [*ON, IDLE, closed, "nodes.autoscaling.minReplicas=6"]))
+    follow(release, 6, WINDOW)
+    release.refuses("upgrade", [NO_VOLUMES, closed, "nodes.autoscaling.enabled=false"], "Set nodes.replicas=6")
+    release.upgrade(NO_VOLUMES, closed, "nodes.replicas=6")
+    require(size(release) == 6 and set(pods) < set(release.pods("nodes")), "an upgrade has removed or replaced a pod")
 
 
 def autoscale_blocked(release: Release) -> None:

@@ -132,8 +132,10 @@ class Release:
 
     def remove(self) -> None:
         """Uninstalls, and deletes the pods and all that an uninstall keeps."""
-        self.uninstall()
+        # The pods go first. After an uninstall, they would wait a minute for successors, whatever grace period they are given then.
+        self.kubectl("delete", "deployment,statefulset,replicaset", "--cascade=orphan", "--selector", self.selector)
         self.kubectl("delete", "pods", "--grace-period=1", "--selector", self.selector)
+        self.uninstall()
         self.kubectl("delete", "pvc,secret,configmap", "--selector", self.selector)
 
     def test(self) -> tuple[bool, str]:

@@ -127,6 +127,8 @@ def rehearse(release: Release) -> None:
     require(options.archive_url and options.next_shop_image, "this step needs --archive-url and --next-shop-image")
     archive = f"archive.url={options.archive_url.rstrip('/')}/{uuid.uuid4().hex[:8]}"
     store = Shop(release, archive, f"archive.keySecret={release.object_name('trial-provider')}", "rehearse.enabled=true")
+    # The faulty release adds a timer to customers who have yet to verify their address.
+    store.command(store.ask_provider("id/sign-in/bob", {})["access_token"], "customer/bob/register", {"email": "bob@example.com"})
     wait_until_archived(release)
 
     def log() -> str:
@@ -135,7 +137,7 @@ def rehearse(release: Release) -> None:
     with store.ordering():
         pods = release.pods("nodes")
         store.running(options.next_shop_image, "new-timer").refuses("upgrade", ["rehearse.enabled=true"], "pre-upgrade hooks failed")
-        require("raise STATE_VERSION (customer/ann)" in log(), f"the log does not name the mistake:\n{log()}")
+        require("raise STATE_VERSION (customer/bob)" in log(), f"the log does not name the mistake:\n{log()}")
         require(release.pods("nodes") == pods, "the faulty release has replaced a node")
         store.running(options.next_shop_image).upgrade()
         print(log().strip())

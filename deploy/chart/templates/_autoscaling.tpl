@@ -4,13 +4,15 @@ The number of nodes under an autoscaler, and the limits that it may have. berth.
 
 {{/*
 The number of pods to render. With an autoscaler it is the present one, so that an upgrade removes none. Leaving the field out would not do:
-Helm would then delete it, and Kubernetes would go to one pod.
+Helm would then delete it, and Kubernetes would go to one pod. It stays so even outside new limits, which the autoscaler then enforces,
+because Helm 4 fails when it changes a field that the autoscaler has set.
 */}}
 {{- define "berth.nodeCount" -}}
 {{- $scaling := .Values.nodes.autoscaling -}}
 {{- if $scaling.enabled -}}
 {{- include "berth.findInstalled" . -}}
-{{- .berthInstalled.nodes | default 0 | max $scaling.minReplicas | min $scaling.maxReplicas -}}
+{{- $present := int .berthInstalled.nodes -}}
+{{- if and .berthInstalled.running $present }}{{ $present }}{{ else }}{{ max $present $scaling.minReplicas | min $scaling.maxReplicas }}{{ end -}}
 {{- else -}}
 {{- .Values.nodes.replicas -}}
 {{- end -}}

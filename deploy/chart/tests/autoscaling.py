@@ -62,6 +62,10 @@ def upgrades_keep_the_pods(helm: str) -> None:
             rendered = Rendered(helm, "", *online, "--set", ON)
         assert rendered.one("Deployment", "-nodes")["spec"] == running
         assert rendered.one("ConfigMap", "-nodes")["data"]["expect"] == "3", "new nodes must found a cluster of any allowed size"
+    for limits in (f"{LEAST}=8", f"{MOST}=6,force.maxReplicas=6"):
+        with cluster({**objects}) as online:
+            rendered = Rendered(helm, "", *online, "--set", f"{ON},{limits}")
+        assert rendered.one("Deployment", "-nodes")["spec"]["replicas"] == 7, "only the autoscaler may change the number"
     outcomes = {f"{ON},{MOST}=6": "there are 7 nodes", "nodes.replicas=3": "Set nodes.replicas=7", "nodes.replicas=7": None}
     expect(helm, objects, outcomes)
 
