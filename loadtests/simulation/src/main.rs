@@ -49,7 +49,7 @@ struct Arguments {
     /// Counts the traffic of clusters of these sizes, and fails if any of it grows faster than the nodes from one to the next.
     #[arg(long, value_name = "NODES:SHARDS,...", value_delimiter = ',', conflicts_with_all = ["planted", "plan", "large", "seeds"])]
     count: Vec<Size>,
-    /// Counts only a short phase of writes, and checks their history.
+    /// Counts only the phase of writes.
     #[arg(long, requires = "count")]
     only_load: bool,
     /// Leaves the doublings out of the plans of the seeds.

@@ -36,6 +36,7 @@ pub mod splits;
 
 pub use complete::incomplete;
 pub use placed::{unfollowed, unplaced};
+pub(crate) use progress::succeeded;
 
 use crate::history::{History, Violation};
 

@@ -31,7 +31,7 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-pub(super) fn succeeded(operation: &Operation) -> bool {
+pub(crate) fn succeeded(operation: &Operation) -> bool {
     match operation.outcome {
         Outcome::Applied { .. }
         | Outcome::Rejected { .. }

@@ -34,7 +34,7 @@ pub enum Trial {
     Survive,
     /// The traffic is counted. Nodes gossip with the real library, so two runs of a seed differ.
     Count,
-    /// The same for one short phase of writes, beside the usual clients. This keeps thousands of shards affordable.
+    /// The same for the phase of writes only, which keeps thousands of shards affordable.
     Load,
     /// Shards are placed by load; see `run/balancing.rs`.
     Balance { is_skewed: bool },

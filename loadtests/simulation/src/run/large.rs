@@ -5,6 +5,7 @@ use std::time::Duration;
 use berth_shared::views::report::NodeState;
 
 use super::Run;
+use crate::check::succeeded;
 use crate::client::counter_per_shard;
 use crate::cluster::{self, CLIENTS, node_name};
 use crate::growth::Phase;
@@ -30,7 +31,7 @@ impl Run<'_> {
         match trial {
             Trial::Survive => self.survive(),
             Trial::Count => self.count_traffic(),
-            Trial::Load => self.take_load(),
+            Trial::Load => self.count_load(),
             Trial::Balance { is_skewed } => self.play_load(is_skewed),
         }
     }
@@ -45,19 +46,6 @@ impl Run<'_> {
         let count = (knob("replaced", u64::MAX) as usize).min(self.plan.founders);
         self.replace(count)?;
         self.rest(&format!("has replaced {count} nodes"))?;
-        self.end_clients()
-    }
-
-    fn take_load(&mut self) -> Result<(), Violation> {
-        self.add_clients(self.sim.elapsed());
-        self.history.lock().healed = self.now();
-        self.add_roamers(LIGHT_LOAD);
-        self.count_phase("100 commands a second", |_| Ok(()))?;
-        self.end_clients()
-    }
-
-    /// Completes the history, for all checks.
-    fn end_clients(&mut self) -> Result<(), Violation> {
         self.stop_roamers()?;
         self.world.host(CLIENTS).stop_clients_at(self.sim.elapsed() + self.plan.ending.quiet);
         let until = self.sim.elapsed() + 2 * self.plan.ending.timeout;
@@ -83,12 +71,22 @@ impl Run<'_> {
             }
             Ok(())
         })?;
+        self.count_load()?;
+        self.count_phase("one replacement", |run| run.replace(1))?;
+        self.rest("has a new node")
+    }
+
+    /// Every command must succeed, and reach all replicas of its shard.
+    fn count_load(&mut self) -> Result<(), Violation> {
         self.add_roamers(LIGHT_LOAD);
         self.pass(LIGHT_LOAD.1)?;
         self.count_phase("100 commands a second", |_| Ok(()))?;
         self.stop_roamers()?;
-        self.count_phase("one replacement", |run| run.replace(1))?;
-        self.rest("has a new node")
+        let failed = self.history.lock().operations.iter().find(|operation| !succeeded(operation)).cloned();
+        match failed {
+            Some(failed) => Err(Violation::new("progress", format!("there is no fault, and {failed:?}"))),
+            None => self.rest("has taken its load"),
+        }
     }
 
     /// Counts while `work` runs, and on until a whole number of phases has passed.
