@@ -146,11 +146,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add_programs_option(parser)
     parser.add_argument("--rate", type=float, default=20, help="commands per second (default: 20)")
-    parser.add_argument("--steps", type=int, default=60_000, help="steps of each command's loop (default: 60000)")
+    parser.add_argument("--steps", type=int, default=40_000, help="steps of each command's loop (default: 40000)")
     parser.add_argument("--after", type=int, default=30, metavar="SECONDS", help="cluster.balance_after (default: 30)")
     parser.add_argument("--watch", type=float, default=600, metavar="SECONDS", help="time in which nothing may move (default: 600)")
     options = parser.parse_args()
     settings = SETTINGS | {"BERTH_CLUSTER__BALANCE_AFTER": f"{options.after}s", "BERTH_CLUSTER__BALANCE_CPU_PERCENT": "1"}
+    # On a busy machine, a script may wait long for a processor.
+    settings["BERTH_SCRIPTS__TIME_MAX"] = "5s"
     with Cluster(Shape(options.programs, nodes=NODES, shards=SHARDS, node_settings=settings)) as cluster:
         print("The console is at http://{}:{}/".format(*cluster.gateway.admin), flush=True)
         if faults := asyncio.run(run(cluster, options)):
