@@ -50,7 +50,7 @@
 //! accepted doubling must complete, every key has one shard, and no replica is opened under another ([`check::splits`]). At every
 //! sample, each acknowledged write is on a [`majority`] of the disks of its shard's voters.
 //!
-//! **Shifts.** In three of seven seeds, counted work costs processor time, on machines whose speed keeps changing. Shards then shift
+//! **Shifts.** In two of five seeds, counted work costs processor time, on machines whose speed keeps changing. Shards then shift
 //! between the faults, and every shift must be undone once the clients have ended.
 //!
 //! **Regions.** Some plans stretch the cluster over three regions ([`plan::stretch`], [`check::regions`]). Some others run

@@ -79,6 +79,8 @@ pub struct Plan {
     pub deployment_pause: Option<Duration>,
     /// True if work costs processor time, so that shards shift.
     pub balances: bool,
+    /// True if the machines then take turns at being slow, so that shards shift about once a second.
+    pub are_slow_in_turn: bool,
     /// The feed, the indexes and their users; `None` for a cluster without them.
     pub derived: Option<derived::Derived>,
     /// Slowest delivery of a message; the fastest takes a millisecond.
@@ -269,6 +271,7 @@ impl Plan {
             call_pause: None,
             deployment_pause: None,
             balances: false,
+            are_slow_in_turn: false,
             derived: None,
             latency_max: Duration::from_millis(2 + draw.below(15)),
             machines,

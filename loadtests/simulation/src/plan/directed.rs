@@ -38,6 +38,7 @@ impl Plan {
             call_pause: None,
             deployment_pause: None,
             balances: false,
+            are_slow_in_turn: false,
             derived: None,
             latency_max: millis(4),
             machines: vec![MACHINE; NODES],

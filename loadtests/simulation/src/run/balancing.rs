@@ -68,8 +68,7 @@ impl Run<'_> {
             let entities = (0..COMMANDS).map(choose).map(|shard| counters[usize::from(shard.0)].clone()).collect();
             self.start_script(Box::new(move |client| {
                 Box::pin(async move {
-                    client.seams().spawner.sleep(period * place as u32 / writers as u32).await;
-                    client.roam(place, entities, period).await;
+                    client.roam((place, writers), entities, period).await;
                     Ok(())
                 })
             }));

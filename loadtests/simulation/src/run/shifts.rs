@@ -89,6 +89,10 @@ impl Run<'_> {
         if self.plan.large.is_some() {
             return LARGE_SLOWNESS;
         }
+        if self.plan.are_slow_in_turn {
+            let turn = self.sim.elapsed().as_millis() as u64 / knob("turn", 1000);
+            return if (turn + number as u64).is_multiple_of(2) { 4 } else { 1 };
+        }
         let period = self.sim.elapsed().as_millis() as u64 / knob("speed_lasts", 3000);
         let draw = SeededRandom::new(self.plan.seed ^ ((number as u64) << 32) ^ (period << 40)).next_u64();
         SLOWNESS[draw as usize % SLOWNESS.len()]
