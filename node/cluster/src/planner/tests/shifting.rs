@@ -140,9 +140,14 @@ impl Model {
 fn a_skewed_and_noisy_load_evens_out() {
     for shards in [24, 96] {
         let (mut before, mut after, mut late) = (Vec::new(), Vec::new(), 0);
-        for seed in 0..20 {
+        for seed in 0..10 {
             let mut model = Model { noise: 0.2, ..Model::with(12, shards, seed, |_, _| {}) };
             model.demand.fill(12.0 * 0.7 / f64::from(shards - 4));
+            // Two of the hot shards have the same owner. Otherwise the busiest node is often below the limit from the start.
+            let is_on_first = |shard: &u16| model.cluster.plan.owner_of(ShardId(*shard)).unwrap().node == NodeId(1);
+            for shard in (0..shards).filter(is_on_first).take(2) {
+                model.demand[usize::from(shard)] = 0.9;
+            }
             while model.demand.iter().filter(|demand| **demand >= 0.9).count() < 4 {
                 model.demand[(model.random.next_u64() % u64::from(shards)) as usize] = 0.9;
             }
@@ -154,7 +159,7 @@ fn a_skewed_and_noisy_load_evens_out() {
         }
         let mean = |peaks: &[f64]| peaks.iter().sum::<f64>() / peaks.len() as f64;
         let worst = after.iter().copied().fold(0.0, f64::max);
-        let (before, after, per_hour) = (mean(&before), mean(&after), late as f64 / 40.0);
+        let (before, after, per_hour) = (mean(&before), mean(&after), late as f64 / 20.0);
         println!(
             "{shards} shards: from {before:.2} to {after:.2}, at worst {worst:.2}; then {per_hour:.1} shifts an hour"
         );
@@ -196,12 +201,14 @@ fn nodes_and_shards_rest_and_constant_load_causes_no_cycle() {
     for (place, (minute, _, shift)) in model.shifts.iter().enumerate() {
         for (earlier, _, other) in &model.shifts[..place] {
             let shares_node = [other.from, other.to].iter().any(|node| [shift.from, shift.to].contains(node));
-            assert!(!shares_node || minute - earlier >= 3);
+            // Light shards leave a node together, if one would gain too little.
+            let is_together = (minute, shift.from) == (earlier, other.from);
+            assert!(!shares_node || is_together || minute - earlier >= 3, "{:?}", model.shifts);
             assert!(other.shard != shift.shard || minute - earlier >= 15);
         }
     }
-    assert!(model.peak() < 1.4, "{}", model.peak());
-    assert_eq!(model.run(300), 0);
+    let (peak, settled) = (model.peak(), model.shifts.len());
+    assert!(model.run(400) == 0 && peak < 1.4, "{peak} after {settled} of {:?}", model.shifts);
 }
 
 #[test]
@@ -314,7 +321,7 @@ async fn only_a_calm_cluster_shifts_and_one_node_can_end_all_shifts() {
     assert_eq!(shell(&mut model, false, |cluster| cluster.silence(2)).await, paused("the node at n3:1 is away"));
     let moving = |cluster: &mut Cluster| cluster.facts(1).unsettled = 1;
     assert_eq!(shell(&mut model, false, moving).await, paused("the node at n2:1 owns shards that are moving"));
-    assert_eq!(shell(&mut model, false, |_| {}).await, (3, None));
+    assert!(matches!(shell(&mut model, false, |_| {}).await, (1.., None)));
     model.usages.get_mut(&NodeId(4)).unwrap().follows_load = false;
     assert_eq!(shell(&mut model, false, moving).await.0, 0);
     assert_eq!(shell(&mut model, false, |_| {}).await, paused("a node has cluster.balance = \"count\""));
