@@ -41,7 +41,7 @@ fn a_second_for_a_minute(_: usize, config: &mut Config) {
 /// A founder is killed before it has read the first plan. It returns when the others have shifted shards so often that they have
 /// removed that plan. Then all nodes lose power.
 pub(super) fn old_plans_are_removed(seed: u64) -> Plan {
-    let (late, returns) = (node_name(2), knob("returns", 180_000));
+    let (late, returns) = (node_name(2), knob("returns", 600_000));
     let mut plan = Plan::calm(seed, returns + 9000);
     (plan.balances, plan.are_slow_in_turn) = (true, true);
     (plan.shards, plan.replace_after) = (knob("shards", 8) as u16, millis(3000));

@@ -28,6 +28,9 @@ const HEAVY_SHARD_REST: u64 = 360;
 const COPY_AFTER: u32 = 10;
 /// Rounds for which undoing a shift must have made no node hot, before it is undone.
 const UNDO_AFTER: u32 = 60;
+/// An undone shift is taken to bring back this many times its predicted load, and must leave the node [`GAIN_MIN`] below hot. Otherwise a
+/// node at the threshold would get its shard back, and hand it off again, every hour.
+const UNDO_CAUTION: f64 = 1.25;
 
 /// State of the policy during one term as the planner.
 #[derive(Debug, Default)]
@@ -207,8 +210,10 @@ impl Balancer {
         if !changes.keys().all(|node| forecast.nodes[node].is_rested) {
             return None;
         }
-        let would_be_hot =
-            |(node, gain): (&NodeId, &f64)| *gain >= 0.0 && forecast.is_hot_at(*node, forecast.nodes[node].busy + gain);
+        let would_be_hot = |(node, gain): (&NodeId, &f64)| {
+            let cores = (forecast.nodes[node].busy + gain * UNDO_CAUTION) / (1.0 - GAIN_MIN);
+            *gain >= 0.0 && forecast.is_hot_at(*node, cores)
+        };
         let rounds = self.needless.entry(shard).or_default();
         *rounds = if changes.iter().any(would_be_hot) { 0 } else { rounds.saturating_add(1) };
         let may_copy = |(from, to)| forecast.has_room(from, to) && !has_copy(forecast, earlier);

@@ -207,6 +207,8 @@ fn nodes_and_shards_rest_and_constant_load_causes_no_cycle() {
             assert!(other.shard != shift.shard || minute - earlier >= 15);
         }
     }
+    // Some early shifts turn out to be needless, and are undone.
+    model.run(240);
     let (peak, settled) = (model.peak(), model.shifts.len());
     assert!(model.run(400) == 0 && peak < 1.4, "{peak} after {settled} of {:?}", model.shifts);
 }
