@@ -102,7 +102,7 @@ def main() -> int:
     parser.add_argument("--old-image", metavar="NAME:TAG", help="the image of that release")
     parser.add_argument("--shop-image", metavar="NAME:TAG", help="an image whose ENTRYPOINT is the example `shop`")
     parser.add_argument("--next-shop-image", metavar="NAME:TAG", help="the same with the example `releases`")
-    parser.add_argument("--busy-rate", type=int, default=120, metavar="RATE", help="journeys per second that make the nodes grow")
+    parser.add_argument("--busy-rate", type=int, default=75, metavar="RATE", help="journeys per second that make the nodes grow")
     text = "5 nodes must each use 1.5 times this under --busy-rate, and 4 idle ones under 0.75 times this; the default suits debug builds"
     parser.add_argument("--target-cpu", default="90m", metavar="CORES", help=text)
     options = parser.parse_args(own)
