@@ -18,7 +18,7 @@ pub enum Situation {
     LeavingLeaderInJointChange,
     /// A node hosts a replica, and knows a plan that places it elsewhere.
     UnplannedReplica,
-    /// A node still hosts a replica that was removed from its group, and knows a plan that places one there again.
+    /// A node still hosts a replica that was removed from its group, and the owner knows a plan that places one there again.
     RemovedReplicaPlannedAgain,
     /// An owner has added a learner whose node has meanwhile deleted the replica.
     LearnerWithoutReplica,
@@ -44,10 +44,7 @@ impl Situation {
                 if replica.planned.as_ref().is_some_and(|planned| !planned.replicas.contains(&report.node)) {
                     seen.push(Self::UnplannedReplica);
                 }
-                if replica.planned.as_ref().is_some_and(|planned| planned.replicas.contains(&report.node))
-                    && replica.voters.contains(&report.node)
-                    && is_removed(&owned, report.node, replica)
-                {
+                if replica.voters.contains(&report.node) && is_to_add(&owned, report.node, replica) {
                     seen.push(Self::RemovedReplicaPlannedAgain);
                 }
                 if replica.owns && replica.learners.iter().any(|learner| lacks(reports, *learner, replica)) {
@@ -59,9 +56,12 @@ impl Situation {
     }
 }
 
-/// True if the owner of the replica's shard does not have `node` as a member.
-fn is_removed(owned: &BTreeMap<ShardId, &ReplicaReport>, node: NodeId, replica: &ReplicaReport) -> bool {
-    owned.get(&replica.shard).is_some_and(|owned| !owned.voters.contains(&node) && !owned.learners.contains(&node))
+/// True if the owner of the replica's shard has a plan with `node`, but does not have it as a member.
+fn is_to_add(owned: &BTreeMap<ShardId, &ReplicaReport>, node: NodeId, replica: &ReplicaReport) -> bool {
+    owned.get(&replica.shard).is_some_and(|owned| {
+        let is_planned = owned.planned.as_ref().is_some_and(|planned| planned.replicas.contains(&node));
+        is_planned && !owned.voters.contains(&node) && !owned.learners.contains(&node)
+    })
 }
 
 /// True if `node` runs without a replica of the same shard.

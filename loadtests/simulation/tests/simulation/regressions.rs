@@ -85,10 +85,11 @@ fn a_former_member_is_added_while_it_deletes_its_replica() {
         plan.pause_clients(0..back + 6500);
         plan.stop(0..back, node, Stop::Kill);
         plan.at(back + 300, Action::SlowDisk { host: node.to_owned(), pause_max: millis(1500) });
-        // The links open for a moment, so that both requests arrive before either response does.
-        let mut then = Vec::new();
+        // While the links are held, the node finishes its deletions and asks about the next ones. They open for a moment, so that both
+        // requests arrive before either response does.
+        let mut then = vec![after(0, Action::SlowDisk { host: node.to_owned(), pause_max: millis(1) })];
         for link in cuts(&[node], &["node-1", "node-2"], How::Held) {
-            for span in [0..201, 204..301] {
+            for span in [0..700, 703..800] {
                 then.extend([
                     after(span.start, Action::Cut(link.clone())),
                     after(span.end, Action::Mend(link.clone())),
