@@ -180,6 +180,7 @@ impl Run<'_> {
                 self.note(&format!("the cluster {what}, and is at rest with {nodes} nodes"));
                 return Ok(());
             }
+            tracing::info!(ready, wrong = wrong.len(), first = ?wrong.first(), "not at rest");
             if self.sim.elapsed() > until {
                 wrong.truncate(5);
                 let what = format!("the cluster {what}, but {ready} of {nodes} nodes are ready, and {wrong:?}");
