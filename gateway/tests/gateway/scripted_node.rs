@@ -270,6 +270,10 @@ impl Drop for ScriptedNode {
     }
 }
 
+fn send_report(incoming: Incoming, report: NodeReport) {
+    incoming.reply.send(peer::encode(&Response::Report(Box::new(report))).unwrap());
+}
+
 impl Handler for Script {
     fn handle(&self, mut incoming: Incoming) {
         // It answers every caller alike.
@@ -285,14 +289,10 @@ impl Handler for Script {
             Request::Report | Request::BriefReport if self.hides.load(Ordering::Relaxed) => {
                 return self.hanging.lock().push(incoming);
             }
-            Request::BriefReport => {
-                let report = Response::Report(Box::new(self.report().brief()));
-                return incoming.reply.send(peer::encode(&report).unwrap());
-            }
+            Request::BriefReport => return send_report(incoming, self.report().brief()),
             Request::Report => {
                 self.whole_reports.fetch_add(1, Ordering::Relaxed);
-                let report = Response::Report(Box::new(self.report()));
-                return incoming.reply.send(peer::encode(&report).unwrap());
+                return send_report(incoming, self.report());
             }
             _ => {}
         }
