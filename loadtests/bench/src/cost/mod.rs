@@ -79,6 +79,9 @@ fn rows(options: &Options, out: &Path) -> Result<Vec<Row>> {
     let programs = Programs::find(options)?;
     println!("counting wake-ups");
     let wake_ups = count_wake_ups(Stepped::start(&programs, options, Tool::None, &out.join("native"))?)?;
+    for (load, [gateway, nodes]) in LOADS.iter().zip(&wake_ups) {
+        println!("{}: {gateway:.1} in the gateway, {nodes:.1} in the nodes", load.name);
+    }
     println!("starting under callgrind");
     let counts = count_work(Stepped::start(&programs, options, Tool::Callgrind, &out.join("callgrind"))?)?;
     let row = |load: usize, program: usize| Row {
