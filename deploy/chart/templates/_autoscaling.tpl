@@ -63,6 +63,12 @@ because Helm 4 fails when it changes a field that the autoscaler has set.
 {{- if and (lt $least (int $cluster.replicas)) (not $cluster.extraSeeds) -}}
 {{- fail (printf "nodes.autoscaling.minReplicas: each shard has %d copies on different nodes, so set at least %d" (int $cluster.replicas) (int $cluster.replicas)) -}}
 {{- end -}}
+{{- if and (lt $least (int $cluster.expect)) (not $cluster.extraSeeds) -}}
+{{- fail (printf "cluster.expect: a new cluster waits for %d nodes, but starts with nodes.autoscaling.minReplicas, which is %d. Set cluster.expect to at most that, or raise minReplicas" (int $cluster.expect) $least) -}}
+{{- end -}}
+{{- if and .Values.nodes.persistence.enabled (lt $most $present) -}}
+{{- fail (printf "nodes.autoscaling.maxReplicas: there are %d nodes with volumes. Kubernetes would stop all but %d at once and without draining them, so shards would lose their majority. Set at least %d" $present $most $present) -}}
+{{- end -}}
 {{- if ne $most (int .Values.force.maxReplicas) -}}
 {{- $force := printf "set force.maxReplicas=%d" $most -}}
 {{- if lt $most $present -}}

@@ -37,6 +37,9 @@
 {{- $values := .Values -}}
 {{- if $values.cluster.extraSeeds -}}
 {{- $most := ternary $values.nodes.autoscaling.maxReplicas $values.nodes.replicas $values.nodes.autoscaling.enabled | int -}}
+{{- if and $values.nodes.autoscaling.enabled $values.cluster.expect (le (int $values.cluster.expect) $most) -}}
+{{- fail (printf "nodes.autoscaling.maxReplicas: with cluster.extraSeeds, this release's %d nodes could found a cluster of their own. Set it below cluster.expect, which is %d. Do not raise cluster.expect above the minReplicas of all releases together, or no cluster is founded" $most (int $values.cluster.expect)) -}}
+{{- end -}}
 {{- if le (int $values.cluster.expect) $most -}}
 {{- fail (printf "cluster.expect: with cluster.extraSeeds, set it to the number of nodes of all releases together. It must exceed this release's %d, or these could found a cluster of their own" $most) -}}
 {{- end -}}

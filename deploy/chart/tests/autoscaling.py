@@ -47,7 +47,9 @@ def wrong_limits_are_refused(helm: str) -> None:
         "cluster.shards=8,cluster.split=auto": None,
         "nodes.autoscaling.targetCpu=0m": "0m is not allowed",
         "nodes.autoscaling.shrinkAfterSeconds=59": "shrinkAfterSeconds",
-        "existingSecret=own,networkPolicy.enabled=false,cluster.expect=9,cluster.extraSeeds={us.example:7400}": "this release's 12",
+        "existingSecret=own,networkPolicy.enabled=false,cluster.expect=9,cluster.extraSeeds={us.example:7400}": "Set it below cluster.expect",
+        "cluster.expect=5": "Set cluster.expect to at most",
+        f"cluster.expect=5,{LEAST}=5": None,
     }
     expect(helm, {}, outcomes, "--set", ON)
     refused(helm, "", "1.23 or later", "--set", ON, "--kube-version", "1.22")
@@ -74,7 +76,7 @@ def all_kept_volumes_get_a_pod(helm: str) -> None:
     kept = uninstalled(installed(helm, f"{VOLUMES},nodes.replicas=7") | installed(helm, f"{VOLUMES},{ON}"))
     with cluster({**kept}) as online:
         assert Rendered(helm, "", *online, "--set", f"{VOLUMES},{ON}").one("StatefulSet", "-nodes")["spec"]["replicas"] == 7
-    expect(helm, kept, {VOLUMES: "Set nodes.replicas=7"})
+    expect(helm, kept, {VOLUMES: "Set nodes.replicas=7", f"{VOLUMES},{ON},{MOST}=3,force.maxReplicas=3": "lose their majority"})
 
 
 def alerts_and_notes_follow_the_limits(helm: str) -> None:
