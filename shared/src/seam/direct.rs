@@ -107,7 +107,12 @@ pub async fn let_others_go_first() {
 pub async fn before_long_work() {
     if queued().is_some_and(|queued| queued > 0) {
         go_to_the_back().await;
-        hand_queue_to_hosts();
+        if queued().is_some_and(|queued| queued > 0) {
+            hand_queue_to_hosts();
+            // A worker keeps the task that it woke last in a slot from which no other can take it. This one takes that slot.
+            #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+            drop(Handle::current().spawn(async {}));
+        }
     }
 }
 

@@ -103,6 +103,28 @@ fn long_work_holds_up_no_queued_task() {
 }
 
 #[test]
+fn long_work_on_a_worker_leaves_queued_tasks_to_another() {
+    finish(&runtime(2), async {
+        loop {
+            let (wake, told) = oneshot::channel();
+            let (ran, runs) = blocking::channel();
+            SPAWNER.spawn_direct(async move {
+                told.await.unwrap();
+                go_to_the_back().await;
+                go_to_the_back().await;
+                let _ = ran.send(());
+            });
+            SPAWNER.sleep(Duration::from_millis(2)).await;
+            wake.send(()).unwrap();
+            before_long_work().await;
+            if runs.try_recv().is_err() && runs.recv_timeout(Duration::from_millis(500)).is_ok() {
+                return;
+            }
+        }
+    });
+}
+
+#[test]
 fn endless_wake_ups_leave_room_for_timers() {
     finish(&runtime(1), async {
         SPAWNER.spawn_direct(async {
