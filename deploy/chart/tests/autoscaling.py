@@ -47,7 +47,7 @@ def wrong_limits_are_refused(helm: str) -> None:
         "cluster.shards=8,cluster.split=auto": None,
         "nodes.autoscaling.targetCpu=0m": "0m is not allowed",
         "nodes.autoscaling.shrinkAfterSeconds=59": "shrinkAfterSeconds",
-        "existingSecret=own,networkPolicy.enabled=false,cluster.expect=9,cluster.extraSeeds={us.example:7400}": "Set it below cluster.expect",
+        "existingSecret=own,networkPolicy.enabled=false,cluster.expect=9,cluster.extraSeeds={us.example:7400}": "below cluster.expect",
         "cluster.expect=5": "Set cluster.expect to at most",
         f"cluster.expect=5,{LEAST}=5": None,
     }
