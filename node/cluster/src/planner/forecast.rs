@@ -1,8 +1,11 @@
 //! Compares the load of the nodes, and predicts what a shift would do to it. Pure.
 //!
 //! A node's processor use is apportioned among its replicas by their work. A request counts once, and a record once for applying
-//! it and once more on the owner, which decides and replicates it. Idle work is apportioned too, so a shard seems rather too heavy
-//! than too light. That is the safe side: a target that gets more than was predicted would be hot in its turn.
+//! it and once more on the owner, which decides and replicates it. Deciding may cost far more than that, as with a script, so holding
+//! a shard is priced as on its cheapest replica, and the rest goes to the node's own shards.
+//!
+//! Idle work is apportioned too, so a shard seems rather too heavy than too light. That is the safe side: a target that gets more
+//! than was predicted would be hot in its turn.
 
 use std::collections::BTreeMap;
 
@@ -69,6 +72,14 @@ impl<'a> Forecast<'a> {
             let node = Node::new(plan, crate::regions::site(member), member.facts.weight.get().into(), meter)?;
             nodes.insert(planned.node, node);
         }
+        let mut prices: BTreeMap<ShardId, f64> = BTreeMap::new();
+        for node in nodes.values() {
+            let price = node.cores_per_count();
+            for (shard, _) in node.costs.iter().filter(|(_, counts)| counts.holding > 0.0) {
+                prices.entry(*shard).and_modify(|lowest| *lowest = lowest.min(price)).or_insert(price);
+            }
+        }
+        nodes.values_mut().for_each(|node| node.apportion(&prices));
         let mut sums: BTreeMap<Option<String>, (f64, f64, f64)> = BTreeMap::new();
         for node in nodes.values() {
             let (weight, mean, latest) = sums.entry(node.site.region.clone()).or_default();
@@ -102,9 +113,7 @@ impl<'a> Forecast<'a> {
         let before = self.replicas_of(shard);
         let cost = |node: NodeId| self.nodes[&node].costs.get(&shard).copied().unwrap_or_default();
         let owners = before.first().zip(after.first()).filter(|(from, to)| from != to);
-        // Deciding may cost far more than its count says, as with a script. The follower shows how little holding costs then.
-        let surplus = |from, to| if before.contains(&to) { cost(from).holding - cost(to).holding } else { 0.0 };
-        let owning = owners.map(|(&from, &to)| (from, to, cost(from).owning + surplus(from, to).max(0.0)));
+        let owning = owners.map(|(&from, &to)| (from, to, cost(from).owning));
         let holding = copies(&before, after).map(|(from, to)| (from, to, cost(from).holding));
         let mut changes = BTreeMap::new();
         for (from, to, cores) in holding.chain(owning) {
@@ -139,6 +148,7 @@ pub(super) fn copies(before: &[NodeId], after: &[NodeId]) -> impl Iterator<Item 
 }
 
 impl Node {
+    /// Its `costs` are counts, until [`Self::apportion`] turns them into cores.
     fn new(plan: &Plan, site: Site, weight: f64, meter: &Meter) -> Option<Self> {
         let (latest, mean) = (meter.cores().last()?, meter.cores().sum::<f64>() / meter.cores().len() as f64);
         let mut costs = BTreeMap::new();
@@ -149,10 +159,6 @@ impl Node {
                 false => Cost { owning: 0.0, holding: requests + records },
             };
             costs.insert(shard, cost);
-        }
-        let cores_per_count = mean / costs.values().map(|cost| cost.owning + cost.holding).sum::<f64>().max(1.0);
-        for cost in costs.values_mut() {
-            *cost = Cost { owning: cost.owning * cores_per_count, holding: cost.holding * cores_per_count };
         }
         Some(Self {
             site,
@@ -168,6 +174,21 @@ impl Node {
             stored_bytes: meter.newest.stored_bytes,
             room_bytes: meter.newest.room_bytes,
         })
+    }
+
+    fn cores_per_count(&self) -> f64 {
+        self.mean / self.costs.values().map(|counts| counts.owning + counts.holding).sum::<f64>().max(1.0)
+    }
+
+    /// `prices` has the cores per count of holding each shard.
+    fn apportion(&mut self, prices: &BTreeMap<ShardId, f64>) {
+        let (owned, own_price) = (self.costs.values().map(|counts| counts.owning).sum::<f64>(), self.cores_per_count());
+        for (shard, cost) in &mut self.costs {
+            // A node whose own shards are idle spends everything on holding.
+            cost.holding *= prices.get(shard).copied().filter(|_| owned > 0.0).unwrap_or(own_price);
+        }
+        let rest = self.mean - self.costs.values().map(|cost| cost.holding).sum::<f64>();
+        self.costs.values_mut().for_each(|cost| cost.owning *= rest / owned.max(1.0));
     }
 
     pub(super) fn load(&self) -> PercentOfMean {

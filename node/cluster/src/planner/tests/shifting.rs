@@ -234,8 +234,19 @@ fn a_lone_busy_shard_is_not_passed_around() {
 }
 
 #[test]
+fn two_costly_shards_are_not_passed_around_among_three_nodes() {
+    let mut model = Model { follower_cost: 0.02, ..Model::of(3, 6) };
+    let owner = |shard: u16| model.cluster.plan.owner_of(ShardId(shard)).unwrap().node;
+    let other = (1..6).find(|shard| owner(*shard) != owner(0)).unwrap();
+    model.demand.fill(0.0);
+    (model.demand[0], model.demand[usize::from(other)]) = (1.0, 1.0);
+    assert!(model.peak() > 1.4);
+    assert_eq!(model.run(120), 0, "{:?}", model.shifts);
+}
+
+#[test]
 fn a_shard_with_costly_commands_moves_once() {
-    let mut model = Model { follower_cost: 0.02, first_price: 10.0, ..Model::of(6, 24) };
+    let mut model = Model { follower_cost: 0.02, first_price: 20.0, ..Model::of(6, 24) };
     model.demand[0] = 2.5;
     model.run(300);
     assert_eq!(model.shifts.iter().filter(|(_, _, shift)| shift.shard == ShardId(0)).count(), 1, "{:?}", model.shifts);
