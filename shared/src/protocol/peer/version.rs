@@ -38,8 +38,14 @@ impl Versions {
         (self.oldest..=self.newest).contains(&version)
     }
 
-    /// Error text for a peer that speaks none of these.
+    /// Error text for a peer that has named none of these.
     pub(super) fn mismatch(self, theirs: u16) -> String {
+        if self.newest >= OLDEST_VERSION && theirs > self.newest {
+            return format!(
+                "the peer offers protocol version {theirs}, and this program speaks {self}. That is normal during an \
+                 upgrade, and the peer connects again with an older version"
+            );
+        }
         format!(
             "peer protocol versions {theirs} and {self} are incompatible, so these releases cannot run side by side. Stop \
              all pods, then start them all with the newer release, on the same data"
@@ -53,5 +59,16 @@ impl fmt::Display for Versions {
             0 => write!(f, "{}", self.newest),
             _ => write!(f, "{} to {}", self.oldest, self.newest),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_from_before_the_first_release_needs_a_full_stop() {
+        assert!(Versions::default().mismatch(OLDEST_VERSION - 1).contains("Stop all pods"));
+        assert!(Versions::default().mismatch(PROTOCOL_VERSION + 1).contains("normal during an upgrade"));
     }
 }
