@@ -229,13 +229,13 @@ function movesCard({ cluster: { members, splits }, shards }, name) {
  */
 function loadCard({ cluster: { balance } }, name) {
   const hot = balance?.nodes.filter((node) => node.hot) ?? [];
-  if (!balance || (!hot.length && !balance.shifts.length)) return null;
+  if (!balance || (!hot.length && !balance.shifts.length && !balance.paused)) return null;
   const warnings = hot.map(({ id, percentOfMean }) =>
     h(
       "li",
       { key: id },
       h("span.dot.warn"),
-      h("span", null, `${name(id)} has ${timesMean(percentOfMean)} load, and no hand-off would help.`),
+      h("span", null, `${name(id)} has ${timesMean(percentOfMean)} load, and no shard can leave it now.`),
     ),
   );
   const latest = balance.shifts.toSorted((a, b) => (b.since ?? "").localeCompare(a.since ?? "")).slice(0, LINES_MAX);

@@ -433,7 +433,7 @@ function withFailingNodes() {
     });
     await visit(["cluster"]);
     const reason = `${first.address} had 2.05 times the mean load, so ${second.address} became the owner`;
-    await sees(card(page, "Load"), `${first.address} has 1.60 times the mean load, and no hand-off would help`);
+    await sees(card(page, "Load"), `${first.address} has 1.60 times the mean load, and no shard can leave it now`);
     await sees(card(page, "Load"), reason);
     await sees(card(page, "Shards"), reason);
     await shows(page.getByText("0.70 times the mean"), ["0.70 times the mean", "0.70 times the mean"]);

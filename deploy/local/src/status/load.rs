@@ -11,7 +11,7 @@ use super::show::brief;
 /// Maximum number of shifts listed; the earlier ones are counted.
 const SHIFTS_MAX: usize = 10;
 
-/// Empty if no node is hot and no shard is shifted.
+/// Empty if no node is hot, no shard is shifted, and nothing keeps shards from shifting.
 pub(super) fn lines(seen: &Seen) -> Vec<String> {
     let Some(balance) = &seen.cluster.balance else { return Vec::new() };
     let name = |node: NodeId| {
@@ -20,7 +20,7 @@ pub(super) fn lines(seen: &Seen) -> Vec<String> {
     };
     let hot = balance.nodes.iter().filter(|node| node.hot);
     let mut lines: Vec<String> =
-        hot.map(|node| format!("{} has {}, and no hand-off would help", name(node.id), node.percent_of_mean)).collect();
+        hot.map(|node| format!("{} has {}, and no shard can leave it now", name(node.id), node.percent_of_mean)).collect();
     let mut shifts: Vec<&ShiftView> = balance.shifts.iter().collect();
     shifts.sort_by_key(|shift| Reverse(&shift.since));
     lines.extend(shifts.iter().take(SHIFTS_MAX).map(|shift| {
@@ -28,9 +28,7 @@ pub(super) fn lines(seen: &Seen) -> Vec<String> {
         format!("shard {}{}: {}", shift.shard, ago.unwrap_or_default(), shift.describe(name))
     }));
     lines.extend((shifts.len() > SHIFTS_MAX).then(|| format!("and {} more", shifts.len() - SHIFTS_MAX)));
-    if let Some(obstacle) = balance.paused.as_ref().filter(|_| !lines.is_empty()) {
-        lines.push(format!("no shard shifts while {obstacle}"));
-    }
+    lines.extend(balance.paused.iter().map(|obstacle| format!("no shard shifts while {obstacle}")));
     lines
 }
 

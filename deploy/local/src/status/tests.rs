@@ -141,12 +141,17 @@ node              address  state  zone  program            cpu  of mean   memory
 0000000000000003  n3:7400  ready  -     berth-node/0.1.0  12 %     0.50  3.0 MiB         120     1      3  [####################]
 
 Load
-  - n1:7400 has 1.60 times the mean load, and no hand-off would help
+  - n1:7400 has 1.60 times the mean load, and no shard can leave it now
   - shard 2, 5 min ago: n1:7400 had 2.05 times the mean load, so its replica moved to n2:7400
   - shard 0, 20 min ago: n1:7400 had 2.05 times the mean load, so n2:7400 became the owner
 ";
     let shown = show(&seen, PLAIN);
     assert!(shown.contains(expected) && shown.contains("The cluster waits for nothing."), "{shown}");
+
+    let paused = Some("the cluster waits to split".to_owned());
+    seen.cluster.balance = Some(BalanceView { paused, ..BalanceView::default() });
+    let shown = show(&seen, PLAIN);
+    assert!(shown.contains("Load\n  - no shard shifts while the cluster waits to split\n"), "{shown}");
 }
 
 #[test]
