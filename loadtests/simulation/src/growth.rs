@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::history::Violation;
 use crate::plan::large::Size;
-use crate::traffic::{Amount, Hosts, Tally};
+use crate::traffic::{Amount, Hosts, PINGS, Tally};
 
 pub const LINEAR: &str = "grows at most linearly";
 /// Allows for chance, and for work that is repeated at intervals which do not divide a phase.
@@ -15,8 +15,12 @@ const SLACK: f64 = 1.25;
 /// Amounts per second below which growth is chance: a request more or less in a phase.
 const MESSAGES_MIN: f64 = 2.0;
 const BYTES_MIN: f64 = 1000.0;
-/// Every node pushes the list of all nodes to every gateway. That is linear for a node, and the square for a gateway.
-const SQUARE_FOR_GATEWAYS: &str = "Members push";
+/// Where one host exchanges a list of all nodes with each of them, its bytes grow with the square. That is so for the lists that
+/// nodes push to a gateway, the founders that the seeds name to a new node, and a new plan on the first nodes that have it.
+const SQUARES: [(Who, &str); 3] =
+    [(Who::Gateway, "Members push"), (Who::BusiestNode, "Bootstrap"), (Who::BusiestNode, "Plan")];
+/// Pings and answers per second on a silent connection. Larger clusters have more silent ones, so pings are judged by this.
+const PINGS_PER_CONNECTION: f64 = 4.0;
 const TOTAL: &str = "all";
 
 /// The counts of a span in which the cluster does one thing.
@@ -70,10 +74,13 @@ impl Counts {
             };
             for who in ALL {
                 compare(who, "connections", before.connections(who), after.connections(who), 0.0);
-                for topic in after.topics() {
+                let pings_max = SLACK * PINGS_PER_CONNECTION * after.connections(who);
+                let pings = before.rate(who, PINGS).messages;
+                compare(who, "pings/s", pings, after.rate(who, PINGS).messages, pings_max);
+                for topic in after.topics().into_iter().filter(|topic| *topic != PINGS) {
                     let (from, to) = (before.rate(who, topic), after.rate(who, topic));
                     compare(who, &format!("messages/s of {topic}"), from.messages, to.messages, MESSAGES_MIN);
-                    if (who, topic) != (Who::Gateway, SQUARE_FOR_GATEWAYS) {
+                    if !SQUARES.contains(&(who, topic)) {
                         compare(who, &format!("bytes/s of {topic}"), from.bytes, to.bytes, BYTES_MIN);
                     }
                 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use berth_shared::views::report::NodeState;
+use berth_node::shard::SYSTEM_SHARD;
+use berth_shared::views::report::{NodeReport, NodeState};
 
 use super::Run;
 use crate::check::succeeded;
@@ -18,8 +19,10 @@ use crate::plan::{Action, Stop};
 const CALM: Duration = Duration::from_secs(3);
 /// Time that a new cluster gets to commit its version and open its connections, before anything is counted.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// Length of a phase that is counted. Nodes repeat their pushes and comparisons at this interval.
-const PHASE: Duration = Duration::from_secs(5);
+/// Length of a phase that is counted. Nodes repeat their pushes, comparisons and measurements within it.
+const PHASE: Duration = Duration::from_secs(10);
+/// Replicas of the system shard in the end. It begins on all founders.
+const SYSTEM_REPLICAS: usize = 3;
 /// The light load: so many clients each write once per period, which makes 100 commands a second.
 const LIGHT_LOAD: (usize, Duration) = (20, Duration::from_millis(200));
 /// The same during faults, beside the usual clients.
@@ -61,9 +64,13 @@ impl Run<'_> {
 
     fn count_traffic(&mut self) -> Result<(), Violation> {
         let nodes = self.plan.founders;
+        self.wait_until("the system shard shrinks", |run| {
+            let has_it = |report: &&NodeReport| report.replicas.iter().any(|replica| replica.shard == SYSTEM_SHARD);
+            run.reports.iter().filter(has_it).count() <= SYSTEM_REPLICAS
+        })?;
         self.pass(WARM_UP)?;
-        self.count_phase("idle", |_| Ok(()))?;
-        self.count_phase("one status", |run| {
+        self.count_phase("idle", PHASE, |_| Ok(()))?;
+        self.count_phase("one status", PHASE, |run| {
             for admin in [cluster::gateway_admin_address(0), cluster::admin_address(0)] {
                 run.start_script(Box::new(move |mut client| {
                     Box::pin(async move { client.check_status(admin, nodes).await })
@@ -72,7 +79,7 @@ impl Run<'_> {
             Ok(())
         })?;
         self.count_load()?;
-        self.count_phase("one replacement", |run| run.replace(1))?;
+        self.count_phase("one replacement", 2 * PHASE, |run| run.replace(1))?;
         self.rest("has a new node")
     }
 
@@ -80,7 +87,7 @@ impl Run<'_> {
     fn count_load(&mut self) -> Result<(), Violation> {
         self.add_roamers(LIGHT_LOAD);
         self.pass(LIGHT_LOAD.1)?;
-        self.count_phase("100 commands a second", |_| Ok(()))?;
+        self.count_phase("100 commands a second", PHASE, |_| Ok(()))?;
         self.stop_roamers()?;
         let failed = self.history.lock().operations.iter().find(|operation| !succeeded(operation)).cloned();
         match failed {
@@ -89,17 +96,19 @@ impl Run<'_> {
         }
     }
 
-    /// Counts while `work` runs, and on until a whole number of phases has passed.
+    /// Counts for the time `lasted`, in which `work` must end. Single events are only comparable between phases of equal length.
     fn count_phase(
         &mut self,
         name: &'static str,
+        lasted: Duration,
         work: impl FnOnce(&mut Self) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
         let begun = self.sim.elapsed();
         self.world.trace.meter.start();
         work(self)?;
-        let phases = 1 + self.sim.elapsed().saturating_sub(begun).as_millis() / PHASE.as_millis();
-        let lasted = PHASE * phases as u32;
+        if self.sim.elapsed() > begun + lasted {
+            return Err(Violation::new("liveness", format!("{name} takes more than {lasted:?}")));
+        }
         self.pass((begun + lasted).saturating_sub(self.sim.elapsed()))?;
         let hosts = self.world.trace.meter.stop();
         let running = self.world.hosts().iter().filter(|host| self.is_there(&host.name));
