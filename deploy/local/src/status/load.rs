@@ -19,8 +19,9 @@ pub(super) fn lines(seen: &Seen) -> Vec<String> {
         member.map_or_else(|| node.to_string(), |member| member.address.clone())
     };
     let hot = balance.nodes.iter().filter(|node| node.hot);
-    let mut lines: Vec<String> =
-        hot.map(|node| format!("{} has {}, and no shard can leave it now", name(node.id), node.percent_of_mean)).collect();
+    let mut lines: Vec<String> = hot
+        .map(|node| format!("{} has {}, and no shard can leave it now", name(node.id), node.percent_of_mean))
+        .collect();
     let mut shifts: Vec<&ShiftView> = balance.shifts.iter().collect();
     shifts.sort_by_key(|shift| Reverse(&shift.since));
     lines.extend(shifts.iter().take(SHIFTS_MAX).map(|shift| {
