@@ -89,6 +89,9 @@ def train(profdata: Path, node: Path, gateway: Path, out: Path, mix: Path = trai
         check_is_profile(out)
     if gateway.name != "berth-gateway":
         raise Error(f"{gateway} is not named berth-gateway: name the node first, and then the gateway")
+    for program in (node, gateway):
+        if not program.is_file():
+            raise Error(f"there is no program {program}")
     out.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
         output(profdata, "merge", "--output", out, *training.train(node, gateway, mix, seconds, Path(folder)))

@@ -96,6 +96,9 @@ def main() -> None:
     options = parser.parse_args()
     if min(options.rounds, options.seconds, *options.connections) < 1:
         parser.error("--rounds, --seconds and --connections must be above 0")
+    for program in (Path(build, name) for build in options.builds for name in ("berth-node", "berth-gateway")):
+        if not program.is_file():
+            parser.error(f"{program} is missing")
     if not shutil.which("wrk"):
         sys.exit("wrk is not installed: it is the Debian package wrk")
     with ExitStack() as stack:

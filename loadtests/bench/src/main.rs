@@ -82,7 +82,8 @@ struct Options {
     /// Hand-offs whose pause is measured at the end, while one more node joins and leaves. 0 skips them.
     #[arg(long, default_value_t = 10)]
     hand_offs: usize,
-    /// Port of the gateway. Its admin port and the services to compare with take the next ones; nodes start 10 above.
+    /// Port of the gateway. Its admin port and the services to compare with take the next ones; nodes start 10 above, and
+    /// their admin ports 50 above.
     #[arg(long, default_value_t = 18_480)]
     port: u16,
     /// Folder for the report, and for a new subfolder with the data, scripts and logs of each run. Its disk is the one that is measured.

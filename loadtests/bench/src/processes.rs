@@ -115,7 +115,7 @@ impl Berth {
     /// Starts the cluster, and waits until its gateway is ready.
     pub(crate) fn start(programs: &Programs, options: &Options, out: &Path) -> Result<Self> {
         let mut berth = Self::spawn(programs, options, out)?;
-        wait_until_answering(berth.gateway.as_mut().context("there is no gateway")?, options.port + 1, "/readyz")
+        wait_for_all(berth.nodes.iter_mut().chain(&mut berth.gateway).collect(), options.port + 1, "/readyz")
             .with_context(|| format!("the cluster did not start; see the logs in {}", out.display()))?;
         Ok(berth)
     }
@@ -276,10 +276,17 @@ pub(crate) fn terminate(child: &mut Process) -> Result<()> {
 }
 
 pub(crate) fn wait_until_answering(child: &mut Process, port: u16, path: &str) -> Result<()> {
+    wait_for_all(vec![child], port, path)
+}
+
+/// Fails as soon as any of the `children` ends.
+fn wait_for_all(mut children: Vec<&mut Process>, port: u16, path: &str) -> Result<()> {
     let start = crate::now();
     loop {
-        if let Some(status) = child.status() {
-            bail!("it ended with {status}: {}", child.errors());
+        for child in &mut children {
+            if let Some(status) = child.status() {
+                bail!("a program ended with {status}: {}", child.errors());
+            }
         }
         let answer = Connection::open(port).and_then(|mut connection| connection.send("GET", path, ""));
         match answer {

@@ -15,6 +15,7 @@
 #include <fcntl.h>
 #include <link.h>
 #include <poll.h>
+#include <signal.h>
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -23,6 +24,7 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -83,6 +85,8 @@ static int replace_pointer(struct dl_phdr_info *object, size_t size, void *addre
 __attribute__((constructor)) static void begin(void) {
     /* Valgrind's launcher inherits the library too. */
     if (strncmp(program_invocation_short_name, "berth-", 6)) return;
+    /* Without the benchmark the clock never moves again, so a node could not even stop. */
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
     int file = open(getenv("BENCH_PAGE"), O_RDONLY | O_CLOEXEC);
     bell = open(getenv("BENCH_BELL"), O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     page = mmap(NULL, sizeof *page, PROT_READ, MAP_SHARED, file, 0);

@@ -58,6 +58,10 @@ struct Row {
 /// Returns whether the budget is kept.
 pub(crate) fn measure(options: &Options) -> Result<bool> {
     let budget = options.budget.as_deref().map(Budget::read).transpose()?;
+    if let Some(folder) = options.write_budget.as_deref().and_then(Path::parent) {
+        let exists = folder.as_os_str().is_empty() || folder.is_dir();
+        anyhow::ensure!(exists, "--write-budget: there is no folder {}", folder.display());
+    }
     callgrind::check_installed()?;
     let out = Output::prepare(&options.out)?.work;
     let rows =

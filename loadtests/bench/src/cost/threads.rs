@@ -37,7 +37,7 @@ fn look(processes: &[u32]) -> Result<Option<u64>> {
             // A thread may end between being listed and being read.
             let Ok(status) = std::fs::read_to_string(thread?.path().join("status")) else { return Ok(None) };
             let found = status_field(&status, "State");
-            ensure!(found != Some("Z"), "a program has ended");
+            ensure!(found != Some("Z"), "a program has ended, and its log says why");
             if found != Some("S") {
                 return Ok(None);
             }
