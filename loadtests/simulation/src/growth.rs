@@ -193,4 +193,18 @@ mod tests {
         assert!(square.len() == 1 && square[0].what.contains("busiest node, bytes/s of Report"), "{square:?}");
         assert!(found(2500, 400).iter().any(|violation| violation.what.contains("connections")));
     }
+
+    #[test]
+    fn pings_may_grow_faster_than_the_nodes_up_to_a_limit_per_connection() {
+        let pinging = |nodes, connections, messages| {
+            let mut counts = counts(nodes, 0, connections);
+            let pings = Tally { sent: Amount { messages, bytes: 0 }, ..Tally::default() };
+            counts.phases[0].hosts.get_mut("node-1").unwrap().insert(PINGS.to_owned(), pings);
+            counts
+        };
+        let found = |messages| pinging(100, 200, messages).faster_than_linear(&pinging(25, 48, 10));
+        assert_eq!(found(1000), []);
+        let many = found(1001);
+        assert!(many.len() == 1 && many[0].what.contains("busiest node, pings/s"), "{many:?}");
+    }
 }

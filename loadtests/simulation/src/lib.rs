@@ -110,8 +110,8 @@ use run::Report;
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// Limit on the wall time of a run, which ends a deadlock.
 const LASTS_MAX: Duration = Duration::from_mins(20);
-/// A large cluster gets this multiple of both limits.
-const LARGE_FACTOR: u32 = 15;
+/// A large cluster gets this multiple of both limits. Replacing 100 nodes takes up to two hours of CPU time.
+const LARGE_FACTOR: u32 = 60;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Large enough for deeply nested polls of unoptimised code.
 const STACK_BYTES: usize = 32 << 20;
