@@ -1,8 +1,5 @@
-//! Records when members acknowledged that this replica leads, by our own count. The library's is too recent at times: it
-//! keeps the moments at which appends were created, and takes the answer to one for the answer to every later one that ends
-//! at the same entry, such as an empty one that has not even been sent. That is harmless while answers come quickly. But an
-//! answer in flight while this node was suspended would extend the lease by another half second, long after another replica
-//! was elected.
+//! Records when members acknowledged that this replica leads, by our own count. The library's is not enough for a lease: it
+//! knows nothing of each member's promise, and includes the probes that `voter_logs` answers without asking the member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

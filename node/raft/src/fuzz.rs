@@ -4,7 +4,7 @@ use berth_shared::protocol::peer;
 use bytes::Bytes;
 
 use super::SimulatedRuntime;
-use super::message::{Answer, Request};
+use super::message::{Answer, Request, Vote};
 use berth_node_transport::wire::NodeRequest;
 
 /// Parses a request between nodes with the group message in it, and the group message alone.
@@ -36,7 +36,7 @@ fn group(data: &[u8]) {
             }
         }
         Request::Vote(campaign) | Request::PreVote(campaign) => {
-            let _ = campaign.to_raft::<SimulatedRuntime>();
+            let _ = campaign.to_raft::<SimulatedRuntime>(Vote { committed: true, ..campaign.vote });
         }
         _ => {}
     }

@@ -27,6 +27,7 @@ use super::check::{self, Ours};
 use super::last_copy::LastCopy;
 use super::message::{Answer, Append, Appended, Request, Transferred, Vote};
 use super::staleness::StalenessBounds;
+use super::stall::Writes;
 use super::{PROMISE_MIN, RaftOf, Runtime, Types, from_raft, snapshot};
 
 /// Capacity of a group's inbox. Further messages are dropped without an answer.
@@ -61,6 +62,7 @@ pub(super) struct Inbox<R: Runtime> {
     /// True if this replica was started with data, and no leader has written to it since.
     pub(super) is_as_started: bool,
     pub(super) heard: Arc<Heard>,
+    pub(super) writes: Writes,
     pub(super) last_copy: Arc<LastCopy>,
     pub(super) snapshots: snapshot::Receiver<R>,
     pub(super) peers: Peers,
@@ -207,13 +209,14 @@ impl<R: Runtime> Inbox<R> {
         if matches!(request, Request::Append(_) | Request::Snapshot(_)) && std::mem::take(&mut self.is_as_started) {
             *self.heard.superseded_by.lock() = None;
         }
-        self.hand_over(request, from, &message, reply)
+        self.hand_over(request, ours.vote, from, &message, reply)
     }
 
-    /// Passes on a valid request.
+    /// Passes on a valid request. `vote` is this replica's.
     fn hand_over(
         &mut self,
         request: Request<'_>,
+        vote: Vote,
         from: Option<NodeId>,
         message: &Bytes,
         reply: Reply,
@@ -231,10 +234,10 @@ impl<R: Runtime> Inbox<R> {
             }
             Request::Transfer(_) if self.is_silent() => return None,
             Request::Vote(campaign) => Box::pin(async move {
-                answer(reply, &voted::<R, _>(raft.vote(campaign.to_raft::<R>()).await));
+                answer(reply, &voted::<R, _>(raft.vote(campaign.to_raft::<R>(vote)).await));
             }),
             Request::PreVote(campaign) => Box::pin(async move {
-                answer(reply, &voted::<R, _>(raft.pre_vote(campaign.to_raft::<R>()).await));
+                answer(reply, &voted::<R, _>(raft.pre_vote(campaign.to_raft::<R>(vote)).await));
             }),
             Request::Transfer(transfer) => Box::pin(async move {
                 let transferred = raft.handle_transfer_leader(transfer.to_raft::<R>()).await;
@@ -280,10 +283,21 @@ impl<R: Runtime> Inbox<R> {
         let (heard, arrived_at) = (self.heard.clone(), self.seams.clock.now());
         let (leader, term) = ((append.vote.replica, from), append.vote.term);
         let (committed, staleness) = (append.committed, append.staleness);
-        let promise = self.promise();
+        let (promise, last) = (self.promise(), request.last_log_id());
+        let has_entries = !request.entries.is_empty();
+        let is_stalled = !has_entries && self.writes.are_stalled(arrived_at);
+        let write = has_entries.then(|| {
+            self.writes.begin(arrived_at);
+            (self.writes.clone(), self.seams.clock.clone())
+        });
         let mut handing_over: Answering = Box::pin(async move {
-            let appended = match raft.append_entries(request).await {
-                Ok(response) => Answer::from_append::<R>(&response),
+            let result = raft.append_entries(request).await;
+            if let Some((writes, clock)) = write {
+                writes.end(clock.now());
+            }
+            let appended = match result {
+                Ok(Ok(_)) if is_stalled => return answer(reply, &failed("the disk of this replica has stalled")),
+                Ok(result) => Answer::from_append::<R>(&result, last),
                 Err(error) => return answer(reply, &failed(error)),
             };
             if !matches!(appended, Answer::Append(Appended::HigherVote(_))) {

@@ -27,7 +27,7 @@ pub(super) struct Leadership<R: Runtime> {
     /// This term and earlier ones are given up (rule R3).
     revoked: AtomicU64,
     pub(super) metrics: Metrics<R>,
-    /// Set when vote, role or members have changed.
+    /// Set when vote or role have changed.
     has_news: AtomicBool,
     acknowledged: Arc<Acknowledged>,
     clock: Arc<dyn Clock>,
@@ -61,7 +61,7 @@ impl<R: Runtime> Leadership<R> {
         *self.leading.borrow()
     }
 
-    /// True if vote, role or members have changed since the last call.
+    /// True if vote or role have changed since the last call.
     pub(super) fn take_news(&self) -> bool {
         self.has_news.swap(false, Ordering::AcqRel)
     }
@@ -78,14 +78,16 @@ impl<R: Runtime> Leadership<R> {
         if self.term() != Some(term) {
             return false;
         }
-        if self.sole_voter.load(Ordering::Acquire) {
-            return true;
-        }
         let (counted, granted_until) = {
             let metrics = self.metrics.borrow_watched();
             let leads = metrics.state.is_leader() && metrics.current_term == term;
             let counted = metrics.last_quorum_acked.filter(|_| leads).map(openraft::metrics::SerdeInstant::into_inner);
             let configurations = metrics.membership_config.membership().get_joint_config();
+            // The log may be several changes ahead of what is applied.
+            let is_alone = || configurations.iter().all(|voters| voters.iter().eq([&self.replica.0]));
+            if self.sole_voter.load(Ordering::Acquire) && is_alone() {
+                return true;
+            }
             (counted, self.acknowledged.lease_end(term, self.replica, configurations))
         };
         let (library_now, now) = (<R::Instant as openraft::Instant>::now(), self.clock.now());
@@ -152,21 +154,26 @@ impl<R: Runtime> Leadership<R> {
         stopping: Arc<AtomicBool>,
         seams: &Seams,
     ) {
-        let mut metrics = raft.server_metrics();
+        let (mut metrics, mut votes) = (raft.server_metrics(), raft.watch_vote_progress());
         let spawner = seams.spawner;
         spawner.spawn(async move {
             loop {
-                let leading = {
+                let (leading, followed) = {
                     let metrics = metrics.borrow_watched();
                     let ours = metrics.vote.is_committed() && metrics.vote.leader_id().voted_for == self.replica.0;
                     let term = metrics.vote.leader_id().term;
-                    (metrics.state.is_leader() && ours && *blank.borrow_and_update() == term).then_some(term)
+                    let leads = metrics.state.is_leader() && ours && *blank.borrow_and_update() == term;
+                    (leads.then_some(term), metrics.last_leader_contact.map(|_| metrics.vote))
                 };
+                // A follower's report changes with every append, so it waits for its vote to change. A new vote is published
+                // just before the report that has it.
+                let follows = followed.is_some() && followed == votes.get();
                 self.say(leading);
                 self.has_news.store(true, Ordering::Release);
                 let alive = tokio::select! {
                     biased;
-                    changed = metrics.changed() => changed.is_ok(),
+                    changed = metrics.changed(), if !follows => changed.is_ok(),
+                    changed = votes.changed(), if follows => changed.is_ok(),
                     changed = blank.changed() => changed.is_ok(),
                 };
                 if !alive {

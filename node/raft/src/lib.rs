@@ -36,6 +36,7 @@ mod restart_test;
 mod runtime;
 mod snapshot;
 mod staleness;
+mod stall;
 #[cfg(test)]
 mod suite_test;
 mod transfer;
@@ -93,7 +94,9 @@ impl<R: Runtime> RaftTypeConfig for Types<R> {
     /// At most one leader per term (rule W5), so that a term names its leader.
     type LeaderId = LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, Member>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Payload = EntryPayload<Proposal, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = R;
     type Responder<T>

@@ -3,20 +3,24 @@
 use std::fmt::Debug;
 use std::io;
 use std::marker::PhantomData;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 
+use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 
 use berth_node_storage::journal::{Entry, Journal, Payload, Vote};
-use berth_shared::ids::{LogIndex, ReplicaId, ShardId};
+use berth_shared::ids::{LogId, LogIndex, ReplicaId, ShardId};
+use berth_shared::planted::{self, Bug};
 
-use super::{Proposal, Runtime, Types, decode_membership, encode_membership, from_raft, to_raft};
+use super::{Membership, Proposal, Runtime, Types, decode_membership, encode_membership, from_raft, to_raft};
 
 /// Bytes of entries read at once for replication. They form one append, which must fit into one frame between nodes, and
 /// should not delay others on the same connection. A larger entry goes alone.
 const READ_BYTES_MAX: u64 = 256 << 10;
+/// Largest batch that is kept in memory until it is applied. The library reads up to 2,048 entries ahead, whatever their size.
+const READ_AHEAD_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug)]
 pub(super) struct ShardLog<R> {
@@ -31,6 +35,14 @@ impl<R: Runtime> ShardLog<R> {
     pub(super) fn new(shard: ShardId, journal: Journal) -> Self {
         Self { shard, journal, runtime: PhantomData }
     }
+
+    /// Reads the payload of an entry that `entries_stream` has returned as blank.
+    pub(super) async fn payload_of(&self, id: LogId) -> io::Result<EntryPayload<Proposal, Membership>> {
+        match self.journal.entries(self.shard, id.index..id.index + 1).await?.pop() {
+            Some(entry) if entry.log_id == id => Ok(to_raft_entry::<R>(entry)?.payload),
+            _ => Err(io::Error::other(format!("the journal lacks the committed entry {id:?} of shard {}", self.shard))),
+        }
+    }
 }
 
 impl<R: Runtime> RaftLogReader<Types<R>> for ShardLog<R> {
@@ -38,18 +50,30 @@ impl<R: Runtime> RaftLogReader<Types<R>> for ShardLog<R> {
         &mut self,
         range: B,
     ) -> io::Result<Vec<RaftEntry<R>>> {
-        let start: LogIndex = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(before) => before + 1,
-            Bound::Unbounded => 0,
-        };
-        let end: LogIndex = match range.end_bound() {
-            Bound::Included(last) => last + 1,
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => LogIndex::MAX,
-        };
-        let entries = self.journal.entries(self.shard, start..end).await?;
+        let entries = self.journal.entries(self.shard, indexes(&range)).await?;
         entries.into_iter().map(to_raft_entry::<R>).collect()
+    }
+
+    /// Reads entries for applying. Batches above [`READ_AHEAD_BYTES_MAX`] are returned as blank entries, so that a replica that
+    /// catches up takes bounded memory. The machine reads each blank entry again, with [`Self::payload_of`].
+    async fn entries_stream<B: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: B,
+    ) -> impl Stream<Item = io::Result<RaftEntry<R>>> + OptionalSend {
+        let (mut left, mut read) = (indexes(&range), Vec::new());
+        while !left.is_empty() {
+            match self.journal.entries_within(self.shard, left.clone(), READ_BYTES_MAX).await {
+                Ok(entries) => {
+                    left.start = entries.last().map_or(left.end, |last| last.log_id.index + 1);
+                    read.extend(entries.into_iter().map(without_large_batch).map(to_raft_entry::<R>));
+                }
+                Err(error) => {
+                    read.push(Err(error));
+                    break;
+                }
+            }
+        }
+        stream::iter(read)
     }
 
     /// Reads at most [`READ_BYTES_MAX`], so that catching up from far behind takes bounded memory. Returns nothing if the
@@ -64,7 +88,8 @@ impl<R: Runtime> RaftLogReader<Types<R>> for ShardLog<R> {
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types<R>>>> {
         Ok(self.journal.vote(self.shard).map(|vote| {
-            if vote.committed {
+            // The library keeps the lease of a committed vote after a start, which would hide the planted bug.
+            if vote.committed && !planted::is(Bug::VoteAfterRestart) {
                 VoteOf::<Types<R>>::new_committed(vote.term, vote.replica.0)
             } else {
                 VoteOf::<Types<R>>::new(vote.term, vote.replica.0)
@@ -124,6 +149,29 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for ShardLog<R> {
     }
 }
 
+fn indexes(range: &impl RangeBounds<LogIndex>) -> Range<LogIndex> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last + 1,
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => LogIndex::MAX,
+    };
+    start..end
+}
+
+fn without_large_batch(entry: Entry) -> Entry {
+    match &entry.payload {
+        Payload::Batch(batch) if batch.bytes().len() > READ_AHEAD_BYTES_MAX => {
+            Entry { payload: Payload::Blank, ..entry }
+        }
+        _ => entry,
+    }
+}
+
 fn to_raft_entry<R: Runtime>(entry: Entry) -> io::Result<RaftEntry<R>> {
     let payload = match entry.payload {
         Payload::Blank => EntryPayload::Blank,
@@ -142,4 +190,36 @@ fn from_raft_entry<R: Runtime>(entry: RaftEntry<R>) -> io::Result<Entry> {
         }
     };
     Ok(Entry { log_id: from_raft(&entry.log_id), payload })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::TryStreamExt;
+
+    use berth_node_storage::disk::SimulatedDisk;
+    use berth_node_storage::journal::Config;
+    use berth_shared::seam::Seams;
+
+    use super::*;
+    use crate::SimulatedRuntime;
+    use crate::message::tests::batch_of;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_batches_stay_in_the_journal_until_they_are_applied() {
+        let (shard, id) = (ShardId(3), |index| LogId { term: 5, index });
+        let journal = Journal::open_alone(&SimulatedDisk::new(), Config::default(), Seams::simulated(1)).await.unwrap();
+        // Together they take several reads.
+        let batches = [1, 3000, 3000, 1, 3000].map(|records| Arc::new(batch_of(records)));
+        let entry = |(batch, index)| Entry { log_id: id(index), payload: Payload::Batch(Arc::clone(batch)) };
+        journal.append(shard, batches.iter().zip(0..).map(entry).collect(), Box::new(|_| {})).await.unwrap();
+        let mut log = ShardLog::<SimulatedRuntime>::new(shard, journal);
+        let read: Vec<_> = log.entries_stream(0..5).await.try_collect().await.unwrap();
+        let seen: Vec<_> =
+            read.iter().map(|entry| (entry.log_id.index(), entry.payload == EntryPayload::Blank)).collect();
+        assert_eq!(seen, [(0, false), (1, true), (2, true), (3, false), (4, true)]);
+        assert_eq!(log.payload_of(id(4)).await.unwrap(), EntryPayload::Normal(Proposal(batches[4].clone())));
+        assert!(log.payload_of(id(5)).await.is_err() && log.payload_of(LogId { term: 4, index: 4 }).await.is_err());
+    }
 }

@@ -18,6 +18,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::seam::direct;
 use berth_shared::seam::simulation::{self, SplitStep};
 
+use super::log::ShardLog;
 use super::snapshot::{self, SnapshotHandle};
 use super::{Founder, Proposal, Runtime, Types, encode_membership, from_raft};
 
@@ -27,6 +28,7 @@ const APPLIED_AT_ONCE: usize = 64;
 pub(super) struct ShardMachine<R> {
     shard: Arc<Shard>,
     founder: Founder,
+    log: ShardLog<R>,
     /// True for an upper half until it applies its first entry, which ends the hold of its parent (rule S6).
     is_as_created: bool,
     /// Term of the newest applied blank entry.
@@ -37,7 +39,6 @@ pub(super) struct ShardMachine<R> {
     voter: Arc<AtomicBool>,
     /// Signals, when dropped, that nothing is applied any more.
     _ended: DropGuard,
-    runtime: PhantomData<R>,
 }
 
 pub(super) struct Checkpointer<R> {
@@ -56,17 +57,8 @@ impl<R: Runtime> ShardMachine<R> {
         ended: DropGuard,
     ) -> io::Result<Self> {
         let is_as_created = shard.is_as_created();
-        let machine = Self {
-            shard,
-            founder,
-            is_as_created,
-            blank,
-            replica,
-            sole_voter,
-            voter,
-            _ended: ended,
-            runtime: PhantomData,
-        };
+        let log = ShardLog::new(shard.id(), founder.journal.clone());
+        let machine = Self { shard, founder, log, is_as_created, blank, replica, sole_voter, voter, _ended: ended };
         let (_, membership) = applied_state::<R>(&machine.shard)?;
         machine.note_members(membership.membership());
         Ok(machine)
@@ -109,7 +101,12 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for ShardMachine<R> {
             direct::before_long_work().await;
             let (entry, responder) = item?;
             let log_id = from_raft(&entry.log_id);
-            let applied = match entry.payload {
+            let payload = match entry.payload {
+                // It may stand for a large batch.
+                EntryPayload::Blank => self.log.payload_of(log_id).await?,
+                other => other,
+            };
+            let applied = match payload {
                 EntryPayload::Normal(Proposal(batch)) => Some(self.founder.apply(&self.shard, log_id, &batch).await?),
                 EntryPayload::Blank => {
                     self.shard.apply_blank(log_id).await?;

@@ -1,5 +1,5 @@
-//! Changes of a group's members, and the leader's view of them. Voters change by joint consensus, whose two steps the library
-//! performs; this module decides which changes are safe to start.
+//! Changes of a group's members, and the leader's view of them. Voters change by joint consensus, in two steps. This module
+//! decides which changes are safe to start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::RaftLeaderId;
-use openraft::{ChangeMembers, Precondition, ReadPolicy};
+use openraft::{ChangeMembers, EntryPayload, Precondition, ReadPolicy};
 
 use berth_node_shard::group::{Change, ChangeError, ConfirmedMembership, Follower, Group, Observed};
 use berth_node_transport::peers::Peers;
@@ -19,7 +19,7 @@ use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::BootInstant;
 
 use super::group::RaftGroup;
-use super::{Member, Membership, Runtime, Types, member_on, nodes_of};
+use super::{Member, Membership, RaftLogId, Runtime, Types, member_on, nodes_of};
 
 /// Silence after which a member counts as unresponsive. Heartbeats are five times as frequent.
 const ANSWERED_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(3);
@@ -70,7 +70,7 @@ impl<R: Runtime> RaftGroup<R> {
             }
         };
         let others = membership.nodes().filter(|(replica, _)| **replica != self.replica.0);
-        let learners: Vec<u64> = membership.learner_ids().collect();
+        let learners: Vec<u64> = membership.non_write_voter_ids().collect();
         let observed = Observed {
             term,
             configurations: membership.get_joint_config().iter().map(|voters| nodes_of(membership, voters)).collect(),
@@ -119,15 +119,22 @@ impl<R: Runtime> RaftGroup<R> {
         self.check_hold()?;
         let members = to_raft(metrics.membership_config.membership(), &change);
         tracing::info!(shard = %self.shard, term, ?change, "changing group members");
-        // The decision holds only for this membership, in this term.
-        let preconditions = [
-            Precondition::CommittedLeaderId {
-                committed_leader_id: LeaderId { term, voted_for: self.replica.0 }.to_committed(),
-            },
-            Precondition::LastMembershipLogId { last_membership_log_id: *metrics.membership_config.log_id() },
-        ];
-        let changed = self.raft.change_membership_if(members, false, preconditions).await;
+        let mut before = *metrics.membership_config.log_id();
+        if let Some(joint) = joint(metrics.membership_config.membership(), &members) {
+            let appended = self.raft.append_membership(joint, EntryPayload::Blank, self.unchanged(term, before)).await;
+            before = Some(appended.map_err(refusal)?.log_id);
+        }
+        let changed = self.raft.change_membership_if(members, false, self.unchanged(term, before)).await;
         changed.map(drop).map_err(refusal)
+    }
+
+    /// A decision holds only in its term, and for the membership of this entry.
+    fn unchanged(&self, term: Term, membership: Option<RaftLogId>) -> [Precondition<Types<R>>; 2] {
+        let committed_leader_id = LeaderId { term, voted_for: self.replica.0 }.to_committed();
+        [
+            Precondition::CommittedLeaderId { committed_leader_id },
+            Precondition::LastMembershipLogId { last_membership_log_id: membership },
+        ]
     }
 
     /// Rule S6. A split that is no longer counted as proposed has been applied, so the order of the two checks leaves no gap.
@@ -258,13 +265,20 @@ fn to_raft(members: &Membership, change: &Change) -> ChangeMembers<u64, Member> 
     }
 }
 
+/// The first step of a change of voters, unless one is under way. The library would skip it where all old and new majorities
+/// overlap, but a report shows that voters are changing only by their two sets.
+fn joint(members: &Membership, change: &ChangeMembers<u64, Member>) -> Option<Membership> {
+    let ([old], ChangeMembers::ReplaceAllVoters(new)) = (&members.get_joint_config()[..], change) else { return None };
+    let nodes: BTreeMap<u64, Member> = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+    Membership::new(vec![old.clone(), new.clone()], nodes).ok()
+}
+
 /// Decides on `change`. Refuses what would stop the group, or leave it without its leader.
 fn step(ours: NodeId, observed: &Observed, change: &Change, limits: Limits) -> Result<Step, ChangeError> {
     if !observed.is_committed {
         return Err(ChangeError::InProgress);
     }
     let (is_joint, is_member) = (observed.configurations.len() > 1, |node| is_member(ours, observed, node));
-    // The library would end a pending change of voters on the way.
     let refuse_while_joint = || match is_joint {
         true => Err(ChangeError::Refused("the voters of the group are being changed".to_owned())),
         false => Ok(()),
@@ -330,7 +344,9 @@ fn refusal<R: Runtime>(error: RaftError<Types<R>, ClientWriteError<Types<R>>>) -
         | ClientWriteError::PreconditionFailed(PreconditionFailed::CommittedLeaderIdMismatch { .. }) => {
             ChangeError::NotLeader
         }
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+        ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+        )
         | ClientWriteError::PreconditionFailed(_) => ChangeError::InProgress,
         ClientWriteError::ChangeMembershipError(error) => ChangeError::Refused(error.to_string()),
     }
@@ -391,6 +407,20 @@ mod tests {
         assert!(is_taken(&voters(&observed, &[1, 4, 5])));
         observed.followers.insert(NodeId(5), Follower::default());
         assert!(is_refused(&voters(&observed, &[1, 4, 5])), "nothing is known of either");
+    }
+
+    #[test]
+    fn even_one_more_voter_takes_two_steps() {
+        let nodes: BTreeMap<u64, Member> = (1..=5).map(|id| (id, Member::default())).collect();
+        let members = |voters: &[&[u64]]| {
+            Membership::new(voters.iter().map(|voters| voters.iter().copied().collect()).collect(), nodes.clone())
+                .unwrap()
+        };
+        let (three, both) = (members(&[&[1, 2, 3]]), members(&[&[1, 2, 3], &[1, 2, 3, 4]]));
+        let four = ChangeMembers::ReplaceAllVoters([1, 2, 3, 4].into());
+        assert_eq!(joint(&both, &four), None);
+        assert_eq!(joint(&three, &four), Some(both));
+        assert_eq!(joint(&three, &ChangeMembers::RemoveNodes([5].into())), None);
     }
 
     #[test]

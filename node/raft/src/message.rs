@@ -15,8 +15,8 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest,
 };
 use serde::{Deserialize, Serialize};
 
@@ -140,7 +140,7 @@ pub(super) struct Campaign {
     pub(super) vote: Vote,
     /// The last entry of the candidate's log.
     pub(super) last: Option<LogId>,
-    /// The leader itself has asked for this, so its lease is no reason to refuse.
+    /// The leader of the previous term has asked for this, so its lease is no reason to refuse.
     pub(super) leadership_transfer: bool,
 }
 
@@ -188,13 +188,16 @@ impl Campaign {
         Self {
             vote: Vote::from_raft::<R>(&request.vote),
             last: request.last_log_id.as_ref().map(from_raft),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
-    pub(super) fn to_raft<R: Runtime>(self) -> VoteRequest<Types<R>> {
+    /// `ours` is the receiver's vote. The library wants to know which leader has asked for a transfer. A term has only one, so
+    /// it is the receiver's leader if that leads the previous term. The lease of any other leader holds.
+    pub(super) fn to_raft<R: Runtime>(self, ours: Vote) -> VoteRequest<Types<R>> {
         let mut request = VoteRequest::new(self.vote.to_raft::<R>(), self.last.map(to_raft));
-        request.leadership_transfer = self.leadership_transfer;
+        let is_asked = self.leadership_transfer && ours.committed && self.vote.term.checked_sub(1) == Some(ours.term);
+        request.leadership_transfer_from = is_asked.then(|| ours.to_raft::<R>());
         request
     }
 }
@@ -265,17 +268,17 @@ impl Answer {
         }
     }
 
-    /// Partial success, which the library currently never returns, is a failure: a sender takes success for all entries of its
-    /// request.
-    pub(super) fn from_append<R: Runtime>(response: &AppendEntriesResponse<Types<R>>) -> Self {
-        Self::Append(match response {
-            AppendEntriesResponse::Success => Appended::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => {
+    /// The answer to an append that ends at `last`. Partial success, which the library currently never returns, is a failure: a
+    /// sender takes success for all entries of its request.
+    pub(super) fn from_append<R: Runtime>(result: &AppendResult<Types<R>>, last: Option<RaftLogId>) -> Self {
+        Self::Append(match result {
+            Ok(upto) if *upto == last => Appended::Success,
+            Ok(upto) => {
                 let upto = upto.as_ref().map(from_raft);
                 return Self::Failed(format!("entries were taken up to {upto:?} only"));
             }
-            AppendEntriesResponse::Conflict => Appended::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote(Vote::from_raft::<R>(vote)),
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(Vote::from_raft::<R>(vote)),
         })
     }
 }
@@ -348,7 +351,7 @@ impl<'a> Append<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use berth_shared::ids::NodeId;
     use berth_shared::key::EntityKey;
     use berth_shared::protocol::peer;
@@ -362,6 +365,10 @@ mod tests {
     type Tested = SimulatedRuntime;
 
     fn batch() -> Batch {
+        batch_of(1)
+    }
+
+    pub(crate) fn batch_of(records: usize) -> Batch {
         let record = Record {
             key: EntityKey::new("counter", "a").unwrap(),
             request: RequestKey { scope: Scope([1; 16]), fingerprint: Fingerprint([2; 16]), origin: KeyOrigin::Client },
@@ -375,7 +382,7 @@ mod tests {
                 data: Bytes::from_static(br#"{"by":1}"#),
             }],
         };
-        Batch::new(5, vec![record])
+        Batch::new(5, vec![record; records])
     }
 
     fn request() -> AppendEntriesRequest<Types<Tested>> {
@@ -443,7 +450,8 @@ mod tests {
         let vote = Vote { term: 3, replica: ReplicaId(7), committed: false };
         let last = Some(LogId { term: 2, index: 11 });
         let campaign = Campaign { vote, last, leadership_transfer: true };
-        assert_eq!(Campaign::from_raft::<Tested>(&campaign.to_raft::<Tested>()), campaign);
+        let leader = Vote { term: 2, replica: ReplicaId(9), committed: true };
+        assert_eq!(Campaign::from_raft::<Tested>(&campaign.to_raft::<Tested>(leader)), campaign);
         let transfer = Transfer { from: vote, to: ReplicaId(8), last };
         assert_eq!(Transfer::from_raft::<Tested>(&transfer.to_raft::<Tested>()), transfer);
         for transferred in [
@@ -453,6 +461,19 @@ mod tests {
         ] {
             assert_eq!(Transferred::from_raft::<Tested>(&transferred.to_raft::<Tested>()), transferred);
         }
+    }
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_asked_for_it() {
+        let asked_by = |leadership_transfer, term, committed| {
+            let vote = Vote { term: 3, replica: ReplicaId(7), committed: false };
+            let ours = Vote { term, replica: ReplicaId(9), committed };
+            let request = Campaign { vote, last: None, leadership_transfer }.to_raft::<Tested>(ours);
+            request.leadership_transfer_from.map(|from| Vote::from_raft::<Tested>(&from))
+        };
+        assert_eq!(asked_by(true, 2, true), Some(Vote { term: 2, replica: ReplicaId(9), committed: true }));
+        assert_eq!([asked_by(true, 1, true), asked_by(true, 3, true), asked_by(true, 2, false)], [None; 3]);
+        assert_eq!(asked_by(false, 2, true), None);
     }
 
     #[test]
@@ -469,12 +490,12 @@ mod tests {
 
     #[test]
     fn an_append_that_was_taken_in_part_is_no_success() {
-        let last = to_raft(LogId { term: 2, index: 11 });
-        for part in [None, Some(last)] {
-            let answer = Answer::from_append::<Tested>(&AppendEntriesResponse::PartialSuccess(part));
+        let [before, last] = [10, 11].map(|index| Some(to_raft(LogId { term: 2, index })));
+        for part in [None, before] {
+            let answer = Answer::from_append::<Tested>(&Ok(part), last);
             assert!(matches!(answer, Answer::Failed(_)), "{answer:?}");
         }
-        let answer = Answer::from_append::<Tested>(&AppendEntriesResponse::Success);
+        let answer = Answer::from_append::<Tested>(&Ok(last), last);
         assert_eq!(answer, Answer::Append(Appended::Success));
     }
 

@@ -11,13 +11,14 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 use berth_node_transport::peers::Peers;
 use berth_node_transport::wire;
@@ -66,6 +67,8 @@ pub(super) struct Network<R: Runtime> {
     pub(super) voter_logs: Arc<VoterLogs>,
     pub(super) needed: Needed,
     pub(super) bound_source: BoundSource<R>,
+    /// Cancelled once the group has stopped.
+    pub(super) ended: CancellationToken,
     pub(super) runtime: PhantomData<R>,
 }
 
@@ -117,12 +120,9 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Link<R> {
         &mut self,
         request: AppendEntriesRequest<Types<R>>,
         _option: RPCOption,
-    ) -> Result<R, AppendEntriesResponse<Types<R>>> {
-        match self.route.begin_append(request, self.class).await.finish().await? {
-            Ok(_) => Ok(AppendEntriesResponse::Success),
-            Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
-            Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
-        }
+    ) -> Result<R, AppendResult<Types<R>>> {
+        let time = self.route.network.seams.time(APPEND_MAX);
+        self.route.begin_append(request, self.class).await.finish(time).await
     }
 
     /// Pipelines up to [`PIPELINE_MAX`] appends, and yields the answers in the order of the requests. Ends with the first
@@ -130,23 +130,30 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Link<R> {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, Result<R, BoxStream<'s, Result<R, StreamAppendResult<Types<R>>>>>>
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<R, BoxStream<'s, Result<R, AppendResult<Types<R>>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             let (route, class) = (&self.route, self.class);
+            if route.network.ended.is_cancelled() {
+                return Err(unreachable("the group has stopped").into());
+            }
+            // The library lets its last appends run on. They would wait for their connections, and arrive long after the stop.
+            let ended = route.network.ended.cancelled();
             if class == Class::Control {
-                // A heartbeat is the only request of its stream.
+                // A heartbeat is the only request of its stream. The library sends no other until it has ended.
                 let sent = input.then(move |request| route.begin_append(request, class));
-                return Ok(Box::pin(sent.then(Sending::finish)) as BoxStream<'s, _>);
+                let answers = sent.then(move |sending| sending.finish(option.hard_ttl()));
+                return Ok(Box::pin(answers.take_until(ended)) as BoxStream<'s, _>);
             }
             // Requests wait for connection and room in order, and each is queued on the connection in its turn, so they
-            // arrive in order. A failure is an item too: the library pauses before it makes a request, and would never do so
-            // if none was polled.
+            // arrive in order. A failure is an item too.
+            let time = route.network.seams.time(APPEND_MAX);
             let requests = Coalesced::<_, R>::new(input, route.network.seams.clone());
-            let sent = requests.then(move |request| route.begin_append(request, class)).map(Sending::finish);
+            let sent = requests.then(move |request| route.begin_append(request, class));
+            let sent = sent.map(move |sending| sending.finish(time));
             let is_distant = route.network.seams.round_trip.get().is_long();
             let answers = sent.buffered(if is_distant { DISTANT_PIPELINE_MAX } else { PIPELINE_MAX }).scan(
                 false,
@@ -156,7 +163,7 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Link<R> {
                     std::future::ready(this_one)
                 },
             );
-            Ok(Box::pin(answers) as BoxStream<'s, _>)
+            Ok(Box::pin(answers.take_until(ended)) as BoxStream<'s, _>)
         })
     }
 
@@ -226,13 +233,13 @@ struct Sending<R: Runtime> {
 }
 
 impl<R: Runtime> Sending<R> {
-    /// A result that is known without an answer acknowledges nothing.
-    async fn finish(self) -> Result<R, StreamAppendResult<Types<R>>> {
+    /// Waits for the answer for `time`. A result that is known without an answer acknowledges nothing.
+    async fn finish(self, time: Duration) -> Result<R, AppendResult<Types<R>>> {
         if self.is_known {
             return Ok(Ok(self.last));
         }
         let seams = &self.route.network.seams;
-        let answer = self.route.call(self.class, self.payload.clone()?, seams.time(APPEND_MAX)).await?;
+        let answer = self.route.call(self.class, self.payload.clone()?, time).await?;
         let (answer, promise) = answer.take_promise();
         self.note_losses(&answer);
         // A member whose log conflicts follows this leader too.
@@ -244,9 +251,9 @@ impl<R: Runtime> Sending<R> {
         }
         match answer {
             Answer::Append(Appended::Success) => Ok(Ok(self.last)),
-            Answer::Append(Appended::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.to_raft::<R>()))),
+            Answer::Append(Appended::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.to_raft::<R>()))),
             Answer::Append(Appended::Conflict) => match self.previous {
-                Some(previous) => Ok(Err(StreamAppendError::Conflict(previous))),
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
                 None => Err(network_error("nothing comes before the first entry, so nothing can differ").into()),
             },
             other => Err(unexpected(&other)),

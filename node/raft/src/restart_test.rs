@@ -107,7 +107,11 @@ impl Replica {
 
     /// The replica's answer, if it gives one.
     pub(super) async fn ask(&self, request: &Request<'_>) -> Option<Answer> {
-        let deadline = self.seams.clock.now() + Duration::from_millis(400);
+        self.ask_within(request, Duration::from_millis(400)).await
+    }
+
+    pub(super) async fn ask_within(&self, request: &Request<'_>, time: Duration) -> Option<Answer> {
+        let deadline = self.seams.clock.now() + time;
         match self.client.call(encode_raft(self.group.status().replica, SHARD, request).unwrap(), deadline).await {
             Ok(answer) => Some(peer::decode(&answer).unwrap()),
             Err(CallError::Abandoned) => None,

@@ -158,6 +158,14 @@ impl<S: Source> openraft::Instant for Instant<S> {
     fn now() -> Self {
         Self(S::now(), std::marker::PhantomData)
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        Some(Self(BootInstant(self.0.0.checked_add(duration.as_nanos().try_into().ok()?)?), self.1))
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        Some(Self(BootInstant(self.0.0.checked_sub(duration.as_nanos().try_into().ok()?)?), self.1))
+    }
 }
 
 impl<S> Add<Duration> for Instant<S> {
@@ -254,6 +262,7 @@ mod tests {
         Suite::test_watch_changed_marks_as_seen().await;
         Suite::test_watch_borrow_and_update_marks_seen().await;
         Suite::test_watch_changed_returns_immediately_when_unseen().await;
+        Suite::test_watch_changed_reports_final_value_before_close().await;
         Suite::test_watch_multiple_borrow_then_changed().await;
         Suite::test_watch_wait_loop_pattern().await;
         Suite::test_watch_multiple_receivers().await;

@@ -76,7 +76,8 @@ impl<R: Runtime> RaftGroup<R> {
         if self.vote().term == term {
             let last_log_id = self.raft.data_metrics().borrow_watched().last_log;
             let mut request = VoteRequest::new(theirs.to_raft::<R>(), last_log_id);
-            request.leadership_transfer = true;
+            let ours = Vote { term, replica: self.replica, committed: true };
+            request.leadership_transfer_from = Some(ours.to_raft::<R>());
             if let Err(error) = self.raft.vote(request).await {
                 tracing::warn!(shard = %self.shard, %error, "group stopped");
                 return;

@@ -1,6 +1,6 @@
-//! The last log id of each voter that elected this replica. A new leader finds the last common entry with each member by
-//! binary search, which takes a dozen round trips for a long log, and until then nobody owns the shard. But a vote tells what
-//! the voter's log ends with, and if the leader has that entry too, both logs are identical up to it (log matching, Ongaro
+//! The last log id of each voter that elected this replica. A new leader finds the last common entry with a member that is
+//! behind by binary search, which takes a dozen round trips for a long log, and until then nobody owns the shard. But a vote tells
+//! what the voter's log ends with, and if the leader has that entry too, both logs are identical up to it (log matching, Ongaro
 //! 2014, §3.5). So the leader can answer these probes itself.
 //!
 //! That stays true for the term: once a member has granted its vote in it, nobody but the leader of that term, or of a later

@@ -26,13 +26,15 @@ use crate::leadership::Leadership;
 use crate::needed::Needed;
 use crate::network::Network;
 use crate::staleness::BoundSource;
+use crate::stall::Writes;
 use crate::voter_logs::VoterLogs;
 use crate::{Error, HEARTBEAT, RaftOf, Runtime, VOTE_TIMEOUT, log, machine, snapshot};
 
 /// A heartbeat to a member is skipped if an append was sent to it this recently and has been acknowledged.
 const HEARTBEAT_SPARED: Duration = Duration::from_millis(50);
-/// A leader that has lost its quorum pauses its heartbeats for this many election time-outs, and then tries again for as long.
-/// Otherwise members that hear it, but that it does not hear, could not elect another leader.
+/// A leader that has lost its quorum sends nothing for this many election time-outs, and then tries again for as long.
+/// Otherwise members that hear it, but that it does not hear, could not elect another leader. The pause also ends its
+/// snapshot streams, which begin again afterwards.
 const QUORUM_LOSS_PROBE: u64 = 2;
 /// Entries per append. Their bytes are bounded by what the log reads at once.
 const APPEND_ENTRIES_MAX: u64 = 512;
@@ -80,6 +82,7 @@ impl<R: Runtime> RaftGroup<R> {
             is_blank,
             is_as_started: !is_blank,
             heard: heard.clone(),
+            writes: Writes::default(),
             last_copy: last_copy.clone(),
             snapshots,
             peers: peers.clone(),
@@ -161,6 +164,7 @@ impl<R: Runtime> Library<R> {
             voter_logs: Arc::new(VoterLogs::new(id, journal.clone())),
             bound_source: bound_source.clone(),
             needed: needed.clone(),
+            ended: ended.clone(),
             runtime: PhantomData,
         };
         let config = Arc::new(config(id, seams.round_trip.get()).validate().map_err(|error| error.to_string())?);

@@ -175,7 +175,7 @@ fn killed_at_any_moment(place: usize) -> Vec<Left> {
         let runtime = runtime.enable_all().start_paused(true).event_interval(1).build().unwrap();
         runtime.block_on(killed_at(moment, place))
     };
-    let left: Vec<Left> = (0..140).step_by(6).map(killed_at).collect();
+    let left: Vec<Left> = (0..256).step_by(8).map(killed_at).collect();
     let pause_max = left.iter().map(|left| left.pause).max().unwrap();
     println!("node {place} killed: {left:?}");
     assert!(pause_max < Duration::from_millis(1500), "{pause_max:?}");
