@@ -23,12 +23,25 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     if quiet.clone().count() == 0 {
         violations.push(Violation::new(PROMISE, "nobody asked for anything once everything was mended"));
     }
-    let failed = quiet.filter(|operation| !succeeded(operation));
+    let failed = quiet.filter(|operation| !succeeded(operation) && !is_passed_and_unknown(history, operation));
     violations
         .extend(failed.map(|operation| Violation::new(PROMISE, format!("everything is mended, and {operation:?}"))));
     let nonsense = history.operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Nonsense { .. }));
     violations.extend(nonsense.map(|operation| Violation::new("contract", format!("{operation:?}"))));
     violations
+}
+
+/// True for a repeated sequence number that a higher one has passed, if its outcome is unknown. That is the right answer when a
+/// hand-off cuts the gateway's first attempt short, because the outcome of that number is no longer kept (rule G2).
+fn is_passed_and_unknown(history: &History, repeat: &Operation) -> bool {
+    let passes = |other: &Operation| {
+        (other.client, &other.entity) == (repeat.client, &repeat.entity)
+            && other.sequence > repeat.sequence
+            && other.completed <= repeat.invoked
+    };
+    matches!(&repeat.outcome, Outcome::Unknown { why } if why == "504")
+        && repeat.sequence.is_some()
+        && history.operations.iter().any(passes)
 }
 
 pub(crate) fn succeeded(operation: &Operation) -> bool {
@@ -70,6 +83,18 @@ mod tests {
         history.operations[50].outcome = Outcome::Unknown { why: "504".into() };
         assert_eq!(check(&history).len(), 1, "before, it may fail");
         assert_eq!(check(&many(200, 1000)).len(), 1, "and silence proves nothing");
+    }
+
+    #[test]
+    fn only_a_number_that_was_passed_may_stay_unknown() {
+        let unknown = |sequence| {
+            let mut history = many(200, 100);
+            history.operations[140].sequence = Some(62);
+            history.operations[150].sequence = sequence;
+            history.operations[150].outcome = Outcome::Unknown { why: "504".into() };
+            check(&history).len()
+        };
+        assert_eq!([Some(56), Some(62), Some(63), None].map(unknown), [0, 1, 1, 1]);
     }
 
     #[test]
