@@ -153,6 +153,8 @@ pub(crate) fn network(plan: &Plan) -> Sim<'static> {
         .min_message_latency(TICK)
         .max_message_latency(plan.latency_max)
         .tcp_capacity(4096)
+        // Turmoil never frees the port of a refused connection. While 100 nodes are replaced, a host uses up the default 16,384.
+        .ephemeral_ports(plan.large.map_or(49_152, |_| 10_000)..=u16::MAX)
         .enable_random_order()
         .build()
 }
