@@ -24,6 +24,8 @@ mod inbox;
 mod intake;
 mod last_copy;
 mod leadership;
+#[cfg(test)]
+mod lease_test;
 mod log;
 mod losses;
 mod machine;

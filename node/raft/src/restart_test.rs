@@ -56,7 +56,7 @@ pub(super) struct Replica {
     shutdown: CancellationToken,
 }
 
-fn identity(node: NodeId) -> Identity {
+pub(super) fn identity(node: NodeId) -> Identity {
     let (cluster, software) = (Some(ClusterId(1)), "test".to_owned());
     Identity {
         role: Role::Node,
