@@ -202,10 +202,9 @@ impl<R: Runtime> RaftGroup<R> {
     /// True if this node is connected to a majority of each voter set. Hearing the leader proves no quorum, because one that
     /// has lost it still sends heartbeats from time to time.
     fn sees_quorum(&self) -> bool {
-        let connected = self.peers.connected();
-        let metrics = self.metrics.borrow_watched();
-        let members = metrics.membership_config.membership();
-        let is_connected = |node: NodeId| connected.binary_search(&node).is_ok();
+        let members = self.metrics.borrow_watched().membership_config.clone();
+        let members = members.membership();
+        let is_connected = |node: NodeId| self.peers.is_connected(node);
         let is_here =
             |voter: &&u64| **voter == self.replica.0 || node_of(members, ReplicaId(**voter)).is_some_and(is_connected);
         members.get_joint_config().iter().all(|voters| voters.iter().filter(is_here).count() > voters.len() / 2)
