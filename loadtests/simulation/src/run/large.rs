@@ -15,8 +15,8 @@ use crate::plan::directed::knob;
 use crate::plan::large::{Trial, ZONES, zone_of};
 use crate::plan::{Action, Stop};
 
-/// Time for which clients work before the first fault.
-const CALM: Duration = Duration::from_secs(3);
+/// Time for which clients work before the first fault. With more, a small cluster has as long a history as a large one.
+const CALM_SECONDS: u64 = 3;
 /// Time that a new cluster gets to commit its version and open its connections, before anything is counted.
 const WARM_UP: Duration = Duration::from_secs(5);
 /// Length of a phase that is counted. Nodes repeat their pushes, comparisons and measurements within it.
@@ -42,7 +42,9 @@ impl Run<'_> {
     fn survive(&mut self) -> Result<(), Violation> {
         self.add_clients(self.sim.elapsed());
         self.add_roamers(ROAMERS);
-        self.pass(CALM)?;
+        for _ in 0..knob("calm", CALM_SECONDS) {
+            self.pass(Duration::from_secs(1))?;
+        }
         self.lose_a_zone()?;
         // From here on, every request must succeed.
         self.history.lock().healed = self.now();
