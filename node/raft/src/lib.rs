@@ -69,6 +69,8 @@ pub use runtime::{Runtime, SimulatedRuntime, SystemRuntime};
 
 /// Interval between the heartbeats of an owner.
 const HEARTBEAT: Duration = Duration::from_millis(200);
+/// Entries per append. Their bytes are bounded by what the log reads at once.
+const APPEND_ENTRIES_MAX: u64 = 512;
 /// Minimum time that a candidate waits for votes.
 const VOTE_TIMEOUT: TimeLimit = TimeLimit::from_millis(300).plus_trips(2);
 /// The [`ELECTION_TIMEOUT`] within one data centre. Every replica of every release promises at least this.

@@ -22,7 +22,7 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 /// Largest batch that is kept in memory until it is applied. The library reads up to 2,048 entries ahead, whatever their size.
 const READ_AHEAD_BYTES_MAX: usize = 8 << 10;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ShardLog<R> {
     shard: ShardId,
     journal: Journal,

@@ -16,6 +16,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -31,11 +32,13 @@ use berth_shared::telemetry::{self, RequestSpan, Tracing};
 
 use super::acknowledged::Acknowledged;
 use super::coalesce::Coalesced;
+use super::log::ShardLog;
 use super::message::{self, Answer, Append, Appended, Campaign, Request, Transfer};
 use super::needed::Needed;
+use super::snapshot::Delivery;
 use super::staleness::BoundSource;
 use super::voter_logs::VoterLogs;
-use super::{Member, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, snapshot, to_raft};
+use super::{Member, RaftLogId, Runtime, SnapshotHandle, Types, VOTE_TIMEOUT, from_raft, lease, to_raft};
 
 /// Appends of one group in flight to one member. They cover the batches decided within one round trip, so that a distant
 /// follower does not hold up the leader.
@@ -66,6 +69,7 @@ pub(super) struct Network<R: Runtime> {
     pub(super) acknowledged: Arc<Acknowledged>,
     pub(super) voter_logs: Arc<VoterLogs>,
     pub(super) needed: Needed,
+    pub(super) log: ShardLog<R>,
     pub(super) bound_source: BoundSource<R>,
     /// Cancelled once the group has stopped.
     pub(super) ended: CancellationToken,
@@ -79,6 +83,8 @@ pub(super) struct Link<R: Runtime> {
     route: Arc<Route<R>>,
     /// Connection class for appends.
     class: Class,
+    /// The lock only makes the link `Sync`.
+    delivery: Mutex<Delivery<R>>,
 }
 
 #[derive(Debug)]
@@ -91,7 +97,8 @@ pub(super) struct Route<R: Runtime> {
 impl<R: Runtime> Network<R> {
     fn link(&self, target: u64, member: &Member, class: Class) -> Link<R> {
         self.peers.suggest(member.node, &member.address);
-        Link { route: Arc::new(Route { to: member.node, replica: ReplicaId(target), network: self.clone() }), class }
+        let route = Arc::new(Route { to: member.node, replica: ReplicaId(target), network: self.clone() });
+        Link { route, class, delivery: Mutex::new(Delivery::Idle) }
     }
 }
 
@@ -191,7 +198,11 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Link<R> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> std::result::Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
-        snapshot::send(&self.route, vote, snapshot, cancel).await
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.delivery.get_mut().send(&self.route, vote, snapshot) => sent,
+        }
     }
 
     async fn transfer_leader(
@@ -286,6 +297,14 @@ impl<R: Runtime> Sending<R> {
 }
 
 impl<R: Runtime> Route<R> {
+    /// Sends one append, and waits for its answer.
+    pub(super) async fn append(
+        self: &Arc<Self>,
+        request: AppendEntriesRequest<Types<R>>,
+    ) -> Result<R, AppendResult<Types<R>>> {
+        self.begin_append(request, Class::Data).await.finish(self.network.seams.time(APPEND_MAX)).await
+    }
+
     async fn begin_append(self: &Arc<Self>, request: AppendEntriesRequest<Types<R>>, class: Class) -> Sending<R> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);

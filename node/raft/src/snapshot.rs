@@ -1,6 +1,7 @@
 //! Transfers snapshots: a leader streams a shard to a member that its log no longer reaches. Chunks are acknowledged one by
 //! one, and only between regions are several in flight. The receiver stages them and replaces the shard in one step after the last.
 
+mod delivery;
 mod receiver;
 
 use std::fmt;
@@ -9,10 +10,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::StoredMembership;
+use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
-use openraft::{OptionalSend, StoredMembership};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 
 use berth_node_shard::Shard;
 use berth_node_storage::store::{ShardHead, Staging};
@@ -23,8 +24,9 @@ use berth_shared::seam::BootInstant;
 
 use super::message::{Answer, Request, SnapshotPart, Vote};
 use super::network::Route;
-use super::{Runtime, Types, decode_membership, to_raft};
+use super::{RaftLogId, Runtime, Types, decode_membership, needed, to_raft};
 
+pub(super) use delivery::Delivery;
 pub(super) use receiver::Receiver;
 
 /// Snapshots that a node sends concurrently. Each retains the pages of its moment in the store's file.
@@ -47,26 +49,19 @@ pub(super) enum SnapshotHandle {
 }
 
 type Snapshot<R> = SnapshotOf<Types<R>, SnapshotHandle>;
-type Sent<R> = Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>>;
+type Failure<R> = StreamingError<Types<R>>;
+type Sent<R> = Result<SnapshotResponse<Types<R>>, Failure<R>>;
 
-/// Sends a shard to the member at the end of `route`. Returns the member's vote after the installation.
-pub(super) async fn send<R: Runtime>(
-    route: &Route<R>,
-    vote: VoteOf<Types<R>>,
-    snapshot: Snapshot<R>,
-    cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-) -> Sent<R> {
-    let SnapshotHandle::Ours(shard) = snapshot.snapshot else {
-        return Err(failed("a snapshot that was received is not sent on"));
-    };
-    tokio::select! {
-        biased;
-        closed = cancel => Err(closed.into()),
-        sent = stream(route, Vote::from_raft::<R>(&vote), &shard) => sent,
-    }
+/// The end of a stream.
+pub(super) struct Streamed {
+    /// The member's vote. It is the sender's if the member has installed the snapshot, and otherwise a higher one.
+    vote: Vote,
+    /// The last entry that the member was sent.
+    last: Option<RaftLogId>,
+    _kept: Option<needed::Sent>,
 }
 
-async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent<R> {
+async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Result<Streamed, Failure<R>> {
     // A member may be away for days. Until it is back, it takes no turn, and nothing is read for it.
     let peers = &route.network.peers;
     peers.until_connected(route.to).await;
@@ -80,7 +75,7 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
         // A member may lack room for days, and nothing is read for it meanwhile.
         match route.ask(Class::Bulk, &Request::Snapshot(SnapshotPart { stream, vote, chunk: &[] }), CHUNK_MAX).await? {
             Answer::SnapshotPart => {}
-            Answer::Installed(higher) => return Ok(SnapshotResponse::new(higher.to_raft::<R>())),
+            Answer::Installed(higher) => return Ok(Streamed { vote: higher, last: None, _kept: None }),
             other => return Err(Unreachable::from_string(format!("the snapshot is not taken: {other:?}")).into()),
         }
     }
@@ -92,7 +87,7 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
     check_hold::<R>(shard)?;
     let mut pace = Pace::new(clock.now());
     let applied = reader.head().applied;
-    let _kept = route.network.needed.begin(route.replica, applied.map_or(0, |applied| applied.index));
+    let kept = route.network.needed.begin(route.replica, applied.map_or(0, |applied| applied.index));
     tracing::info!(shard = %shard.id(), to = %route.to, ?applied, "sending a snapshot");
     let (window, mut in_flight, mut is_read) = (window(route), FuturesOrdered::new(), false);
     loop {
@@ -119,7 +114,7 @@ async fn stream<R: Runtime>(route: &Route<R>, vote: Vote, shard: &Shard) -> Sent
             Answer::SnapshotPart => {}
             Answer::Installed(vote) => {
                 tracing::info!(shard = %shard.id(), to = %route.to, "snapshot delivered");
-                return Ok(SnapshotResponse::new(vote.to_raft::<R>()));
+                return Ok(Streamed { vote, last: applied.map(to_raft), _kept: Some(kept) });
             }
             Answer::Failed(why) => return Err(failed(why)),
             other => return Err(failed(format!("a part of a snapshot was answered with {other:?}"))),
@@ -159,7 +154,7 @@ impl Pace {
     }
 }
 
-fn failed<R: Runtime>(why: impl ToString) -> StreamingError<Types<R>> {
+fn failed<R: Runtime>(why: impl ToString) -> Failure<R> {
     NetworkError::from_string(why).into()
 }
 

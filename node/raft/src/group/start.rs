@@ -28,16 +28,13 @@ use crate::network::Network;
 use crate::staleness::BoundSource;
 use crate::stall::Writes;
 use crate::voter_logs::VoterLogs;
-use crate::{Error, HEARTBEAT, RaftOf, Runtime, VOTE_TIMEOUT, log, machine, snapshot};
+use crate::{APPEND_ENTRIES_MAX, Error, HEARTBEAT, RaftOf, Runtime, VOTE_TIMEOUT, log, machine, snapshot};
 
 /// A heartbeat to a member is skipped if an append was sent to it this recently and has been acknowledged.
 const HEARTBEAT_SPARED: Duration = Duration::from_millis(50);
 /// A leader that has lost its quorum sends nothing for this many election time-outs, and then tries again for as long.
-/// Otherwise members that hear it, but that it does not hear, could not elect another leader. The pause also ends its
-/// snapshot streams, which begin again afterwards.
+/// Otherwise members that hear it, but that it does not hear, could not elect another leader.
 const QUORUM_LOSS_PROBE: u64 = 2;
-/// Entries per append. Their bytes are bounded by what the log reads at once.
-const APPEND_ENTRIES_MAX: u64 = 512;
 /// Head start of a new shard's planned owner in the first election.
 const FIRST_OWNER_AHEAD: TimeLimit = TimeLimit::from_secs(3).plus_trips(8);
 /// The same for an upper half, where commands wait meanwhile and all voters start within moments.
@@ -164,6 +161,7 @@ impl<R: Runtime> Library<R> {
             voter_logs: Arc::new(VoterLogs::new(id, journal.clone())),
             bound_source: bound_source.clone(),
             needed: needed.clone(),
+            log: log.clone(),
             ended: ended.clone(),
             runtime: PhantomData,
         };

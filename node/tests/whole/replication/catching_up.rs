@@ -162,6 +162,46 @@ async fn a_snapshot_whose_sender_is_killed_is_sent_by_the_next_leader() {
     }
 }
 
+/// With one voter dead, the leader loses its quorum whenever the other is silent. The learner is cut off meanwhile, so that its
+/// snapshot cannot end before.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_goes_on_after_a_loss_of_quorum() {
+    let lines = berth_testkit::Warnings::of_any_level("raft::snapshot");
+    let mut cluster = Cluster::of(3);
+    cluster.delay = Duration::from_millis(20);
+    for place in 0..3 {
+        cluster.run(place).await;
+    }
+    cluster.until("the first node leads", |cluster| cluster.term_of(0).is_some()).await;
+    let body = format!(r#"{{"value":"{}"}}"#, "x".repeat(200_000));
+    for number in 0..25 {
+        let answer = cluster.ask(0, Ask::new("document", &format!("document-{number}"), "put", &body)).await;
+        assert!(matches!(answer, Answered::Executed { .. }), "{answer:?}");
+    }
+    cluster.kill(2);
+    compact(&cluster, 0).await;
+    let learner = cluster.add_spare();
+    cluster.run(learner).await;
+    cluster.change(0, cluster.learner(learner)).await.unwrap();
+    cluster.until("it is sent", |_| lines.take().iter().any(|line| line == "sending a snapshot")).await;
+    cluster.cut_off(learner);
+    cluster.increment("a", 5).await;
+    cluster.cut_off(1);
+    cluster.sleep(Duration::from_millis(900)).await;
+    // The voter's own requests stay cut off, or it would be elected.
+    cluster.deliver_answers(0, 1);
+    cluster.rejoin(learner);
+
+    let matched = |cluster: &Cluster| cluster.observed(0).followers[&cluster.id(learner)].matched;
+    cluster.until("the leader counts on it", |cluster| matched(cluster).is_some()).await;
+    assert!(cluster.node(learner).group.status().last.map(|last| last.index) >= matched(&cluster));
+    let lines = lines.take();
+    assert!(lines.iter().any(|line| line.starts_with("resuming")), "{lines:?}");
+    assert!(!lines.iter().any(|line| line == "sending a snapshot"), "{lines:?}");
+    cluster.agree().await;
+    assert_eq!(cluster.applied(learner, "a").await, Some(5));
+}
+
 /// The transfer stalls in the middle of a snapshot. What had arrived is discarded, and the snapshot is sent again.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_stalls_is_begun_anew() {
