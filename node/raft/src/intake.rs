@@ -34,6 +34,7 @@ struct State {
 struct Waiting {
     needed_bytes: u64,
     room_bytes: u64,
+    has_old_data: bool,
     failed_at: BootInstant,
     offered_at: BootInstant,
 }
@@ -79,10 +80,19 @@ impl Intake {
         let mut waiting = state.waiting.iter().filter(|(_, waiting)| now.since(waiting.offered_at) < OFFER_LIFETIME);
         let (shard, first) = waiting.next()?;
         let others = Some(waiting.count()).filter(|count| *count > 0).map(|count| format!(" (like {count} more)"));
+        let (beside, otherwise) = match first.has_old_data {
+            true => (
+                " beside the old data",
+                "restart the node with an empty data directory, if the other replicas are healthy",
+            ),
+            false => (
+                "",
+                "drain the node, so that others take its shards. Until then it also holds up the repair after a failure",
+            ),
+        };
         Some(format!(
-            "its replica of shard {shard}{} cannot catch up, because a snapshot does not fit on its disk beside the old data: {} MB \
-             are left above store.reserve. Enlarge the disk, or, if the other replicas are healthy, restart the node with an \
-             empty data directory",
+            "its replica of shard {shard}{} cannot catch up, because a snapshot does not fit on its disk{beside}: {} MB are left \
+             above store.reserve. Enlarge the disk, or else {otherwise}",
             others.unwrap_or_default(),
             first.room_bytes / 1_000_000
         ))
@@ -91,11 +101,12 @@ impl Intake {
 
 impl Turn {
     /// Records that the snapshot did not fit. If others took room meanwhile, it may try again alone.
-    pub(super) fn ran_out(self, now: BootInstant) {
+    pub(super) fn ran_out(self, has_old_data: bool, now: BootInstant) {
         let mut state = self.intake.0.lock();
         let had_all_room = self.alone_as == Some(state.admitted);
         let needed_bytes = if had_all_room { self.room_bytes.saturating_add(self.room_bytes / 4) } else { 0 };
-        let waiting = Waiting { needed_bytes, room_bytes: self.room_bytes, failed_at: now, offered_at: now };
+        let waiting =
+            Waiting { needed_bytes, room_bytes: self.room_bytes, has_old_data, failed_at: now, offered_at: now };
         state.waiting.insert(self.shard, waiting);
     }
 
@@ -129,15 +140,27 @@ mod tests {
     #[test]
     fn a_failed_snapshot_waits_for_room() {
         let intake = Arc::new(Intake::default());
-        intake.admit(ShardId(3), 8_000_000, 0, NOW).unwrap().ran_out(NOW);
+        intake.admit(ShardId(3), 8_000_000, 0, NOW).unwrap().ran_out(true, NOW);
         assert!(intake.notice(NOW).unwrap().contains("shard 3 cannot catch up"));
         assert_eq!(intake.notice(NOW + OFFER_LIFETIME), None);
         let mut offers = (0..).map(|seconds| NOW + Duration::from_secs(seconds));
         assert_eq!(offers.find(|now| intake.admit(ShardId(3), 9_000_000, 0, *now).is_ok()), Some(NOW + RETRY_AFTER));
 
-        intake.admit(ShardId(4), 8_000_000, 0, NOW).unwrap().ran_out(NOW);
+        intake.admit(ShardId(4), 8_000_000, 0, NOW).unwrap().ran_out(true, NOW);
         intake.admit(ShardId(4), 11_000_000, 0, NOW).unwrap().has_fit();
         assert!(!intake.notice(NOW).unwrap().contains("more)"));
+    }
+
+    #[test]
+    fn only_a_node_with_old_data_is_advised_to_remove_it() {
+        let notice = |has_old_data| {
+            let intake = Arc::new(Intake::default());
+            intake.admit(ShardId(0), 100, 0, NOW).unwrap().ran_out(has_old_data, NOW);
+            intake.notice(NOW).unwrap()
+        };
+        let (returning, new) = (notice(true), notice(false));
+        assert!(returning.contains("empty data directory") && !returning.contains("drain"), "{returning}");
+        assert!(new.contains("drain the node") && !new.contains("data"), "{new}");
     }
 
     #[test]
@@ -145,7 +168,7 @@ mod tests {
         let intake = Arc::new(Intake::default());
         let turns = [0, 1].map(|shard| intake.admit(ShardId(shard), 100, 0, NOW).unwrap());
         for turn in turns {
-            turn.ran_out(NOW);
+            turn.ran_out(true, NOW);
         }
         let _first = intake.admit(ShardId(0), 100, 0, NOW).unwrap();
         assert!(intake.admit(ShardId(1), 100, 0, NOW).is_err());

@@ -112,7 +112,8 @@ impl<R: Runtime> Target<R> {
             {
                 tracing::warn!(shard = %id, %error, "part of a snapshot refused");
                 if matches!(error, store::Error::NoRoom) {
-                    turn.ran_out(self.seams.clock.now());
+                    let has_old_data = self.shard.machine().head().applied.is_some();
+                    turn.ran_out(has_old_data, self.seams.clock.now());
                 }
                 return answer(reply, &Answer::Failed(error.to_string()));
             }
