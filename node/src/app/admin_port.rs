@@ -42,6 +42,7 @@ pub(super) fn access(node: &Node, current: &Current, seams: &Seams) -> Admin {
         let conflicts = stage.standing().map_or(0, |standing| standing.conflicts.len());
         match stage.state() {
             NodeState::Ready => Ok(()),
+            _ if stage.standing().is_none() => Err("not ready: this node has not joined a cluster; its log says why"),
             _ if conflicts > 0 => {
                 Err("not ready: the replicas of a shard contradict each other, see /v1/cluster/hashes")
             }

@@ -369,7 +369,7 @@ impl fmt::Display for Obstacle {
             Self::NotASeed { address } => {
                 write!(
                     f,
-                    "no seed belongs to a cluster yet, and this node cannot form one because its address {address} is not in \
+                    "no seed has offered a cluster to join, and this node cannot form one because its address {address} is not in \
                      cluster.seeds"
                 )
             }
