@@ -127,6 +127,8 @@ impl ClusterVersion {
     pub const HISTORIES: Self = Self(19);
     /// Idempotency keys are stored with the fingerprint of their body's canonical spelling.
     pub const CANONICAL_BODIES: Self = Self(19);
+    /// Kinds may have a parent, and a command may change several entities of a family.
+    pub const FAMILIES: Self = Self(19);
     /// The newest version that this program supports.
     pub const NEWEST: Self = Self(19);
 

@@ -16,7 +16,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get, post};
 use berth_shared::auth::{AUDIT, About, Guard, Role, Target};
-use berth_shared::key::{EntityKey, check_kind};
+use berth_shared::key::{EntityKey, check_name};
 use berth_shared::net::http_port::host::Hosts;
 use berth_shared::net::http_port::origin::Origins;
 use berth_shared::problem::Code;
@@ -211,7 +211,7 @@ async fn end_calls(
     name: Result<Path<String>, PathRejection>,
     parts: Parts,
 ) -> Response {
-    let endpoint = name.ok().map(|Path(name)| name).filter(|name| check_kind(name).is_ok());
+    let endpoint = name.ok().map(|Path(name)| name).filter(|name| check_name(name).is_ok());
     let Some(endpoint) = endpoint else { return admin.problem(unknown_endpoint(), &parts.uri) };
     change_calls(&admin, Ask::End { endpoint }, &parts)
         .await

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_shared::ids::Version;
-use berth_shared::key::{EntityKey, check_kind};
+use berth_shared::key::{EntityKey, check_name};
 use berth_shared::problem::Code;
 use berth_shared::protocol::idempotency_key;
 use berth_shared::protocol::message::{Consistency, Moment};
@@ -122,7 +122,7 @@ impl Command<'_> {
 impl<'a> Tool<'a> {
     pub(super) fn parse(name: &'a str, served: Served<'_>) -> Option<Self> {
         if let Some((kind, name)) = name.split_once('_') {
-            return (served.has(kind) && check_kind(name).is_ok()).then_some(Self::Command { kind, name });
+            return (served.has(kind) && check_name(name).is_ok()).then_some(Self::Command { kind, name });
         }
         [Self::Get, Self::History, Self::Find, Self::Totals].into_iter().find(|tool| tool.label() == name)
     }

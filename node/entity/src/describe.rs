@@ -79,7 +79,7 @@ enum Direction {
 
 pub(super) fn entity<E: Entity>(rules: Rules) -> Result<(Description, Commands<E::Command>), Error> {
     let (public, commands) = commands(rules)?;
-    E::ENDPOINTS.iter().try_for_each(|name| key::check_kind(name).map_err(|_| Error::EndpointName(name)))?;
+    E::ENDPOINTS.iter().try_for_each(|name| key::check_name(name).map_err(|_| Error::EndpointName(name)))?;
     let events = variants::<E::Event>("events", Direction::Written)?;
     for name in events.keys() {
         event::check_type(name.as_bytes()).map_err(|source| Error::Event { name: name.clone(), source })?;
@@ -97,7 +97,7 @@ pub(super) fn replicated<R: Replicated>(rules: Rules) -> Result<(Description, Co
 
 /// Adds the schemas of the state and the reply, and the codes of the rejections, to the other members of a description.
 fn description<S: JsonSchema, R: JsonSchema>(mut members: Value, codes: &[&'static str]) -> Result<Description, Error> {
-    codes.iter().try_for_each(|code| key::check_kind(code).map_err(|_| Error::RejectionCode(code)))?;
+    codes.iter().try_for_each(|code| key::check_name(code).map_err(|_| Error::RejectionCode(code)))?;
     if !codes.is_empty() {
         members["rejections"] = json!(codes);
     }
@@ -135,7 +135,7 @@ where
 
 /// Checks a command's name, and that its body is an object.
 pub(super) fn check_command(name: &str, schema: &Value) -> Result<(), Error> {
-    key::check_kind(name).map_err(|_| Error::CommandName(name.to_owned()))?;
+    key::check_name(name).map_err(|_| Error::CommandName(name.to_owned()))?;
     if name == HISTORY {
         return Err(Error::ReservedCommand(name.to_owned()));
     }

@@ -295,7 +295,7 @@ pub(super) fn check_envelope(kind: &'static str, message: &Message) -> Result<()
 
 pub(super) fn reject(kind: &'static str, rejection: &dyn Rejection) -> Result<Rejected, Error> {
     let code = rejection.code();
-    key::check_kind(code).map_err(|_| Error::RejectionCode { kind, code })?;
+    key::check_name(code).map_err(|_| Error::RejectionCode { kind, code })?;
     Ok(Rejected { reason: code, detail: shorten(rejection.to_string(), DETAIL_BYTES_MAX) })
 }
 

@@ -70,7 +70,7 @@ pub(super) fn decode<E: DeserializeOwned>(event: &EventBody) -> Result<E, Error>
 pub(super) fn check_type(event_type: &[u8]) -> Result<(), Error> {
     let name = std::str::from_utf8(event_type).map_err(|_| Error::Type)?;
     // Event types, commands and rejection codes share the grammar of kinds.
-    key::check_kind(name).map_err(|_| Error::Type)?;
+    key::check_name(name).map_err(|_| Error::Type)?;
     if event_type.starts_with(RESERVED_PREFIX) { Err(Error::Reserved) } else { Ok(()) }
 }
 

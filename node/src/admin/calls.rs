@@ -26,7 +26,7 @@ pub(super) async fn release(State(admin): State<Admin>, uri: Uri) -> Response {
 pub(super) async fn end(State(admin): State<Admin>, name: Result<Path<String>, PathRejection>, uri: Uri) -> Response {
     let head = (StatusCode::NOT_FOUND, Code::NotFound.as_str(), "Not found");
     let unknown = || admin.problem(head, "there is no such endpoint; GET /v1/calls lists them", &uri);
-    let Some(Path(name)) = name.ok().filter(|name| key::check_kind(name).is_ok()) else { return unknown() };
+    let Some(Path(name)) = name.ok().filter(|name| key::check_name(name).is_ok()) else { return unknown() };
     let view = admin.agendas.calls_in_cluster(Ask::End { endpoint: name.clone() }).await;
     if !view.is_complete {
         let detail = format!(

@@ -73,7 +73,7 @@ impl Default for EndpointConfig {
 pub(super) fn validate(endpoints: &BTreeMap<String, EndpointConfig>) -> Result<(), config::Error> {
     endpoints.iter().try_for_each(|(name, endpoint)| {
         let names = "names of a lower-case letter followed by up to 63 lower-case letters, digits or hyphens";
-        allow(key::check_kind(name).is_ok(), "endpoints", format!("the name {name:?}"), names)?;
+        allow(key::check_name(name).is_ok(), "endpoints", format!("the name {name:?}"), names)?;
         nested(&format!("endpoints.{name}"), endpoint)
     })
 }

@@ -1,4 +1,7 @@
-//! Entity keys: validation, and the shard that a key hashes to. Pure.
+//! Entity keys: validation, families, and the shard that a key hashes to. Pure.
+//!
+//! A dot in a kind gives it a parent, and its ids have one segment per name: `org.issue/acme/17` is a child of `org/acme`. An entity
+//! without a parent is the *root* of its family, and the whole family has the root's hash.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -21,6 +24,7 @@ pub struct EntityKey {
     /// Invariant: `kind_len` bytes of a valid kind, one `/`, then a valid id.
     text: Arc<str>,
     kind_len: u8,
+    has_parent: bool,
 }
 
 /// A text that cannot be a kind or an id.
@@ -28,6 +32,12 @@ pub struct EntityKey {
 pub enum Error {
     #[error("a kind is a lower-case letter followed by up to 63 lower-case letters, digits or hyphens")]
     Kind,
+    #[error("a child kind is its parent's kind, a dot and a name such as in org.issue, with at most 64 bytes in all")]
+    ChildKind,
+    #[error("an id of this kind has {0} segments, divided by '/': its parent's id and then its own part")]
+    IdSegments(u8),
+    #[error("a segment of an id must not be empty, '.' or '..'")]
+    IdSegment,
     #[error("an id must have 1 to 512 bytes")]
     IdLength,
     #[error("an id must not contain control characters")]
@@ -40,11 +50,15 @@ impl EntityKey {
     pub fn new(kind: &str, id: &str) -> Result<Self, Error> {
         check_kind(kind)?;
         check_id(id)?;
+        let has_parent = kind.contains('.');
+        if has_parent {
+            check_segments(kind, id)?;
+        }
         let mut text = String::with_capacity(kind.len() + 1 + id.len());
         text.push_str(kind);
         text.push('/');
         text.push_str(id);
-        Ok(Self { text: text.into(), kind_len: kind.len() as u8 })
+        Ok(Self { text: text.into(), kind_len: kind.len() as u8, has_parent })
     }
 
     pub fn kind(&self) -> &str {
@@ -60,7 +74,51 @@ impl EntityKey {
         &self.text
     }
 
+    pub fn has_parent(&self) -> bool {
+        self.has_parent
+    }
+
+    pub fn parent(&self) -> Option<Self> {
+        self.ancestor(parent_kind(self.kind())?)
+    }
+
+    /// The parent, its parent, and so on up to the root.
+    pub fn ancestors(&self) -> impl Iterator<Item = Self> + use<> {
+        std::iter::successors(self.parent(), Self::parent)
+    }
+
+    /// The ancestor of this kind. `None` if `kind` is not above the entity's own.
+    pub fn ancestor(&self, kind: &str) -> Option<Self> {
+        if !is_ancestor_kind(kind, self.kind()) {
+            return None;
+        }
+        let (end, _) = self.id().match_indices('/').nth(segments_of(kind) - 1)?;
+        Self::new(kind, &self.id()[..end]).ok()
+    }
+
+    /// The kind and the id of the family's root, which may be this entity.
+    pub fn root(&self) -> (&str, &str) {
+        match self.has_parent {
+            true => (root_kind(self.kind()), self.id().split('/').next().unwrap_or_default()),
+            false => (self.kind(), self.id()),
+        }
+    }
+
+    /// True if both have the same root.
+    pub fn is_relative_of(&self, other: &Self) -> bool {
+        self.root() == other.root()
+    }
+
+    /// The hash that places the entity. A whole family has the same.
     pub fn hash64(&self) -> u64 {
+        match self.has_parent {
+            true => hash_of(self.kind().as_bytes(), self.id().as_bytes()),
+            false => self.own_hash(),
+        }
+    }
+
+    /// A hash that tells the entities of a family apart. For a root it equals [`Self::hash64`].
+    pub fn own_hash(&self) -> u64 {
         xxh3_64(self.text.as_bytes())
     }
 
@@ -72,6 +130,10 @@ impl EntityKey {
 
 /// [`EntityKey::hash64`] of a kind and an id that are stored apart. Longer ones than a key allows are cut.
 pub fn hash_of(kind: &[u8], id: &[u8]) -> u64 {
+    let (kind, id) = match kind.iter().position(|byte| *byte == b'.') {
+        Some(dot) => (&kind[..dot], id.split(|byte| *byte == b'/').next().unwrap_or_default()),
+        None => (kind, id),
+    };
     let (kind, id) = (&kind[..kind.len().min(KIND_BYTES_MAX)], &id[..id.len().min(ID_BYTES_MAX)]);
     let mut text = [b'/'; KIND_BYTES_MAX + 1 + ID_BYTES_MAX];
     text[..kind.len()].copy_from_slice(kind);
@@ -92,8 +154,45 @@ pub fn hashes_of_shard(shard: ShardId, shards: u16) -> RangeInclusive<u64> {
     first(shard.0.into()) as u64..=(first(u128::from(shard.0) + 1) - 1) as u64
 }
 
+/// The kind without its last name.
+pub fn parent_kind(kind: &str) -> Option<&str> {
+    kind.rsplit_once('.').map(|(parent, _)| parent)
+}
+
+/// The kind's first name.
+pub fn root_kind(kind: &str) -> &str {
+    kind.split_once('.').map_or(kind, |(root, _)| root)
+}
+
+/// True if `ancestor` is the parent of `kind`, or above it.
+pub fn is_ancestor_kind(ancestor: &str, kind: &str) -> bool {
+    kind.strip_prefix(ancestor).is_some_and(|rest| rest.starts_with('.'))
+}
+
+/// The number of names in a kind. Each id of a child kind has as many segments.
+pub fn segments_of(kind: &str) -> usize {
+    1 + kind.bytes().filter(|byte| *byte == b'.').count()
+}
+
+/// Checks a kind, which may have a parent.
 pub fn check_kind(kind: &str) -> Result<(), Error> {
-    let bytes = kind.as_bytes();
+    check_name(kind).or_else(|error| match kind.contains('.') {
+        false => Err(error),
+        true if kind.len() <= KIND_BYTES_MAX && kind.split('.').all(|name| check_name(name).is_ok()) => Ok(()),
+        true => Err(Error::ChildKind),
+    })
+}
+
+fn check_segments(kind: &str, id: &str) -> Result<(), Error> {
+    if id.split('/').count() != segments_of(kind) {
+        return Err(Error::IdSegments(segments_of(kind) as u8));
+    }
+    if id.split('/').any(|segment| matches!(segment, "" | "." | "..")) { Err(Error::IdSegment) } else { Ok(()) }
+}
+
+/// Checks a name without dots: of a command, an event, a rejection, an endpoint, or a kind without a parent.
+pub fn check_name(name: &str) -> Result<(), Error> {
+    let bytes = name.as_bytes();
     let first_is_letter = bytes.first().is_some_and(u8::is_ascii_lowercase);
     let all_allowed = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-');
     if first_is_letter && all_allowed && bytes.len() <= KIND_BYTES_MAX { Ok(()) } else { Err(Error::Kind) }
@@ -180,6 +279,43 @@ mod tests {
     fn kind_and_id_come_back_apart() {
         let key = EntityKey::new("cart", "a/b/c").unwrap();
         assert_eq!((key.kind(), key.id()), ("cart", "a/b/c"));
+    }
+
+    #[test]
+    fn a_family_has_the_hash_of_its_root() {
+        let key = |kind, id| EntityKey::new(kind, id).unwrap();
+        let (org, issue, comment) =
+            (key("org", "acme"), key("org.issue", "acme/17"), key("org.issue.comment", "acme/17/3"));
+        assert_eq!(comment.ancestors().collect::<Vec<_>>(), [issue.clone(), org.clone()]);
+        assert_eq!(
+            (comment.ancestor("org.is"), comment.ancestor("org.issue.comment"), org.parent()),
+            (None, None, None)
+        );
+        for child in [&issue, &comment] {
+            assert_eq!(child.hash64(), org.hash64());
+            assert_eq!(hash_of(child.kind().as_bytes(), child.id().as_bytes()), org.hash64());
+            assert_ne!(child.own_hash(), org.own_hash());
+            assert!(child.is_relative_of(&org));
+        }
+        assert!(!issue.is_relative_of(&key("org", "acme/17")));
+    }
+
+    #[test]
+    fn a_child_has_one_segment_per_name() {
+        for (id, error) in [
+            ("acme", Error::IdSegments(2)),
+            ("acme/1/2", Error::IdSegments(2)),
+            ("acme/", Error::IdSegment),
+            ("/1", Error::IdSegment),
+            ("acme/..", Error::IdSegment),
+            ("./1", Error::IdSegment),
+        ] {
+            assert_eq!(EntityKey::new("org.issue", id), Err(error), "{id}");
+        }
+        for kind in ["org.", ".issue", "org..issue", "org.Issue", "org.1", &format!("org.{}", "a".repeat(61))] {
+            assert_eq!(check_kind(kind), Err(Error::ChildKind), "{kind}");
+        }
+        assert_eq!(check_name("org.issue"), Err(Error::Kind));
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl ScriptKind {
         match &self.definition.rejections {
             Some(declared) if declared.iter().any(|known| known == code) => Ok(interned::text(code)),
             Some(_) => Err(format!("the code {code:?} is not in the kind's `rejections`")),
-            None if key::check_kind(code).is_err() => {
+            None if key::check_name(code).is_err() => {
                 Err(format!("the code {code:?} is not lower-case words with hyphens"))
             }
             None => interned::code(code).ok_or_else(|| {

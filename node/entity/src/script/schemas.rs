@@ -67,10 +67,10 @@ fn check_names(definition: &Definition) -> Result<(), describe::Error> {
         let known: Vec<&str> = definition.commands.keys().map(String::as_str).collect();
         return Err(describe::Error::Internal { name: interned::text(name), known: known.join(", ") });
     }
-    if let Some(name) = definition.endpoints.iter().find(|name| key::check_kind(name).is_err()) {
+    if let Some(name) = definition.endpoints.iter().find(|name| key::check_name(name).is_err()) {
         return Err(describe::Error::EndpointName(interned::text(name)));
     }
-    if let Some(code) = definition.rejections.iter().flatten().find(|code| key::check_kind(code).is_err()) {
+    if let Some(code) = definition.rejections.iter().flatten().find(|code| key::check_name(code).is_err()) {
         return Err(describe::Error::Script(format!("its rejection '{code}' is not lower-case words with hyphens")));
     }
     if definition.migrate == Migrate::Replay && definition.retention.is_some() {

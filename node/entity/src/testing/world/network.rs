@@ -256,7 +256,7 @@ impl Network {
             let mut runner = Runner::new(registry.clone(), key.clone(), self.now);
             (runner.receivers, runner.watch) = (Some(registry.clone()), Some(Watch::new(Vec::new())));
             // Each entity gets random values of its own.
-            runner.decisions = u128::from(key.hash64()) << 64;
+            runner.decisions = u128::from(key.own_hash()) << 64;
             runner
         }))
     }

@@ -131,7 +131,7 @@ pub fn timer(at_micros: u64, entity: &EntityKey) -> Bytes {
 /// Row of a timer that is put off into the next interval. Each entity has its own moment in an interval, so that calls are spread,
 /// and several timers of one entity become one.
 pub fn put_off(now_micros: u64, interval_micros: u64, entity: &EntityKey) -> AgendaChange {
-    let at_micros = (now_micros / interval_micros + 1) * interval_micros + entity.hash64() % interval_micros;
+    let at_micros = (now_micros / interval_micros + 1) * interval_micros + entity.own_hash() % interval_micros;
     AgendaChange { key: timer(at_micros, entity), row: Some(Bytes::new()) }
 }
 

@@ -113,7 +113,7 @@ impl Sending<'_> {
     }
 
     fn chain(&self) -> u64 {
-        self.handled.and_then(|handled| handled.chain).unwrap_or_else(|| self.from.hash64() ^ self.time_micros)
+        self.handled.and_then(|handled| handled.chain).unwrap_or_else(|| self.from.own_hash() ^ self.time_micros)
     }
 
     fn hops(&self) -> u32 {

@@ -7,7 +7,7 @@ use berth_node_storage::record::{AgendaChange, Outcome, Record};
 /// Returns a record's part of its shard's content hash, over outcome and events (xxh3, 128 bits). The parts are summed, so
 /// their order does not matter.
 pub fn content_hash(record: &Record) -> u128 {
-    let key = record.key.hash64();
+    let key = record.key.own_hash();
     let Outcome { status, reply, .. } = &record.outcome;
     let scope = u64::from_le_bytes(record.request.scope.0[..8].try_into().unwrap_or_default());
     let mut sum = xxh3_128_with_seed(reply, mix(&[key, scope, record.base_version, *status as u64]));
