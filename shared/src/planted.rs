@@ -122,6 +122,13 @@ pub enum Bug {
     RejectionLeavesNoSequence,
     /// An end user's poll keeps the access rules with which it began, although a deployment has replaced them.
     StreamKeepsOldRules,
+    /// Only some records of a command's group are applied.
+    HalfAGroup,
+    /// A relative that a command only reads gets no record, so nothing checks its version. Deciding ahead of what is applied would
+    /// hide this bug, so with it relatives are read as they are applied.
+    OmitReadRecord,
+    /// A rule on an ancestor is checked before a read waits, and not again after it.
+    RuleBeforeRead,
     /// A node takes every tag for a version of the present history, although a recovery or a restore has lost it.
     EveryTagSurvives,
     /// An owner uses its own lease length with a follower that has promised less.
@@ -167,7 +174,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Self; 76] = [
+    pub const ALL: [Self; 79] = [
         Self::SkipFsync,
         Self::AcknowledgeBeforeCommit,
         Self::DropBaseVersionCheck,
@@ -223,6 +230,9 @@ impl Bug {
         Self::FollowOutlivedHalf,
         Self::RejectionLeavesNoSequence,
         Self::StreamKeepsOldRules,
+        Self::HalfAGroup,
+        Self::OmitReadRecord,
+        Self::RuleBeforeRead,
         Self::EveryTagSurvives,
         Self::LeaseIgnoresShorterPromise,
         Self::RestartWaitsNewTimeout,
@@ -305,6 +315,9 @@ impl Bug {
             Self::FollowOutlivedHalf => "follow-outlived-half",
             Self::RejectionLeavesNoSequence => "rejection-leaves-no-sequence",
             Self::StreamKeepsOldRules => "stream-keeps-old-rules",
+            Self::HalfAGroup => "half-a-group",
+            Self::OmitReadRecord => "omit-read-record",
+            Self::RuleBeforeRead => "rule-before-read",
             Self::EveryTagSurvives => "every-tag-survives",
             Self::LeaseIgnoresShorterPromise => "lease-ignores-shorter-promise",
             Self::RestartWaitsNewTimeout => "restart-waits-new-timeout",

@@ -130,6 +130,7 @@ fn of_bug(bug: Bug) -> Case {
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
         Bug::StreamKeepsOldRules => (plan!(deployments::rules_tighten_under_streams), RULES),
+        Bug::HalfAGroup | Bug::OmitReadRecord | Bug::RuleBeforeRead => (plan!(contention), "linearizable"),
         Bug::EveryTagSurvives => (plan!(replicated::tags_meet_recoveries), LOST_TAGS),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
         Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),
