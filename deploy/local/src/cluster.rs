@@ -163,7 +163,9 @@ impl Cluster {
 Try:
   {examples}
 
-Ctrl-C stops.",
+{speed}Ctrl-C stops.",
+            speed =
+                if cfg!(debug_assertions) { "This build is not optimized. Load tests need --release.\n" } else { "" },
             kinds = names(kinds, node.scripts.enabled),
             console = self.gateway.console_url(),
             docs = self.gateway.docs_url(),
