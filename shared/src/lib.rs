@@ -16,4 +16,4 @@ pub mod seam;
 pub mod telemetry;
 pub mod views;
 
-pub use berth_types::{caller, ids, key, part, problem, replicated};
+pub use berth_types::{BODY_BYTES_MAX, caller, ids, key, part, problem, replicated};

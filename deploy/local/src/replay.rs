@@ -7,15 +7,12 @@ use std::sync::Arc;
 
 use berth_node::entity::erased::Kind;
 use berth_node::entity::{EntityKey, Registry};
+use berth_node::rehearse::pages;
 use berth_node::shard::kinds::Program;
 use berth_node::shard::messaging::agenda::DEPLOYMENT_KEY;
 use berth_node::shard::state::summary;
-use berth_node::store::{self, Span, Store};
+use berth_node::store::{self, ShardView, Span, Store};
 use berth_shared::ids::ShardId;
-
-/// Entities and events that are read at once.
-const PAGE_ROWS: usize = 1000;
-const PAGE_BYTES: usize = 1 << 20;
 
 /// The result of the replay, by kind.
 #[derive(Debug, Default)]
@@ -53,19 +50,17 @@ impl Replay {
                 let (span, kind) = (Span { kind: name.clone(), prefix: String::new() }, kinds.get(&name));
                 let tally = replay.0.entry(name).or_default();
                 tally.reader = kind.map(|kind| if kind.script().is_some() { Reader::Deltas } else { Reader::Program });
-                let mut next = Some(String::new());
-                while let Some(after) = next {
-                    let page = store.list_all(&span, &[(*shard, after)], PAGE_ROWS)?.pop().unwrap_or_default();
-                    for key in page.entities.iter().filter_map(|(id, _)| EntityKey::new(&span.kind, id).ok()) {
+                for keys in pages::entities(store, *shard, span) {
+                    let view = store.shard_view(*shard)?;
+                    for key in keys? {
                         tally.entities += 1;
                         if let Some(kind) = kind
-                            && let Some(cause) = obstacle(store, *shard, &**kind, &key)?
+                            && let Some(cause) = obstacle(&view, &**kind, &key)?
                         {
                             tally.unreadable += 1;
                             tally.example.get_or_insert_with(|| format!("{}: {cause}", key.as_str()));
                         }
                     }
-                    next = page.more_after;
                 }
             }
         }
@@ -98,16 +93,13 @@ impl Replay {
 }
 
 /// The reason why the kind cannot replay the entity's history, if there is one.
-fn obstacle(store: &Store, shard: ShardId, kind: &dyn Kind, key: &EntityKey) -> Result<Option<String>, store::Error> {
-    let (mut state, mut next) = (kind.initial(), Some(0));
-    while let Some(after) = next
-        && let Some(page) = store.events(shard, key, after, PAGE_ROWS, PAGE_BYTES)?
-    {
-        state = match summary::replay(kind, state, &page.events) {
+fn obstacle(view: &ShardView, kind: &dyn Kind, key: &EntityKey) -> Result<Option<String>, store::Error> {
+    let mut state = kind.initial();
+    for page in pages::events(view, key) {
+        state = match summary::replay(kind, state, &page?.events) {
             Ok(state) => state,
             Err(error) => return Ok(Some(error.to_string())),
         };
-        next = page.next;
     }
     Ok(None)
 }

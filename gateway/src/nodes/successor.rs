@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use berth_shared::ids::{ClusterId, ShardId};
+use berth_shared::ids::{ClusterId, SYSTEM_SHARD};
 use berth_shared::net::seeds::Seeds;
 use berth_shared::protocol::message::{Request, Response};
 use berth_shared::protocol::peer::{self, Class, Client};
@@ -31,7 +31,6 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(60);
 const REFRESH_MAX: Duration = Duration::from_secs(5);
 /// Number of former clusters that are remembered.
 const FORMER_MAX: usize = 64;
-const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
 
 /// The clusters that this gateway has left.
 #[derive(Clone, Debug, Default)]

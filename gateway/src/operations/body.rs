@@ -7,8 +7,7 @@ use berth_shared::problem::Code;
 
 use super::problem::Problem;
 
-/// Maximum size of a request body.
-pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) use berth_shared::BODY_BYTES_MAX;
 /// Maximum number of bytes of a refused body that are read and discarded, so that the sender gets to read the response.
 const DISCARDED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Deepest nesting of arrays and objects in a body.

@@ -7,6 +7,7 @@
 //! | `previous` | runs the previous release's program, and is that program for a later release |
 //! | `deployed` | adds the scripts that are deployed, or are about to be |
 //! | `outline` | the declarations of a release that can be compared with another's |
+//! | `pages` | reads all entities and events of a store |
 //! | `check` | compares declarations, and walks the histories, timers and messages of each shard |
 //! | `findings` | groups what the checks find, and writes the report |
 //!
@@ -31,6 +32,7 @@ mod folding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod outline;
+pub mod pages;
 mod previous;
 mod progress;
 mod rehearsal;

@@ -52,8 +52,7 @@ use state::segments::{Lookup, Segments};
 use state::window::{RowId, Window};
 use work::Work;
 
-/// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
-pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
+pub use berth_shared::ids::SYSTEM_SHARD;
 
 /// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
 const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use opentelemetry::Context;
 use opentelemetry::trace::{
     SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState, TracerProvider as _,
@@ -124,7 +125,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Sets up logs for this process, and the export of spans and audit lines if the configuration or OpenTelemetry's own variables
 /// name a collector. `service_name` and `instance` identify them, unless the variables do.
-pub async fn init(config: &Config, service_name: &str, instance: &str, seams: &Seams) -> Result<Telemetry, Error> {
+pub fn init<'a>(
+    config: &'a Config,
+    service_name: &'a str,
+    instance: &'a str,
+    seams: &'a Seams,
+) -> LocalBoxFuture<'a, Result<Telemetry, Error>> {
+    Box::pin(set_up(config, service_name, instance, seams))
+}
+
+async fn set_up(config: &Config, service_name: &str, instance: &str, seams: &Seams) -> Result<Telemetry, Error> {
     let variables = Variables(&|name| std::env::var(name).ok());
     let (exporting, ignored) = exporting(&variables, config, service_name, instance, seams).await?;
     let (subscriber, telemetry) = build(config, exporting)?;

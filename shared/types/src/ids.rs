@@ -28,6 +28,9 @@ pub struct ReplicaId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ShardId(pub u16);
 
+/// The shard that holds the cluster's plan. Users' shards never have this number: there are at most 16,384, counted from 0.
+pub const SYSTEM_SHARD: ShardId = ShardId(u16::MAX);
+
 /// One client request as a gateway sees it; all of the gateway's attempts at it carry the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u128);

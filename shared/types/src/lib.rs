@@ -14,3 +14,6 @@ pub mod key;
 pub mod part;
 pub mod problem;
 pub mod replicated;
+
+/// Limit on the body of a request to a gateway.
+pub const BODY_BYTES_MAX: usize = 1024 * 1024;

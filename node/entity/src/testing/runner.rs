@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_types::BODY_BYTES_MAX;
 use berth_types::event::{EventBody, is_tombstone};
 use berth_types::ids::Version;
 use bytes::Bytes;
@@ -27,8 +28,6 @@ use crate::{Answer, Context, EntityKey, Message, Outcome, Registry, Timestamp};
 
 /// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
 const COMMANDS_MAX: usize = 100_000;
-/// The gateway's limit on the body of a request.
-const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) struct Runner {
     pub(super) registry: Registry,

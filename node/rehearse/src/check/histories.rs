@@ -10,10 +10,11 @@ use berth_shared::key::EntityKey;
 
 use super::exposure::{self, Subject};
 use super::states::{Before, Entity, FromSnapshot};
-use super::{PAGE_BYTES, PAGE_ROWS, Plan, Walk};
+use super::{Plan, Walk};
 use crate::Error;
 use crate::findings::{Check, Finding, Level};
 use crate::folding::{self, Fault, Folded};
+use crate::pages::{self, PAGE_BYTES};
 use crate::previous::protocol::{self, Event, History, Request};
 
 /// Limit on the histories of a batch. Each yields a state of up to 1 MiB.
@@ -54,11 +55,10 @@ impl Walk<'_> {
         let (checks, store, shard) = (self.checks, &self.shard.store, self.shard.id);
         let prefix = checks.arguments.entity.as_ref().map(|entity| entity.id().to_owned()).unwrap_or_default();
         let (span, mut batch) = (Span { kind: name.to_owned(), prefix }, Batch::default());
-        let (plan, mut next) = (checks.plans.get(name), Some(String::new()));
-        while let Some(after) = next {
-            let page = store.list_all(&span, &[(shard, after)], PAGE_ROWS)?.pop().unwrap_or_default();
-            let keys = page.entities.iter().filter_map(|(id, _)| EntityKey::new(name, id).ok());
-            let keys: Vec<EntityKey> = keys.filter(|key| checks.arguments.includes(key)).collect();
+        let plan = checks.plans.get(name);
+        for keys in pages::entities(store, shard, span) {
+            let mut keys = keys?;
+            keys.retain(|key| checks.arguments.includes(key));
             checks.findings.count(name, keys.len() as u64);
             self.progress.add(keys.len() as u64, 0)?;
             let view = store.shard_view(shard)?;
@@ -77,7 +77,6 @@ impl Walk<'_> {
                     None => checks.add_orphan(&key),
                 }
             }
-            next = page.more_after;
         }
         plan.map_or(Ok(()), |plan| self.fold(plan, &mut batch))
     }
@@ -89,15 +88,13 @@ impl Walk<'_> {
         (key, is_deleted): (&EntityKey, bool),
         batch: &mut Batch,
     ) -> Result<(), Error> {
-        let (mut snapshot, mut next) = (view.snapshot(key)?, Some(0));
-        while let Some(after) = next
-            && let Some(page) = view.events(key, after, PAGE_ROWS, PAGE_BYTES)?
-        {
-            next = page.next;
+        let mut snapshot = view.snapshot(key)?;
+        for page in pages::events(view, key) {
+            let page = page?;
             batch.bytes += page.events.iter().map(|event| event.data.len() + EVENT_BYTES).sum::<usize>();
             batch.bytes += snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len());
             let (key, snapshot, events) = (key.clone(), snapshot.take(), page.events);
-            batch.parts.push(Part { key, is_deleted, snapshot, events, is_last: next.is_none() });
+            batch.parts.push(Part { key, is_deleted, snapshot, events, is_last: page.next.is_none() });
             if batch.parts.len() >= HISTORIES_MAX || batch.bytes >= PAGE_BYTES {
                 self.fold(plan, batch)?;
             }

@@ -22,15 +22,12 @@ use crate::copy::CopiedShard;
 use crate::deployed::Combined;
 use crate::findings::{Check, Finding, Findings, Level};
 use crate::outline::{Outline, is_system_kind};
+use crate::pages::{PAGE_BYTES, PAGE_ROWS};
 use crate::previous::{Connection, Previous};
 use crate::progress::Progress;
 use crate::{Arguments, Error};
 use exposure::Exposure;
 use timers::Timers;
-
-/// Limits on the rows that are read at once.
-const PAGE_ROWS: usize = 1000;
-const PAGE_BYTES: usize = 1 << 20;
 
 /// What all threads share.
 #[derive(Debug)]
