@@ -21,12 +21,13 @@ fn compiler(with_comments: bool) -> protox::Compiler {
     compiler
 }
 
-/// The descriptors for the Rust code, which has `OPERATOR_IN` as a constant.
-fn without_operator_in() -> protox::prost_reflect::prost_types::FileDescriptorSet {
+/// The descriptors for the Rust code, which has the operators from `OPERATOR_IN` on as constants.
+fn without_later_operators() -> protox::prost_reflect::prost_types::FileDescriptorSet {
     let mut descriptors = compiler(true).file_descriptor_set();
     let mut enums = descriptors.file.iter_mut().flat_map(|file| &mut file.enum_type);
-    let last = enums.find(|found| found.name() == "Operator").unwrap().value.pop().unwrap();
-    assert_eq!((last.name(), last.number()), ("OPERATOR_IN", berth_gateway::grpc::protobuf::OPERATOR_IN));
+    let operators = &mut enums.find(|found| found.name() == "Operator").unwrap().value;
+    let later = operators.split_off(operators.iter().position(|found| found.name() == "OPERATOR_IN").unwrap());
+    assert_eq!(later[0].number(), berth_gateway::grpc::protobuf::OPERATOR_IN);
     descriptors
 }
 
@@ -34,7 +35,7 @@ fn without_operator_in() -> protox::prost_reflect::prost_types::FileDescriptorSe
 fn the_generated_code_is_what_the_protobuf_compiles_to() {
     let directory = tempfile::tempdir().unwrap();
     let build = tonic_prost_build::configure().build_transport(false).out_dir(directory.path());
-    build.compile_fds(without_operator_in()).unwrap();
+    build.compile_fds(without_later_operators()).unwrap();
     let code = std::fs::read(directory.path().join("berth.v1.rs")).unwrap();
     // The descriptors have no comments, which are for readers of the file itself.
     let descriptors = compiler(false).file_descriptor_set().encode_to_vec();
