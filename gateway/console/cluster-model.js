@@ -21,6 +21,7 @@ import { link } from "./routes.js";
  * @property {string | null} owner
  * @property {string[]} replicas
  * @property {string[]} learners
+ * @property {boolean} hasLostQuorum
  * @property {number | null} term
  * @property {number | null} appliedIndex
  * @property {{ owner: string, replicas: string[] } | null} planned
@@ -40,7 +41,13 @@ import { link } from "./routes.js";
  * @property {{ owner: string | null } | null} system
  * @property {string[]} [notices]
  *
- * @typedef {{ cluster: Cluster, shards: Shard[], conflicts: string[], traffic: import("./rates.js").Traffic }} Overview
+ * @typedef {object} Overview
+ * @property {Cluster} cluster
+ * @property {Shard[]} shards
+ * @property {boolean} systemHasLostQuorum
+ * @property {string[]} conflicts
+ * @property {import("./rates.js").Traffic} traffic
+ *
  * @typedef {(node: string) => string} Namer
  * @typedef {{ tone: "good" | "warn" | "bad" | "plain", text: string, href?: string }} Finding
  */
@@ -80,27 +87,23 @@ export function silentOf(members) {
  * @param {Namer} name
  * @returns {{ tone: "warn" | "bad", label: string, text: string } | null}
  */
-export function describeFailure({ owner, replicas, planned }, silent, name) {
+export function describeFailure({ owner, replicas, planned, hasLostQuorum }, silent, name) {
   const down = replicas.filter((node) => silent.has(node));
   const share = `${replicas.length - down.length} of ${replicas.length} replicas`;
   const cause = down.length ? `${some(down.map(name))} ${down.length === 1 ? "does" : "do"} not answer` : "";
   if (!owner) {
-    if (!replicas.length) return { tone: "bad", label: "Unreachable", text: "No node that answers has a replica" };
-    return hasQuorum(replicas, silent)
-      ? { tone: "warn", label: "Electing", text: cause || "Its replicas are choosing an owner" }
-      : { tone: "bad", label: "No quorum", text: `Only ${share}: ${cause}` };
+    if (!replicas.length) {
+      return hasLostQuorum || silent.size
+        ? { tone: "bad", label: "Unreachable", text: "No node that answers has a replica" }
+        : { tone: "warn", label: "Starting", text: "Its replicas are being created" };
+    }
+    return hasLostQuorum
+      ? { tone: "bad", label: "No quorum", text: `Only ${share}: ${cause}` }
+      : { tone: "warn", label: "Electing", text: cause || "Its replicas are choosing an owner" };
   }
   if (!down.length) return null;
   const isStandIn = planned !== null && down.includes(planned.owner);
   return { tone: "warn", label: share, text: isStandIn ? `Failed over: ${cause}` : cause };
-}
-
-/**
- * @param {string[]} replicas
- * @param {Set<string>} silent
- */
-function hasQuorum(replicas, silent) {
-  return replicas.filter((node) => !silent.has(node)).length > replicas.length / 2;
 }
 
 /**
@@ -151,7 +154,7 @@ export function timesMean(percent) {
  * @param {Overview} overview
  * @param {{ parked: number, failed: number, overloaded: number }} counts
  */
-export function attention({ cluster, shards, conflicts }, { parked, failed, overloaded }) {
+export function attention({ cluster, shards, systemHasLostQuorum, conflicts }, { parked, failed, overloaded }) {
   const name = namer(cluster.members);
   const silent = silentOf(cluster.members);
   if (silent.size === cluster.members.length) {
@@ -166,7 +169,10 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
   const add = (tone, text, href) => void findings.push({ tone, text, href });
   for (const conflict of conflicts) add("bad", conflict);
   findings.push(...failures(shards, silent, name, cluster.members.length - silent.size));
-  if (cluster.system && !cluster.system.owner) add("warn", "The system shard has no owner, so no moves are planned.");
+  if (cluster.system && !cluster.system.owner) {
+    const lack = systemHasLostQuorum ? "quorum" : "owner";
+    add(systemHasLostQuorum ? "bad" : "warn", `The system shard has no ${lack}, so no moves are planned.`);
+  }
   if (failed) add("warn", `${plural(failed, "request")} failed at this gateway ${lately}.`);
   if (overloaded) add("warn", `This gateway refused ${plural(overloaded, "request")} as overload ${lately}.`);
   if (parked) add("warn", `${plural(parked, "message is", "messages are")} parked.`, link(["messages"]));
@@ -185,8 +191,8 @@ export function attention({ cluster, shards, conflicts }, { parked, failed, over
  * @returns {Finding[]}
  */
 function failures(shards, silent, name, answering) {
-  const groups = Map.groupBy(shards, ({ owner, replicas }) => {
-    if (!owner) return hasQuorum(replicas, silent) ? "electing" : "stopped";
+  const groups = Map.groupBy(shards, ({ owner, replicas, hasLostQuorum }) => {
+    if (!owner) return hasLostQuorum ? "stopped" : "electing";
     return replicas.some((node) => silent.has(node)) ? "weakened" : "whole";
   });
   /** @type {(group: "stopped" | "electing" | "weakened", tone: Finding["tone"], text: (shards: string) => string) => Finding[]} */

@@ -32,11 +32,21 @@ pub(crate) struct Overview {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct View<'a> {
-    cluster: ClusterView,
-    shards: Vec<ShardView>,
+    cluster: &'a ClusterView,
+    shards: Vec<JudgedShard>,
+    system_has_lost_quorum: bool,
     conflicts: Vec<String>,
     traffic: TrafficView<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct JudgedShard {
+    #[serde(flatten)]
+    shard: ShardView,
+    has_lost_quorum: bool,
 }
 
 #[derive(Serialize)]
@@ -73,9 +83,13 @@ impl Overview {
     async fn collect(&self) -> Bytes {
         let gathered = self.connections.gather_connected().await;
         let [public, admin] = &self.guards;
+        let cluster = gathered.cluster().with_notices(admin::notices(&self.connections, [public, admin]));
+        let shards = self.connections.shards().map(|founded| gathered.shards(founded).shards).unwrap_or_default();
+        let judge = |shard: ShardView| JudgedShard { has_lost_quorum: cluster.has_lost_quorum(&shard.group), shard };
         to_json(&View {
-            cluster: gathered.cluster().with_notices(admin::notices(&self.connections, [public, admin])),
-            shards: self.connections.shards().map(|founded| gathered.shards(founded).shards).unwrap_or_default(),
+            cluster: &cluster,
+            shards: shards.into_iter().map(judge).collect(),
+            system_has_lost_quorum: cluster.system.as_ref().is_some_and(|group| cluster.has_lost_quorum(group)),
             conflicts: gathered.conflicts().iter().map(ToString::to_string).collect(),
             traffic: TrafficView {
                 at_millis: self.seams.clock.now().0 / 1_000_000,

@@ -73,6 +73,15 @@ impl ClusterView {
     pub fn with_notices(self, notices: impl IntoIterator<Item = String>) -> Self {
         Self { notices: notices.into_iter().chain(self.notices).collect(), ..self }
     }
+
+    /// True if the group has no owner, and too few of its voters answer to elect one.
+    pub fn has_lost_quorum(&self, group: &GroupView) -> bool {
+        let answering = self.members.iter().filter(|member| member.answers_for(group)).count();
+        // A shard that is being founded or restored has no voters yet. It is lost only if nodes are missing.
+        let has_begun = !group.replicas.is_empty() || self.members.iter().any(|member| !member.answered);
+        // If no node answers, the fault may well be with the gateway that was asked.
+        self.cluster.is_some() && group.owner.is_none() && has_begun && answering <= group.replicas.len() / 2
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -361,6 +370,11 @@ impl Gathered {
 }
 
 impl MemberView {
+    /// True if the member has answered, and votes in the group.
+    pub fn answers_for(&self, group: &GroupView) -> bool {
+        self.answered && self.id.is_some_and(|node| group.replicas.contains(&node))
+    }
+
     fn answered(report: &NodeReport) -> Self {
         Self {
             id: Some(report.node),

@@ -5,7 +5,7 @@ use berth_shared::seam::Seams;
 use berth_shared::views::deployment_view::DeploymentView;
 use berth_shared::views::recovery_view::RecoveryView;
 
-use super::{Seen, quorum};
+use super::Seen;
 use crate::admin_port::{Access, Address, Error, ask};
 
 const HINT: &str = "Give the admin port of a gateway or a node with --url URL";
@@ -17,7 +17,7 @@ pub(super) async fn look(seams: &Seams, address: &Address, access: &Access) -> R
         Ok(Seen { cluster, shards, at_micros: seams.clock.wall_micros(), asked_node: None, deployment: None })
     })
     .await?;
-    if seen.groups().any(|(_, group)| quorum::is_lost(&seen, group)) {
+    if seen.groups().any(|(_, group)| seen.cluster.has_lost_quorum(group)) {
         // Only nodes have this page, so an error means that the address is of no use for a recovery.
         let view = ask(seams, address, access, HINT, async |asking| asking.get::<RecoveryView>("/v1/recovery").await);
         seen.asked_node = view.await.ok().map(|view| view.node);

@@ -1,4 +1,4 @@
-//! Finds the shards that have lost their quorum, and writes the commands that recover them. Pure.
+//! Writes the commands that recover the shards which have lost their quorum. Pure.
 
 use berth_node::recovery::survey::ADMIN_PORT_IS;
 use berth_shared::process::config::is_loopback;
@@ -10,23 +10,11 @@ use crate::admin_port::{Address, Pasted};
 /// The default admin port of nodes, assumed for those of earlier releases, which do not name theirs.
 const ADMIN_PORT: u16 = 7490;
 
-/// True if the group has no owner, and too few of its voters answer to elect one.
-pub(super) fn is_lost(seen: &Seen, group: &GroupView) -> bool {
-    let answering = seen.cluster.members.iter().filter(|member| survives(member, group)).count();
-    // A shard that is being founded or restored has no voters yet. It is lost only if nodes are missing.
-    let has_begun = !group.replicas.is_empty() || seen.cluster.members.iter().any(|member| !member.answered);
-    // If no node answers, the fault may well be with the gateway that was asked.
-    seen.cluster.cluster.is_some() && group.owner.is_none() && has_begun && answering <= group.replicas.len() / 2
-}
-
-fn survives(member: &MemberView, group: &GroupView) -> bool {
-    member.answered && member.id.is_some_and(|node| group.replicas.contains(&node))
-}
-
 /// Says what to do about lost quorums, with one command for each node that has a surviving replica. Empty if none is lost.
 /// `asked` is the admin port that has answered.
 pub(super) fn remedy(seen: &Seen, asked: &Address, pasted: &Pasted) -> String {
-    let lost: Vec<&GroupView> = seen.groups().map(|(_, group)| group).filter(|group| is_lost(seen, group)).collect();
+    let lost: Vec<&GroupView> =
+        seen.groups().map(|(_, group)| group).filter(|group| seen.cluster.has_lost_quorum(group)).collect();
     if lost.is_empty() {
         return String::new();
     }
@@ -34,7 +22,7 @@ pub(super) fn remedy(seen: &Seen, asked: &Address, pasted: &Pasted) -> String {
     if lost.iter().any(|group| group.replicas.is_empty()) {
         lines.push("Otherwise, the shards of which no node has a replica can only come from an archive.".to_owned());
     }
-    for member in seen.cluster.members.iter().filter(|member| lost.iter().any(|group| survives(member, group))) {
+    for member in seen.cluster.members.iter().filter(|member| lost.iter().any(|group| member.answers_for(group))) {
         // The operator has reached `asked`, perhaps through a forwarded port. A prefix runs the command somewhere else.
         let is_asked = member.id == seen.asked_node && pasted.prefix.is_none();
         let port = if is_asked { asked.clone() } else { admin_port(seen, member, asked) };

@@ -9,7 +9,7 @@ use berth_shared::views::report::NodeState;
 use berth_shared::views::split_view::SplitsView;
 
 use super::show::brief;
-use super::{Seen, is_placed, quorum};
+use super::{Seen, is_placed};
 
 /// Maximum number of names in a list; the rest are counted.
 const NAMED_MAX: usize = 5;
@@ -23,11 +23,11 @@ pub(super) fn waiting(seen: &Seen) -> Vec<String> {
         found.extend(seen.cluster.members.iter().map(|member| format!("an answer from {}", member.address)));
         return found;
     }
-    let lost = names(seen, |group| quorum::is_lost(seen, group));
+    let lost = names(seen, |group| seen.cluster.has_lost_quorum(group));
     if !lost.is_empty() {
         found.push(format!("the lost quorum of {}: too few replicas answer, so requests fail", list(&lost)));
     }
-    let without_owner = names(seen, |group| group.owner.is_none() && !quorum::is_lost(seen, group));
+    let without_owner = names(seen, |group| group.owner.is_none() && !seen.cluster.has_lost_quorum(group));
     if !without_owner.is_empty() {
         found.push(format!("an owner of {}: requests wait until it is elected", list(&without_owner)));
     }
@@ -158,7 +158,7 @@ fn is_needed_by_regions(seen: &Seen, node: NodeId) -> bool {
 
 /// True if the node votes in a group that has lost its quorum.
 fn needs_it(seen: &Seen, node: NodeId) -> bool {
-    seen.groups().any(|(_, group)| group.replicas.contains(&node) && quorum::is_lost(seen, group))
+    seen.groups().any(|(_, group)| group.replicas.contains(&node) && seen.cluster.has_lost_quorum(group))
 }
 
 fn names(seen: &Seen, is_meant: impl Fn(&GroupView) -> bool) -> Vec<String> {
