@@ -1,14 +1,14 @@
-//! Limits concurrent requests per entity, so that a hot entity cannot use up the capacity for all others. Gateways count
-//! requests in progress, nodes count unanswered commands.
+//! Limits concurrent requests per family, so that a hot entity or a busy tenant cannot use up the capacity for all others. An
+//! entity without relatives is a family of its own. Gateways count requests in progress, nodes count unanswered commands.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::key::EntityKey;
+use crate::key::{EntityKey, root_kind};
 
-/// A limited number of permits per entity. Cheap to clone; clones share the permits.
+/// A limited number of permits per family. Cheap to clone; clones share the permits.
 #[derive(Clone, Debug)]
 pub struct EntityPermits {
     shared: Arc<Shared>,
@@ -16,7 +16,8 @@ pub struct EntityPermits {
 
 #[derive(Debug)]
 struct Shared {
-    /// Invariant: the number of taken permits of each entity, from 1 to `most`. So there are no more entries than taken permits.
+    /// Invariant: the number of taken permits by the root of each family, from 1 to `most`. So there are no more entries than taken
+    /// permits.
     taken: Mutex<HashMap<EntityKey, usize>>,
     most: usize,
 }
@@ -25,40 +26,46 @@ struct Shared {
 #[derive(Debug)]
 pub struct EntityPermit {
     shared: Arc<Shared>,
-    key: EntityKey,
+    root: EntityKey,
 }
 
 impl EntityPermits {
-    /// Allows `most` permits for each entity.
+    /// Allows `most` permits for each family.
     pub fn new(most: usize) -> Self {
         Self { shared: Arc::new(Shared { taken: Mutex::default(), most }) }
     }
 
-    /// Takes a permit of this entity; `None` if all are taken.
+    /// Takes a permit of this entity's family; `None` if all are taken.
     pub fn enter(&self, key: &EntityKey) -> Option<EntityPermit> {
+        let root = root_of(key);
         let mut taken = self.shared.taken.lock();
-        let count = taken.get(key).copied().unwrap_or_default();
+        let count = taken.get(&root).copied().unwrap_or_default();
         if count >= self.shared.most {
             return None;
         }
-        taken.insert(key.clone(), count + 1);
+        taken.insert(root.clone(), count + 1);
         drop(taken);
-        Some(EntityPermit { shared: self.shared.clone(), key: key.clone() })
+        Some(EntityPermit { shared: self.shared.clone(), root })
     }
 
-    /// Number of entities with taken permits.
+    /// Number of families with taken permits.
     pub fn entities(&self) -> usize {
         self.shared.taken.lock().len()
     }
 }
 
+/// The root of the entity's family, by which capacity is shared.
+pub fn root_of(key: &EntityKey) -> EntityKey {
+    key.has_parent().then(|| key.ancestor(root_kind(key.kind()))).flatten().unwrap_or_else(|| key.clone())
+}
+
 impl Drop for EntityPermit {
     fn drop(&mut self) {
         let mut taken = self.shared.taken.lock();
-        if let Some(count) = taken.get_mut(&self.key) {
+        if let Some(count) = taken.get_mut(&self.root) {
             *count -= 1;
             if *count == 0 {
-                taken.remove(&self.key);
+                taken.remove(&self.root);
             }
         }
     }
@@ -82,6 +89,18 @@ mod tests {
         let _other = permits.enter(&key("other")).unwrap();
         drop(first);
         assert!(permits.clone().enter(&key("hot")).is_some());
+    }
+
+    #[test]
+    fn a_family_shares_its_places() {
+        let (permits, key) = (EntityPermits::new(2), |kind, id| EntityKey::new(kind, id).unwrap());
+        let held = [key("org", "acme"), key("org.issue.comment", "acme/1/2")].map(|key| permits.enter(&key).unwrap());
+        assert!(permits.enter(&key("org.issue", "acme/3")).is_none());
+        assert!(
+            permits.enter(&key("org.issue", "other/3")).is_some() && permits.enter(&key("org", "acme/3")).is_some()
+        );
+        drop(held);
+        assert_eq!(permits.entities(), 0);
     }
 
     proptest! {

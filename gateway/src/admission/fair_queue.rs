@@ -1,5 +1,5 @@
 //! Fair queue for the commands of each entity. A hot entity gets a share of the capacity while others are busy too, and a
-//! multiple of it while it is alone. Further commands wait in order of arrival.
+//! multiple of it while it is alone. Further commands wait in order of arrival. A family counts as one entity, its root.
 //!
 //! Each waiting command already holds a permit of its entity, which bounds the queue.
 

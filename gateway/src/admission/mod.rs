@@ -1,6 +1,6 @@
 //! Admission control: limits on the requests in flight in total, which bounds memory, per node, adapted to its latency, and per
-//! entity; and on what one caller may use. Requests over a limit are refused at once instead of queued, so an overloaded
-//! gateway answers quickly and keeps serving what it has accepted. Only commands for a hot entity, and requests to all shards,
+//! family; and on what one caller may use. Requests over a limit are refused at once instead of queued, so an overloaded
+//! gateway answers quickly and keeps serving what it has accepted. Only commands for a hot family, and requests to all shards,
 //! wait for their turn, in bounded queues.
 //!
 //! Long polls, while they wait, and live histories are not counted here. They hold no permit, and their latency is no sign of
@@ -16,7 +16,7 @@ pub(crate) mod turnstile;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::entity_permits::{EntityPermit, EntityPermits};
+use berth_shared::entity_permits::{EntityPermit, EntityPermits, root_of};
 use berth_shared::key::EntityKey;
 use berth_shared::round_trip::RoundTrip;
 use berth_shared::seam::BootInstant;
@@ -28,7 +28,7 @@ use nodes::NodePermits;
 pub(crate) use fair_queue::Turn;
 pub(crate) use nodes::NodePermit;
 
-/// Defaults of `entity_share`. An entity gets at most its share of commands through in each round trip.
+/// Defaults of `entity_share`. A family gets at most its share of commands through in each round trip.
 const ENTITY_SHARE: usize = 4;
 const DISTANT_ENTITY_SHARE: usize = 64;
 
@@ -40,7 +40,7 @@ pub(crate) struct Config {
     pub(crate) in_flight_per_node_max: usize,
     /// Limit for commands, and the same for reads.
     pub(crate) in_flight_per_entity_max: usize,
-    /// Commands of one entity that run at once while other entities have commands too. `None`: by the round trip.
+    /// Commands of one family that run at once while other families have commands too. `None`: by the round trip.
     pub(crate) entity_share: Option<usize>,
     /// A node is congested when more than a tenth of its responses take longer.
     pub(crate) latency_target: Duration,
@@ -101,7 +101,7 @@ impl Admission {
         self.permits.clone().try_acquire_owned().map_err(|_| LimitReached::Gateway)
     }
 
-    /// Admits a request to its entity, after [`Self::enter`].
+    /// Admits a request to its entity's family, after [`Self::enter`].
     pub(crate) fn enter_entity(&self, key: &EntityKey, access: Access) -> Result<EntityPermit, LimitReached> {
         let permits = match access {
             Access::Command => &self.commands,
@@ -112,7 +112,8 @@ impl Admission {
 
     /// Waits for the turn of a command that [`Self::enter_entity`] has admitted.
     pub(crate) async fn take_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> Turn {
-        self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue).take(key, now).await
+        let queue = self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue);
+        queue.take(&root_of(key), now).await
     }
 
     /// Admits a request to the node at `address`, unless the node's limit is reached.
@@ -170,6 +171,21 @@ mod tests {
         };
         assert_eq!([running(None, RoundTrip::ZERO), running(None, RoundTrip::MAX)], [4, 64]);
         assert_eq!(running(Some(4), RoundTrip::MAX), 4);
+    }
+
+    #[test]
+    fn many_children_get_one_share() {
+        let admission = Admission::new(Config { entity_share: Some(4), ..config(1000, 1000) });
+        let turns = |org: &str| {
+            let take = |number| {
+                let key = EntityKey::new("org.issue", &format!("{org}/{number}")).unwrap();
+                futures_util::FutureExt::now_or_never(admission.take_turn(&key, BootInstant(1), RoundTrip::ZERO))
+            };
+            (0..100).filter_map(take).collect::<Vec<Turn>>()
+        };
+        assert_eq!(turns("busy").len(), 64, "relatives are no competition");
+        let other = turns("other");
+        assert_eq!((other.len(), turns("busy").len()), (4, 4));
     }
 
     #[test]

@@ -258,7 +258,9 @@ impl Problem {
     pub(crate) fn limit_reached(limit: LimitReached) -> Self {
         let detail = match limit {
             LimitReached::Gateway => "this gateway has too many requests in flight; nothing was applied",
-            LimitReached::Entity => "too many requests for this entity are in flight; this one was not applied",
+            LimitReached::Entity => {
+                "too many requests for this entity or its family are in flight; this one was not applied"
+            }
             LimitReached::Caller => "this caller has reached one of its limits; this request was not applied",
         };
         Self::new(Code::Overloaded, detail)

@@ -95,7 +95,7 @@ impl Service {
             return refuse(reply, Code::Overloaded, "the node has reached its limit of pending commands");
         };
         let Some(permit) = self.permits.enter(&key) else {
-            return refuse(reply, Code::Overloaded, "too many commands wait for this entity");
+            return refuse(reply, Code::Overloaded, "too many commands wait for this entity or its family");
         };
         let keyed = write.filter(|_| sequence.is_none() || !execute.idempotency_key.is_empty());
         let precondition = encode_precondition(&execute.precondition);

@@ -96,7 +96,7 @@ pub struct Service {
     pub backlog: Backlog,
     /// Has [`DECODERS_MAX`] permits.
     pub decoders: Arc<Semaphore>,
-    /// Limits the unanswered commands of each entity.
+    /// Limits the unanswered commands of each family.
     pub permits: EntityPermits,
     pub reporter: Arc<Reporter>,
     /// Notices of this node for operators.

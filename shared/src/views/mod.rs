@@ -6,6 +6,7 @@ pub mod calls_view;
 pub mod capacity_view;
 pub mod cluster_view;
 pub mod deployment_view;
+pub mod family_view;
 pub mod recovery_view;
 pub mod region_view;
 pub mod release_view;
