@@ -53,10 +53,10 @@ impl Exchange {
         Ok(Hints(repaired.hints))
     }
 
-    /// `KIND_COMMAND` for a name that was shortened. `None` for any other.
+    /// `KIND_COMMAND` for a name that was shortened, or that has lost the dots of its kind. `None` for any other.
     pub(super) async fn full_name(&self, name: &str) -> Result<Option<String>, Problem> {
         if !name.contains(tools::SHORTENED) {
-            return Ok(None);
+            return Ok(tools::with_dots(name));
         }
         let find = |kinds: Kinds| {
             let mut commands = kinds.iter().flat_map(|(kind, all)| all.commands.keys().map(move |one| (kind, one)));

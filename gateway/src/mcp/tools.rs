@@ -4,7 +4,7 @@
 //! The schemas keep to the rules of `schema::portable`. They are open, so a client also passes arguments that they do not list.
 
 use berth_shared::auth::{Principal, Role, Target};
-use berth_shared::key::EntityKey;
+use berth_shared::key::{EntityKey, parent_kind};
 use berth_shared::protocol::query::Definition;
 use rmcp::model::{Tool, ToolAnnotations};
 use serde_json::{Map, Value, json};
@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 use super::call::{LIMIT_DEFAULT, LIMIT_MAX, Served};
 use super::schema::{ABSENT, portable};
 use crate::operations::DEADLINE_SECONDS_MAX;
+use crate::operations::parse::{entity_key, id_form};
 
 /// Precedes the hash in a shortened name. No other name contains it.
 pub(super) const SHORTENED: &str = "__";
@@ -69,8 +70,10 @@ pub(super) fn of(kinds: Vec<Kind>, served: Served<'_>, principal: &Principal) ->
     tools
 }
 
-/// `KIND_COMMAND`. If that is too long, the beginnings of both, and a hash of the whole.
+/// `KIND_COMMAND`. If that is too long, the beginnings of both, and a hash of the whole. Providers refuse dots, so those of a kind
+/// become underscores, which no kind or command contains.
 pub(super) fn name(kind: &str, command: &str) -> String {
+    let kind = kind.replace('.', "_");
     let full = format!("{kind}_{command}");
     if full.len() <= NAME_BYTES_MAX {
         return full;
@@ -81,6 +84,12 @@ pub(super) fn name(kind: &str, command: &str) -> String {
     format!("{kind}_{command}{SHORTENED}{}", &blake3::hash(full.as_bytes()).to_hex()[..HASH_DIGITS])
 }
 
+/// Restores the dots of a child kind in a name that is not shortened. `None` for any other kind.
+pub(super) fn with_dots(name: &str) -> Option<String> {
+    let (kind, command) = name.rsplit_once('_').filter(|(kind, _)| kind.contains('_'))?;
+    Some(format!("{}_{command}", kind.replace('_', ".")))
+}
+
 pub(super) fn command(kind: &str, command: &str, schema: &Value, offer: Offer) -> Tool {
     let (string, integer) = (json!({ "type": "string" }), json!({ "type": "integer" }));
     // 0 demands a new entity, so it cannot stand for an absent version.
@@ -89,7 +98,10 @@ pub(super) fn command(kind: &str, command: &str, schema: &Value, offer: Offer) -
         false => (integer, vec!["version"]),
     };
     let mut properties = json!({ "id": string, "version": version, "idempotencyKey": string });
-    if offer.needs_prefix {
+    if let Some(parent) = parent_kind(kind) {
+        properties["id"] = text(&id_form(kind));
+        properties["idPrefix"] = text(&format!("For a generated id: {}/", id_form(parent)));
+    } else if offer.needs_prefix {
         properties["idPrefix"] = text("The beginning of a generated id.");
     }
     if let Some(body) = portable::body(schema) {
@@ -108,7 +120,7 @@ fn needs_prefix(principal: &Principal, kind: &str) -> bool {
     let may = |key: EntityKey| {
         [Role::Write, Role::Use].iter().any(|role| principal.grants.allow(*role, Target::Entity(&key)))
     };
-    !crate::operations::parse::entity_key(kind, "0").is_ok_and(may)
+    !entity_key(kind, "0").is_ok_and(may)
 }
 
 /// Explains the tools of commands, if the caller has any.
@@ -123,6 +135,18 @@ fn commands_guide(kinds: &[Kind]) -> String {
          To leave out an optional field, send {ABSENT:?} if its schema lists that, or else null. A result with a code means that \
          the call has not succeeded."
     )
+}
+
+/// Explains the ids of children, if the caller has any.
+fn families_guide(kinds: &[Kind]) -> String {
+    let guide = |Kind { name, .. }: &Kind| {
+        format!(
+            "\nA kind with a dot belongs to a parent, and its id is the parent's id, a slash and its own part: {} for {name}. The \
+             names of tools have _ for the dot. In find, @parent:eq:ID selects the children of one parent.",
+            id_form(name)
+        )
+    };
+    kinds.iter().find(|kind| parent_kind(&kind.name).is_some()).map(guide).unwrap_or_default()
 }
 
 fn readers(kinds: &[Kind], is_kind_implied: bool, principal: &Principal) -> Vec<Tool> {
@@ -169,8 +193,9 @@ fn readers(kinds: &[Kind], is_kind_implied: bool, principal: &Principal) -> Vec<
         format!("Counts entities of a kind, and adds up their fields. One index must have all the fields.\n{indexes}");
     let get_text = format!(
         "Reads the state and the version of an entity. In all tools, an empty text or array leaves an optional argument out, except \
-         inside arguments.{}{}",
+         inside arguments.{}{}{}",
         summaries(kinds),
+        families_guide(kinds),
         commands_guide(kinds)
     );
     vec![
@@ -224,6 +249,17 @@ fn integer(description: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dots_become_underscores_and_come_back() {
+        for (kind, command) in [("org.issue", "edit"), ("org.issue.comment", "edit"), ("org.issue", "comment-edit")] {
+            assert!(!name(kind, command).contains('.'));
+            assert_eq!(with_dots(&name(kind, command)), Some(format!("{kind}_{command}")));
+        }
+        assert_eq!((with_dots("org-issue_edit"), with_dots("get")), (None, None));
+        let long = name(&format!("org.{}", "k".repeat(60)), "edit");
+        assert!(long.len() == 64 && long.starts_with("org_k"), "{long}");
+    }
 
     #[test]
     fn long_names_are_shortened_and_differ() {
