@@ -67,7 +67,7 @@ pub(crate) fn router(admin: Admin) -> Router {
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
-        .route("/v1/cluster/explain/{kind}/{id}", get(explain))
+        .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
         .route(SPLIT, post(split))
         .route("/v1/calls", get(survey_calls))
         .route(RELEASE, post(release_calls))

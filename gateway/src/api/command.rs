@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 
 use super::prefer::{PREFERENCE_APPLIED, Preferences};
-use super::{Api, Body, accept, answer, condition, header, listing, query_string};
+use super::{Api, Body, accept, answer, condition, header, path, query_string};
 use crate::admission::Access;
 use crate::forward::{Action, Command};
 use crate::nodes::Nodes;
@@ -158,7 +158,7 @@ fn response(
         *response.status_mut() = StatusCode::CREATED;
     }
     let headers = response.headers_mut();
-    if is_created && let Some(location) = location(key) {
+    if is_created && let Ok(location) = HeaderValue::try_from(path::of_entity(key)) {
         headers.insert(LOCATION, location);
     }
     if executed.replayed {
@@ -171,10 +171,4 @@ fn response(
         headers.insert(IDEMPOTENCY_KEY, executed.idempotency_key);
     }
     response
-}
-
-fn location(key: &EntityKey) -> Option<HeaderValue> {
-    let mut path = format!("/v1/entities/{}/", key.kind());
-    listing::put_encoded(&mut path, key.id());
-    HeaderValue::try_from(path).ok()
 }

@@ -18,10 +18,19 @@ use crate::operations::sequence;
 
 pub use crate::mcp::fuzz::mcp;
 
-/// Parses a request path. The resource has one fully encoded path, which must parse to the same resource.
+/// Parses a request path. The resource has one fully encoded path, which must parse to the same resource. So must
+/// the path of an entity as `Location` has it.
 pub fn path(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Ok(resource) = Resource::parse(text) else { return };
+    if let Resource::Entity(key) | Resource::Command(key, _) = &resource {
+        let plain = super::path::of_entity(key);
+        assert_eq!(Resource::parse(&plain).ok(), Some(Resource::Entity(key.clone())), "{text:?} is {plain:?}");
+        assert!(
+            plain[1..].split('/').all(|segment| !matches!(segment, "" | "." | "..")),
+            "a proxy would change {plain:?}"
+        );
+    }
     let again = match &resource {
         Resource::Listing(kind) => format!("/v1/entities/{kind}"),
         Resource::Entity(key) => format!("/v1/entities/{}/{}", key.kind(), encoded(key.id())),

@@ -10,7 +10,7 @@ use http::Method;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 
-use super::path::{EVENTS, Replicas, Resource, SLASH_HINT};
+use super::path::{EVENTS, Replicas, Resource, slash_hint};
 use super::query_string;
 use crate::operations::credential::Credential;
 use crate::operations::guard::{about, authenticate, authorize, authorize_or_use};
@@ -78,11 +78,15 @@ pub(super) fn authorize_request(
         &Method::DELETE if query_string::deletion(parts.uri.query()).unwrap_or(false) => Role::Erase,
         _ => Role::Write,
     };
-    // `cart/a/b` may have been meant as the entity `a/b`, on which the caller may have the role.
-    let may_be_id = matches!(resource, Resource::Command(..)) && !is_history && parts.method != Method::POST;
     let authorize = if serves_users(parts, resource) { authorize_or_use } else { authorize };
     let authorized = authorize(guard, principal, role, target(resource), &about(parts));
-    authorized.map_err(|problem| if may_be_id { problem.with_hint(SLASH_HINT) } else { problem })
+    authorized.map_err(|problem| match resource {
+        // `cart/a/b` may have been meant as the entity `a/b`, on which the caller may have the role.
+        Resource::Command(key, _) if !is_history && parts.method != Method::POST => {
+            problem.with_hint(&slash_hint(key.kind()))
+        }
+        _ => problem,
+    })
 }
 
 /// Returns whether the role `use` gets as far as the kind's rules.

@@ -433,7 +433,9 @@ fn not_allowed(resource: &Resource<'_>) -> Problem {
         Problem::method_not_allowed(resource.allow(), format!("this path supports only {}", resource.allow()));
     match resource {
         // `cart/a/b` may have been meant as the entity `a/b`.
-        Resource::Command(_, command) if command != EVENTS => problem.with_hint(path::SLASH_HINT),
+        Resource::Command(key, command) if command != EVENTS => problem.with_hint(&path::slash_hint(key.kind())),
+        // The last segment of a child's id may have been meant as a command.
+        Resource::Entity(key) if key.has_parent() => problem.with_hint(&path::slash_hint(key.kind())),
         _ => problem,
     }
 }

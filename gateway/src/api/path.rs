@@ -1,12 +1,15 @@
 //! Parses request paths. Works on the raw path, because an id may contain an encoded slash. Pure.
+//!
+//! The id of a kind without a parent is one segment of the path. A child's id has as many segments as its kind has names, and the
+//! slashes between them may be plain or encoded.
 
 use std::borrow::Cow;
 
-use berth_shared::key::EntityKey;
+use berth_shared::key::{EntityKey, segments_of};
 use berth_shared::problem::Code;
 
-use super::{docs, watch};
-use crate::operations::parse::{check_kind, entity_key};
+use super::{docs, listing, watch};
+use crate::operations::parse::{check_kind, entity_key, id_form};
 use crate::operations::problem::Problem;
 
 /// A resource of the public port.
@@ -51,7 +54,7 @@ pub(crate) enum Replicas<'a> {
 /// Last path segment of an entity's history, where POST makes a token for it. No command has this name.
 pub(crate) const EVENTS: &str = "events";
 
-pub(super) const SLASH_HINT: &str = "if the id contains a slash, write it as %2F";
+const SLASH_HINT: &str = "if the id contains a slash, write it as %2F";
 const CONSOLE_ELSEWHERE: &str = "the console is on the gateway's admin port, which is 8090 by default";
 
 impl<'a> Resource<'a> {
@@ -88,15 +91,12 @@ impl<'a> Resource<'a> {
     }
 
     fn parse_entity(rest: &'a str) -> Result<Self, Problem> {
-        let mut segments = rest.splitn(4, '/');
-        let kind = parse_kind(segments.next().unwrap_or_default())?;
-        let Some(id) = segments.next() else {
-            return Ok(Self::Listing(kind));
-        };
-        let command = segments.next();
-        if segments.next().is_some() || command == Some("") {
+        let Some((kind, rest)) = rest.split_once('/') else { return Ok(Self::Listing(parse_kind(rest)?)) };
+        let kind = parse_kind(kind)?;
+        let (id, command) = split_id(&kind, rest);
+        if command.is_some_and(|command| command.is_empty() || command.contains('/')) {
             let detail = "the path must be /v1/entities/KIND/ID, optionally followed by /COMMAND or /events";
-            return Err(Problem::new(Code::NotFound, detail).with_hint(SLASH_HINT));
+            return Err(Problem::new(Code::NotFound, detail).with_hint(&slash_hint(&kind)));
         }
         let key = entity_key(&kind, &decode(id)?)?;
         match command {
@@ -127,13 +127,13 @@ impl<'a> Resource<'a> {
 
 impl<'a> Replicas<'a> {
     fn parse(rest: &'a str) -> Result<Self, Problem> {
-        match rest.split_once('/') {
-            None => Ok(Self::Kind(parse_kind(rest)?)),
-            Some((_, id)) if id.contains('/') => {
-                Err(Problem::new(Code::NotFound, "the path must be /v1/replicas/KIND/ID").with_hint(SLASH_HINT))
-            }
-            Some((kind, id)) => Ok(Self::Entity(entity_key(&parse_kind(kind)?, &decode(id)?)?)),
-        }
+        let Some((kind, rest)) = rest.split_once('/') else { return Ok(Self::Kind(parse_kind(rest)?)) };
+        let kind = parse_kind(kind)?;
+        let (id, None) = split_id(&kind, rest) else {
+            let detail = "the path must be /v1/replicas/KIND/ID";
+            return Err(Problem::new(Code::NotFound, detail).with_hint(&slash_hint(&kind)));
+        };
+        Ok(Self::Entity(entity_key(&kind, &decode(id)?)?))
     }
 
     pub(crate) fn allow(&self) -> &'static str {
@@ -143,6 +143,35 @@ impl<'a> Replicas<'a> {
             Self::Entity(_) => "GET, HEAD, OPTIONS, PUT",
         }
     }
+}
+
+/// Divides the raw path after a kind into the id, and what follows its last slash.
+fn split_id<'a>(kind: &str, path: &'a str) -> (&'a str, Option<&'a str>) {
+    let wanted = segments_of(kind);
+    let segments = |id: &str| 1 + ["/", "%2F", "%2f"].iter().map(|slash| id.matches(*slash).count()).sum::<usize>();
+    let mut ends = path.match_indices('/').map(|(end, _)| end);
+    match ends.find(|end| wanted == 1 || segments(&path[..*end]) >= wanted) {
+        Some(end) => (&path[..end], Some(&path[end + 1..])),
+        None => (path, None),
+    }
+}
+
+/// Explains the slashes in the ids of `kind`, to somebody whose path may have too many or too few.
+pub(super) fn slash_hint(kind: &str) -> Cow<'static, str> {
+    match segments_of(kind) {
+        1 => SLASH_HINT.into(),
+        count => format!("an id of {kind} has {count} segments, as in /v1/entities/{kind}/{}", id_form(kind)).into(),
+    }
+}
+
+/// The path of an entity. That of a child has plain slashes, because some proxies refuse encoded ones.
+pub(super) fn of_entity(key: &EntityKey) -> String {
+    let mut path = format!("/v1/entities/{}", key.kind());
+    for segment in key.id().splitn(segments_of(key.kind()), '/') {
+        path.push('/');
+        listing::put_encoded(&mut path, segment);
+    }
+    path
 }
 
 fn unknown_path() -> Problem {
@@ -203,6 +232,35 @@ mod tests {
         ] {
             let path = format!("/v1/entities/cart/{raw}");
             assert_eq!(Resource::parse(&path).unwrap(), Resource::Entity(key("cart", id)), "{raw}");
+        }
+    }
+
+    #[test]
+    fn a_child_has_plain_or_encoded_slashes() {
+        let comment = key("org.issue.comment", "a b/17/events");
+        assert_eq!(of_entity(&comment), "/v1/entities/org.issue.comment/a%20b/17/events");
+        assert_eq!(of_entity(&key("org", "a/b")), "/v1/entities/org/a%2Fb");
+        for id in ["a%20b/17/events", "a%20b%2F17%2fevents", "a%20b%2F17/events", "a%20b/17%2Fevents"] {
+            let path = format!("/v1/entities/org.issue.comment/{id}");
+            assert_eq!(Resource::parse(&path).unwrap(), Resource::Entity(comment.clone()), "{id}");
+            let path = format!("{path}/edit");
+            assert_eq!(Resource::parse(&path).unwrap(), Resource::Command(comment.clone(), "edit".into()), "{id}");
+        }
+        let escaped = Resource::parse("/v1/entities/org.issue/a%252Fb/c").unwrap();
+        assert_eq!(escaped, Resource::Entity(key("org.issue", "a%2Fb/c")));
+    }
+
+    #[test]
+    fn wrong_segments_are_explained() {
+        let invalid = ["acme", "acme/", "/17", "acme//edit", "acme/..", "%2e/17", "acme%2F17%2F3", "acme/17%2F3/edit"];
+        let long = ["acme/17/", "acme/17/3/edit", "acme%2F17/3/edit"];
+        for (ids, code) in [(&invalid[..], "invalid-request"), (&long[..], "not-found")] {
+            for id in ids {
+                let problem = Resource::parse(&format!("/v1/entities/org.issue/{id}")).unwrap_err();
+                assert_eq!(problem.code().as_str(), code, "{id}");
+                let detail = problem.into_content().detail;
+                assert!(detail.contains("segment") && detail.ends_with("ORG/ISSUE"), "{id}: {detail}");
+            }
         }
     }
 

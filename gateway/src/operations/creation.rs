@@ -9,7 +9,7 @@ use http::HeaderValue;
 
 use super::Operations;
 use super::execute::Executed;
-use super::parse::{check_kind, entity_key};
+use super::parse::{check_kind, entity_key, id_form};
 use super::problem::Problem;
 use super::session::Session;
 use crate::forward::{Command, idempotency_key};
@@ -40,6 +40,14 @@ impl<N: Nodes> Operations<N> {
         if prefix.len() > PREFIX_BYTES_MAX || key::check_prefix(prefix).is_err() {
             return Err(Problem::invalid(format!(
                 "prefix must have at most {PREFIX_BYTES_MAX} bytes and no control characters"
+            )));
+        }
+        if let Some(parent) = key::parent_kind(kind)
+            && prefix.split('/').count() != key::segments_of(kind)
+        {
+            let form = id_form(parent);
+            return Err(Problem::invalid(format!(
+                "a new {kind} needs a prefix of the form {form}/, which is its parent's id and a slash"
             )));
         }
         let is_key_made = clients_key.is_none();

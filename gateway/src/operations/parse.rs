@@ -17,7 +17,17 @@ pub(crate) fn check_kind(kind: &str) -> Result<(), Problem> {
 
 /// The key of an entity, whose kind must be checked already.
 pub(crate) fn entity_key(kind: &str, id: &str) -> Result<EntityKey, Problem> {
-    EntityKey::new(kind, id).map_err(|error| Problem::invalid(error.to_string()))
+    EntityKey::new(kind, id).map_err(|error| match error {
+        key::Error::IdSegments(_) | key::Error::IdSegment => {
+            Problem::invalid(error.to_string()).with_hint(&format!("ids of {kind} have the form {}", id_form(kind)))
+        }
+        _ => Problem::invalid(error.to_string()),
+    })
+}
+
+/// The segments of a kind's ids, for people: `ORG/ISSUE` for `org.issue`.
+pub(crate) fn id_form(kind: &str) -> String {
+    kind.to_ascii_uppercase().replace('.', "/")
 }
 
 pub(crate) fn parse_consistency(consistency: Option<&str>) -> Result<Consistency, Problem> {

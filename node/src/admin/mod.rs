@@ -139,7 +139,7 @@ fn router(admin: Admin) -> Router {
         .route("/v1/cluster", get(cluster))
         .route("/v1/cluster/shards", get(shards))
         .route("/v1/cluster/hashes", get(hashes))
-        .route("/v1/cluster/explain/{kind}/{id}", get(explain))
+        .route("/v1/cluster/explain/{kind}/{*id}", get(explain))
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(admin.clone(), guard::guard))

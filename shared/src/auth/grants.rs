@@ -364,6 +364,23 @@ mod tests {
     }
 
     #[test]
+    fn a_role_covers_only_the_kinds_that_it_names() {
+        let keys =
+            [("org", "eve"), ("org.issue", "eve/1"), ("org.issue.comment", "eve/1/2"), ("org.issue", "evelyn/1")];
+        let keys = keys.map(|(kind, id)| EntityKey::new(kind, id).unwrap());
+        for (entries, expected) in [
+            (&["write:org"][..], [true, false, false, false]),
+            (&["write:org.issue"], [false, true, false, true]),
+            (&["write:org.issue:eve/"], [false, true, false, false]),
+            (&["write:*:eve/"], [false, true, true, false]),
+            (&["write:*:{name}/", "write:org:{name}"], [true, true, true, false]),
+        ] {
+            assert_eq!(keys.each_ref().map(|key| grants(entries).allow(Role::Write, Target::Entity(key))), expected);
+        }
+        assert!(Grants::parse(["write:org.*"], "eve").is_err());
+    }
+
+    #[test]
     fn a_final_name_means_one_id() {
         let grants = grants(&["write:user:{name}", "read:cart:of-{name}"]);
         let key = |kind, id| EntityKey::new(kind, id).unwrap();

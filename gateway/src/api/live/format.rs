@@ -11,7 +11,7 @@ use berth_shared::telemetry::TraceContext;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::api::answer::{put_causes, put_json, put_number, put_text, put_time};
-use crate::api::problem;
+use crate::api::{path, problem};
 use crate::config::CloudEventsConfig;
 use crate::operations::live::following;
 use crate::operations::problem::Problem;
@@ -36,10 +36,7 @@ impl Format {
         let mut head = BytesMut::with_capacity(128 + config.source_base.len() + 4 * key.as_str().len());
         head.put_slice(b"{\"specversion\":\"1.0\",\"source\":\"");
         put_text(&mut head, &config.source_base);
-        head.put_slice(b"/v1/entities/");
-        head.put_slice(key.kind().as_bytes());
-        head.put_u8(b'/');
-        put_path_segment(&mut head, key.id());
+        head.put_slice(path::of_entity(key).as_bytes());
         head.put_slice(b"\",\"subject\":\"");
         put_text(&mut head, key.id());
         head.put_slice(b"\",\"datacontenttype\":\"application/json\",\"id\":\"");
@@ -117,18 +114,6 @@ pub(super) fn retry(time: Duration) -> Bytes {
     put_number(&mut out, "retry: ", time.as_millis() as u64);
     out.put_slice(b"\n\n");
     out.freeze()
-}
-
-/// Percent-encodes everything but unreserved characters (RFC 3986, 2.3).
-fn put_path_segment(out: &mut BytesMut, text: &str) {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            out.put_u8(byte);
-        } else {
-            out.put_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
-        }
-    }
 }
 
 #[cfg(test)]

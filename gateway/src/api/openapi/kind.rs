@@ -1,5 +1,6 @@
 //! The part of the document for one kind: schemas of its state, commands and results, and an operation per command. Only the
-//! names of these schemas contain a dot: `cart.State`, `cart.add-item`. Pure.
+//! names of these schemas contain a dot: `cart.State`, `cart.add-item`, `org.issue.edit`. The kind ends at the last dot, so no two
+//! names are the same. Pure.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +12,7 @@ use utoipa::openapi::path::{HttpMethod, PathItem};
 
 use super::document::Paths;
 use super::operation::{command, delete, state};
+use super::parameter;
 
 /// A kind as nodes describe it.
 #[derive(Deserialize)]
@@ -24,7 +26,7 @@ pub(super) struct Description {
 impl Description {
     pub(super) fn add_paths(&self, paths: Paths) -> Paths {
         let kind = &self.kind;
-        let entity = format!("/v1/entities/{kind}/{{id}}");
+        let entity = format!("/v1/entities/{kind}/{}", parameter::id_template(kind));
         let mut item = PathItem::new(HttpMethod::Get, state::of_kind(kind, &self.named("Entity")));
         item.delete = Some(delete::of_kind(kind));
         self.commands.iter().fold(paths.path(&entity, item), |paths, (name, schema)| {

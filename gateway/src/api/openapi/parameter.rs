@@ -1,9 +1,9 @@
 //! Parameters and request headers, with their limits. Pure.
 
-use berth_shared::key::ID_BYTES_MAX;
+use berth_shared::key::{ID_BYTES_MAX, KIND_BYTES_MAX, parent_kind};
 use berth_shared::protocol::session;
 use serde_json::{Value, json};
-use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
+use utoipa::openapi::path::{OperationBuilder, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, SchemaFormat, Type};
 use utoipa::openapi::{Object, Ref, Required, Schema};
 
@@ -12,8 +12,12 @@ use crate::operations::header::IDEMPOTENCY_KEY_BYTES_MAX;
 use crate::operations::query::CONDITIONS_MAX;
 use crate::operations::{DEADLINE_DEFAULT, DEADLINE_SECONDS_MAX};
 
-/// Names of kinds and commands.
+/// Names of commands.
 pub(super) const NAME_PATTERN: &str = "^[a-z][a-z0-9-]{0,63}$";
+/// One name, or for a child several with dots between them.
+const KIND_PATTERN: &str = r"^[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*$";
+/// One segment of a child's id.
+const SEGMENT_PATTERN: &str = r"^(?!\.{1,2}$)[^/\u0000-\u001f\u007f-\u009f]+$";
 /// No control characters (Unicode's Cc), and neither `.` nor `..`.
 const ID_PATTERN: &str = r"^(?!\.{1,2}$)[^\u0000-\u001f\u007f-\u009f]+$";
 /// Prefix of an id.
@@ -44,9 +48,9 @@ macro_rules! shared {
 }
 
 shared! {
-    kind => "kind", in_path("kind", "The kind of the entity.", name().build(), "cart");
+    kind => "kind", in_path("kind", "The kind of the entity.", kind_name().build(), "cart");
     id => "id", in_path("id", "The id of the entity: 1 to 512 bytes of UTF-8. Percent-encode it as one path segment, with \
-        `%2F` for a slash.",
+        `%2F` for a slash. The id of a child has one part per name in its kind, and the slashes between them may also be plain.",
         text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(ID_PATTERN)).build(), "alice");
     command => "command", in_path("command", "The command.", name().build(), "add-item");
     consistency => "consistency", in_query("consistency", consistency_description(), consistency_levels());
@@ -111,6 +115,44 @@ shared! {
 /// Parameters of every operation.
 pub(super) fn common() -> Vec<Ref> {
     vec![traceparent(), tracestate()]
+}
+
+/// The part of a path that is the id of an entity of `kind`: `{id}`, or `{orgId}/{id}` for `org.issue`.
+pub(super) fn id_template(kind: &str) -> String {
+    ancestors(kind).iter().map(|(name, _)| format!("{{{name}}}/")).chain(["{id}".to_owned()]).collect()
+}
+
+/// Adds the parameters of [`id_template`].
+pub(super) fn with_id(operation: OperationBuilder, kind: &str) -> OperationBuilder {
+    if parent_kind(kind).is_none() {
+        return operation.parameter_ref(id());
+    }
+    let segments = ancestors(kind).into_iter().chain([("id".to_owned(), kind)]);
+    segments.fold(operation, |operation, (name, kind)| {
+        let schema = text().min_length(Some(1)).max_length(Some(ID_BYTES_MAX)).pattern(Some(SEGMENT_PATTERN)).build();
+        let (part, example) =
+            if parent_kind(kind).is_some() { ("last segment of the id", "17") } else { ("id", "acme") };
+        operation.parameter(in_path(&name, &format!("The {part} of the {kind}."), schema, example))
+    })
+}
+
+/// The kinds above `kind`, the root first, each after the name of its parameter. A name that is taken gets a number.
+fn ancestors(kind: &str) -> Vec<(String, &str)> {
+    let mut ancestors: Vec<(String, &str)> = Vec::new();
+    for (end, _) in kind.match_indices('.') {
+        let ancestor = &kind[..end];
+        // Hyphens would give generated clients two parameters with one name.
+        let mut name = ancestor.rsplit('.').next().unwrap_or(ancestor).replace('-', "") + "Id";
+        if ancestors.iter().any(|(taken, _)| *taken == name) {
+            name += &(ancestors.len() + 1).to_string();
+        }
+        ancestors.push((name, ancestor));
+    }
+    ancestors
+}
+
+pub(super) fn kind_name() -> ObjectBuilder {
+    text().max_length(Some(KIND_BYTES_MAX)).pattern(Some(KIND_PATTERN))
 }
 
 pub(super) fn text() -> ObjectBuilder {

@@ -72,9 +72,24 @@ fn a_kind_has_an_operation_for_each_command() {
     assert_eq!(schemas["Outcome"]["properties"]["kind"], json!({ "type": "string" }));
 }
 
+/// Kinds whose names differ only in dots and hyphens.
+fn family() -> Value {
+    let kind = |kind| json!({ "kind": kind, "state": {}, "commands": { "issue": {}, "issue-issue": {} }, "reply": {} });
+    ["org", "org.issue", "org-issue", "org.o-rg.issue"].map(kind).into_iter().collect()
+}
+
+#[test]
+fn a_child_has_a_parameter_per_segment() {
+    let document = document(&family());
+    let operation = &document["paths"]["/v1/entities/org.o-rg.issue/{orgId}/{orgId2}/{id}/issue"]["post"];
+    let in_path = operation["parameters"].as_array().unwrap().iter().filter(|parameter| parameter["in"] == "path");
+    assert_eq!(in_path.map(|parameter| parameter["name"].clone()).collect::<Vec<_>>(), ["orgId", "orgId2", "id"]);
+    assert_eq!(document["paths"]["/v1/entities/org.issue/{orgId}/{id}"]["get"]["operationId"], "getEntity.org.issue");
+}
+
 #[test]
 fn operations_have_names_of_their_own() {
-    let document = document(&lamp());
+    let document = document(&family());
     let mut names: Vec<&Value> = Vec::new();
     for item in document["paths"].as_object().unwrap().values() {
         names.extend(item.as_object().unwrap().values().filter_map(|operation| operation.get("operationId")));

@@ -32,12 +32,11 @@ pub(in super::super) fn of_kind(
     needs_body: bool,
     outcome: &str,
 ) -> Operation {
-    operation(Ref::from_schema_name(arguments).into(), needs_body, outcome)
+    parameter::with_id(operation(Ref::from_schema_name(arguments).into(), needs_body, outcome), kind)
         .tag(kind)
         .operation_id(Some(format!("{kind}.{command}")))
         .summary(Some(format!("{command}: a command of {kind}")))
         .description(description)
-        .parameter_ref(parameter::id())
         .build()
 }
 

@@ -9,6 +9,9 @@ use super::super::response;
 use super::command;
 use crate::operations::creation::PREFIX_BYTES_MAX;
 
+const PREFIX: &str =
+    "The beginning of the id, before 32 hexadecimal digits. A child needs its parent's id and a slash here.";
+
 pub(super) fn add(paths: Paths) -> Paths {
     let mut name = in_query("command", "The entity's first command.", text().pattern(Some(NAME_PATTERN)).build());
     name.required = Required::True;
@@ -24,7 +27,7 @@ pub(super) fn add(paths: Paths) -> Paths {
         ))
         .parameter_ref(parameter::kind())
         .parameter(name)
-        .parameter(in_query("prefix", "The beginning of the id, before 32 hexadecimal digits.", prefix))
+        .parameter(in_query("prefix", PREFIX, prefix))
         .response("200", command::result("The command wrote no event, so nothing was created.", "Outcome"))
         .response("201", command::result(command::DONE, "Outcome").header("Location", location()))
         .response("202", command::result(command::PENDING, "Outcome").header("Location", location()));

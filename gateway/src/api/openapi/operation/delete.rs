@@ -18,11 +18,10 @@ pub(super) fn add(paths: Paths) -> Paths {
 
 /// The operation for one kind.
 pub(in super::super) fn of_kind(kind: &str) -> Operation {
-    operation()
+    parameter::with_id(operation(), kind)
         .tag(kind)
         .operation_id(Some(format!("deleteEntity.{kind}")))
         .summary(Some(format!("Deletes an entity of the kind {kind}")))
-        .parameter_ref(parameter::id())
         .build()
 }
 

@@ -9,7 +9,7 @@ use utoipa::openapi::schema::{ArrayBuilder, SchemaFormat};
 use utoipa::openapi::{ContentBuilder, Ref, Required};
 
 use super::super::document::{ENTITIES, Paths};
-use super::super::parameter::{self, NAME_PATTERN, PREFIX_PATTERN, in_header, in_query, number, text};
+use super::super::parameter::{self, PREFIX_PATTERN, in_header, in_query, number, text};
 use super::super::response;
 use super::super::schema::Event;
 use super::get;
@@ -85,7 +85,7 @@ fn operation() -> OperationBuilder {
 }
 
 fn with_query(operation: OperationBuilder) -> OperationBuilder {
-    let kinds = ArrayBuilder::new().items(text().pattern(Some(NAME_PATTERN))).max_items(Some(KINDS_MAX)).build();
+    let kinds = ArrayBuilder::new().items(parameter::kind_name()).max_items(Some(KINDS_MAX)).build();
     let prefix = text().max_length(Some(ID_BYTES_MAX)).pattern(Some(PREFIX_PATTERN)).build();
     let view = text().enum_values(Some(["events", "states", "keys"])).default(Some(json!("events"))).build();
     let wait = number(0).maximum(Some(WAIT_SECONDS_MAX as usize)).default(Some(json!(0))).build();

@@ -19,11 +19,10 @@ pub(super) fn add(paths: Paths) -> Paths {
 
 /// The operation for one kind. `entity` is the name of the schema of its entities.
 pub(in super::super) fn of_kind(kind: &str, entity: &str) -> Operation {
-    operation(entity)
+    parameter::with_id(operation(entity), kind)
         .tag(kind)
         .operation_id(Some(format!("getEntity.{kind}")))
         .summary(Some(format!("The state of an entity of the kind {kind}")))
-        .parameter_ref(parameter::id())
         .build()
 }
 
