@@ -11,7 +11,7 @@ use berth_shared::part::{Part, SHARDS_MAX};
 use crate::executor::Mailbox;
 use crate::executor::pause::Pause;
 use crate::group::Group;
-use crate::messaging::mailbox::InternalMailbox;
+use crate::executor::mailbox::InternalMailbox;
 use crate::reads::reader::Reader;
 use crate::{SYSTEM_SHARD, Shard};
 

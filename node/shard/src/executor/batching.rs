@@ -16,7 +16,7 @@ use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
-use crate::messaging::agenda::{Envelope, erasure};
+use crate::state::agenda::{Envelope, erasure};
 use crate::state::machine::After;
 use berth_node_storage::record::{Agenda, AgendaChange, EventBody, KeyOrigin, Record, metadata};
 

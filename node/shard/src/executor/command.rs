@@ -20,8 +20,8 @@ use bytes::Bytes;
 
 use crate::executor::computing::Prepared;
 use crate::executor::migrating::Replayed;
-use crate::messaging::agenda::Envelope;
-use crate::messaging::internal::InternalCommand;
+use crate::state::agenda::Envelope;
+use crate::executor::internal_command::InternalCommand;
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
 pub struct Command {

@@ -16,7 +16,7 @@ use berth_shared::replicated::Origin;
 
 use crate::executor::command::{Action, Client, Command};
 use crate::executor::replicated;
-use crate::messaging::agenda::Envelope;
+use crate::state::agenda::Envelope;
 
 /// Limit on the state of an entity, as JSON.
 pub const STATE_BYTES_MAX: usize = erased::STATE_BYTES_MAX;

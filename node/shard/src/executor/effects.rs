@@ -16,8 +16,8 @@ use super::batching::Undecided;
 use super::computing::Timers;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::messaging::agenda::{self, Sending, TimerMark};
-use crate::messaging::internal::InternalCommand;
+use crate::state::agenda::{self, Sending, TimerMark};
+use crate::executor::internal_command::InternalCommand;
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
@@ -129,7 +129,7 @@ impl Executor {
         Err(Undecided::Rows(command.settled_with(next_micros.map(|at| timer(at, &command.key)))))
     }
 
-    /// Applies the [loop protection](crate::messaging::chains) to a decision that sends this many messages.
+    /// Applies the [loop protection](crate::executor::chains) to a decision that sends this many messages.
     pub(super) fn check_chain(&self, command: &Command, messages: usize) -> Result<(), Undecided> {
         let Some(envelope) = command.envelope() else { return Ok(()) };
         if self.config.chains.admit(envelope, messages as u32) {

@@ -15,7 +15,7 @@ use super::Executor;
 use super::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::messaging::internal::InternalCommand;
+use crate::executor::internal_command::InternalCommand;
 
 const NOT_YET: &str = "the command deletes its own entity, tags a message or changes a unique value, which works once all nodes \
                        and gateways run a release that can";

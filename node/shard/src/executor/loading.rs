@@ -12,7 +12,7 @@ use super::Executor;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
-use crate::messaging::agenda::{CallKey, Rows};
+use crate::state::agenda::{CallKey, Rows};
 use crate::state::entities::Resident;
 use crate::state::window::RowId;
 use berth_node_storage::record::{KeyOrigin, Scope};
@@ -73,7 +73,7 @@ impl Executor {
         let shard = &self.shard;
         let (outcomes, sequences) = (shard.outcomes(rows.clone()), shard.sequence_rows(senders));
         let (entities, on_disk, outcomes, sequences) =
-            try_join4(shard.load(keys), shard.keys(lookup), outcomes, sequences).await?;
+            try_join4(shard.load_here(keys), shard.keys(lookup), outcomes, sequences).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
         let erased = self.load_erasures(count).await?;
         Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences })

@@ -7,7 +7,11 @@
 //! decides nothing between the proposal of a split and its application, and afterwards refuses the entities that have left.
 
 mod admission;
+pub mod attempts;
 mod batching;
+pub mod chains;
+pub mod internal_command;
+pub mod mailbox;
 mod calls;
 pub mod command;
 mod computing;
@@ -55,7 +59,7 @@ use crate::executor::pause::{Pause, Pausing};
 use crate::executor::queued::Queued;
 use crate::executor::speculation::{BatchNumber, Speculation};
 use crate::group::{Group, Proposed};
-use crate::messaging::chains::Chains;
+use crate::executor::chains::Chains;
 use crate::metrics::Batches;
 use crate::state::machine::{After, Applied};
 use crate::state::time::{ShardTime, SharedTrust, Trust};
@@ -113,6 +117,19 @@ impl Config {
             clock_trust,
             chains: Arc::default(),
         }
+    }
+}
+
+/// The executor's part of a [`Shard`], which background tasks use too.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    attempts: attempts::Attempts,
+}
+
+impl Shard {
+    /// The running attempts of the shard's calls.
+    pub fn attempts(&self) -> &attempts::Attempts {
+        &self.executor.attempts
     }
 }
 
@@ -196,7 +213,7 @@ impl Executor {
         let (finished_sender, finished) = mpsc::unbounded_channel();
         let executor = Self {
             config,
-            split_proposed: shard.holding.watch_proposed(),
+            split_proposed: shard.state.holding.watch_proposed(),
             shard,
             leading: group.leading(),
             group,

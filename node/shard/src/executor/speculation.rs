@@ -16,7 +16,7 @@ use berth_shared::planted::{self, Bug};
 
 use crate::executor::command::Command;
 use crate::executor::decide::View;
-use crate::messaging::agenda::{self, Agenda};
+use crate::state::agenda::{self, Agenda};
 
 /// Number of a batch, counted from 1 over the life of the executor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -38,7 +38,7 @@ impl Shard {
             self.store.write_now(Changes { shard: id, head, entities, outcomes, expired, agenda, rows })?;
             machine.window.segments.replace(recount);
         }
-        self.residency.fit_filters();
+        self.state.residency.fit_filters();
         Ok(true)
     }
 }

@@ -84,7 +84,7 @@ impl Shard {
             let machine = self.machine();
             (machine.window.len_in_memory(), machine.agenda.parked())
         };
-        if keys > KEYS_IN_MEMORY_MAX || !self.residency.has_room_for_keys(keys) {
+        if keys > KEYS_IN_MEMORY_MAX || !self.state.residency.has_room_for_keys(keys) {
             return Err(Refusal::Keys(keys));
         }
         if parked > MESSAGES_MAX {
@@ -140,7 +140,7 @@ pub async fn propose(
     let split = Split::doubling(part, shard.time_micros() + 1).ok_or(Error::OtherPart(part))?;
     tracing::info!(%part, term, index = after.last + 1, "proposing a split");
     simulation::reach(SplitStep::Propose, part);
-    shard.holding.set_proposed(Some(term));
+    shard.state.holding.set_proposed(Some(term));
     let (sender, settled) = oneshot::channel();
     let proposal = Proposal { shard: shard.clone(), group: group.clone(), term, part };
     seams.spawner.spawn(async move {

@@ -13,7 +13,7 @@ use berth_node_storage::store::{self, Purpose, Span, StoredEvent};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-use crate::derived::history::Commands;
+use crate::state::derived::history::Commands;
 use crate::state::machine::Machine;
 use crate::{Shard, state::summary};
 
@@ -105,7 +105,7 @@ impl Shard {
         let beginning = summary::of(&first, &event, state, state_version);
         self.load(vec![key.clone()]).await?;
         self.store.room().await?;
-        let _turn = self.deriving.lock().await;
+        let _turn = self.state.deriving.lock().await;
         let mut machine = self.machine();
         if machine.entities.peek(key).is_none() || machine.derived.is_closed || machine.has_lost(key) {
             return Ok(None);

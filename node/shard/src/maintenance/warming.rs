@@ -34,7 +34,7 @@ impl Shard {
     /// take an eighth of the node's budget. Returns how many of them are in memory. Commands, reads and applying continue
     /// meanwhile.
     pub async fn warm(&self, keys: &[EntityKey]) -> Result<usize, store::Error> {
-        let bytes_max = self.residency.bytes_max() / WARMED_SHARE;
+        let bytes_max = self.state.residency.bytes_max() / WARMED_SHARE;
         let keys: Vec<EntityKey> = keys.iter().filter(|key| !self.has_lost(key)).cloned().collect();
         let (mut warmed, mut bytes) = (0, 0);
         for keys in keys.chunks(WARMED_AT_ONCE) {
@@ -61,7 +61,7 @@ impl Shard {
         {
             let mut machine = self.machine();
             for key in keys[..warmed].iter().rev() {
-                machine.entities.touch(key, self.residency.tick());
+                machine.entities.touch(key, self.state.residency.tick());
             }
             self.report(&machine);
         }

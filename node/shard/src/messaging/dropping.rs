@@ -3,8 +3,8 @@
 use futures_util::future::join_all;
 
 use crate::Shard;
-use crate::messaging::agenda::Rows;
-use crate::messaging::mailbox::InternalMailbox;
+use crate::state::agenda::Rows;
+use crate::executor::mailbox::InternalMailbox;
 
 /// Rows that are read, and dropped, at once.
 const PAGE_ROWS_MAX: usize = 256;

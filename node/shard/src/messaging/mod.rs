@@ -1,15 +1,12 @@
-//! Messages between entities, timers and calls: the agenda that stores them, and the tasks that run them.
+//! The background tasks that work off a shard's agenda: they deliver messages, run timers and send calls.
 
-pub mod agenda;
-pub(crate) mod agenda_reads;
-pub mod attempts;
 pub mod calls;
-pub mod chains;
 pub mod dropping;
-pub(crate) mod head_cache;
-pub mod internal;
-pub mod mailbox;
-pub mod pending;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod receiving;
 pub mod relay;
-pub mod sent_rows;
+
+pub use crate::executor::{attempts, chains, internal_command as internal, mailbox};
+pub use crate::state::agenda::{self, pending};
+pub use crate::state::sent_rows;

@@ -15,8 +15,8 @@ use berth_shared::protocol::message::ReadPosition;
 use berth_shared::protocol::query::row::UNREADABLE;
 use berth_shared::seam::Seams;
 
-use crate::derived::IndexKeys;
-use crate::derived::recent::Change;
+use crate::state::derived::IndexKeys;
+use crate::state::derived::recent::Change;
 use crate::reads::reader::Reader;
 
 /// A request for the changes of one kind.

@@ -53,7 +53,7 @@ impl EndUser {
     pub fn catch_up(&mut self, shard: &Shard, key: &EntityKey) {
         if self.access.state_version().is_some()
             && !planted::is(Bug::StreamKeepsOldRules)
-            && let Some(kind) = shard.program.newest().registry.get(key.kind())
+            && let Some(kind) = shard.state.program.newest().registry.get(key.kind())
         {
             self.access = kind.access().cloned().unwrap_or_default();
         }

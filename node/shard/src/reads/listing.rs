@@ -125,7 +125,7 @@ async fn list_owned(
     let shard = first.shard.clone();
     let clock = &shard.seams.clock;
     let mut state = State::new(owned.iter().map(|(reader, ..)| reader.shard.id).collect(), wanted);
-    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.listings.acquire()).await;
+    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.listings.acquire()).await;
     while turn.is_some() && !state.is_done() && clock.now() < until {
         let store = shard.store.clone();
         state = shard.scan(move || state.slice(&store, with_deleted)).await?;

@@ -1,11 +1,10 @@
-//! Reads of states, histories, listings, the feed and indexes, and the requests that wait for more to be applied.
+//! Reads of states, histories, listings, the feed and indexes. They rest on [`crate::state`] alone.
 
 pub mod breaks;
 pub mod changes;
 pub mod end_user;
 pub mod event_check;
 pub mod feed;
-pub mod history;
 pub mod listing;
 pub mod origin;
 pub mod polling;
@@ -15,4 +14,20 @@ pub mod reader;
 mod replicas;
 mod states;
 pub mod survival;
-pub mod waiting;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use berth_shared::ids::Term;
+
+pub use crate::state::{history, waiting};
+
+/// The results that a shard's reads keep for each other.
+#[derive(Debug, Default)]
+pub(crate) struct Caches {
+    /// The last term in which gateways have asked this node for the shard's [origin], and that origin.
+    owned_origin: Mutex<Option<(Term, u64)>>,
+    /// The shard's breaks, once a tag was judged by them.
+    ancestry: Mutex<Option<Arc<survival::Ancestry>>>,
+}

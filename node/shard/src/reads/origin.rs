@@ -61,13 +61,13 @@ pub async fn of_owned(
             not_owned.push(part);
             continue;
         };
-        let known = reader.shard.owned_origin.lock().filter(|(read_in, _)| *read_in == term);
+        let known = reader.shard.reads.owned_origin.lock().filter(|(read_in, _)| *read_in == term);
         let origin = match known {
             Some((_, origin)) => origin,
             None => reader.shard.origin(cluster).await?,
         };
         if owned_in() == Some(term) {
-            *reader.shard.owned_origin.lock() = Some((term, origin));
+            *reader.shard.reads.owned_origin.lock() = Some((term, origin));
             origins.insert(origin);
         } else {
             not_owned.push(part);

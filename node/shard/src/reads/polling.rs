@@ -13,7 +13,7 @@ use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::reader::{EntityState, Error, Reader, Warrant};
-use crate::reads::waiting::Awaited;
+use crate::state::waiting::Awaited;
 
 /// Interval at which an owner with a waiting poll checks its lease. It is notified when it loses leadership, but not when a
 /// quorum stops answering.

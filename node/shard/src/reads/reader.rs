@@ -20,7 +20,7 @@ use berth_shared::seam::BootInstant;
 
 use crate::Shard;
 use crate::group::Group;
-use crate::reads::history::{PAGE_BYTES_MAX, Past};
+use crate::state::history::{PAGE_BYTES_MAX, Past};
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
 
@@ -170,7 +170,7 @@ impl Reader {
     }
 
     async fn split_settled(&self) {
-        let (mut proposed, mut leading) = (self.shard.holding.watch_proposed(), self.group.leading());
+        let (mut proposed, mut leading) = (self.shard.state.holding.watch_proposed(), self.group.leading());
         while self.is_splitting() {
             tokio::select! {
                 biased;

@@ -14,9 +14,9 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
-use crate::derived::View;
+use crate::state::derived::View;
 use crate::reads::end_user::EndUser;
-use crate::reads::history::{Past, state_in};
+use crate::state::history::{Past, state_in};
 use crate::reads::presence::Presence;
 use crate::reads::reader::{Reader, Warrant};
 
@@ -95,7 +95,7 @@ impl PageEntity<'_> {
     async fn read_stored(&self, until: BootInstant) -> Result<Past, store::Error> {
         let shard = &self.reader.shard;
         let (clock, presence) = (shard.seams.clock.clone(), Presence::default());
-        let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.folds.acquire());
+        let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.folds.acquire());
         let Some(_turn) = turn.await else { return Ok(Past::Late) };
         let (registry, key, caller) = (self.reader.shard.registry(), self.key.clone(), presence.caller());
         let newest = move |view: &View| match view.store().version(&key)? {

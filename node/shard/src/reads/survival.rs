@@ -143,12 +143,12 @@ impl Shard {
         }
         let (store, id) = (self.store.clone(), self.id);
         let ancestry = Arc::new(self.blocking(move || Ancestry::read(&store, id, incarnation)).await?);
-        *self.ancestry.lock() = Some(ancestry.clone());
+        *self.reads.ancestry.lock() = Some(ancestry.clone());
         Ok(ancestry)
     }
 
     fn known_ancestry(&self, incarnation: u32) -> Option<Arc<Ancestry>> {
-        self.ancestry.lock().clone().filter(|known| known.incarnation == incarnation)
+        self.reads.ancestry.lock().clone().filter(|known| known.incarnation == incarnation)
     }
 }
 

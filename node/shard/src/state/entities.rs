@@ -9,7 +9,7 @@ use berth_node_entity::erased::State;
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-use crate::derived::IndexKeys;
+use crate::state::derived::IndexKeys;
 
 /// An entity in memory, as of the last applied record. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -17,6 +17,7 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::seam::simulation::{self, SplitStep};
 use futures_util::future::BoxFuture;
 
+use crate::state::Local;
 use crate::state::machine::{Applied, Machine};
 use crate::{SYSTEM_SHARD, Shard};
 
@@ -61,7 +62,7 @@ impl Shard {
         let began = self.seams.clock.now();
         let lower_part = split.lower().ok_or_else(|| io::Error::other("the split has an impossible count"))?;
         // Background work writes nothing from here on. What it has read before is discarded, because the generation changes.
-        let _turn = self.deriving.lock().await;
+        let _turn = self.state.deriving.lock().await;
         let sent = self.sent_rows().await.map_err(io::Error::other)?;
         let (lower, uppers) = {
             let mut machine = self.machine();
@@ -82,7 +83,7 @@ impl Shard {
         let divided = self.store.split(lower, uppers).await.map_err(io::Error::other)?;
         let (incarnation, uppers) = {
             let mut machine = self.machine();
-            self.holding.set_part(lower_part);
+            self.state.holding.set_part(lower_part);
             let mut heads = divided.publish().into_iter();
             let lower = heads.next().ok_or_else(|| io::Error::other("the store has not returned the lower half"))?;
             let uppers: Vec<Machine> = heads.map(|head| machine.upper_half(head)).collect();
@@ -90,9 +91,9 @@ impl Shard {
             (machine.head().incarnation, uppers)
         };
         let uppers: Vec<_> = uppers.into_iter().map(|machine| self.open_half(machine)).collect();
-        self.holding.set_proposed(None);
-        self.agenda_changed.notify_waiters();
-        self.waiting.wake_all();
+        self.state.holding.set_proposed(None);
+        self.state.agenda_changed.notify_waiters();
+        self.state.waiting.wake_all();
         tracing::info!(
             part = %split.part,
             count = split.count,
@@ -105,12 +106,12 @@ impl Shard {
     }
 
     fn open_half(&self, machine: Machine) -> Arc<Self> {
-        let Self { program, store, residency, seams, .. } = self;
+        let Self { store, seams, state: Local { program, residency, .. }, .. } = self;
         let half =
             Self::of_machine(machine, program.clone(), self.kinds(), store.clone(), residency.clone(), seams.clone());
         half.set_lacks_room(self.lacks_room());
         half.set_full(self.is_full());
-        *half.outdated_kinds.lock() = self.outdated_kinds();
+        *half.state.outdated_kinds.lock() = self.outdated_kinds();
         half
     }
 }

@@ -25,8 +25,8 @@ use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
-use crate::derived::Maintained;
-use crate::messaging::agenda::{Agenda, is_foreign};
+use crate::state::derived::Maintained;
+use crate::state::agenda::{Agenda, is_foreign};
 use crate::state::entities::{Entities, Resident, Unsnapshotted};
 use crate::state::refold;
 use crate::state::segments::Lookup;

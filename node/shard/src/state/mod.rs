@@ -1,15 +1,33 @@
-//! What every replica derives from the log: the state machine, entities in memory, idempotency keys and the shard's time.
+//! What every replica derives from the log: the state machine, entities in memory, idempotency keys, the agenda, derived rows and
+//! the shard's time. It imports no other layer.
 
+pub mod agenda;
+pub(crate) mod agenda_reads;
+mod announced;
+mod applying;
+pub mod derived;
 pub mod entities;
 pub mod extensions;
 pub mod filter;
 pub mod halves;
+pub mod history;
 pub mod incarnation;
+pub(crate) mod key_range;
+pub mod kinds;
+mod loading;
+mod local;
 pub mod machine;
+mod opening;
 pub(crate) mod refold;
 pub mod residency;
+mod room;
 pub mod segments;
+pub mod sent_rows;
+mod split_hold;
 pub mod summary;
 pub mod time;
 mod transfer;
+pub mod waiting;
 pub mod window;
+
+pub(crate) use local::Local;

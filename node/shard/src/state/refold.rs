@@ -13,7 +13,7 @@ use berth_shared::ids::{ShardId, Version};
 use berth_shared::key::EntityKey;
 
 use crate::Shard;
-use crate::derived::{Definitions, IndexKeys};
+use crate::state::derived::{Definitions, IndexKeys};
 use crate::state::entities::{Resident, Unsnapshotted};
 use crate::state::machine::{SNAPSHOT_EVENTS, rehydrate};
 
@@ -131,12 +131,12 @@ impl Shard {
 
     /// Kinds of which the shard may have states of other versions.
     pub fn outdated_kinds(&self) -> BTreeSet<String> {
-        self.outdated_kinds.lock().clone()
+        self.state.outdated_kinds.lock().clone()
     }
 
     /// Notes whether the shard may have states of other versions than this kind's.
     pub fn set_outdated(&self, kind: &str, is_outdated: bool) {
-        let mut kinds = self.outdated_kinds.lock();
+        let mut kinds = self.state.outdated_kinds.lock();
         if is_outdated {
             kinds.insert(kind.to_owned());
         } else {

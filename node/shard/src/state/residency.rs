@@ -237,7 +237,7 @@ impl Residency {
             let oldest = {
                 let shards = self.shards.read();
                 let alive = shards.iter().filter_map(Weak::upgrade);
-                alive.min_by_key(|shard| shard.oldest_use.load(Ordering::Relaxed))
+                alive.min_by_key(|shard| shard.state.oldest_use.load(Ordering::Relaxed))
             };
             let Some(shard) = oldest else { return };
             let mut machine = shard.machine();

@@ -4,8 +4,8 @@ use berth_node_storage::store::{self, SnapshotReader, Staging};
 use berth_shared::planted::{self, Bug};
 
 use crate::Shard;
-use crate::derived::Maintained;
-use crate::messaging::agenda;
+use crate::state::derived::Maintained;
+use crate::state::agenda;
 use crate::state::segments::Segments;
 use crate::state::window::Window;
 
@@ -27,7 +27,7 @@ impl Shard {
     /// Starts receiving a snapshot from another replica; see [`Self::install`].
     pub async fn stage(&self) -> Result<Staging, store::Error> {
         let staging = self.store.stage(self.id).await?;
-        Ok(if self.program.may_derive() { staging } else { staging.without_derived() })
+        Ok(if self.state.program.may_derive() { staging } else { staging.without_derived() })
     }
 
     /// Replaces all data of the shard by a snapshot that was received completely. Nothing changes until the store has it on
@@ -35,9 +35,9 @@ impl Shard {
     /// mixture. Nothing may be applied until this has returned.
     pub async fn install(&self, staging: Staging) -> Result<(), store::Error> {
         let (states, part) = (staging.states().clone(), staging.head().and_then(|head| head.part));
-        let (mut installed, bytes_max) = (staging.commit().await?, self.residency.keys_bytes_max());
+        let (mut installed, bytes_max) = (staging.commit().await?, self.state.residency.keys_bytes_max());
         let mut agenda: agenda::Agenda = installed.take_agenda().into_iter().collect();
-        let (program, deployment) = (self.program.clone(), agenda.take_deployment());
+        let (program, deployment) = (self.state.program.clone(), agenda.take_deployment());
         let load = move || {
             let kinds = program.kinds_of(deployment);
             let segments = Segments::load(|scan| installed.rows(scan), bytes_max)?;
@@ -58,21 +58,21 @@ impl Shard {
             if planted::is(Bug::ForgetAgendaInSnapshots) {
                 agenda = agenda::Agenda::default();
             }
-            self.holding.set_part(part.unwrap_or(machine.part()));
+            self.state.holding.set_part(part.unwrap_or(machine.part()));
             machine.reset(installed.publish(), window, agenda);
             self.set_kinds(&mut machine, kinds);
             machine.derived.replace_by(derived);
             machine.derived.follow(part);
-            self.agenda_changed.notify_waiters();
+            self.state.agenda_changed.notify_waiters();
             self.report(&machine);
         }
-        if self.program.hides_examples() {
-            let (program, store, id) = (self.program.clone(), self.store.clone(), self.id);
+        if self.state.program.hides_examples() {
+            let (program, store, id) = (self.state.program.clone(), self.store.clone(), self.id);
             self.seams.spawner.blocking(move || program.reveal_stored(&store, id)).await?;
         }
-        self.residency.fit_filters();
+        self.state.residency.fit_filters();
         self.note_installed(&states);
-        self.waiting.wake_all();
+        self.state.waiting.wake_all();
         Ok(())
     }
 }

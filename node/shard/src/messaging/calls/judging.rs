@@ -5,7 +5,7 @@ use std::time::Duration;
 use berth_node_entity::call::{Ending, Received};
 
 use super::{Failure, Refusal, Response};
-use crate::messaging::agenda::Request;
+use crate::state::agenda::Request;
 
 /// Limit on the part of a retried response that a waiting call keeps in memory.
 const KEPT_BYTES_MAX: usize = 4096;

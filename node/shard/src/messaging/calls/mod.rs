@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use berth_node_entity::call::Received;
 use berth_shared::telemetry::Traceparent;
 
-use crate::messaging::agenda::Request;
+use crate::state::agenda::Request;
 
 pub use endpoints::{Endpoint, Endpoints, Settings};
 pub use operating::{end_calls, release};

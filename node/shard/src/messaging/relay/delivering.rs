@@ -61,7 +61,7 @@ impl Courier<'_> {
         let mut waiting = self.outbox.lanes();
         let (mut busy, mut under_way) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
-            let changed = self.relay.shard.agenda_changed.notified();
+            let changed = self.relay.shard.state.agenda_changed.notified();
             waiting.extend(self.outbox.take_changed_lanes());
             waiting = self.receivers_of(&waiting);
             for to in waiting.difference(&busy).copied().collect::<Vec<_>>() {
@@ -190,7 +190,7 @@ impl Courier<'_> {
         match receipt {
             Receipt::Arrived(arrived) => {
                 self.progress.lock().insert(to, Progress { arrived, skipped: arrived.last, is_settled: false });
-                self.relay.shard.agenda_changed.notify_waiters();
+                self.relay.shard.state.agenda_changed.notify_waiters();
             }
             Receipt::OtherPart(part) => {
                 tracing::debug!(from = %self.outbox.from, %to, found = %part, "a delivery has reached another part");
@@ -202,7 +202,7 @@ impl Courier<'_> {
     /// Removes what has arrived, in few records.
     async fn settle_all(&self) {
         loop {
-            let changed = self.relay.shard.agenda_changed.notified();
+            let changed = self.relay.shard.state.agenda_changed.notified();
             if self.progress.lock().values().all(|progress| progress.is_settled) {
                 changed.await;
             }

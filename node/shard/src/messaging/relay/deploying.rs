@@ -1,5 +1,5 @@
 //! Writes the highest deployment that the node knows to its shard, and does the work that a deployment causes: its `start` entities, parked messages that the new code may handle, and the
-//! passes that migrate all entities of a kind. Each step of a pass commits a [mark](crate::messaging::agenda::MigrationMark), from which the next owner continues.
+//! passes that migrate all entities of a kind. Each step of a pass commits a [mark](crate::state::agenda::MigrationMark), from which the next owner continues.
 //!
 //! The executor migrates an entity at most once, so a step can be repeated.
 
@@ -11,7 +11,7 @@ use berth_shared::part::Part;
 use futures_util::future::join_all;
 
 use super::{OutboxRelay, PAUSE_MAX, PAUSE_MIN};
-use crate::kinds::Kinds;
+use crate::state::kinds::Kinds;
 
 /// Entities per step.
 const ENTITIES_AT_ONCE: usize = 128;
@@ -20,11 +20,11 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl OutboxRelay {
     pub(super) async fn adopt_deployments(&self) {
-        let mut newest = self.shard.program.watch_newest();
+        let mut newest = self.shard.state.program.watch_newest();
         while newest.wait_for(|newest| *newest > self.shard.deployment_id()).await.map(drop).is_ok() {
             // Until this node has stored the version, it could be replaced by a program that cannot read the row.
             self.internal.version.exceeds(ClusterVersion(ClusterVersion::SCRIPTS.0 - 1)).await;
-            let kinds = self.shard.program.newest();
+            let kinds = self.shard.state.program.newest();
             if !self.internal.deploy(kinds.stored.clone(), kinds.id).await {
                 self.seams().spawner.sleep(PAUSE_MIN).await;
             }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
 use crate::Shard;
-use crate::messaging::agenda::{Rows, read_due};
+use crate::state::agenda::{Rows, read_due};
 
 /// Longest time without a look at the clock while a timer is set: the wall clock may be set.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
@@ -20,7 +20,7 @@ impl Shard {
     /// Has the relay read the wall clock at once, because that was set.
     pub fn wake_timers(&self) {
         self.machine().agenda.new_due_micros = Some(0);
-        self.agenda_changed.notify_waiters();
+        self.state.agenda_changed.notify_waiters();
     }
 
     /// The time of the earliest timer or postponed message.

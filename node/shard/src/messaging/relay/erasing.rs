@@ -10,7 +10,7 @@ use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 
 use super::OutboxRelay;
-use crate::messaging::agenda::{Rows, entity_of, number_of, read_erasure};
+use crate::state::agenda::{Rows, entity_of, number_of, read_erasure};
 use crate::messaging::dropping::drop_messages;
 
 /// Erasures that are worked off together.

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Shard;
 use crate::group::Group;
-use crate::messaging::agenda::{Agenda, Rows};
-use crate::messaging::mailbox::InternalMailbox;
+use crate::state::agenda::{Agenda, Rows};
+use crate::executor::mailbox::InternalMailbox;
 
 /// Limit on the timers and stored messages that each task runs at once.
 const CALLS_MAX: usize = 64;
@@ -117,7 +117,7 @@ impl OutboxRelay {
     async fn until(&self, is_met: impl Fn(&Agenda) -> bool) {
         loop {
             // Registered before the look, so that no change falls in between.
-            let changed = self.shard.agenda_changed.notified();
+            let changed = self.shard.state.agenda_changed.notified();
             if is_met(&self.shard.machine().agenda) {
                 return;
             }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::OutboxRelay;
-use crate::AGENDA_PAGE_BYTES_MAX;
-use crate::messaging::agenda::{Envelope, Rows, overlapping, read_sent};
+use crate::state::agenda::AGENDA_PAGE_BYTES_MAX;
+use crate::state::agenda::{Envelope, Rows, overlapping, read_sent};
 
 /// Limit on the messages of a page, and so of a delivery.
 const MESSAGES_MAX: usize = 256;
@@ -25,7 +25,7 @@ pub(super) const END: MessageNumber = MessageNumber(u128::MAX);
 pub(super) struct Outbox<'a> {
     relay: &'a OutboxRelay,
     pub(super) from: Part,
-    /// Together with [`Agenda::sent_to`](crate::messaging::agenda::Agenda::sent_to), this has every lane with rows. Bounded by
+    /// Together with [`Agenda::sent_to`](crate::state::agenda::Agenda::sent_to), this has every lane with rows. Bounded by
     /// twice the number of shards.
     lanes: Mutex<BTreeSet<PartId>>,
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{OutboxRelay, PAUSE_MAX};
-use crate::messaging::agenda::{self, TimerMark};
+use crate::state::agenda::{self, TimerMark};
 
 /// Each step is followed by a pause of its own duration, and at least this long.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -81,7 +81,7 @@ impl OutboxRelay {
     }
 
     async fn visit(&self, kind: &dyn Kind, after: String) -> Result<Step, store::Error> {
-        let _turn = self.shard.residency.timer_renewals.acquire().await;
+        let _turn = self.shard.state.residency.timer_renewals.acquire().await;
         let (entities, after) = self.shard.load_after(kind.name(), after).await?;
         let mut step = Step { timers: Vec::new(), failed: 0, after };
         for (key, resident) in entities.iter().filter(|(_, resident)| !resident.deleted && resident.version > 0) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{CALLS_MAX, OutboxRelay, PAUSE_MIN};
-use crate::messaging::agenda::Rows;
+use crate::state::agenda::Rows;
 
 /// Pause after a page of parked messages of which none could be handled, and the longest one between two rounds.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::reads::presence::Presence;
 use crate::reads::reader::Reader;
-use crate::reads::waiting::Watcher;
+use crate::state::waiting::Watcher;
 use scan::{Budget, Scan, Timer};
 
 /// Time after which a request begins no further read of the store. Gateways stop waiting for a slow node when others have events.
@@ -191,7 +191,7 @@ impl Request {
             let budget = Budget { events, bytes: left.bytes, rows: left.rows.min(READ_ROWS_MAX) };
             let horizons = std::mem::take(&mut self.horizons);
             let scan = Scan::new(reader.shard.clone(), self.wanted.clone(), part.hashes, position, horizons, budget);
-            let turn = reader.shard.residency.feeds.acquire().await;
+            let turn = reader.shard.state.residency.feeds.acquire().await;
             let (viewer, clock, caller) = (reader.shard.viewer(), self.seams.clock.clone(), presence.caller());
             let read = move || scan.run(&viewer.view()?, &Timer { until: clock.now() + SLICE_TIME, clock, caller });
             let mut scanned = reader.shard.scan(read).await?;

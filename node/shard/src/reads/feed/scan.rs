@@ -17,9 +17,9 @@ use bytes::Bytes;
 
 use super::{Entry, FeedFilter, Status};
 use crate::Shard;
-use crate::derived::{Progress, View};
+use crate::state::derived::{Progress, View};
 use crate::reads::breaks::{self, Continuity};
-use crate::reads::history::{Past, state_in};
+use crate::state::history::{Past, state_in};
 use crate::reads::presence::Caller;
 
 /// Rows of one kind that are collected at once, at least. Most may yield nothing.

@@ -14,7 +14,7 @@ use berth_shared::protocol::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Pagi
 
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::derived::{View, Viewer};
+use crate::state::derived::{View, Viewer};
 use crate::reads::end_user::EndUser;
 use crate::reads::states::{self, PageEntity, SharedView};
 
@@ -31,7 +31,7 @@ pub(super) async fn read(query: Query, paging: Paging, user: Option<EndUser>) ->
     let Some(first) = sources.first() else { return Ok(Page { coverage: covered.coverage, ..Page::default() }) };
     let (shard, until, plan) = (first.reader.shard.clone(), query.until, Arc::new(query.plan));
     let clock = &*shard.seams.clock;
-    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.listings.acquire()).await;
+    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.listings.acquire()).await;
     let turn = turn.ok_or(Error::Late)?;
     let sources: Arc<[Source]> = sources.into();
     let mut search = Search::new(&paging, sources.len(), covered);

@@ -10,7 +10,7 @@ use berth_shared::protocol::query::row::{ABOVE, Parts, Row, UNREADABLE};
 use berth_shared::protocol::query::{self, Condition, Definition, Filter, Operator, Scalar, Selection, TENANT, Value};
 
 use super::Error;
-use crate::derived::{IndexRange, View};
+use crate::state::derived::{IndexRange, View};
 
 /// Limit on the unreadable entities that are counted in one shard.
 const UNREADABLE_MAX: usize = 1000;

@@ -14,7 +14,7 @@ use berth_shared::seam::{BootInstant, Clock};
 
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::derived::{IndexRange, View, Viewer};
+use crate::state::derived::{IndexRange, View, Viewer};
 use crate::reads::presence::{Caller, Presence};
 
 /// Limit on the size of a node's groups, which must fit into one response.
@@ -33,7 +33,7 @@ pub(super) async fn read(query: Query, aggregates: Aggregates, rows_max: u64) ->
     let Some(first) = sources.first() else { return Ok(Totals { groups: Vec::new(), coverage: covered.coverage }) };
     let (shard, until, plan) = (first.reader.shard.clone(), query.until, Arc::new(query.plan));
     let clock = shard.seams.clock.clone();
-    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.residency.totals.acquire()).await;
+    let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.totals.acquire()).await;
     let _turn = turn.ok_or(Error::Late)?;
     let presence = Presence::default();
     let budget = Budget { rows: 0, foreign_rows: 0, rows_max, clock, until, caller: presence.caller() };

@@ -1,0 +1,236 @@
+//! Submits internal commands to a shard's executor. It decodes messages first, so that the executor's task does not have to.
+
+use std::sync::Arc;
+
+use berth_node_entity::erased::Kind;
+use berth_node_entity::uniqueness::Notice;
+use berth_node_entity::{Start, call};
+use berth_node_storage::record::{AgendaChange, Fingerprint, KeyOrigin, Received, RequestKey, Scope};
+use berth_shared::cluster_version::Committed;
+use berth_shared::ids::{RequestId, Term};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::{Precondition, Response};
+use berth_shared::round_trip::TimeLimit;
+use berth_shared::seam::Seams;
+use berth_shared::telemetry::{Role, Traceparent, Tracing};
+use berth_shared::views::deployment_view::DeploymentId;
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::Shard;
+use crate::executor::command::{Action, Ahead, Answer, Command};
+use crate::executor::queued::{AgendaCommand, Queued};
+use crate::state::agenda::{self, Envelope};
+use crate::executor::internal_command::InternalCommand;
+
+/// Time limit for a decision.
+const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
+
+/// The executor's queue for internal commands. Methods return `None` if it is full, or a row cannot be read.
+#[derive(Clone, Debug)]
+pub struct InternalMailbox {
+    pub shard: Arc<Shard>,
+    pub sender: mpsc::Sender<Queued>,
+    pub seams: Seams,
+    /// If false, no kind runs: messages are parked and timers are put off. Deliveries go on, because only the receiver's shard can
+    /// drop a message and know that it had no effect.
+    pub runs_kinds: bool,
+    /// Decides which rows may be written.
+    pub version: Committed,
+}
+
+/// Resolves to whether the command was decided and applied.
+pub type Done = oneshot::Receiver<bool>;
+
+/// The entity that runs an internal command.
+struct Handler {
+    key: EntityKey,
+    kind: Arc<dyn Kind>,
+    action: Action,
+}
+
+impl InternalMailbox {
+    /// Submits a message from another shard.
+    pub fn message(&self, received: Received, row: &[u8]) -> Option<Done> {
+        let envelope = Envelope::read(row)?;
+        let now = self.seams.clock.wall_micros();
+        match envelope.at_micros.filter(|at| *at > now && !planted::is(Bug::IgnoreMessageTime)) {
+            Some(at_micros) => self.submit(None, InternalCommand::Postpone { envelope, received, at_micros }),
+            None => self.submit(self.handler(&envelope, false), InternalCommand::Receive { envelope, received }),
+        }
+    }
+
+    /// Submits a postponed or parked message. Also returns `None` for a parked one that still cannot be decoded.
+    pub fn again(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        self.retry(key, Envelope::read(row)?)
+    }
+
+    /// Like [`Self::again`], but exempt from the limits of its chain. This lets an operator continue work that is not a loop.
+    pub fn again_in_new_chain(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        let mut envelope = Envelope::read(row)?;
+        envelope.leave_chain();
+        self.retry(key, envelope)
+    }
+
+    fn retry(&self, key: &Bytes, envelope: Envelope) -> Option<Done> {
+        let handler = self.handler(&envelope, agenda::is_of_call(key));
+        if handler.is_none() && agenda::is_parked(key) {
+            return None;
+        }
+        self.submit(handler, InternalCommand::Retry { envelope, key: key.clone() })
+    }
+
+    /// Drops a parked or postponed message. It waits for room in the queue, so that many can be dropped at once.
+    pub async fn discard(&self, key: &Bytes, row: &Bytes) -> Option<Done> {
+        self.discard_envelope(key, Envelope::read(row)?).await
+    }
+
+    pub(crate) async fn discard_envelope(&self, key: &Bytes, envelope: Envelope) -> Option<Done> {
+        self.submit_when_free(None, InternalCommand::Discard { envelope, key: key.clone() }).await
+    }
+
+    /// Submits the result of the call with this key. If it cannot be handled, it is parked with the response.
+    pub(crate) async fn answer_call(&self, key: &Bytes, envelope: Envelope) -> Option<Done> {
+        self.submit_when_free(self.handler(&envelope, true), InternalCommand::Retry { envelope, key: key.clone() })
+            .await
+    }
+
+    /// Writes or removes the mark of the call with this key. Returns true once that is applied.
+    pub(crate) async fn mark_call(&self, key: &Bytes, is_marked: bool, term: Term) -> bool {
+        let command = InternalCommand::MarkCall { key: key.clone(), is_marked, term };
+        let Some(done) = self.submit_when_free(None, command).await else { return false };
+        done.await == Ok(true)
+    }
+
+    async fn submit_when_free(&self, handler: Option<Handler>, internal: InternalCommand) -> Option<Done> {
+        let (queued, done) = self.prepare(handler, internal);
+        self.sender.send(queued).await.ok().map(|()| done)
+    }
+
+    /// Submits a timer. One of an unknown kind is put off, because a node of another release may know the kind.
+    pub fn wake(&self, key: &Bytes) -> Option<Done> {
+        let entity = agenda::entity_of(key)?;
+        let handler = self.kind(&entity).map(|kind| Handler { key: entity.clone(), kind, action: Action::Wake });
+        self.submit(handler, InternalCommand::Timer { entity, key: key.clone() })
+    }
+
+    /// Submits the command that creates an entity of `START`.
+    pub(crate) fn start(&self, key: &EntityKey, start: Start) -> Option<Done> {
+        let kind = self.kind(key)?;
+        let action = Action::Run(kind.decode(start.command, start.body.as_bytes()).ok()?);
+        self.submit(Some(Handler { key: key.clone(), kind, action }), InternalCommand::Start)
+    }
+
+    /// Changes the agenda only, at a time after this one.
+    pub fn change(&self, rows: Vec<AgendaChange>, after_micros: u64) -> Option<Done> {
+        self.submit(None, InternalCommand::ChangeRows { rows, after_micros })
+    }
+
+    /// Writes an encoded deployment, unless the shard has one above `replaces_max`. Returns true if it was applied.
+    pub async fn deploy(&self, row: Bytes, replaces_max: DeploymentId) -> bool {
+        let Some(done) = self.submit_when_free(None, InternalCommand::Deploy { row, replaces_max }).await else {
+            return false;
+        };
+        done.await == Ok(true)
+    }
+
+    /// Brings an entity to the state version of its kind. Returns false if the kind's `migrate` fails, and `None` if the entity is
+    /// to be tried again.
+    pub(crate) async fn migrate(&self, key: &EntityKey) -> Option<bool> {
+        let (sender, done) = oneshot::channel();
+        let answer = Answer::new(move |response| {
+            // The caller may have stopped waiting.
+            let _ = sender.send(match response {
+                Response::Executed(_) => Some(true),
+                Response::Refused(refusal) if refusal.code == Code::Internal => Some(false),
+                _ => None,
+            });
+        });
+        let deadline = self.seams.clock.now() + self.seams.time(TIMEOUT);
+        self.sender.send(Command::migration(key.clone(), self.kind(key)?, deadline, answer).into()).await.ok()?;
+        done.await.ok()?
+    }
+
+    fn kind(&self, entity: &EntityKey) -> Option<Arc<dyn Kind>> {
+        self.shard.registry().get(entity.kind()).filter(|_| self.runs_kinds).cloned()
+    }
+
+    /// Returns `None` if this program does not know the message's kind or command. `is_result` is true for that of a call.
+    fn handler(&self, envelope: &Envelope, is_result: bool) -> Option<Handler> {
+        let key = envelope.receiver()?;
+        let kind = self.kind(&key)?;
+        if matches!(envelope.notice(), Some(Notice::Check(_))) {
+            return Some(Handler { key, kind, action: Action::CheckValue });
+        }
+        let body = envelope.body.get();
+        let decoded = self.seams.spawner.in_place(body.len(), || match is_result {
+            true => call::decode_result(&*kind, &envelope.command, body),
+            false => kind.decode(&envelope.command, body.as_bytes()),
+        });
+        let decoded = decoded.inspect_err(|error| {
+            tracing::warn!(id = envelope.id(), to = envelope.to, %error, "a message cannot be read, and is parked");
+        });
+        Some(Handler { key, kind, action: Action::Run(decoded.ok()?) })
+    }
+
+    fn submit(&self, handler: Option<Handler>, internal: InternalCommand) -> Option<Done> {
+        let (queued, done) = self.prepare(handler, internal);
+        self.sender.try_send(queued).ok().map(|()| done)
+    }
+
+    fn prepare(&self, handler: Option<Handler>, internal: InternalCommand) -> (Queued, Done) {
+        let request_id = self.seams.random.next_u128();
+        let request = RequestKey {
+            scope: Scope(request_id.to_le_bytes()),
+            fingerprint: Fingerprint([0; 16]),
+            origin: KeyOrigin::Internal,
+        };
+        let (envelope, deadline) = (internal.envelope(), self.seams.clock.now() + self.seams.time(TIMEOUT));
+        let (answer, done) = self.answer(envelope);
+        let Some(Handler { key, kind, action }) = handler else {
+            return (Queued::Agenda(AgendaCommand { internal, request, deadline, answer }), done);
+        };
+        let if_exists = envelope.is_some_and(|envelope| envelope.if_exists);
+        let command = Command {
+            key,
+            kind,
+            action,
+            precondition: if if_exists { Precondition::Exists } else { Precondition::None },
+            principal: envelope.map(|envelope| format!("entity:{}", envelope.from)).unwrap_or_default(),
+            request,
+            client: None,
+            ahead: Ahead::default(),
+            other_scope: None,
+            other_fingerprint: None,
+            sequence: None,
+            request_id: RequestId(request_id),
+            attempt: 1,
+            wants_state: false,
+            deadline,
+            answer,
+            internal: Some(Box::new(internal)),
+        };
+        (Queued::Entity(command), done)
+    }
+
+    fn answer(&self, envelope: Option<&Envelope>) -> (Answer, Done) {
+        let (sender, done) = oneshot::channel();
+        let parent = envelope.and_then(|envelope| Traceparent::parse(envelope.traceparent.as_ref()?));
+        let span = parent.map(|parent| Tracing::part("message", Role::Internal, parent, &*self.seams.random));
+        let trace = span.as_ref().map(|span| span.traceparent);
+        let answer = Answer::new(move |response| {
+            // A refusal by the entity is an outcome, which is recorded; one by the node is not.
+            let is_decided = match &response {
+                Response::Executed(_) => true,
+                Response::Refused(refusal) => refusal.seen.is_some(),
+                _ => false,
+            };
+            // The caller may have stopped waiting.
+            let _ = sender.send(is_decided);
+            drop(span);
+        });
+        (answer.traced(trace), done)
+    }
+}

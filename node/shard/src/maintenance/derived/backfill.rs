@@ -1,0 +1,415 @@
+//! The background work on a replica's derived rows, one small step at a time: it chooses the step, and builds the rows of entities
+//! that are older than a definition. A step reads without a lock, and writes under the machine's lock.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use berth_node_entity::indexes::{Indexes, Row};
+use berth_node_storage::store::{self, Direction, Span, Store};
+use berth_shared::ids::{ShardId, Version};
+use berth_shared::key::EntityKey;
+use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::query::row::UNREADABLE;
+
+use crate::state::derived::history::{self, Commands};
+use crate::state::derived::layout::{self, IndexKeys, Status};
+use crate::state::derived::maintained::{Maintained, Since};
+use crate::state::derived::separation;
+use crate::Shard;
+use crate::state::entities::Entities;
+use crate::state::machine::{Machine, rehydrate};
+
+/// Identifies a shard's content and definitions. A step that began with other ones writes nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Generation(u32, u32);
+
+impl Generation {
+    fn of(machine: &Machine) -> Self {
+        Self(machine.head().generation, machine.derived.redeclarations)
+    }
+}
+
+enum Step {
+    Sweep {
+        from: Bytes,
+        kept: Vec<Bytes>,
+    },
+    Feed {
+        kind: String,
+        status: Status,
+    },
+    /// Continues all incomplete indexes of the kind that have reached `after`.
+    Indexes {
+        kind: String,
+        declared: Arc<Indexes>,
+        after: String,
+    },
+    /// Moves index rows from the ranges of the shard's ancestors to its own.
+    Move {
+        kind: String,
+        declared: Arc<Indexes>,
+        from: Bytes,
+    },
+    /// Tries entities again that the index `hash` has as unreadable.
+    Retry {
+        kind: String,
+        declared: Arc<Indexes>,
+        hash: u64,
+        after: String,
+    },
+    Purge {
+        due: u64,
+    },
+}
+
+/// The entities of one step.
+#[derive(Default)]
+struct Page {
+    keys: Vec<EntityKey>,
+    /// The next step continues after this id; `None` at the end.
+    more_after: Option<String>,
+}
+
+/// An entity's index rows, as a step has computed them.
+struct Computed {
+    key: EntityKey,
+    old: Option<IndexKeys>,
+    /// Each with the place of its index. Empty if the entity is deleted.
+    rows: Vec<(usize, Row)>,
+}
+
+impl Shard {
+    /// True if this replica lacks rows of a declared feed or index.
+    pub fn is_building(&self) -> bool {
+        !self.definitions().is_empty() && self.machine().derived.is_building()
+    }
+
+    /// True if [`Self::backfill`] has something to do.
+    pub fn needs_backfill(&self) -> bool {
+        self.machine().derived.next_step().is_some()
+    }
+
+    /// True if the next step of [`Self::backfill`] makes the store larger.
+    pub fn is_adding_rows(&self) -> bool {
+        matches!(self.machine().derived.next_step(), Some(Step::Feed { .. } | Step::Indexes { .. } | Step::Move { .. }))
+    }
+
+    /// Takes one step that visits at most `entities_max` entities, or removes some rows. Returns false if there was nothing to
+    /// do. Calls for one shard must not overlap. A step that fails, as while a snapshot is installed, can be repeated.
+    pub fn backfill(&self, entities_max: usize) -> BoxFuture<'_, Result<bool, store::Error>> {
+        Box::pin(self.backfill_step(entities_max))
+    }
+
+    async fn backfill_step(&self, entities_max: usize) -> Result<bool, store::Error> {
+        let (generation, step) = {
+            let machine = self.machine();
+            (Generation::of(&machine), machine.derived.next_step())
+        };
+        match step {
+            None => return Ok(false),
+            Some(Step::Sweep { from, kept }) => self.sweep(generation, from, kept).await?,
+            Some(Step::Purge { due }) => self.purge(generation, due).await?,
+            Some(Step::Feed { kind, status }) => self.backfill_feed(generation, &kind, status, entities_max).await?,
+            Some(Step::Indexes { kind, declared, after }) => {
+                let page = self.list(&kind, after.clone(), entities_max).await?;
+                let advance = |derived: &mut Maintained| derived.advance_indexes(&kind, &after, &page);
+                self.backfill_indexes(generation, declared, &page.keys, advance).await?;
+            }
+            Some(Step::Move { kind, declared, from }) => {
+                self.move_rows(generation, &kind, declared, from, entities_max).await?;
+            }
+            Some(Step::Retry { kind, declared, hash, after }) => {
+                let (store, id, of) = (self.store.clone(), self.id, kind.clone());
+                let page = self.blocking(move || unreadable(&store, id, (&of, hash), &after, entities_max)).await?;
+                let advance = |derived: &mut Maintained| {
+                    if let Some(indexes) = derived.kinds.get_mut(&kind).and_then(|status| status.indexes.as_mut()) {
+                        indexes.retry_after.clone_from(&page.more_after);
+                    }
+                };
+                self.backfill_indexes(generation, declared, &page.keys, advance).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Starts the feed of a kind that a read has found without a status. After a split, such a kind may have entities only in the
+    /// other half, so that no event here would start it.
+    pub fn note_kind(&self, kind: &str) {
+        self.machine().derived.note_kind(kind);
+    }
+
+    /// Ends the background work for good, before the replica is deleted or opened again.
+    pub fn close_derived(&self) {
+        self.machine().derived.is_closed = true;
+    }
+
+    /// Writes the rows that `change` adds, unless the shard's content is no longer that of `generation`.
+    pub(super) async fn write_derived(
+        &self,
+        generation: Generation,
+        change: impl FnOnce(&mut Maintained, &mut Entities),
+    ) -> Result<(), store::Error> {
+        self.store.room().await?;
+        let _turn = self.state.deriving.lock().await;
+        let machine = &mut *self.machine();
+        if Generation::of(machine) != generation || machine.derived.is_closed {
+            return Ok(());
+        }
+        change(&mut machine.derived, &mut machine.entities);
+        self.report(machine);
+        match machine.derived.unwritten.is_empty() {
+            true => Ok(()),
+            false => self.store.write_now(machine.derived_changes()),
+        }
+    }
+
+    /// Lists entities, deleted ones included. Those that appear later get their rows when they are applied.
+    async fn list(&self, kind: &str, after: String, limit: usize) -> Result<Page, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let span = Span { kind: kind.to_owned(), prefix: String::new() };
+        let listed = self.blocking(move || store.list_all(&span, &[(id, after)], limit)).await?;
+        let listed = listed.into_iter().next().unwrap_or_default();
+        let keys = listed.entities.iter().filter_map(|(entity, _)| EntityKey::new(kind, entity).ok());
+        Ok(Page { keys: keys.collect(), more_after: listed.more_after })
+    }
+
+    /// From now on, notes what happens to these entities.
+    fn watch(&self, keys: &[EntityKey]) {
+        self.machine().derived.watched = keys.iter().map(|key| (key.clone(), Since::Unchanged)).collect();
+    }
+
+    async fn backfill_feed(
+        &self,
+        generation: Generation,
+        kind: &str,
+        mut status: Status,
+        entities_max: usize,
+    ) -> Result<(), store::Error> {
+        let page = self.list(kind, status.after.clone(), entities_max).await?;
+        self.watch(&page.keys);
+        let (store, id) = (self.store.clone(), self.id);
+        let read = move || read_histories(&store, id, page, &mut status).map(|histories| (histories, status));
+        let (histories, status) = self.blocking(read).await?;
+        self.write_derived(generation, |derived, _| {
+            let watched = std::mem::take(&mut derived.watched);
+            // Whatever is left of an erased entity's history got its rows when it was applied.
+            for (key, commands) in histories.iter().filter(|(key, _)| watched.get(key) != Some(&Since::Erased)) {
+                derived.unwritten.extend(commands.rows.iter().map(|row| history::put(key, row)));
+            }
+            derived.count_backfilled(histories.iter().filter(|(_, commands)| !commands.is_cut).count());
+            derived.unwritten.push(status.row(&layout::feed_prefix(kind)));
+            derived.kinds.entry(kind.to_owned()).or_default().feed = Some(status);
+        })
+        .await
+    }
+
+    async fn move_rows(
+        &self,
+        generation: Generation,
+        kind: &str,
+        declared: Arc<Indexes>,
+        from: Bytes,
+        entities_max: usize,
+    ) -> Result<(), store::Error> {
+        let (store, id, of, indexes) = (self.store.clone(), self.id, kind.to_owned(), declared.clone());
+        let find = move || separation::movable(&store.shard_view(id)?, (&of, &indexes), &from, entities_max);
+        let separation::Movable { keys, next } = self.blocking(find).await?;
+        let advance = |derived: &mut Maintained| {
+            if let Some(indexes) = derived.kinds.get_mut(kind).and_then(|status| status.indexes.as_mut()) {
+                indexes.move_from = next;
+            }
+        };
+        self.backfill_indexes(generation, declared, &keys, advance).await?;
+        self.note_separation();
+        Ok(())
+    }
+
+    /// Writes the index rows of entities of one kind, together with the progress that `advance` records.
+    async fn backfill_indexes(
+        &self,
+        generation: Generation,
+        declared: Arc<Indexes>,
+        keys: &[EntityKey],
+        advance: impl FnOnce(&mut Maintained),
+    ) -> Result<(), store::Error> {
+        self.watch(keys);
+        let computed = self.compute(declared, keys.to_vec()).await?;
+        self.write_derived(generation, |derived, entities| {
+            let watched = std::mem::take(&mut derived.watched);
+            derived.count_backfilled(computed.len());
+            let range = derived.range_number();
+            for Computed { key, old, rows } in computed {
+                // An entity that has changed got newer rows when it was applied.
+                let is_current =
+                    watched.get(&key) == Some(&Since::Unchanged) || planted::is(Bug::BackfillOverwritesNewerRow);
+                let indexes = derived.kinds.get(key.kind()).and_then(|status| status.indexes.as_ref());
+                if let Some(indexes) = indexes.filter(|_| is_current) {
+                    let keys = indexes.replace(&key, old.as_ref(), rows, range, &mut derived.unwritten);
+                    // The entity may have become readable in an index that queries already use.
+                    if keys != old && old.as_ref().is_some_and(IndexKeys::has_unreadable) {
+                        derived.recent.forget(key.kind());
+                    }
+                    entities.set_index_keys(&key, keys);
+                }
+            }
+            advance(derived);
+        })
+        .await
+    }
+
+    /// Folds entities and computes their index rows. They do not become resident, which would evict those that are in use.
+    async fn compute(&self, declared: Arc<Indexes>, keys: Vec<EntityKey>) -> Result<Vec<Computed>, store::Error> {
+        let (store, registry, id, of) = (self.store.clone(), self.registry(), self.id, declared.clone());
+        let read = move || {
+            let (mut computed, mut outdated) = (Vec::with_capacity(keys.len()), Vec::new());
+            // One at a time, because each may have a large state and many events.
+            for (key, old) in keys.iter().zip(IndexKeys::read(&store, id, &keys)?) {
+                let Some(stored) = store.entity(id, key)? else { continue };
+                let (version, updated_micros) = (stored.version, stored.last_event_time_micros);
+                let rows = if stored.deleted {
+                    Vec::new()
+                } else if let Some(resident) = rehydrate(&registry, key, Some(&stored)) {
+                    of.rows(key.id(), version, updated_micros, resident.state.as_ref())
+                } else {
+                    outdated.push((key.clone(), old, version, updated_micros));
+                    continue;
+                };
+                computed.push(Computed { key: key.clone(), old, rows });
+            }
+            Ok::<_, store::Error>((computed, outdated))
+        };
+        let (mut computed, outdated) = self.blocking(read).await?;
+        for (key, old, version, updated_micros) in outdated {
+            // Loading also stores the renewed state, so that the history is folded only once.
+            let state = self.load(vec![key.clone()]).await?.remove(&key).and_then(|resident| resident.state);
+            let rows = declared.rows(key.id(), version, updated_micros, state.as_ref());
+            computed.push(Computed { key, old, rows });
+        }
+        Ok(computed)
+    }
+}
+
+impl Maintained {
+    fn next_step(&self) -> Option<Step> {
+        if self.is_closed {
+            return None;
+        }
+        if let Some(from) = self.sweep_from.clone() {
+            return Some(Step::Sweep { from, kept: self.prefixes() });
+        }
+        let (mut moving, mut retry, range) = (None, None, self.range_number());
+        for (kind, status) in &self.kinds {
+            if let Some(status) = status.feed.as_ref().filter(|feed| !feed.is_complete) {
+                return Some(Step::Feed { kind: kind.clone(), status: status.clone() });
+            }
+            let Some(indexes) = &status.indexes else { continue };
+            let (kind, declared) = (kind.clone(), indexes.declared.clone());
+            // The one that is furthest behind goes first, so that it may catch up and share the reads of the others.
+            let statuses = indexes.each.iter().filter_map(|(_, status)| status.as_ref());
+            if let Some(after) = statuses.filter(|status| !status.is_complete).map(|status| &status.after).min() {
+                return Some(Step::Indexes { kind, declared, after: after.clone() });
+            }
+            if let Some(from) = indexes.move_from.clone().filter(|_| range != 0) {
+                moving = Some(Step::Move { kind, declared, from });
+            } else if let (Some(after), Some((hash, _))) = (indexes.retry_after.clone(), indexes.each.first()) {
+                retry = Some(Step::Retry { kind, declared, hash: hash ^ range, after });
+            }
+        }
+        (self.purges_due > 0).then_some(Step::Purge { due: self.purges_due }).or(retry).or(moving)
+    }
+
+    /// Records that the entities of `page`, which follow the id `after`, have their rows in all indexes of `kind`.
+    fn advance_indexes(&mut self, kind: &str, after: &str, page: &Page) {
+        let Some(indexes) = self.kinds.get_mut(kind).and_then(|status| status.indexes.as_mut()) else { return };
+        for (hash, status) in &mut indexes.each {
+            let Some(status) = status.as_mut().filter(|status| !status.is_complete) else { continue };
+            let is_passed = page.more_after.as_ref().is_none_or(|last| status.after < *last);
+            if is_passed && status.after.as_str() >= after {
+                status.entities_done += page.keys.iter().filter(|key| key.id() > status.after.as_str()).count() as u64;
+                status.advance(page.more_after.clone());
+                self.unwritten.push(status.row(&layout::index_prefix(*hash)));
+            }
+        }
+    }
+
+    fn count_backfilled(&self, entities: usize) {
+        self.definitions.activity.entities_backfilled.fetch_add(entities as u64, Ordering::Relaxed);
+    }
+}
+
+impl Status {
+    fn advance(&mut self, more_after: Option<String>) {
+        (self.is_complete, self.after, self.after_version) = (more_after.is_none(), more_after.unwrap_or_default(), 0);
+    }
+}
+
+impl IndexKeys {
+    /// Reads the stored keys of entities. Blocks.
+    pub(crate) fn read(store: &Store, shard: ShardId, keys: &[EntityKey]) -> Result<Vec<Option<Self>>, store::Error> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let names: Vec<Bytes> = keys.iter().map(layout::keys_key).collect();
+        let decode = |(name, row): (&Bytes, Option<Bytes>)| {
+            row.map(Self::decode).transpose().map_err(|error| super::view::damaged(name, error))
+        };
+        names.iter().zip(store.derived_rows(shard, &names)?).map(decode).collect()
+    }
+}
+
+/// Reads the histories of `page` until a step has enough, and moves `status` past them. Blocks.
+fn read_histories(
+    store: &Store,
+    shard: ShardId,
+    page: Page,
+    status: &mut Status,
+) -> Result<Vec<(EntityKey, Commands)>, store::Error> {
+    let (mut histories, mut rows, mut bytes) = (Vec::with_capacity(page.keys.len()), 0, 0);
+    for key in page.keys {
+        if history::is_enough(rows, bytes) {
+            return Ok(histories);
+        }
+        let after: Version = if key.id() == status.partly_done { status.after_version } else { 0 };
+        let commands = Commands::read(store, shard, &key, after)?;
+        (rows, bytes) = (rows + commands.rows.len(), bytes + commands.bytes);
+        status.horizon_micros = status.horizon_micros.max(commands.horizon_micros);
+        if commands.is_cut {
+            (status.partly_done, status.after_version) = (key.id().to_owned(), commands.last());
+            histories.push((key, commands));
+            return Ok(histories);
+        }
+        status.entities_done += 1;
+        key.id().clone_into(&mut status.after);
+        histories.push((key, commands));
+    }
+    status.advance(page.more_after);
+    Ok(histories)
+}
+
+/// Lists the entities that an index has as unreadable, after the id `after`. Blocks.
+fn unreadable(
+    store: &Store,
+    shard: ShardId,
+    (kind, hash): (&str, u64),
+    after: &str,
+    limit: usize,
+) -> Result<Page, store::Error> {
+    let prefix = [&layout::index_prefix(hash)[..], &[UNREADABLE]].concat();
+    let (from, mut page) = ([&prefix, after.as_bytes(), &[0]].concat(), Page::default());
+    let (view, mut visited) = (store.shard_view(shard)?, 0);
+    view.scan_derived(&from, &layout::end_of(&prefix), Direction::Ascending, &mut |key, _| {
+        let id = std::str::from_utf8(&key[prefix.len()..]).unwrap_or_default();
+        page.keys.extend(EntityKey::new(kind, id).ok().filter(|_| view.holds(kind.as_bytes(), id.as_bytes())));
+        visited += 1;
+        if visited < limit {
+            return ControlFlow::Continue(());
+        }
+        page.more_after = Some(id.to_owned());
+        ControlFlow::Break(())
+    })?;
+    Ok(page)
+}

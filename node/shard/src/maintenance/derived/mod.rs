@@ -1,0 +1,4 @@
+//! Builds and removes [derived rows](crate::state::derived) in the background.
+
+mod backfill;
+mod removal;

@@ -1,0 +1,42 @@
+//! Fuzz entry point for the rows of calls and migrations, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
+//! invariant is violated.
+
+use bytes::Bytes;
+
+use berth_node_entity::call::{Content, Ending, Received, check_target};
+use berth_node_storage::record::AgendaChange;
+
+use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, mark, marked_call};
+use crate::messaging::calls::sharing::Demand;
+
+/// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
+pub fn call_rows(data: &[u8]) {
+    let Some((length, rest)) = data.split_first() else { return };
+    let (key, row) = rest.split_at(usize::from(*length).min(rest.len()));
+    assert!(CallKey::read(key).is_none() || Removal::read(key).is_none());
+    assert!(mark(key, None).is_none_or(|mark| marked_call(&mark.key).as_deref() == Some(key)));
+    for demand in Demand::read_all(&String::from_utf8_lossy(row)) {
+        assert_eq!(Demand::read_all(&demand.to_string()).next(), Some(demand));
+    }
+    if let Some((kind, mark)) = MigrationMark::read(b"\x01migration/a", row) {
+        assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
+    }
+    let (mut agenda, key) = (Agenda::default(), Bytes::copy_from_slice(key));
+    agenda.apply(&AgendaChange { key: key.clone(), row: Some(Bytes::copy_from_slice(row)) });
+    agenda.apply(&AgendaChange { key, row: None });
+    assert!(agenda.calls.backlogs().is_empty());
+    if let Some((envelope, Some(request))) = Request::read(row) {
+        let result = Ending::response(Received::new(200, [].into(), Content::Json(request.body.clone())), false);
+        assert_eq!(request.answer(&envelope, &result).is_some(), request.fields.is_object());
+        let path = request.target.split('?').next().unwrap_or_default();
+        assert!(check_target(&request.target).is_err() || !path.split('/').any(|segment| segment == ".."));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_corpus_holds() {
+        berth_testkit_base::replay("call_row", super::call_rows);
+    }
+}

@@ -1,0 +1,261 @@
+//! The in-memory index of a shard's agenda. The state machine passes it every change of a row.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use hashbrown::HashSet;
+
+use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, read_received};
+use berth_shared::key::EntityKey;
+use berth_shared::part::{Part, PartId};
+
+use super::call_index::CallIndex;
+use super::call_rows::is_of_call;
+use super::deployment::{MigrationMark, is_deployment};
+use super::keys::{DUE, ERASED, PARKED, SENT, is_foreign, parked_between, read_due, read_sent};
+use super::received::ReceivedNumbers;
+use super::tally::Tally;
+use super::timer_mark::TimerMark;
+use crate::state::agenda::head_cache::HeadCache;
+use crate::state::agenda::pending::Pending;
+use crate::state::extensions::{self, Extensions};
+
+/// A parked message counts as at least this large, because each replica keeps its key in memory.
+const PARKED_BYTES_MIN: usize = 4096;
+/// A postponed message counts as at least this large, because the owner keeps its size and cause in memory.
+const POSTPONED_BYTES_MIN: usize = 1024;
+
+/// The part of the agenda that a replica keeps in memory.
+#[derive(Debug, Default)]
+pub struct Agenda {
+    received: ReceivedNumbers,
+    /// As stored. The window works with a copy.
+    pub(crate) extensions: Extensions,
+    /// By kind.
+    timer_marks: BTreeMap<String, TimerMark>,
+    /// By kind.
+    migrations: BTreeMap<String, MigrationMark>,
+    /// The row of a deployment, until the shard has taken it.
+    deployment: Option<Bytes>,
+    parked_keys: BTreeSet<Bytes>,
+    parked: Tally,
+    /// Messages that wait for their time. `None` unless this node is the owner, because a new owner must read them all.
+    postponed: Option<Tally>,
+    /// Keys that left the due lane since the owner began to read the current page of it. `None` once it has read all.
+    removed_while_counting: Option<HashSet<Bytes>>,
+    /// The first rows of the lanes that the relay works off, by lane.
+    fronts: BTreeMap<u8, HeadCache>,
+    /// Parts under which a message was filed since the relay looked.
+    sent_to: BTreeSet<PartId>,
+    /// The earliest time of the rows that were added to the due lane since the relay looked.
+    pub(crate) new_due_micros: Option<u64>,
+    /// True if an entity was erased since the relay looked.
+    pub(crate) has_new_erasure: bool,
+    /// Messages that wait for each part, as the relay has counted them. Empty unless this node is the owner.
+    pub pending: BTreeMap<Part, Pending>,
+    /// True while any node holds more messages than `shard.agenda_max`.
+    pub is_congested: bool,
+    pub calls: CallIndex,
+}
+
+impl Agenda {
+    pub fn apply(&mut self, change: &AgendaChange) {
+        let AgendaChange { key, row } = change;
+        if let Some(front) = key.first().and_then(|lane| self.fronts.get_mut(lane)) {
+            front.apply(change);
+        }
+        match (key.first(), row) {
+            (_, Some(row)) if key[..] == extensions::KEY => self.extensions = Extensions::read(row),
+            (_, Some(row)) if is_deployment(key) => self.deployment = Some(row.clone()),
+            (Some(&RECEIVED_LANE), Some(row)) => {
+                if let Some((from, number)) = read_received(key, row) {
+                    self.received.insert(from, number);
+                }
+                self.timer_marks.extend(TimerMark::read(key, row));
+                self.migrations.extend(MigrationMark::read(key, row));
+            }
+            (Some(&PARKED), Some(row)) => {
+                // A copy, because the key may share the memory of a whole batch.
+                self.parked_keys.insert(Bytes::copy_from_slice(key));
+                self.parked.add(key, row, PARKED_BYTES_MIN);
+            }
+            (Some(&PARKED), None) => {
+                self.parked_keys.remove(key);
+                self.parked.remove(key);
+            }
+            (Some(&SENT), Some(_)) => self.sent_to.extend(read_sent(key).map(|(part, _)| part)),
+            (Some(&DUE), None) => {
+                self.postponed.iter_mut().for_each(|postponed| postponed.remove(key));
+                self.removed_while_counting
+                    .iter_mut()
+                    .for_each(|removed| removed.extend([Bytes::copy_from_slice(key)]));
+            }
+            (Some(&DUE), Some(row)) => {
+                self.count_due(key, row);
+                self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
+            }
+            (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
+            (Some(&(BREAK_LANE | CALL_LANE)), _) => self.calls.apply(change),
+            _ => {}
+        }
+    }
+
+    /// The agenda of a descendant of this shard's part. It has none of the counts that only an owner keeps, so nothing here
+    /// depends on the number of timers and postponed messages.
+    pub fn of_half(&self, half: Part) -> Self {
+        let parked_keys: BTreeSet<Bytes> =
+            self.parked_keys.iter().filter(|key| !is_foreign(key, half)).cloned().collect();
+        Self {
+            received: self.received.clone(),
+            extensions: self.extensions.clone(),
+            timer_marks: self.timer_marks.clone(),
+            migrations: self.migrations.clone(),
+            parked: self.parked.of_keys(parked_keys.iter().map(|key| &key[..])),
+            parked_keys,
+            is_congested: self.is_congested,
+            calls: self.calls.of_half(half),
+            ..Self::default()
+        }
+    }
+
+    /// The head cache of the lane that a key or a prefix belongs to, if that lane has one.
+    pub(crate) fn front(&mut self, key: &[u8]) -> Option<&mut HeadCache> {
+        let lane = *key.first().filter(|lane| [SENT, DUE].contains(lane))?;
+        Some(self.fronts.entry(lane).or_insert_with(|| HeadCache::new(lane)))
+    }
+
+    pub fn received(&self) -> &ReceivedNumbers {
+        &self.received
+    }
+
+    pub fn timer_mark(&self, kind: &str) -> &TimerMark {
+        static ABSENT: TimerMark = TimerMark { state_version: 0, after: None };
+        self.timer_marks.get(kind).unwrap_or(&ABSENT)
+    }
+
+    /// How far the entities of a deployed kind are on their way to `state_version`. No entity is older than version 0.
+    pub fn migration(&self, kind: &str, state_version: u32) -> MigrationMark {
+        match self.migrations.get(kind).filter(|mark| mark.state_version == state_version) {
+            Some(mark) => mark.clone(),
+            // A kind without entities may go back to version 0. Its pass then replaces the mark of the higher one.
+            None if state_version == 0 && !self.migrations.contains_key(kind) => MigrationMark::default(),
+            None => MigrationMark::first(state_version),
+        }
+    }
+
+    /// The deployment that was applied or loaded since the last call.
+    pub(crate) fn take_deployment(&mut self) -> Option<Bytes> {
+        self.deployment.take()
+    }
+
+    /// Keys of parked messages that begin with `prefix`, in order.
+    pub fn parked_under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Bytes> {
+        let from = self.parked_keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(move |key| key.starts_with(prefix))
+    }
+
+    /// True if the result of one of the entity's calls is parked.
+    pub fn has_parked_result(&self, entity: &EntityKey) -> bool {
+        self.parked() > 0
+            && self.parked_under(&parked_between(entity.as_str(), entity.as_str())).any(|key| is_of_call(key))
+    }
+
+    pub fn parked(&self) -> usize {
+        self.parked_keys.len()
+    }
+
+    pub fn parked_tally(&self) -> &Tally {
+        &self.parked
+    }
+
+    /// The postponed messages, as far as the owner has counted them.
+    pub fn postponed_tally(&self) -> Option<&Tally> {
+        self.postponed.as_ref()
+    }
+
+    /// True once [`Self::postponed_tally`] is complete.
+    pub fn has_counted_postponed(&self) -> bool {
+        self.postponed.is_some() && self.removed_while_counting.is_none()
+    }
+
+    /// Discards the counts that only an owner keeps. A new owner then passes all due rows to [`Self::count_due_page`].
+    pub(crate) fn set_owned(&mut self, is_owned: bool) {
+        self.pending.clear();
+        self.postponed = is_owned.then(Tally::default);
+        self.removed_while_counting = is_owned.then(HashSet::new);
+    }
+
+    /// Counts a page of the due lane that was read since the last call. An empty page ends the counting.
+    pub(crate) fn count_due_page(&mut self, page: &[(Bytes, Bytes)]) {
+        let Some(removed) = self.removed_while_counting.take() else { return };
+        page.iter().filter(|(key, _)| !removed.contains(key)).for_each(|(key, row)| self.count_due(key, row));
+        self.removed_while_counting = (!page.is_empty()).then(HashSet::new);
+    }
+
+    /// Timers have empty rows. They are not counted, because an entity has only one.
+    fn count_due(&mut self, key: &[u8], row: &[u8]) {
+        if let Some(postponed) = self.postponed.as_mut().filter(|_| !row.is_empty()) {
+            postponed.add(key, row, POSTPONED_BYTES_MIN);
+        }
+    }
+
+    /// Size of the messages that are pending, parked or postponed.
+    pub fn bytes(&self) -> usize {
+        let pending: usize = self.pending.values().map(Pending::bytes).sum();
+        pending + self.parked.bytes() + self.postponed.as_ref().map_or(0, Tally::bytes)
+    }
+
+    /// True if these rows send a message for which there is no room.
+    pub fn lacks_room_for(&self, rows: &[AgendaChange]) -> bool {
+        let mut sent = rows.iter().filter(|change| change.row.is_some()).filter_map(|change| read_sent(&change.key));
+        let overlaps = |lane: PartId, to: Part| Part::of_id(to.founded(), lane).is_some_and(|lane| lane.overlaps(to));
+        sent.any(|(lane, _)| {
+            self.is_congested || self.pending.iter().any(|(to, pending)| pending.is_full() && overlaps(lane, *to))
+        })
+    }
+
+    /// The parts that [`Self::take_sent_to`] would return.
+    pub(crate) fn sent_to(&self) -> &BTreeSet<PartId> {
+        &self.sent_to
+    }
+
+    pub fn take_sent_to(&mut self) -> BTreeSet<PartId> {
+        std::mem::take(&mut self.sent_to)
+    }
+}
+
+impl FromIterator<AgendaChange> for Agenda {
+    fn from_iter<I: IntoIterator<Item = AgendaChange>>(rows: I) -> Self {
+        let mut agenda = Self::default();
+        rows.into_iter().for_each(|row| agenda.apply(&row));
+        agenda
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node_storage::record::MessageNumber;
+
+    use super::*;
+    use crate::state::agenda::{Envelope, postpone};
+
+    #[test]
+    fn changes_during_the_count_are_counted_once() {
+        let text = r#"{"from":"a/1","version":1,"place":0,"to":"b/1","command":"go","body":{},"left":7}"#;
+        let envelope = Envelope::read(text.as_bytes()).unwrap();
+        let [stored, added, removed] = [1, 2, 3].map(|number| postpone(&envelope, 9, MessageNumber(number)));
+        let page = [&stored, &added, &removed].map(|change| (change.key.clone(), change.row.clone().unwrap()));
+        let mut agenda = Agenda::default();
+        agenda.set_owned(true);
+        agenda.apply(&added);
+        agenda.apply(&AgendaChange { row: None, ..removed });
+        agenda.count_due_page(&page);
+        assert!(!agenda.has_counted_postponed());
+        agenda.count_due_page(&[]);
+        assert!(agenda.has_counted_postponed());
+        assert_eq!((agenda.postponed_tally().unwrap().causes()["b:go"], agenda.bytes()), (2, 2048));
+        [stored, added].into_iter().for_each(|change| agenda.apply(&AgendaChange { row: None, ..change }));
+        assert_eq!((agenda.postponed_tally().unwrap().causes().len(), agenda.bytes()), (0, 0));
+    }
+}

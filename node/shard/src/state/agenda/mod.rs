@@ -1,0 +1,32 @@
+//! The agenda of a shard: its messages, timers and calls, stored as rows that records write and remove. Pure.
+
+mod call_index;
+mod call_rows;
+mod deployment;
+mod envelope;
+pub(crate) mod head_cache;
+mod index;
+mod keys;
+pub mod pending;
+mod received;
+mod sending;
+mod tally;
+mod timer_mark;
+
+pub use call_index::{Backlog, CallChange, CallIndex};
+pub use call_rows::{CallKey, Removal, Request, calls_of, hold, is_of_call, mark, marked_call};
+pub use deployment::{DEPLOYMENT_KEY, MigrationMark, deployment_id, deployment_row, is_deployment};
+pub use envelope::{Envelope, HOPS_MAX, MESSAGES_MAX};
+pub use index::Agenda;
+pub use keys::{
+    Rows, entity_of, erasure, is_foreign, is_parked, number_of, park, parked_between, postpone, put_off, read_due,
+    read_erasure, read_sent, received_key, timer,
+};
+pub use received::ReceivedNumbers;
+pub(crate) use received::overlapping;
+pub use sending::Sending;
+pub use tally::Tally;
+pub use timer_mark::TimerMark;
+
+/// Limit on the bytes of one read of the agenda, and so of one delivery. A single row may be larger.
+pub(crate) const AGENDA_PAGE_BYTES_MAX: usize = 512 * 1024;

@@ -1,0 +1,115 @@
+//! The index keys that the latest writes have touched, for gateways with live queries. They are kept only in memory, and only for
+//! kinds that somebody asks about. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use berth_shared::ids::LogIndex;
+
+use super::layout::IndexKeys;
+
+/// Limit on the changes that are kept, per kind and shard.
+const BYTES_MAX: usize = 256 * 1024;
+/// Changes are dropped once the newest is this much later. Gateways ask at least once a second.
+const AGE_MICROS_MAX: u64 = 5_000_000;
+
+/// The logs of one replica, by kind.
+#[derive(Debug, Default)]
+pub(crate) struct Recent(BTreeMap<String, Log>);
+
+/// One change of one entity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) index: LogIndex,
+    pub(crate) time_micros: u64,
+    /// The keys of the entity's rows before and after it.
+    pub(crate) old: Option<IndexKeys>,
+    pub(crate) new: Option<IndexKeys>,
+}
+
+#[derive(Debug, Default)]
+struct Log {
+    /// Invariant: `changes` has every change after this entry, in order.
+    complete_after: LogIndex,
+    /// The applied entry at the last read.
+    read_at: LogIndex,
+    changes: VecDeque<Change>,
+    bytes: usize,
+}
+
+impl Recent {
+    /// Adds a change, if its kind has readers. A log ends when it must drop a change that nobody has read.
+    pub(crate) fn note(&mut self, kind: &str, change: impl FnOnce() -> Change) {
+        let Some(log) = self.0.get_mut(kind) else { return };
+        let change = change();
+        let oldest_micros = change.time_micros.saturating_sub(AGE_MICROS_MAX);
+        log.bytes += change.bytes();
+        log.changes.push_back(change);
+        while let Some(first) = log.changes.pop_front_if(|it| log.bytes > BYTES_MAX || it.time_micros < oldest_micros) {
+            (log.complete_after, log.bytes) = (first.index, log.bytes - first.bytes());
+        }
+        if log.complete_after > log.read_at {
+            self.forget(kind);
+        }
+    }
+
+    /// Ends the log of a kind whose rows have changed without an entry, so that its readers find a gap.
+    pub(crate) fn forget(&mut self, kind: &str) {
+        self.0.remove(kind);
+    }
+
+    /// Returns the changes after the entry `after`, or `None` if some may be missing. Later ones are kept from now on.
+    pub(crate) fn read(&mut self, kind: &str, after: Option<LogIndex>, applied: LogIndex) -> Option<Vec<Change>> {
+        let Some(log) = self.0.get_mut(kind) else {
+            self.0.insert(kind.to_owned(), Log { complete_after: applied, read_at: applied, ..Log::default() });
+            return None;
+        };
+        log.read_at = applied;
+        let after = after.filter(|after| (log.complete_after..=applied).contains(after))?;
+        let first = log.changes.partition_point(|change| change.index <= after);
+        Some(log.changes.range(first..).cloned().collect())
+    }
+}
+
+impl Change {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.old.iter().chain(&self.new).map(IndexKeys::bytes).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn note(recent: &mut Recent, index: LogIndex, seconds: u64) {
+        recent.note("cart", || Change { index, time_micros: seconds * 1_000_000, old: None, new: None });
+    }
+
+    fn read(recent: &mut Recent, after: LogIndex, applied: LogIndex) -> Option<Vec<LogIndex>> {
+        Some(recent.read("cart", Some(after), applied)?.iter().map(|change| change.index).collect())
+    }
+
+    #[test]
+    fn a_reader_gets_every_change_or_a_gap() {
+        let recent = &mut Recent::default();
+        note(recent, 1, 0);
+        assert_eq!(read(recent, 0, 1), None, "nothing is kept before the first read");
+        note(recent, 2, 0);
+        note(recent, 4, 1);
+        assert_eq!(
+            [0, 1, 2, 4, 5].map(|after| read(recent, after, 4)),
+            [None, Some(vec![2, 4]), Some(vec![4]), Some(vec![]), None]
+        );
+        note(recent, 5, 6);
+        assert_eq!([1, 2].map(|after| read(recent, after, 5)), [None, Some(vec![4, 5])]);
+    }
+
+    #[test]
+    fn a_log_without_readers_ends() {
+        for seconds_apart in [0, 1] {
+            let recent = &mut Recent::default();
+            read(recent, 0, 0);
+            (1..10_000).for_each(|index| note(recent, index, index * seconds_apart));
+            assert!(recent.0.is_empty());
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The kinds of a shard: those of the program, and those of the deployment in its agenda.
+//!
+//! # Invariants
+//!
+//! 1. A shard's [`Kinds`] are those of its deployment row. Both change under the machine's lock, with the derived rows' definitions.
+//! 2. An owner only ever writes a higher deployment, and decides nothing between proposing and applying it.
+//! 3. [`Program::newest`] is committed on some shard, and is at least as high as the deployment of every replica on this node.
+
+mod program;
+pub mod stored;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_node_entity::Registry;
+use berth_node_entity::script::Deployment;
+use berth_node_storage::record::Batch;
+use berth_node_storage::store;
+use berth_shared::views::deployment_view::DeploymentId;
+use bytes::Bytes;
+
+use crate::Shard;
+use crate::state::derived::Definitions;
+use crate::state::agenda::{self, MigrationMark};
+use crate::state::machine::Machine;
+
+pub use program::{ConfiguredIndex, Program};
+
+/// The program's kinds together with those of one deployment. All replicas of a node that have this deployment share them.
+#[derive(Debug, Default)]
+pub struct Kinds {
+    pub id: DeploymentId,
+    /// The deployment's row; empty before the first one.
+    pub stored: Bytes,
+    /// `None` before the first deployment, and if the row cannot be read.
+    pub deployment: Option<Deployment>,
+    pub registry: Arc<Registry>,
+    pub definitions: Arc<Definitions>,
+    /// What does not fit between the deployment, the program and the settings, for operators.
+    pub notices: Vec<String>,
+}
+
+impl Kinds {
+    /// The deployed kinds whose entities must be in their present state version, each with that version.
+    pub(crate) fn migrated(&self) -> impl Iterator<Item = (&str, u32)> {
+        let kinds = self.deployment.iter().flat_map(|deployment| &deployment.manifest.kinds);
+        kinds.filter(|(_, kind)| !kind.is_removed).map(|(name, kind)| (name.as_str(), kind.state_version))
+    }
+}
+
+impl Shard {
+    pub fn kinds(&self) -> Arc<Kinds> {
+        self.state.kinds.load_full()
+    }
+
+    pub fn registry(&self) -> Arc<Registry> {
+        self.state.kinds.load().registry.clone()
+    }
+
+    /// The feeds and indexes that the node and the shard's deployment declare.
+    pub fn definitions(&self) -> Arc<Definitions> {
+        self.state.kinds.load().definitions.clone()
+    }
+
+    pub fn deployment_id(&self) -> DeploymentId {
+        self.state.kinds.load().id
+    }
+
+    /// True if the node knows a deployment that has not reached this replica yet.
+    pub fn lags_deployment(&self) -> bool {
+        self.deployment_id() < self.state.program.newest().id
+    }
+
+    /// Blocks.
+    pub fn kinds_with_entities(&self) -> Result<BTreeSet<String>, store::Error> {
+        stored::with_entities(&self.store, self.id)
+    }
+
+    /// The passes that run or have left entities behind, by kind.
+    pub fn migrations(&self) -> Vec<(String, MigrationMark)> {
+        let (kinds, machine) = (self.kinds(), self.machine());
+        let marks = kinds
+            .migrated()
+            .map(|(kind, version)| (kind.to_owned(), machine.agenda.migration(kind, version).under(kinds.id.number)));
+        marks.filter(|(_, mark)| mark.after.is_some() || mark.failed > 0).collect()
+    }
+
+    /// Builds the kinds of a deployment in `batch`, which takes too long for the machine's lock. [`Program`] finds them for as long
+    /// as the result is held.
+    pub(crate) async fn prepare_deployment(&self, batch: &Batch) -> Option<Arc<Kinds>> {
+        let written = batch.records().iter().filter(|record| !record.events.is_empty());
+        self.state.program.reveal(written.map(|record| record.key.kind()));
+        let mut rows =
+            batch.records().iter().filter_map(|record| record.agenda.as_ref()).flat_map(|agenda| &agenda.rows);
+        let (row, program) =
+            (rows.find(|change| agenda::is_deployment(&change.key))?.row.clone(), self.state.program.clone());
+        Some(self.seams.spawner.blocking(move || program.kinds_of(row)).await)
+    }
+
+    /// Switches to the deployment that the machine has just applied, if there is one.
+    pub(crate) fn follow_deployment(&self, machine: &mut Machine) -> std::io::Result<()> {
+        let Some(row) = machine.agenda.take_deployment() else { return Ok(()) };
+        let kinds = self.state.program.kinds_of(Some(row));
+        machine.derived.redeclare(kinds.definitions.clone());
+        // Residents may hold the former initial state, and lack the keys of new indexes.
+        machine.entities.clear();
+        machine.discard_expected();
+        self.set_kinds(machine, kinds);
+        self.hand_over(machine.derived_changes())
+    }
+
+    pub(crate) fn set_kinds(&self, machine: &mut Machine, kinds: Arc<Kinds>) {
+        self.state.program.learn(&kinds);
+        machine.registry = kinds.registry.clone();
+        self.state.kinds.store(kinds);
+    }
+}

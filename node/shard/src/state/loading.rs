@@ -1,0 +1,151 @@
+//! Reads entities and idempotency keys from the store into memory, on threads that may block.
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join_all};
+use hashbrown::HashMap;
+
+use berth_node_storage::record::Scope;
+use berth_node_storage::store::keys::{self, KeyRow};
+use berth_node_storage::store::{self, OutcomeRow};
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+
+use super::announced::Announced;
+use super::entities::Resident;
+use super::refold::{self, Read};
+use super::residency::READS_MAX;
+use super::segments::Lookup;
+use super::window::RowId;
+use crate::Shard;
+
+impl Shard {
+    /// Returns the entity if it is in memory.
+    pub fn resident(&self, key: &EntityKey) -> Option<Resident> {
+        let mut machine = self.machine();
+        let resident = machine.entities.touch(key, self.state.residency.tick())?.clone();
+        self.report(&machine);
+        Some(resident)
+    }
+
+    /// Caches the JSON of an entity's state.
+    pub fn keep_json(&self, key: &EntityKey, version: Version, json: &Bytes) {
+        {
+            let mut machine = self.machine();
+            machine.entities.keep_json(key, version, json);
+            self.report(&machine);
+        }
+        self.state.residency.enforce();
+    }
+
+    /// Loads entities into memory, and returns their current state. Cancel-safe.
+    pub fn load(&self, keys: Vec<EntityKey>) -> BoxFuture<'_, Result<HashMap<EntityKey, Resident>, store::Error>> {
+        Box::pin(self.load_here(keys))
+    }
+
+    /// Like [`Self::load`], without an allocation.
+    pub(crate) async fn load_here(&self, keys: Vec<EntityKey>) -> Result<HashMap<EntityKey, Resident>, store::Error> {
+        let mut loaded = HashMap::with_capacity(keys.len());
+        let mut missing = keys;
+        // Held while states are folded anew: others that want them find them in the store afterwards.
+        let mut refolding = None;
+        while !missing.is_empty() {
+            let announced = Announced::new(self, missing);
+            let keys: Vec<EntityKey> = announced.loads.iter().map(|(key, _)| key.clone()).collect();
+            let (store, kinds, id) = (self.store.clone(), self.kinds(), self.id);
+            let read = move |keys: &[EntityKey]| refold::read(&store, &kinds.registry, &kinds.definitions, id, keys);
+            let read = self.read_all(&keys, read).await?;
+            if refolding.is_none() && read.iter().any(|read| matches!(read, Read::Outdated { .. })) {
+                drop(announced);
+                refolding = Some(self.state.refolding.lock().await);
+                self.store.room().await?;
+                missing = keys;
+                continue;
+            }
+            let (mut residents, mut renewed) = (Vec::with_capacity(read.len()), Vec::new());
+            for (key, read) in keys.iter().zip(read) {
+                residents.push(match read {
+                    Read::Current(resident) => resident,
+                    Read::Outdated { version, deleted, index_keys } => {
+                        renewed.push(key.clone());
+                        Resident { index_keys, ..self.refold(key, version, deleted).await? }
+                    }
+                });
+            }
+            let loads = announced.into_loads();
+            let mut machine = self.machine();
+            let mut overtaken = Vec::new();
+            for ((key, ticket), resident) in loads.into_iter().zip(residents) {
+                if machine.entities.finish_load(&key, ticket, Some(resident.clone()), self.state.residency.tick()) {
+                    let newest = machine.entities.peek(&key).cloned().unwrap_or(resident);
+                    loaded.insert(key, newest);
+                } else if let Some(newest) = machine.entities.peek(&key) {
+                    loaded.insert(key.clone(), newest.clone());
+                } else {
+                    overtaken.push(key);
+                }
+            }
+            if let Some(changes) = machine.take_due_snapshots(renewed, self.state.residency.tick())
+                && let Err(error) = self.store.write_now(changes)
+            {
+                // While a snapshot is installed, which replaces these states. The loaded entities are right all the same.
+                tracing::debug!(shard = %self.id, %error, "states that were folded anew are not stored");
+            }
+            self.report(&machine);
+            drop(machine);
+            missing = overtaken;
+        }
+        self.state.residency.enforce();
+        Ok(loaded)
+    }
+
+    /// Reads stored outcomes. Those that have expired meanwhile are left out.
+    pub async fn outcomes(&self, rows: Vec<RowId>) -> Result<Vec<OutcomeRow>, store::Error> {
+        let (store, id) = (self.store.clone(), self.id);
+        let read = move |rows: &[RowId]| {
+            rows.iter().filter_map(|row| store.outcome(id, row.lane, row.row).transpose()).collect()
+        };
+        self.read_all(&rows, read).await
+    }
+
+    /// Reads the outcomes under idempotency keys on disk. Those that have expired are left out.
+    pub async fn keys(&self, lookup: Lookup) -> Result<HashMap<Scope, KeyRow>, store::Error> {
+        if lookup.names.is_empty() {
+            return Ok(HashMap::new());
+        }
+        self.state.residency.count_key_reads(lookup.names.len());
+        let (store, id) = (self.store.clone(), self.id);
+        let rows = self.read_all(&lookup.names, move |names| store.keys(id, names)).await?;
+        let mut known = HashMap::new();
+        for (name, row) in lookup.names.iter().zip(rows) {
+            if let Some(row) = row.filter(|row| row.expires_micros > lookup.key_time_micros) {
+                known.insert(keys::scope_of(name).map_err(|error| store::Error::damaged("keys", name, error))?, row);
+            }
+        }
+        Ok(known)
+    }
+
+    /// Runs a read of the store on a thread that may block.
+    pub(crate) async fn blocking<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
+        self.state.residency.read(self.seams.spawner, read).await
+    }
+
+    /// Like [`Self::blocking`], for the feed, listings, queries and earlier states, which must not crowd out commands.
+    pub(crate) async fn scan<T: Send + 'static>(&self, scan: impl FnOnce() -> T + Send + 'static) -> T {
+        self.state.residency.scan(self.seams.spawner, scan).await
+    }
+
+    /// Divides `items` among concurrent reads of the store, and returns their results in order. A node has few shards, so one
+    /// read at a time for each would leave a slow disk mostly idle.
+    pub(crate) async fn read_all<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        items: &[I],
+        read: impl Fn(&[I]) -> Result<Vec<T>, store::Error> + Clone + Send + 'static,
+    ) -> Result<Vec<T>, store::Error> {
+        let mut reads = Vec::new();
+        for part in items.chunks(items.len().div_ceil(READS_MAX).max(1)) {
+            let (part, read) = (part.to_vec(), read.clone());
+            reads.push(self.blocking(move || read(&part)));
+        }
+        Ok(try_join_all(reads).await?.into_iter().flatten().collect())
+    }
+}
