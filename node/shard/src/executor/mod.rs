@@ -15,6 +15,7 @@ pub mod mailbox;
 mod calls;
 pub mod command;
 mod computing;
+mod config;
 pub mod decide;
 mod effects;
 pub mod in_flight;
@@ -24,6 +25,7 @@ mod lifecycle;
 mod loading;
 pub mod migrating;
 pub mod pause;
+mod proposing;
 pub mod queued;
 mod replicated;
 mod scripts;
@@ -42,32 +44,31 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 
-use berth_node_storage::record::{Batch, KeyOrigin, Keys, Record};
-use berth_shared::cluster_version::{ClusterVersion, Committed};
-use berth_shared::ids::{ClusterId, Term};
+use berth_node_storage::record::Record;
+use berth_shared::ids::Term;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{ReadPosition, Response};
 use berth_shared::replicated::Origin;
 use berth_shared::seam::{Seams, direct};
-use berth_shared::telemetry::{Role, Tracing};
 
 use crate::Shard;
 use crate::executor::command::Command;
-use crate::executor::in_flight::{Abandon, Decided, Finished, InFlight, Recorded};
+use crate::executor::in_flight::{Abandon, Decided, Finished, Recorded};
 use crate::executor::pause::{Pause, Pausing};
 use crate::executor::queued::Queued;
 use crate::executor::speculation::{BatchNumber, Speculation};
-use crate::group::{Group, Proposed};
-use crate::executor::chains::Chains;
+use crate::group::Group;
 use crate::metrics::Batches;
 use crate::state::machine::{After, Applied};
-use crate::state::time::{ShardTime, SharedTrust, Trust};
+use crate::state::time::ShardTime;
 use admission::refuse_expired;
 use loading::Loaded;
 use migrating::Replays;
 use senders::Senders;
 use turns::Turns;
+
+pub use config::Config;
 
 /// Limit on records per batch; more wait for the next one.
 const BATCH_RECORDS_MAX: usize = 256;
@@ -81,44 +82,6 @@ const WAITING_MAX: usize = 4096;
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which an owner that must not decide checks its lease and refuses expired commands.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
-
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Limit on commands that wait for a shard; more are refused as overloaded.
-    pub mailbox_max: usize,
-    /// Limit on batches that are proposed and not yet applied, per shard.
-    pub batches_in_flight_max: usize,
-    /// Limit on remembered idempotency keys per shard. More are refused as overloaded; none is forgotten early.
-    pub window_keys_max: usize,
-    /// Number of shards in the cluster.
-    pub shards: u16,
-    /// Part of the origin with which replicated kinds stamp their values.
-    pub cluster: ClusterId,
-    /// Decides which formats batches may have.
-    pub version: Committed,
-    /// Decides whether the shard's time may jump to the node's clock.
-    pub clock_trust: Arc<SharedTrust>,
-    /// The node's counts for loop protection.
-    pub chains: Arc<Chains>,
-}
-
-impl Config {
-    /// The configuration of a shard outside a cluster, as in tests: all formats are on, and the clock is trusted.
-    pub fn standalone(mailbox_max: usize, window_keys_max: usize) -> Self {
-        let (version, clock_trust) =
-            (Committed::new(ClusterVersion::NEWEST), Arc::new(SharedTrust::new(Trust::Checked)));
-        Self {
-            mailbox_max,
-            batches_in_flight_max: 4,
-            window_keys_max,
-            shards: 1,
-            cluster: ClusterId(1),
-            version,
-            clock_trust,
-            chains: Arc::default(),
-        }
-    }
-}
 
 /// The executor's part of a [`Shard`], which background tasks use too.
 #[derive(Debug, Default)]
@@ -455,59 +418,6 @@ impl Executor {
         }
     }
 
-    fn answer_without_record(&mut self, term: Term, decided: Decided) {
-        match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
-            Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
-            None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
-                let seen = self.shard.seen();
-                decided.answer(seen);
-            }
-            None => decided.command.answer.send(Response::WrongOwner { owner: None }),
-        }
-    }
-
-    async fn propose(&mut self, term: Term, number: BatchNumber, mut draft: Draft) {
-        if planted::is(Bug::AcknowledgeBeforeCommit) {
-            let seen = self.shard.seen();
-            draft.decided.drain(..).for_each(|decided| decided.answer(seen));
-        }
-        self.batches.records.record(draft.records.len() as f64);
-        // The first traced command of a batch shows the commit in its trace.
-        let traced = draft.decided.iter().find_map(Recorded::trace);
-        let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
-        let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
-        let batch = Arc::new(batch);
-        self.shard.machine().expect(batch.clone(), draft.after);
-        self.speculation.proposed(number);
-        let sender = self.finished_sender.clone();
-        let in_flight = InFlight::new(number, draft.decided, sender);
-        self.in_flight.push_back((number, in_flight.abandon()));
-        let (commit_seconds, clock) = (self.batches.commit_seconds.clone(), self.seams.clock.clone());
-        let proposed_at = clock.now();
-        let done = move |result| {
-            drop(commit);
-            if matches!(result, Proposed::Applied(_)) {
-                commit_seconds.record(clock.now().since(proposed_at).as_secs_f64());
-            }
-            in_flight.finish(result);
-        };
-        self.group.propose(term, batch, Box::new(done)).await;
-    }
-
-    /// Encodes records in the newest format that the cluster has committed.
-    fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
-        if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
-            let has_keys = self.speculation.in_flight_len() > 0 || !self.shard.machine().window.is_empty();
-            let keys =
-                if self.config.version.allows(ClusterVersion::KEYS_ON_DISK) { Keys::OnDisk } else { Keys::InMemory };
-            return Batch::with_keys(term, keys, self.time.gap().filter(|_| has_keys), records);
-        }
-        for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
-            // Such a key is kept for the shortest time.
-            record.request.origin = KeyOrigin::Gateway { created_micros: 0 };
-        }
-        Batch::new(term, records)
-    }
 }
 
 fn refuse_as_not_owner(command: Queued) {

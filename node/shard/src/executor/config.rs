@@ -1,0 +1,48 @@
+//! The settings of an executor.
+
+use std::sync::Arc;
+
+use berth_shared::cluster_version::{ClusterVersion, Committed};
+use berth_shared::ids::ClusterId;
+
+use crate::executor::chains::Chains;
+use crate::state::time::{SharedTrust, Trust};
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Limit on commands that wait for a shard; more are refused as overloaded.
+    pub mailbox_max: usize,
+    /// Limit on batches that are proposed and not yet applied, per shard.
+    pub batches_in_flight_max: usize,
+    /// Limit on remembered idempotency keys per shard. More are refused as overloaded; none is forgotten early.
+    pub window_keys_max: usize,
+    /// Number of shards in the cluster.
+    pub shards: u16,
+    /// Part of the origin with which replicated kinds stamp their values.
+    pub cluster: ClusterId,
+    /// Decides which formats batches may have.
+    pub version: Committed,
+    /// Decides whether the shard's time may jump to the node's clock.
+    pub clock_trust: Arc<SharedTrust>,
+    /// The node's counts for loop protection.
+    pub chains: Arc<Chains>,
+}
+
+impl Config {
+    /// The configuration of a shard outside a cluster, as in tests: all formats are on, and the clock is trusted.
+    pub fn standalone(mailbox_max: usize, window_keys_max: usize) -> Self {
+        let (version, clock_trust) =
+            (Committed::new(ClusterVersion::NEWEST), Arc::new(SharedTrust::new(Trust::Checked)));
+        Self {
+            mailbox_max,
+            batches_in_flight_max: 4,
+            window_keys_max,
+            shards: 1,
+            cluster: ClusterId(1),
+            version,
+            clock_trust,
+            chains: Arc::default(),
+        }
+    }
+}
+

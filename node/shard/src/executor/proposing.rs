@@ -1,0 +1,71 @@
+//! Proposes the batches that the executor has decided, and releases the outcomes that need no record (rule W4).
+
+use std::sync::Arc;
+
+use berth_node_storage::record::{Batch, KeyOrigin, Keys, Record};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::ids::Term;
+use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::message::Response;
+use berth_shared::telemetry::{Role, Tracing};
+
+use super::in_flight::{Decided, InFlight, Recorded};
+use super::speculation::BatchNumber;
+use super::{Draft, Executor, Waiting};
+use crate::group::Proposed;
+
+impl Executor {
+    pub(super) fn answer_without_record(&mut self, term: Term, decided: Decided) {
+        match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
+            Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
+            None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
+                let seen = self.shard.seen();
+                decided.answer(seen);
+            }
+            None => decided.command.answer.send(Response::WrongOwner { owner: None }),
+        }
+    }
+
+    pub(super) async fn propose(&mut self, term: Term, number: BatchNumber, mut draft: Draft) {
+        if planted::is(Bug::AcknowledgeBeforeCommit) {
+            let seen = self.shard.seen();
+            draft.decided.drain(..).for_each(|decided| decided.answer(seen));
+        }
+        self.batches.records.record(draft.records.len() as f64);
+        // The first traced command of a batch shows the commit in its trace.
+        let traced = draft.decided.iter().find_map(Recorded::trace);
+        let commit = traced.map(|parent| Tracing::part("commit", Role::Internal, parent, &*self.seams.random));
+        let batch = self.encode(term, draft.records).traced(commit.as_ref().map(|commit| commit.traceparent));
+        let batch = Arc::new(batch);
+        self.shard.machine().expect(batch.clone(), draft.after);
+        self.speculation.proposed(number);
+        let sender = self.finished_sender.clone();
+        let in_flight = InFlight::new(number, draft.decided, sender);
+        self.in_flight.push_back((number, in_flight.abandon()));
+        let (commit_seconds, clock) = (self.batches.commit_seconds.clone(), self.seams.clock.clone());
+        let proposed_at = clock.now();
+        let done = move |result| {
+            drop(commit);
+            if matches!(result, Proposed::Applied(_)) {
+                commit_seconds.record(clock.now().since(proposed_at).as_secs_f64());
+            }
+            in_flight.finish(result);
+        };
+        self.group.propose(term, batch, Box::new(done)).await;
+    }
+
+    /// Encodes records in the newest format that the cluster has committed.
+    pub(super) fn encode(&self, term: Term, mut records: Vec<Record>) -> Batch {
+        if self.config.version.allows(ClusterVersion::KEYLESS_RECORDS_AND_GAPS) {
+            let has_keys = self.speculation.in_flight_len() > 0 || !self.shard.machine().window.is_empty();
+            let keys =
+                if self.config.version.allows(ClusterVersion::KEYS_ON_DISK) { Keys::OnDisk } else { Keys::InMemory };
+            return Batch::with_keys(term, keys, self.time.gap().filter(|_| has_keys), records);
+        }
+        for record in records.iter_mut().filter(|record| record.request.origin == KeyOrigin::Internal) {
+            // Such a key is kept for the shortest time.
+            record.request.origin = KeyOrigin::Gateway { created_micros: 0 };
+        }
+        Batch::new(term, records)
+    }
+}

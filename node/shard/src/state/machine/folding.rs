@@ -1,0 +1,73 @@
+//! Folds an entity's events into its state, and says when that state is worth storing. Pure.
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::State;
+use berth_node_storage::record::EventBody;
+use berth_node_storage::store::{Snapshot, StoredEntity};
+use berth_shared::key::EntityKey;
+
+use crate::state::entities::{Resident, Unsnapshotted};
+use crate::state::refold;
+use crate::state::summary::{fold_event, fold_stored};
+
+/// A snapshot of an entity is stored when folding would take longer than reading it: after this many events …
+pub(crate) const SNAPSHOT_EVENTS: u32 = 256;
+/// … or once the events since the last one have this many bytes, and twice those of the state.
+const SNAPSHOT_BYTES_MIN: u64 = 4096;
+
+/// Rehydrates a stored entity: folds its events onto its snapshot. `None` if the snapshot is of no use, so that all events must be
+/// folded.
+pub fn rehydrate(registry: &Registry, key: &EntityKey, stored: Option<&StoredEntity>) -> Option<Resident> {
+    let kind = registry.get(key.kind());
+    let initial = kind.map(|kind| kind.initial());
+    let Some(stored) = stored else {
+        return Some(Resident::absent(initial));
+    };
+    let start = match kind.zip(stored.snapshot.as_ref()) {
+        None => initial,
+        Some((kind, snapshot)) => Some(refold::usable_state(&**kind, snapshot)?),
+    };
+    let unsnapshotted = Unsnapshotted {
+        events: stored.events.len() as u32,
+        bytes: stored.events.iter().map(|e| e.data.len() as u64).sum(),
+    };
+    let state = start.and_then(|start| fold_stored(registry, key, start, &stored.events));
+    let folded_bytes =
+        stored.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len()) + unsnapshotted.bytes as usize;
+    let (version, deleted) = (stored.version, stored.deleted);
+    let json = state.as_ref().and_then(State::script_json);
+    Some(Resident { version, deleted, state, json, folded_bytes, unsnapshotted, index_keys: None })
+}
+
+/// Returns the state after `events`; `None` if this program does not know the kind or cannot read an event.
+pub fn fold(
+    registry: &Registry,
+    key: &EntityKey,
+    start: State,
+    events: impl IntoIterator<Item = EventBody>,
+) -> Option<State> {
+    let kind = registry.get(key.kind())?;
+    let folded = events.into_iter().try_fold(start, |state, event| fold_event(&**kind, state, &event));
+    folded.inspect_err(|error| tracing::error!(kind = key.kind(), %error, "cannot read an event")).ok()
+}
+
+/// Returns a snapshot if one is due. Snapshots bound how many events a rehydration folds, and never change what is read.
+pub(super) fn snapshot_if_due(registry: &Registry, key: &EntityKey, resident: &mut Resident) -> Option<Snapshot> {
+    let debt = resident.unsnapshotted;
+    if debt.events < SNAPSHOT_EVENTS && debt.bytes < SNAPSHOT_BYTES_MIN {
+        return None;
+    }
+    let kind = registry.get(key.kind())?;
+    let is_due = |bytes: usize| debt.events >= SNAPSHOT_EVENTS || debt.bytes >= 2 * bytes as u64;
+    let json = match resident.state.as_ref().and_then(State::replicated) {
+        // Its resident has the JSON of the view, from which nothing can be folded.
+        Some(state) => is_due(state.bytes()).then(|| state.to_json())?,
+        None => {
+            resident.json = resident.json.take().or_else(|| kind.state_json(resident.state.as_ref()?).ok());
+            resident.json.clone().filter(|json| is_due(json.len()))?
+        }
+    };
+    resident.unsnapshotted = Unsnapshotted::default();
+    let state_version = resident.state.as_ref().map_or(kind.state_version(), |state| kind.version_of(state));
+    Some(Snapshot { version: resident.version, state: json, state_version })
+}
