@@ -9,9 +9,9 @@ use berth_shared::ids::ShardId;
 use berth_shared::part::{Part, SHARDS_MAX};
 
 use crate::executor::Mailbox;
+use crate::executor::mailbox::InternalMailbox;
 use crate::executor::pause::Pause;
 use crate::group::Group;
-use crate::executor::mailbox::InternalMailbox;
 use crate::reads::reader::Reader;
 use crate::{SYSTEM_SHARD, Shard};
 

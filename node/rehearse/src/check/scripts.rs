@@ -1,20 +1,15 @@
 //! Takes the stored state of a script's entity through a new deployment: its `migrate`, its schema and its `due`. No script folds
 //! stored events, so only a migration changes a state.
 
-use berth_node_entity::erased::{self, Kind, State};
-use berth_node_entity::script::{Migrate, ScriptKind};
-use berth_node_storage::record::{EventBody, SUMMARY};
-use berth_node_storage::store::StoredEvent;
+use berth_node_entity::erased::{Kind, State};
+use berth_node_entity::script::ScriptKind;
+use berth_node_shard::executor::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use berth_shared::key::EntityKey;
 
 use super::states::Before;
 use super::{Plan, Walk};
 use crate::Error;
 use crate::folding::{self, Fault, Folded};
-
-/// Limits on the events of one call of a script, as on nodes.
-const SLICE_EVENTS: usize = 32;
-const SLICE_BYTES: usize = 256 * 1024;
 
 impl Walk<'_> {
     /// The state that the new deployment would work with.
@@ -25,11 +20,11 @@ impl Walk<'_> {
         stored: State,
     ) -> Result<Result<State, Fault>, Error> {
         self.progress.add(0, 0)?;
-        let state = match script.definition().migrate {
-            _ if script.definition().is_removed => Ok(stored),
-            _ if !script.is_outdated(&stored) => script.check_state(&stored).map(|()| stored),
-            Migrate::Replay => return self.replayed(script, key),
-            Migrate::Function | Migrate::None => script.migrate(&stored).map(|accepted| accepted.state),
+        let state = match Step::of(script, &stored) {
+            Step::Keep if script.definition().is_removed => Ok(stored),
+            Step::Keep => script.check_state(&stored).map(|()| stored),
+            Step::Replay => return self.replayed(script, key),
+            Step::Convert => script.migrate(&stored).map(|accepted| accepted.state),
         };
         Ok(state.map_err(Fault::from))
     }
@@ -48,17 +43,14 @@ impl Walk<'_> {
             && let Some(page) = self.shard.store.events(self.shard.id, key, after, SLICE_EVENTS, SLICE_BYTES)?
         {
             self.progress.add(0, 0)?;
-            if page.events.iter().any(|event| event.event_type == SUMMARY) {
-                let message = "a retention has removed some of its events".to_owned();
-                return Ok(Err(erased::Error::StateUnreadable { kind: script.name(), message }.into()));
-            }
-            let mut events = Vec::new();
-            for StoredEvent { event_type, data, version, .. } in page.events {
-                let event = EventBody { event_type, data };
-                if let Err(error) = script.check_stored_event(&event) {
-                    return Ok(Err(Fault::of_stored_event(error, event.event_type, version)));
+            let events = match replayable(script, &page.events) {
+                Ok(events) => events,
+                Err(error) => return Ok(Err(error.into())),
+            };
+            for (event, stored) in events.iter().zip(page.events) {
+                if let Err(error) = script.check_stored_event(event) {
+                    return Ok(Err(Fault::of_stored_event(error, stored.event_type, stored.version)));
                 }
-                events.push(event);
             }
             (state, next) = match script.replay(&state, &events) {
                 Ok(state) => (state, page.next),

@@ -60,8 +60,7 @@ impl<'a> Timers<'a> {
 
     /// True if nodes would set the timer of this entity of a Rust kind anew.
     pub(super) fn is_renewed(&self, kind: &dyn Kind, key: &EntityKey) -> bool {
-        let mark = self.marks.timer_mark(kind.name());
-        mark.state_version != kind.state_version() || mark.after.as_deref().is_some_and(|after| key.id() > after)
+        self.marks.timer_mark(kind.name()).under(kind.state_version()).is_ahead(key.id())
     }
 
     pub(super) fn check(

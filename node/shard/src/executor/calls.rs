@@ -15,8 +15,8 @@ use super::Executor;
 use super::batching::Undecided;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 use crate::executor::internal_command::InternalCommand;
+use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
 
 impl Executor {
     /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that

@@ -19,9 +19,9 @@ use berth_shared::telemetry::Traceparent;
 use bytes::Bytes;
 
 use crate::executor::computing::Prepared;
+use crate::executor::internal_command::InternalCommand;
 use crate::executor::migrating::Replayed;
 use crate::state::agenda::Envelope;
-use crate::executor::internal_command::InternalCommand;
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
 pub struct Command {

@@ -16,8 +16,8 @@ use super::batching::Undecided;
 use super::computing::Timers;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
-use crate::state::agenda::{self, Sending, TimerMark};
 use crate::executor::internal_command::InternalCommand;
+use crate::state::agenda::{self, Sending, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;

@@ -13,10 +13,10 @@ use super::admission::refuse_expired;
 use super::batching::Undecided;
 use super::{Draft, Executor, Loaded};
 use crate::executor::in_flight::Recorded;
+use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::executor::speculation::BatchNumber;
 use crate::state::agenda::{self, Envelope, Sending};
-use crate::executor::internal_command::InternalCommand;
 
 /// Interval at which a timer is retried that its entity cannot handle.
 const FAILED_TIMER_MICROS: u64 = 60 * 1_000_000;

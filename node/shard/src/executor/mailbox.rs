@@ -21,9 +21,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::Shard;
 use crate::executor::command::{Action, Ahead, Answer, Command};
+use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
 use crate::state::agenda::{self, Envelope};
-use crate::executor::internal_command::InternalCommand;
 
 /// Time limit for a decision.
 const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);

@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use berth_node_entity::erased::{self, Kind, State};
 use berth_node_entity::script::{Attempt, Host, Migrate, Pace, ScriptKind};
-use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, RequestKey, SUMMARY, Scope};
+use berth_node_storage::record::{EventBody, Fingerprint, KeyOrigin, RequestKey, Scope};
 use berth_shared::ids::{RequestId, Term, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
@@ -18,6 +18,7 @@ use berth_shared::seam::{BootInstant, Seams};
 
 use super::batching::{KIND_FAILED, Undecided};
 use super::computing::Computed;
+use super::migration_step::{SLICE_BYTES, SLICE_EVENTS, Step, replayable};
 use super::{Draft, Executor, Loaded};
 use crate::Shard;
 use crate::executor::command::{Action, Ahead, Answer, Command};
@@ -27,9 +28,6 @@ use crate::executor::speculation::BatchNumber;
 
 /// Limit on the entities of a shard whose replay waits, runs or has just failed.
 const REPLAYS_MAX: usize = 1024;
-/// Events per read of the store, and the limit on their bytes. Each is a call of the script, with its own limit of time.
-const SLICE_EVENTS: usize = 32;
-const SLICE_BYTES: usize = 256 * 1024;
 /// Time for which a replayed state waits for its decision.
 const DECISION_TIME: Duration = Duration::from_secs(10);
 /// Time for which an entity's commands fail after its replay has, before it is tried again.
@@ -108,7 +106,7 @@ impl Command {
             Action::Delete => !self.client.as_ref().is_some_and(|client| client.is_forced),
             _ => true,
         };
-        let is_outdated = |script: &ScriptKind| !script.definition().is_removed && script.is_outdated(&view.state);
+        let is_outdated = |script: &ScriptKind| Step::of(script, &view.state) != Step::Keep;
         needs_state && view.exists() && self.kind.script().is_some_and(is_outdated)
     }
 
@@ -241,13 +239,8 @@ async fn replay(
         let page = page.inspect_err(|error| tracing::error!(%error, "cannot read the store")).ok().flatten();
         let stored = page.map(|page| page.events).unwrap_or_default();
         let Some(last) = stored.last().filter(|last| last.version <= version) else { return Ok(None) };
-        if stored.iter().any(|event| event.event_type == SUMMARY) {
-            let message = "an earlier retention has removed some of its events, so they cannot be replayed".to_owned();
-            return Err(erased::Error::StateUnreadable { kind: kind.name(), message });
-        }
         folded = last.version;
-        let events: Vec<_> =
-            stored.into_iter().map(|event| EventBody { event_type: event.event_type, data: event.data }).collect();
+        let events = replayable(&*kind, &stored)?;
         let (kind, key, time_micros) = (kind.clone(), key.clone(), seams.clock.wall_micros());
         state = seams.spawner.blocking(move || fold(&*kind, &key, &state, &events, time_micros)).await?;
     }

@@ -9,10 +9,8 @@
 mod admission;
 pub mod attempts;
 mod batching;
-pub mod chains;
-pub mod internal_command;
-pub mod mailbox;
 mod calls;
+pub mod chains;
 pub mod command;
 mod computing;
 mod config;
@@ -20,10 +18,13 @@ pub mod decide;
 mod effects;
 pub mod in_flight;
 mod internal;
+pub mod internal_command;
 mod invalid;
 mod lifecycle;
 mod loading;
+pub mod mailbox;
 pub mod migrating;
+pub mod migration_step;
 pub mod pause;
 mod proposing;
 pub mod queued;
@@ -417,7 +418,6 @@ impl Executor {
             self.let_time_pass().await;
         }
     }
-
 }
 
 fn refuse_as_not_owner(command: Queued) {

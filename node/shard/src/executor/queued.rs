@@ -5,8 +5,8 @@ use berth_shared::seam::BootInstant;
 
 use crate::Shard;
 use crate::executor::command::{Answer, Command};
-use crate::state::agenda::Envelope;
 use crate::executor::internal_command::InternalCommand;
+use crate::state::agenda::Envelope;
 
 /// Both sorts share one queue, because the messages of a delivery must stay in order whether they are run or stored.
 #[derive(Debug)]

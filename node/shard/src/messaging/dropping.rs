@@ -3,8 +3,8 @@
 use futures_util::future::join_all;
 
 use crate::Shard;
-use crate::state::agenda::Rows;
 use crate::executor::mailbox::InternalMailbox;
+use crate::state::agenda::Rows;
 
 /// Rows that are read, and dropped, at once.
 const PAGE_ROWS_MAX: usize = 256;

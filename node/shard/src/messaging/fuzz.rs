@@ -6,8 +6,8 @@ use bytes::Bytes;
 use berth_node_entity::call::{Content, Ending, Received, check_target};
 use berth_node_storage::record::AgendaChange;
 
-use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, mark, marked_call};
 use crate::messaging::calls::sharing::Demand;
+use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, mark, marked_call};
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {

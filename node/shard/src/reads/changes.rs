@@ -15,9 +15,9 @@ use berth_shared::protocol::message::ReadPosition;
 use berth_shared::protocol::query::row::UNREADABLE;
 use berth_shared::seam::Seams;
 
+use crate::reads::reader::Reader;
 use crate::state::derived::IndexKeys;
 use crate::state::derived::recent::Change;
-use crate::reads::reader::Reader;
 
 /// A request for the changes of one kind.
 #[derive(Debug)]

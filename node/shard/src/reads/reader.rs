@@ -20,9 +20,9 @@ use berth_shared::seam::BootInstant;
 
 use crate::Shard;
 use crate::group::Group;
-use crate::state::history::{PAGE_BYTES_MAX, Past};
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
+use crate::state::history::{PAGE_BYTES_MAX, Past};
 
 /// Limit on the wait for a proposed split, which takes one round of replication.
 const SPLIT_WAIT_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);

@@ -14,11 +14,11 @@ use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::seam::BootInstant;
 
-use crate::state::derived::View;
 use crate::reads::end_user::EndUser;
-use crate::state::history::{Past, state_in};
 use crate::reads::presence::Presence;
 use crate::reads::reader::{Reader, Warrant};
+use crate::state::derived::View;
+use crate::state::history::{Past, state_in};
 
 /// States that are read at the same time.
 const STATES_AT_ONCE: usize = 8;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use crate::state::agenda::Rows;
 use crate::Shard;
 use crate::state::agenda::AGENDA_PAGE_BYTES_MAX;
+use crate::state::agenda::Rows;
 use berth_node_storage::store;
 
 /// Rows by which a front is extended at once, and their bytes.

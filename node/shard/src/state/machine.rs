@@ -18,16 +18,15 @@ use berth_node_entity::erased::State;
 use berth_node_storage::record::{AgendaChange, Batch, Keys, Record, Scope, received_row};
 use berth_node_storage::store::keys::KeyRow;
 use berth_node_storage::store::{
-    Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead,
-    StoredEvent,
+    Changes, EntityChange, HashMark, Membership, OutcomeRow, RowBounds, RowChange, ShardHead, StoredEvent,
 };
 use berth_shared::ids::{LogId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::planted::{self, Bug};
 
-use crate::state::derived::Maintained;
 use crate::state::agenda::{Agenda, is_foreign};
+use crate::state::derived::Maintained;
 use crate::state::entities::{Entities, Resident};
 use crate::state::segments::Lookup;
 use crate::state::window::{RowId, Window, expires_micros, lane_of};
@@ -470,4 +469,3 @@ fn advance_head(head: &mut ShardHead, log_id: LogId) {
         head.hash_marks.push(HashMark { index: log_id.index, content_hash: head.content_hash });
     }
 }
-

@@ -6,9 +6,9 @@ use berth_node_storage::store;
 use berth_shared::part::Part;
 use bytes::Bytes;
 
-use crate::state::agenda::{Envelope, Rows};
 use crate::Shard;
 use crate::state::agenda::AGENDA_PAGE_BYTES_MAX;
+use crate::state::agenda::{Envelope, Rows};
 
 /// All undelivered messages of a shard, and those whose delivery is not yet recorded.
 #[derive(Debug, Default)]

@@ -4,8 +4,8 @@ use berth_node_storage::store::{self, SnapshotReader, Staging};
 use berth_shared::planted::{self, Bug};
 
 use crate::Shard;
-use crate::state::derived::Maintained;
 use crate::state::agenda;
+use crate::state::derived::Maintained;
 use crate::state::segments::Segments;
 use crate::state::window::Window;
 

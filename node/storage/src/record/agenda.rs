@@ -1,5 +1,5 @@
 //! Changes of a record besides its entity: messages and timers of its shard, and how far the messages of another shard have
-//! come. Replicas apply it as it is; [`berth_node_shard::messaging::agenda`] knows what the rows mean.
+//! come. Replicas apply it as it is; [`berth_node_shard::state::agenda`] knows what the rows mean.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

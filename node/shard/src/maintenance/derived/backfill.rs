@@ -15,11 +15,12 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::query::row::UNREADABLE;
 
+use crate::Shard;
 use crate::state::derived::history::{self, Commands};
 use crate::state::derived::layout::{self, IndexKeys, Status};
 use crate::state::derived::maintained::{Maintained, Since};
 use crate::state::derived::separation;
-use crate::Shard;
+use crate::state::derived::view::damaged;
 use crate::state::entities::Entities;
 use crate::state::machine::{Machine, rehydrate};
 
@@ -134,12 +135,6 @@ impl Shard {
             }
         }
         Ok(true)
-    }
-
-    /// Starts the feed of a kind that a read has found without a status. After a split, such a kind may have entities only in the
-    /// other half, so that no event here would start it.
-    pub fn note_kind(&self, kind: &str) {
-        self.machine().derived.note_kind(kind);
     }
 
     /// Ends the background work for good, before the replica is deleted or opened again.
@@ -355,7 +350,7 @@ impl IndexKeys {
         }
         let names: Vec<Bytes> = keys.iter().map(layout::keys_key).collect();
         let decode = |(name, row): (&Bytes, Option<Bytes>)| {
-            row.map(Self::decode).transpose().map_err(|error| super::view::damaged(name, error))
+            row.map(Self::decode).transpose().map_err(|error| damaged(name, error))
         };
         names.iter().zip(store.derived_rows(shard, &names)?).map(decode).collect()
     }

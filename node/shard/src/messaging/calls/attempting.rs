@@ -20,8 +20,8 @@ use super::judging::Progress;
 use super::operating::submit;
 use super::relay::Run;
 use super::{Failure, Response, pace};
-use crate::state::agenda::{CallKey, Envelope, Request};
 use crate::executor::attempts::Running;
+use crate::state::agenda::{CallKey, Envelope, Request};
 
 /// The first and the longest pause between two attempts of a call.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);

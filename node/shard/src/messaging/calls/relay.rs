@@ -18,9 +18,9 @@ use super::attempting::Attempting;
 use super::endpoints::Endpoints;
 use super::operating::end_each;
 use crate::Shard;
+use crate::executor::mailbox::InternalMailbox;
 use crate::group::Group;
 use crate::state::agenda::{CallChange, CallKey, Removal, Request, calls_of, entity_of};
-use crate::executor::mailbox::InternalMailbox;
 
 /// Limit on the expired calls of a shard that are read and submitted at once.
 const EXPIRING_MAX: usize = 64;

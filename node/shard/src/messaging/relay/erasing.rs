@@ -10,8 +10,8 @@ use berth_shared::key::EntityKey;
 use hashbrown::HashMap;
 
 use super::OutboxRelay;
-use crate::state::agenda::{Rows, entity_of, number_of, read_erasure};
 use crate::messaging::dropping::drop_messages;
+use crate::state::agenda::{Rows, entity_of, number_of, read_erasure};
 
 /// Erasures that are worked off together.
 const ERASURES_MAX: usize = 256;

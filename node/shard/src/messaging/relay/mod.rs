@@ -25,9 +25,9 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
+use crate::executor::mailbox::InternalMailbox;
 use crate::group::Group;
 use crate::state::agenda::{Agenda, Rows};
-use crate::executor::mailbox::InternalMailbox;
 
 /// Limit on the timers and stored messages that each task runs at once.
 const CALLS_MAX: usize = 64;

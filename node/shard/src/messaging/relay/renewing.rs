@@ -39,9 +39,9 @@ impl OutboxRelay {
 
     async fn renew_kind(&self, kind: &dyn Kind) {
         let (name, shard) = (kind.name(), self.shard.id());
-        let mut mark = self.shard.machine().agenda.timer_mark(name).clone();
-        if mark.state_version != kind.state_version() {
-            mark = TimerMark::first(kind.state_version());
+        let stored = self.shard.machine().agenda.timer_mark(name).clone();
+        let mut mark = stored.under(kind.state_version());
+        if mark != stored {
             // Applied before any progress, because until then the executor adds this mark to its decisions.
             self.commit_timers(Vec::new(), name, &mark).await;
         } else if mark.after.is_none() {

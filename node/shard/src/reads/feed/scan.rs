@@ -17,10 +17,10 @@ use bytes::Bytes;
 
 use super::{Entry, FeedFilter, Status};
 use crate::Shard;
-use crate::state::derived::{Progress, View};
 use crate::reads::breaks::{self, Continuity};
-use crate::state::history::{Past, state_in};
 use crate::reads::presence::Caller;
+use crate::state::derived::{Progress, View};
+use crate::state::history::{Past, state_in};
 
 /// Rows of one kind that are collected at once, at least. Most may yield nothing.
 const BATCH_ROWS_MIN: usize = 32;

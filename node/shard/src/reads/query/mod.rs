@@ -25,10 +25,10 @@ use berth_shared::protocol::query::{
 use berth_shared::seam::{BootInstant, Clock};
 
 use crate::Shard;
-use crate::state::derived::{Progress, View};
-use crate::state::agenda::MigrationMark;
 use crate::reads::end_user::EndUser;
 use crate::reads::reader::{Reader, Warrant};
+use crate::state::agenda::MigrationMark;
+use crate::state::derived::{Progress, View};
 use scan::Scan;
 
 pub use scan::Plan;

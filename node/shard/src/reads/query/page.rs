@@ -14,9 +14,9 @@ use berth_shared::protocol::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Pagi
 
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::state::derived::{View, Viewer};
 use crate::reads::end_user::EndUser;
 use crate::reads::states::{self, PageEntity, SharedView};
+use crate::state::derived::{View, Viewer};
 
 /// Limit on the rows read for one page. Rows that do not match count too.
 const ROWS_MAX: usize = 64 * 1024;

@@ -14,8 +14,8 @@ use berth_shared::seam::{BootInstant, Clock};
 
 use super::scan::{self, Plan, Scan, Visited};
 use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::state::derived::{IndexRange, View, Viewer};
 use crate::reads::presence::{Caller, Presence};
+use crate::state::derived::{IndexRange, View, Viewer};
 
 /// Limit on the size of a node's groups, which must fit into one response.
 const BYTES_MAX: usize = 3 * 1024 * 1024;

@@ -77,7 +77,7 @@ impl MigrationMark {
     }
 
     /// Returns the kind and its mark; `None` for any other row.
-    pub(super) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
+    pub(crate) fn read(key: &[u8], row: &[u8]) -> Option<(String, Self)> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
         let kind = text(key.strip_prefix(MIGRATION_PREFIX)?)?;
         let (state_version, mut rest) = row.split_first_chunk()?;

@@ -10,7 +10,6 @@ use berth_node_entity::{Answer, Entity};
 use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 
-
 /// Limit on the depth of a chain.
 pub const HOPS_MAX: u32 = 1_000_000;
 /// Limit on the messages that the handlers of a chain send, per node.

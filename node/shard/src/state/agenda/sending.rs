@@ -10,8 +10,8 @@ use berth_shared::part::Part;
 use berth_shared::telemetry::Traceparent;
 
 use super::envelope::Envelope;
-use super::keys::sent_key;
 use super::envelope::MESSAGES_MAX;
+use super::keys::sent_key;
 
 /// The record that sends messages.
 #[derive(Clone, Copy, Debug)]

@@ -24,6 +24,17 @@ impl TimerMark {
         Self { state_version, after: Some(String::new()) }
     }
 
+    /// The mark from which an owner with this state version works: the stored one, or a new one if that is for another version.
+    #[must_use]
+    pub fn under(&self, state_version: u32) -> Self {
+        if self.state_version == state_version { self.clone() } else { Self::first(state_version) }
+    }
+
+    /// True if the timer of the entity with this id is still to be set.
+    pub fn is_ahead(&self, id: &str) -> bool {
+        self.after.as_deref().is_some_and(|after| id > after)
+    }
+
     pub fn row(&self, kind: &str) -> AgendaChange {
         let key = [&[RECEIVED_LANE][..], PREFIX, kind.as_bytes()].concat();
         let after = self.after.as_deref().unwrap_or_default().as_bytes();

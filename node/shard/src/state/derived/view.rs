@@ -45,6 +45,12 @@ pub enum Progress {
 type CheckedVisit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, store::RowError>;
 
 impl Shard {
+    /// Starts the feed of a kind that a read has found without a status. After a split, such a kind may have entities only in the
+    /// other half, so that no event here would start it.
+    pub fn note_kind(&self, kind: &str) {
+        self.machine().derived.note_kind(kind);
+    }
+
     /// Does not block. Move the result into the blocking read.
     pub fn viewer(&self) -> Viewer {
         let is_early = planted::is(Bug::QueryCombinesLayersWithNewerFile);

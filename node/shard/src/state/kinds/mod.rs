@@ -20,8 +20,8 @@ use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
 use crate::Shard;
-use crate::state::derived::Definitions;
 use crate::state::agenda::{self, MigrationMark};
+use crate::state::derived::Definitions;
 use crate::state::machine::Machine;
 
 pub use program::{ConfiguredIndex, Program};

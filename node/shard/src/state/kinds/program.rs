@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Kinds, stored};
-use crate::state::derived::Definitions;
 use crate::state::agenda;
+use crate::state::derived::Definitions;
 
 /// What all replicas of a node have in common, and the highest deployment that the node knows.
 #[derive(Debug)]
