@@ -83,6 +83,8 @@ pub(super) fn document(content: &Content, instance: &str, trace_id: u128) -> Vec
         detail: &content.detail,
         instance,
         code: content.code.as_str(),
+        retry: content.code.is_retryable(),
+        outcome: content.code.outcome().as_str(),
         trace_id: format!("{trace_id:032x}"),
         current_version: content.current_version,
         reason: content.reason.as_deref(),
@@ -158,6 +160,12 @@ pub(crate) struct Document<'a> {
     instance: &'a str,
     /// The stable code, for programs.
     code: &'a str,
+    /// True if the same request may succeed later. Send it with the same `Idempotency-Key`, and not before `Retry-After`.
+    retry: bool,
+    /// What is known of a command. `unknown`: it may have been applied. `not-applied`: this attempt was not, but an earlier one
+    /// may have been. `settled`: no attempt was applied.
+    #[schemars(extend("enum" = ["unknown", "not-applied", "settled"]))]
+    outcome: &'a str,
     /// The request's trace id (W3C Trace Context).
     #[schemars(regex(pattern = "^[0-9a-f]{32}$"))]
     trace_id: String,
@@ -188,5 +196,30 @@ mod tests {
         let statuses = Code::ALL.map(|code| shared_status_and_title(code).0.as_u16());
         assert_eq!(statuses[..15], [400, 404, 404, 404, 410, 409, 412, 413, 422, 422, 429, 503, 504, 500, 400]);
         assert_eq!(statuses[15..], [503, 410, 400, 422, 400, 409, 503, 403]);
+    }
+
+    /// The suite's runner plays these documents, so a new code needs a scenario there.
+    #[test]
+    fn every_code_has_its_scenario_in_the_conformance_suite() {
+        let suite = include_str!("../../../shared/conformance/problems.json");
+        let suite: Vec<serde_json::Value> = serde_json::from_str(suite).unwrap();
+        let own = [
+            ProblemCode::MethodNotAllowed { allow: "" },
+            ProblemCode::NotAcceptable,
+            ProblemCode::UnsupportedMediaType,
+            ProblemCode::HeadersTooLarge,
+            ProblemCode::RequestTimeout,
+            ProblemCode::Unauthenticated { challenge: "" },
+            ProblemCode::CrossOrigin,
+        ];
+        for code in Code::ALL.map(ProblemCode::Shared).into_iter().chain(own) {
+            let row = serde_json::json!({
+                "status": status_and_title(code).0.as_u16(),
+                "code": code.as_str(),
+                "retry": code.is_retryable(),
+                "outcome": code.outcome().as_str(),
+            });
+            assert!(suite.contains(&row), "shared/conformance/problems.json lacks {row}");
+        }
     }
 }

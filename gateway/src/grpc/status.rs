@@ -81,7 +81,11 @@ pub(super) fn of(problem: Problem, field: Option<&'static str>, traceparent: Tra
     let code = code_of(content.code);
     let is_declaration = content.code == ProblemCode::Shared(Shared::NoIndex);
     let message = cut(&content.detail, if is_declaration { DECLARATION_BYTES_MAX } else { TEXT_BYTES_MAX });
-    let mut metadata = HashMap::from([("traceId".to_owned(), traceparent.trace_id_text())]);
+    let mut metadata = HashMap::from([
+        ("traceId".to_owned(), traceparent.trace_id_text()),
+        ("retry".to_owned(), content.code.is_retryable().to_string()),
+        ("outcome".to_owned(), content.code.outcome().as_str().to_owned()),
+    ]);
     if let Some(version) = content.current_version {
         metadata.insert("currentVersion".to_owned(), version.to_string());
     }
@@ -254,6 +258,7 @@ mod tests {
         let metadata = |name: &str| info.metadata[name].as_str();
         assert_eq!(metadata("traceId"), "00000000000000000000000000000007");
         assert_eq!((metadata("currentVersion"), metadata("rejection")), ("4", "insufficient-funds"));
+        assert_eq!((metadata("retry"), metadata("outcome")), ("false", "settled"));
         assert!(details.bad_request().is_none() && details.retry_info().is_none());
         for (name, value) in [
             ("berth-session", "token"),

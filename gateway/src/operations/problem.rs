@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use berth_shared::auth;
 use berth_shared::ids::Version;
-use berth_shared::problem::Code;
+use berth_shared::problem::{Code, Outcome};
 use berth_shared::protocol::access;
 use berth_shared::protocol::message::Refusal;
 use http::HeaderValue;
@@ -361,6 +361,21 @@ impl ProblemCode {
     pub(crate) fn retry_after(self) -> Option<Duration> {
         matches!(self, Self::Shared(Code::Overloaded | Code::Unavailable | Code::Building | Code::NeedsUpdate))
             .then_some(RETRY_AFTER)
+    }
+
+    pub(crate) fn is_retryable(self) -> bool {
+        match self {
+            Self::Shared(code) => code.is_retryable(),
+            code => code == Self::RequestTimeout,
+        }
+    }
+
+    /// The gateway's own codes come before any check of the idempotency key.
+    pub(crate) fn outcome(self) -> Outcome {
+        match self {
+            Self::Shared(code) => code.outcome(),
+            _ => Outcome::NotApplied,
+        }
     }
 
     pub(crate) fn as_str(self) -> &'static str {

@@ -34,6 +34,9 @@ pub struct Problem {
     pub replayed: bool,
     /// With [`Code::HistoryChanged`]: what has survived, and how to continue.
     pub history_changed: Option<HistoryChanged>,
+    /// The document's `retry` and `outcome`. Gateways before 0.3.0 send neither, so the code decides then.
+    pub(crate) retry: Option<bool>,
+    outcome: Option<Box<str>>,
 }
 
 /// A recovery or a restore has lost events that a reader of the feed may have received. New events may reuse their versions. If
@@ -111,6 +114,8 @@ struct Document {
     detail: String,
     instance: String,
     code: String,
+    retry: Option<bool>,
+    outcome: Option<Box<str>>,
     trace_id: String,
     reason: Option<String>,
     current_version: Option<u64>,
@@ -154,6 +159,8 @@ impl Problem {
             reason: document.reason,
             current_version: document.current_version,
             errors: document.errors,
+            retry: document.retry,
+            outcome: document.outcome,
             retry_after: None,
             replayed: false,
         }
@@ -161,6 +168,9 @@ impl Problem {
 
     /// True if the same request may well succeed later. The client has done so already until its deadline.
     pub fn is_retryable(&self) -> bool {
+        if let Some(retry) = self.retry {
+            return retry;
+        }
         match &self.code {
             Code::Overloaded
             | Code::Unavailable
@@ -176,6 +186,9 @@ impl Problem {
 
     /// True if a command that is answered so may have been applied by the attempt that is answered.
     pub(crate) fn leaves_unknown(&self) -> bool {
+        if let Some(outcome) = self.outcome.as_deref() {
+            return !matches!(outcome, "not-applied" | "settled");
+        }
         match &self.code {
             Code::UnknownOutcome => true,
             // Only Berth's own code promises that nothing was applied, whatever the status. A proxy that gives up on a gateway says
@@ -188,6 +201,9 @@ impl Problem {
     /// True if this settles what became of a command, earlier attempts included: it was decided behind the check of the key.
     /// That a kind or a command is not known, or that code failed, may be so of one node of another version only.
     pub(crate) fn is_settled(&self) -> bool {
+        if let Some(outcome) = self.outcome.as_deref() {
+            return outcome == "settled";
+        }
         matches!(self.code, Code::VersionMismatch | Code::Rejected | Code::KeyReused | Code::NotFound | Code::TooLarge)
     }
 }

@@ -1,5 +1,5 @@
 //! Decides whether and when to retry, and what is known about a command in the end. Pure: outcomes, remaining time and
-//! randomness are passed in.
+//! randomness are passed in. The cases are in `shared/conformance`.
 
 use std::time::Duration;
 
@@ -174,37 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn what_will_not_change_is_not_sent_again() {
-        for (status, code) in [
-            (400, "invalid-request"),
-            (401, "unauthenticated"),
-            (403, "forbidden"),
-            (404, "not-found"),
-            (410, "deleted"),
-            (412, "version-mismatch"),
-            (413, "too-large"),
-            (422, "rejected"),
-            (422, "key-reused"),
-            (500, "internal"),
-        ] {
-            let mut retry = Retry::new(9, 2);
-            let failure = refused(status, code, None);
-            assert_eq!(retry.judge(&failure, LONG, 0), Next::GiveUp, "{code}");
-            assert!(matches!(retry.give_up(failure, Some("k")), Error::Refused(_)), "{code}");
-        }
+    fn only_a_running_command_keeps_its_address() {
         let mut retry = Retry::new(9, 2);
         assert_eq!(retry.judge(&refused(409, "in-progress", None), LONG, 1), Next::Here(Duration::from_nanos(1)));
         assert_eq!(retry.judge(&refused(503, "unavailable", None), LONG, 1), Next::Elsewhere(Duration::from_nanos(1)));
-    }
-
-    #[test]
-    fn a_command_in_progress_has_an_unknown_outcome() {
-        let running = refused(409, "in-progress", None);
-        for last in [running.clone(), refused(503, "unavailable", None)] {
-            let mut retry = Retry::new(9, 1);
-            retry.judge(&running, LONG, 0);
-            assert_eq!(retry.give_up(last, Some("k")).idempotency_key(), Some("k"));
-        }
     }
 
     #[test]
@@ -212,40 +185,5 @@ mod tests {
         let mut retry = Retry::new(3, 1);
         let ends: Vec<bool> = (0..3).map(|_| retry.judge(&lost(), LONG, 0) == Next::GiveUp).collect();
         assert_eq!(ends, [false, false, true]);
-    }
-
-    /// "Not applied" holds for one attempt; what an earlier one did, it does not tell.
-    #[test]
-    fn after_a_lost_attempt_only_what_settles_the_command_is_an_answer() {
-        for (failure, is_settled) in [
-            (lost(), false),
-            (unreached(), false),
-            (refused(503, "unavailable", None), false),
-            (refused(429, "overloaded", None), false),
-            (refused(409, "in-progress", None), false),
-            (refused(401, "unauthenticated", None), false),
-            (refused(400, "invalid-request", None), false),
-            (refused(504, "unknown-outcome", None), false),
-            (refused(502, "", None), false),
-            (refused(404, "unknown-kind", None), false),
-            (refused(404, "unknown-command", None), false),
-            (refused(500, "internal", None), false),
-            (refused(412, "version-mismatch", None), true),
-            (refused(422, "rejected", None), true),
-            (refused(404, "not-found", None), true),
-        ] {
-            let mut retry = Retry::new(9, 1);
-            retry.judge(&lost(), LONG, 0);
-            retry.judge(&failure, LONG, 0);
-            let told = retry.give_up(failure.clone(), Some("k"));
-            assert_eq!(told.idempotency_key(), (!is_settled).then_some("k"), "{failure:?}");
-            assert!(!matches!(retry.give_up(failure, None), Error::UnknownOutcome { .. }), "a read has no outcome");
-        }
-        let mut retry = Retry::new(9, 1);
-        retry.judge(&refused(504, "unknown-outcome", None), LONG, 0);
-        assert_eq!(retry.give_up(refused(503, "unavailable", None), Some("k")).idempotency_key(), Some("k"));
-        let mut retry = Retry::new(9, 1);
-        retry.judge(&refused(429, "overloaded", None), LONG, 0);
-        assert!(matches!(retry.give_up(refused(503, "unavailable", None), Some("k")), Error::Refused(_)));
     }
 }

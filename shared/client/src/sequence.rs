@@ -39,6 +39,7 @@ pub(crate) fn attach(call: &mut Call, header: HeaderValue) {
 pub(crate) fn explain(mut failure: Failure) -> Failure {
     if let Failure::Refused(problem) = &mut failure
         && problem.code == Code::InvalidRequest
+        && problem.retry.is_none()
         && problem.detail.starts_with(UNKNOWN_PARAMETER)
     {
         (problem.status, problem.code) = (503, Code::Unavailable);

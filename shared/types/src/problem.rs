@@ -40,6 +40,27 @@ pub enum Code {
     Forbidden,
 }
 
+/// What a problem tells about a command. `as_str` is the `outcome` of the public problem document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The command may have been applied, or may yet be.
+    Unknown,
+    /// This attempt was not applied. An earlier one with the same idempotency key may have been.
+    NotApplied,
+    /// No attempt of this request was applied, and none with its idempotency key will be.
+    Settled,
+}
+
+impl Outcome {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::NotApplied => "not-applied",
+            Self::Settled => "settled",
+        }
+    }
+}
+
 impl Code {
     pub const ALL: [Self; 23] = [
         Self::InvalidRequest,
@@ -66,6 +87,39 @@ impl Code {
         Self::NeedsUpdate,
         Self::Forbidden,
     ];
+
+    /// True if the same request may succeed later. This is the `retry` of the public problem document.
+    pub fn is_retryable(self) -> bool {
+        self.advice().0
+    }
+
+    pub fn outcome(self) -> Outcome {
+        self.advice().1
+    }
+
+    fn advice(self) -> (bool, Outcome) {
+        match self {
+            Self::UnknownOutcome | Self::InProgress => (true, Outcome::Unknown),
+            Self::Overloaded | Self::Unavailable | Self::NeedsUpdate | Self::Building => (true, Outcome::NotApplied),
+            // These are decided after the check of the key, or follow from the request alone.
+            Self::Rejected | Self::VersionMismatch | Self::KeyReused | Self::NotFound | Self::TooLarge => {
+                (false, Outcome::Settled)
+            }
+            // Rights, kinds and their code may have changed since an earlier attempt.
+            Self::InvalidRequest
+            | Self::UnknownKind
+            | Self::UnknownCommand
+            | Self::Deleted
+            | Self::Internal
+            | Self::KeyExpired
+            | Self::HistoryChanged
+            | Self::NoIndex
+            | Self::TooBroad
+            | Self::NoFeed
+            | Self::Repeated
+            | Self::Forbidden => (false, Outcome::NotApplied),
+        }
+    }
 
     pub fn as_str(self) -> &'static str {
         match self {

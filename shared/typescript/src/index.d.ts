@@ -435,6 +435,10 @@ export interface Problem {
   status: number;
   detail: string;
   code?: string;
+  /** True if the same request may succeed later. The client has already tried until its deadline. */
+  retry?: boolean;
+  /** What this answer tells about a command. The class of the error also covers earlier attempts. */
+  outcome?: "unknown" | "not-applied" | "settled";
   title?: string;
   traceId?: string;
   reason?: string;

@@ -1,5 +1,5 @@
-// Decides whether and when to retry, and what is known about a command in the end. The rules are those of the Rust client in
-// shared/client, but more cautious about attempts that a browser or a proxy makes by itself. This module does no I/O.
+// Decides whether and when to retry, and what is known about a command in the end. It follows a problem's `retry` and `outcome`,
+// and has lists of codes for gateways before 0.3.0. The cases are in shared/conformance. This module does no I/O.
 
 import { RefusedError, UnavailableError, UnknownOutcomeError, describe } from "./errors.js";
 
@@ -42,7 +42,8 @@ export class Failure extends Error {
 
   get isRetryable() {
     if (this.problem === undefined) return true;
-    const { code, status } = this.problem;
+    const { code, status, retry } = this.problem;
+    if (typeof retry === "boolean") return retry;
     // Proxies have statuses and codes of their own, such as a CDN's 521.
     if (status >= 500) return code !== "internal";
     return code === undefined ? [408, 425, 429].includes(status) : RETRYABLE.includes(code);
@@ -51,8 +52,9 @@ export class Failure extends Error {
   /** A proxy that gives up on a gateway sends the same 503 as one that never reached it, so only Berth's codes are trusted. */
   get leavesUnknown() {
     if (this.problem === undefined) return this.kind === "lost";
-    const { code = "", status } = this.problem;
+    const { code = "", status, outcome } = this.problem;
     if (HIDES_ATTEMPTS && this.isRetryable) return true;
+    if (outcome !== undefined) return outcome !== "not-applied" && outcome !== "settled";
     return !NOT_APPLIED.includes(code) && (status >= 500 || [408, 409, 425, 429].includes(status));
   }
 
@@ -107,8 +109,9 @@ export class Retry {
    * @param {string | undefined} idempotencyKey
    */
   conclude(error, idempotencyKey) {
-    const code = (error instanceof RefusedError && error.code) || "";
-    if (idempotencyKey === undefined || !this.isUnknown || SETTLED.includes(code)) return error;
+    const { code = "", outcome = undefined } = error instanceof RefusedError ? error.problem : {};
+    const isSettled = outcome === undefined ? SETTLED.includes(code) : outcome === "settled";
+    if (idempotencyKey === undefined || !this.isUnknown || isSettled) return error;
     return new UnknownOutcomeError(idempotencyKey, error);
   }
 }
