@@ -7,14 +7,13 @@ use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement
 use utoipa::openapi::tag::TagBuilder;
 use utoipa::openapi::{ComponentsBuilder, InfoBuilder, LicenseBuilder, OpenApiBuilder};
 
-use super::kind;
-use super::{operation, parameter, response, schema};
+use super::{generators, kind, operation, parameter, response, schema};
 
 const TITLE: &str = "Berth";
 const DESCRIPTION: &str = "Event-sourced entities, each addressed by kind and id. A command runs on the node that owns the \
 entity, and succeeds once a majority of the replicas have stored its events. The response carries the entity's version, as \
-`ETag` and in the body. After a problem document with 409, 429 or 503, this attempt was not applied. After 504, a lost \
-connection or an error without `code`, the outcome is unknown: retry with the same `Idempotency-Key`, which the response contains if you sent none. If rate limits are configured, `RateLimit` and \
+`ETag` and in the body. A problem document says in `retry` whether to send the request again, and in `outcome` \
+whether a command may have been applied. After a lost connection or an error without these, the outcome is unknown: retry with the same `Idempotency-Key`, which the response contains if you sent none. If rate limits are configured, `RateLimit` and \
 `RateLimit-Policy` show the remaining quota. Web pages from configured origins may call the API (CORS) and read all headers \
 described here. Responses over 1 KiB may be compressed, which does not change the `ETag`. Live histories are never \
 compressed.";
@@ -64,6 +63,8 @@ pub(super) fn compose(kinds: &[u8]) -> serde_json::Result<Bytes> {
     document["jsonSchemaDialect"] = json!("https://json-schema.org/draft/2020-12/schema");
     // Schemas are inserted as JSON: schemars, which makes them here and in the nodes, knows more keywords than utoipa's types.
     document["components"]["schemas"] = Value::Object(schemas);
+    document["servers"] = json!([{ "url": "/" }]);
+    generators::adapt(&mut document);
     serde_json::to_vec(&document).map(Bytes::from)
 }
 

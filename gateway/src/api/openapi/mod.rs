@@ -2,6 +2,7 @@
 //! file; kinds and their commands come from the nodes on request. Everything except [`OpenApi`] is pure.
 
 mod document;
+mod generators;
 mod kind;
 mod operation;
 mod parameter;

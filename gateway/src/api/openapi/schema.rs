@@ -101,6 +101,8 @@ struct Kinds {
 
 /// A kind, with a JSON Schema (2020-12) for its state, commands, events and reply.
 #[derive(JsonSchema)]
+// In Go, the name `Kind` would clash with the parameter `kind`.
+#[schemars(rename = "KindDescription")]
 #[expect(clippy::struct_field_names, reason = "the names are those of the answer")]
 struct Kind {
     kind: String,
@@ -124,11 +126,8 @@ struct Kind {
 
 /// A JSON Schema: an object, or true for anything.
 #[derive(JsonSchema)]
-#[schemars(untagged)]
-enum JsonSchemaDocument {
-    Keywords(Map<String, Value>),
-    Any(bool),
-}
+// It has no type, because the generator for Java writes invalid code for a choice of these two.
+struct JsonSchemaDocument(Value);
 
 /// A page of the existing entities of a kind, or of those that a query selects.
 #[derive(JsonSchema)]
