@@ -36,7 +36,7 @@ impl Watcher {
     pub(crate) async fn at(seams: &Seams, address: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Self {
         let response = Connection::open(seams, address).await.begin("POST", path, headers, body).await.unwrap();
         assert!(response.status() == 200, "{}", finish(response).await.text());
-        assert_eq!(response.headers()["content-type"], "text/event-stream");
+        assert_eq!(response.headers()["content-type"], "text/event-stream; charset=utf-8");
         Self { seams: seams.clone(), body: response.into_body(), unread: Vec::new(), has_ended: false }
     }
 

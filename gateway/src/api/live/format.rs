@@ -65,6 +65,7 @@ impl Format {
             out.put_slice(format!(".{history}").as_bytes());
         }
         out.put_slice(b"\ndata: ");
+        let line = out.len();
         out.put_slice(&self.head);
         put_number(out, "", event.version);
         out.put_slice(b"\",\"type\":\"");
@@ -75,10 +76,8 @@ impl Format {
         // Extension attributes.
         put_causes(out, event);
         out.put_slice(b"\",\"data\":");
-        let data = out.len();
         put_json(out, event.data);
-        // JSON may have line breaks between its tokens, but a message is one line. JSON strings contain no line breaks.
-        out[data..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
+        make_one_line(out, line);
         out.put_slice(b"}\n\n");
     }
 }
@@ -92,10 +91,33 @@ pub(in crate::api) fn message(id: &str, json: &[u8]) -> Bytes {
         out.put_u8(b'\n');
     }
     out.put_slice(b"data: ");
-    // JSON may have line breaks between its tokens, but a message is one line.
-    out.extend(json.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
+    let line = out.len();
+    out.put_slice(json);
+    make_one_line(&mut out, line);
     out.put_slice(b"\n\n");
     out.freeze()
+}
+
+/// Rewrites the JSON from `start` on, so that no reader splits it. Line breaks of ASCII occur only between tokens, and become
+/// spaces. Those of Unicode, at which Python's readers split too, occur only in strings, and are escaped.
+fn make_one_line(out: &mut BytesMut, start: usize) {
+    out[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
+    if out[start..].is_ascii() {
+        return;
+    }
+    let json = out[start..].to_vec();
+    out.truncate(start);
+    let mut rest = &json[..];
+    while let Some(first) = rest.get(..1) {
+        let (text, after): (&[u8], _) = match rest {
+            [0xc2, 0x85, after @ ..] => (br"\u0085", after),
+            [0xe2, 0x80, 0xa8, after @ ..] => (br"\u2028", after),
+            [0xe2, 0x80, 0xa9, after @ ..] => (br"\u2029", after),
+            _ => (first, &rest[1..]),
+        };
+        out.put_slice(text);
+        rest = after;
+    }
 }
 
 /// The last message of a stream that cannot continue: an event of the type `problem`, with the problem document.
@@ -121,6 +143,21 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn line_breaks_of_unicode_are_escaped() {
+        let text = "Åsa \\\u{85}\u{2028}\u{2029}…";
+        let data = json!(text).to_string();
+        let format = Format::new(&EntityKey::new("a", "b\u{2028}").unwrap(), &CloudEventsConfig::default(), true);
+        let events = [Event { data: data.as_bytes(), ..event(1) }];
+        let history = format.messages(Tag { version: 0, history: None }, &events).unwrap().1;
+        for (sent, pointer) in [(history, "/data"), (message("", data.as_bytes()), "")] {
+            let sent = std::str::from_utf8(&sent).unwrap();
+            assert!(!sent.contains(['\u{85}', '\u{2028}', '\u{2029}']) && sent.contains('Å'), "{sent}");
+            let json: Value = serde_json::from_str(sent.split_once("data: ").unwrap().1).unwrap();
+            assert_eq!(json.pointer(pointer).unwrap(), text);
+        }
+    }
 
     fn event(version: Version) -> Event<'static> {
         Event {

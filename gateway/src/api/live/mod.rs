@@ -183,7 +183,7 @@ impl<N: Nodes> Api<N> {
 pub(super) fn response(body: Body, session: Option<HeaderValue>, lag: Option<Lag>) -> Response<Body> {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
-    headers.insert(names::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    headers.insert(names::CONTENT_TYPE, HeaderValue::from_static("text/event-stream; charset=utf-8"));
     headers.insert(names::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     if let Some(session) = session {

@@ -108,9 +108,11 @@ async fn a_live_history_begins_with_what_is_there_and_goes_on() {
     book.write(3);
     let api = following(&book);
     let (mut reader, headers) = Reader::open(&api, EVENTS, &[]).await.ok().unwrap();
-    for (name, value) in
-        [("content-type", "text/event-stream"), ("cache-control", "no-cache"), ("x-accel-buffering", "no")]
-    {
+    for (name, value) in [
+        ("content-type", "text/event-stream; charset=utf-8"),
+        ("cache-control", "no-cache"),
+        ("x-accel-buffering", "no"),
+    ] {
         assert_eq!(headers[name], value);
     }
     assert!(headers.contains_key("berth-session") && !headers.contains_key("content-length"));
@@ -282,10 +284,10 @@ async fn a_page_of_a_history_that_has_not_begun_is_waited_for_where_that_is_aske
 async fn a_history_has_the_preferred_content_type() {
     let api = api(content);
     for (accept, expected) in [
-        ("text/event-stream", "text/event-stream"),
-        ("text/event-stream, */*", "text/event-stream"),
+        ("text/event-stream", "text/event-stream; charset=utf-8"),
+        ("text/event-stream, */*", "text/event-stream; charset=utf-8"),
         ("application/json,text/event-stream,application/problem+json", "application/json"),
-        ("application/json;q=0.5, text/event-stream;q=0.8", "text/event-stream"),
+        ("application/json;q=0.5, text/event-stream;q=0.8", "text/event-stream; charset=utf-8"),
         ("application/json, text/event-stream;q=0.9", "application/json"),
         ("text/event-stream;q=0, */*", "application/json"),
         ("*/*", "application/json"),

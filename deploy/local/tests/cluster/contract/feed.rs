@@ -19,7 +19,7 @@ pub(crate) fn pages() -> Vec<Line> {
         ("GET", format!("{feed}&cursor={{back}}"), [], "" => 200 "", [("/events/0/version", "1")]),
         ("GET", feed, [("if-none-match", "*")], "" => 304 "", []),
         ("GET", feed, [("if-match", "\"1\"")], "" => 412 "version-mismatch", []),
-        ("HEAD", feed, [("accept", "text/event-stream")], "" => 200 "", [("content-type", "text/event-stream")]),
+        ("HEAD", feed, [("accept", "text/event-stream")], "" => 200 "", [("content-type", "text/event-stream; charset=utf-8")]),
         ("GET", "/v1/feed?kind=cart&cursor={fed}", [], "" => 400 "invalid-request", []),
         ("GET", format!("{feed}&cursor=x"), [], "" => 400 "invalid-request", []),
         ("POST", "/v1/feed", [JSON], r#"{"kind":["counter"],"prefix":"feed-","cursor":"","upcast":true}"# => 200 "", [("/events/0/data/by", "4")]),

@@ -7,7 +7,7 @@ const STREAM: (&str, &str) = ("accept", "text/event-stream");
 async fn open(api: &Api<Scripted>, path: &str) -> Body {
     let request = Request::builder().uri(path).header("host", "gateway").header(STREAM.0, STREAM.1);
     let response = api.answer(request.body(Full::new(Bytes::new())).unwrap()).await;
-    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert_eq!(response.headers()["content-type"], "text/event-stream; charset=utf-8");
     response.into_body()
 }
 
