@@ -153,7 +153,7 @@ fn run(
             Command::Split(arguments) => runtime.block_on(split::run(arguments)),
             Command::Calls(arguments) => runtime.block_on(calls::run(arguments)),
             Command::Recover(arguments) => runtime.block_on(recover::run(arguments)),
-            Command::Types(arguments) => runtime.block_on(types::run(arguments)).map(|()| ExitCode::SUCCESS),
+            Command::Types(arguments) => types::run(arguments, kinds, &runtime).map(|()| ExitCode::SUCCESS),
             Command::Secure(arguments) => secure::run(arguments).map(|()| ExitCode::SUCCESS),
             Command::Rehearse(command) => Ok(rehearse::run(command, arguments, kinds, indexes).into()),
             Command::Restore(_) | Command::Verify(_) => {

@@ -1,17 +1,24 @@
-//! Writes text from schemas into TypeScript source. All such text passes through here, so that none of it can become code. Pure.
+//! Writes text from schemas into source code. All such text passes through here, so that none of it can become code. Pure.
 
-use std::fmt::Write as _;
-
-/// A string literal. Everything but printable ASCII, letters and digits is escaped.
+/// A string literal of TypeScript.
 pub(super) fn literal(text: &str) -> String {
+    escaped(text, |code| format!("\\u{{{code:x}}}"))
+}
+
+/// A string literal of Python or Go.
+pub(super) fn quoted(text: &str) -> String {
+    escaped(text, |code| format!("\\U{code:08x}"))
+}
+
+/// Escapes everything but printable ASCII, letters and digits.
+fn escaped(text: &str, escape: fn(u32) -> String) -> String {
     let mut out = String::from('"');
     for character in text.chars() {
         match character {
             '"' | '\\' => out.extend(['\\', character]),
             ' '..='~' => out.push(character),
             _ if character.is_alphanumeric() => out.push(character),
-            // Writing to a string cannot fail.
-            _ => drop(write!(out, "\\u{{{:x}}}", u32::from(character))),
+            _ => out += &escape(character.into()),
         }
     }
     out + "\""
@@ -34,15 +41,34 @@ pub(super) fn type_name(words: &str) -> String {
     if name.starts_with(|first: char| first.is_ascii_uppercase()) { name } else { format!("Type{name}") }
 }
 
-/// A documentation comment with its line break, or nothing for blank text.
-pub(super) fn comment(text: &str, indent: &str) -> String {
-    // Line separators and the marks that reorder text could make a comment look like code to its reader.
+/// A name in snake case, which may be empty or begin with a digit.
+pub(super) fn snake_case(words: &str) -> String {
+    let (mut name, mut previous) = (String::new(), '_');
+    for character in words.chars() {
+        let is_boundary =
+            !previous.is_ascii_alphanumeric() || (character.is_ascii_uppercase() && !previous.is_ascii_uppercase());
+        if character.is_ascii_alphanumeric() {
+            name.extend((is_boundary && !name.is_empty()).then_some('_'));
+            name.push(character.to_ascii_lowercase());
+        }
+        previous = character;
+    }
+    name
+}
+
+/// The lines of a text for a comment, without characters that could end it or make it look like code to its reader.
+pub(super) fn lines(text: &str) -> Vec<String> {
     let is_hidden = |character: char| {
-        character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
     };
+    text.trim().lines().map(|line| line.replace(is_hidden, " ")).collect()
+}
+
+/// A documentation comment of TypeScript with its line break, or nothing for blank text.
+pub(super) fn comment(text: &str, indent: &str) -> String {
     // The compiler obeys directives such as `@ts-ignore` in comments.
-    let safe = |line: &str| line.replace(is_hidden, " ").replace("*/", "*\\/").replace("@ts-", "\\@ts-");
-    match &text.trim().lines().map(safe).collect::<Vec<_>>()[..] {
+    let safe = |line: String| line.replace("*/", "*\\/").replace("@ts-", "\\@ts-");
+    match &lines(text).into_iter().map(safe).collect::<Vec<_>>()[..] {
         [] => String::new(),
         [line] => format!("{indent}/** {line} */\n"),
         lines => {

@@ -246,7 +246,7 @@ impl Type {
     }
 }
 
-fn list<'a>(keywords: &'a Map<String, Value>, keyword: &str) -> &'a [Value] {
+pub(super) fn list<'a>(keywords: &'a Map<String, Value>, keyword: &str) -> &'a [Value] {
     keywords.get(keyword).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
@@ -259,11 +259,11 @@ fn is_safe(number: &Value) -> bool {
 }
 
 /// Resolves a reference within its document. Nothing is fetched for a reference to another one.
-fn resolve<'a>(reference: &str, document: &'a Value) -> Option<&'a Value> {
+pub(super) fn resolve<'a>(reference: &str, document: &'a Value) -> Option<&'a Value> {
     document.pointer(&decoded(reference.strip_prefix('#')?))
 }
 
-fn decoded(fragment: &str) -> String {
+pub(super) fn decoded(fragment: &str) -> String {
     percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
 }
 
