@@ -1,0 +1,180 @@
+//! The Rust client's driver for the conformance suite. It reads jobs and prints results as lines of JSON, which
+//! `shared/conformance/README.md` describes, and ends with its input.
+#![expect(clippy::disallowed_methods, reason = "it runs in no simulation")]
+
+use std::time::Duration;
+
+use berth_client::{Client, Code, Consistency, Error, Execute, FeedEvent, Operator};
+use serde_json::{Value, json};
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    for line in std::io::stdin().lines() {
+        runtime.spawn(run(serde_json::from_str(&line?)?));
+    }
+    runtime.shutdown_background();
+    Ok(())
+}
+
+async fn run(job: Value) {
+    let mut urls = list(&job["urls"]).map(text);
+    let first = Client::builder(urls.next().unwrap_or_default());
+    let mut builder = urls.fold(first, berth_client::Builder::address);
+    if let Some(token) = job["tokens"][0].as_str() {
+        builder = builder.bearer(token);
+    }
+    let client = builder.deadline(millis(&job["deadlineMs"])).attempt(millis(&job["attemptMs"])).build();
+    let emit = |item: Value| println!("{}", json!({ "job": job["job"], "item": item }));
+    for call in job["calls"].as_array().map_or(&[][..], Vec::as_slice) {
+        let result = match &client {
+            Ok(client) => perform(client, call, &emit).await,
+            Err(error) => Err(error.clone()),
+        };
+        println!("{}", json!({ "job": job["job"], "result": result.unwrap_or_else(describe) }));
+    }
+}
+
+async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Result<Value, Error> {
+    let (kind, command) = (text(&call["kind"]), text(&call["command"]));
+    let entity = client.entity(kind, text(&call["id"]));
+    let take = call["take"].as_u64().unwrap_or_default();
+    match text(&call["op"]) {
+        "execute" => execute(entity.execute(command, &call["body"]), call).await,
+        "create" => execute(client.create(kind, command, &call["body"]).id_prefix(text(&call["prefix"])), call).await,
+        "delete" => Ok(json!({ "version": entity.delete().await?.version })),
+        "get" => {
+            let level = if call["consistency"] == "session" { Consistency::Session } else { Consistency::Linearizable };
+            let until = conditions(&call["until"]);
+            let get = until.fold(entity.get().consistency(level), |get, (field, operator, value)| {
+                get.until(field, operator, value)
+            });
+            match get.await {
+                Ok(read) => Ok(json!({ "version": read.version, "state": read.state, "pending": read.pending })),
+                Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Deleted)) => {
+                    Ok(json!({ "absent": true }))
+                }
+                Err(error) => Err(error),
+            }
+        }
+        "history" => Ok(
+            json!({ "types": entity.events().await?.events.iter().map(|event| &event.event_type).collect::<Vec<_>>() }),
+        ),
+        "follow" => {
+            let mut events = entity.follow(call["after"].as_u64().unwrap_or_default());
+            for _ in 0..take {
+                let event = events.next().await?;
+                emit(json!({ "version": event.version, "data": event.data }));
+            }
+            Ok(json!({}))
+        }
+        "query" => query(client, call).await,
+        "totals" => {
+            let totals = list(&call["group"]).fold(client.totals(kind), |totals, field| totals.group(text(field)));
+            Ok(json!({ "counts": totals.await?.groups.iter().map(|group| group.count).collect::<Vec<_>>() }))
+        }
+        "feed" => {
+            let (mut feed, mut count) = (client.feed().kind(kind), 0);
+            while count < take {
+                count += emit_events(&feed.next().await?.events, emit);
+            }
+            Ok(json!({}))
+        }
+        "group" => consume(client, call, emit).await,
+        other => Err(Error::Unexpected(format!("the driver has no operation {other}"))),
+    }
+}
+
+async fn execute(mut command: Execute, call: &Value) -> Result<Value, Error> {
+    if let Some(key) = call["key"].as_str() {
+        command = command.idempotency_key(key);
+    }
+    if let Some(version) = call["ifVersion"].as_u64() {
+        command = command.if_version_in(version, call["history"].as_str());
+    }
+    if let Some(exists) = call["ifExists"].as_bool() {
+        command = if exists { command.if_exists() } else { command.if_absent() };
+    }
+    if let Some(offset) = call["offset"].as_u64() {
+        command = command.sequence(text(&call["sender"]), offset, 0);
+    }
+    let command = conditions(&call["until"])
+        .fold(command, |command, (field, operator, value)| command.until(field, operator, value));
+    let done = command.await?;
+    Ok(json!({
+        "id": done.id, "version": done.version, "history": done.history, "reply": done.reply, "state": done.state,
+        "replayed": done.replayed, "pending": done.pending,
+    }))
+}
+
+async fn query(client: &Client, call: &Value) -> Result<Value, Error> {
+    let all = client.query(text(&call["kind"]));
+    let query =
+        conditions(&call["where"]).fold(all, |query, (field, operator, value)| query.filter(field, operator, value));
+    let (mut page, mut ids) = (query.clone().await?, Vec::new());
+    loop {
+        ids.extend(page.entities.into_iter().map(|found| found.id));
+        let Some(next) = page.next else { return Ok(json!({ "ids": ids })) };
+        page = query.clone().cursor(next).await?;
+    }
+}
+
+async fn consume(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Result<Value, Error> {
+    let mut member = client.feed().kind(text(&call["kind"])).group(text(&call["name"])).join().await?;
+    let (mut count, mut skipped) = (0, 0);
+    while Some(count) < call["take"].as_u64() {
+        let Some(page) = member.next().await? else { break };
+        tokio::time::sleep(millis(&call["workMs"])).await;
+        count += emit_events(page.events(), emit);
+        if Some(skipped) < call["uncommitted"].as_u64() {
+            skipped += 1;
+        } else {
+            page.commit();
+        }
+    }
+    member.leave().await.map(|()| json!({}))
+}
+
+fn emit_events(events: &[FeedEvent], emit: &impl Fn(Value)) -> u64 {
+    events.iter().for_each(|event| emit(json!({ "id": event.id, "version": event.version })));
+    events.len() as u64
+}
+
+fn describe(error: Error) -> Value {
+    match error {
+        Error::Refused(problem) if problem.code == Code::Rejected => {
+            json!({ "error": "rejected", "reason": problem.reason })
+        }
+        Error::Refused(problem) => {
+            let resume = problem.history_changed.as_ref().and_then(|changed| changed.resume.as_deref());
+            json!({ "error": "refused", "status": problem.status, "code": problem.code.as_str(), "resume": resume })
+        }
+        Error::Unavailable { .. } => json!({ "error": "unavailable" }),
+        Error::UnknownOutcome { idempotency_key, .. } => json!({ "error": "unknown-outcome", "key": idempotency_key }),
+        Error::Invalid(detail) => json!({ "error": "invalid", "detail": detail }),
+        error => json!({ "error": "other", "detail": error.to_string() }),
+    }
+}
+
+fn conditions(all: &Value) -> impl Iterator<Item = (&str, Operator, Value)> {
+    list(all).map(|condition| {
+        let operator = match text(&condition[1]) {
+            "eq" => Operator::Eq,
+            "ge" => Operator::Ge,
+            "in" => Operator::In,
+            other => panic!("the driver has no operator {other}"),
+        };
+        (text(&condition[0]), operator, condition[2].clone())
+    })
+}
+
+fn list(value: &Value) -> std::slice::Iter<'_, Value> {
+    value.as_array().map_or(&[][..], Vec::as_slice).iter()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn millis(value: &Value) -> Duration {
+    Duration::from_millis(value.as_u64().unwrap_or_default())
+}
