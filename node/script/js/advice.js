@@ -1,5 +1,6 @@
 // The module "berth/advice": warns in development about habits from other platforms, which would otherwise fail silently.
 
+import { copyOf } from "berth/drafts";
 import { native, parse, placeOf, stringify } from "berth/shared";
 
 /** The warnings that this runtime has given. There is at most one for each function, and one for each call of `reject`. */
@@ -15,7 +16,7 @@ export function forgetRejection() {
   rejectedAt = null;
 }
 
-/** Looks at a decision that has accepted. `state` is the copy that `decider` has had of the JSON `before`. */
+/** Looks at a decision that has accepted. `state` is the copy that `decider` has had of `before`. */
 export function advise(name, decider, before, state, decision) {
   if (rejectedAt !== null) {
     const text = `decide.${name} has called reject, and has then accepted the command; return or throw the rejection`;
@@ -29,7 +30,7 @@ export function advise(name, decider, before, state, decision) {
 
 function isChanged(before, state) {
   try {
-    return stringify(state) !== stringify(parse(before));
+    return stringify(state) !== stringify(copyOf(before));
   } catch {
     return true;
   }

@@ -4,6 +4,7 @@
 import * as berth from "berth";
 import { advise, forgetRejection } from "berth/advice";
 import { describe, kinds } from "berth/definition";
+import { copyOf, stateOf, writeState } from "berth/drafts";
 import { random, randomId, setTime } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
@@ -67,7 +68,7 @@ class Context {
 }
 
 function decide(kind, state, input) {
-  const [decider, copy] = [kind.decide[input[1]], parse(state)];
+  const [decider, copy] = [kind.decide[input[1]], copyOf(state)];
   let decision;
   forgetRejection();
   setTime(input[2]);
@@ -98,38 +99,39 @@ function decide(kind, state, input) {
       );
     }
     const json = write(data, `the event ${type}`, decider);
-    state = evolve(kind, state, type, parse(json));
+    const after = evolve(kind, state, type, parse(json));
+    state = after[1];
     head.types.push(type);
-    lines += `\n${json}\n${state}`;
+    lines += `\n${json}\n${after[0]}`;
   }
   const json = writeDecision(head, decider);
   if (events.length === 0 || decision.delete === true || kind.due === undefined) return json + lines;
   return `${json.slice(0, -1)},"due":${due(kind, state)}}${lines}`;
 }
 
-/** Returns JSON, so that the next event cannot change an object that a module has returned. */
+/** Returns the new state's line of the output, and the state. That is text, so that the next event cannot change an object that a module has returned. */
 function evolve(kind, state, type, data) {
   if (!hasOwn(kind.evolve, type)) throw new Mistake(`the history has an event ${type}, but there is no evolve.${type}`);
-  const [evolver, before] = [kind.evolve[type], parse(state)];
+  const [evolver, before] = [kind.evolve[type], copyOf(state)];
   const after = evolver(before, data);
-  return write(after === undefined ? before : after, `the state after ${type}`, evolver);
+  return writeState(state, after === undefined ? before : after, `the state after ${type}`, evolver);
 }
 
-const due = (kind, state) => write(kind.due(parse(state)) ?? null, "the timer", kind.due);
+const due = (kind, state) => write(kind.due(copyOf(state)) ?? null, "the timer", kind.due);
 
 /** In the order of `Function`. */
 const FUNCTIONS = [
   decide,
   due,
-  (kind, state) => write(kind.deletable(parse(state)), "the result of deletable", kind.deletable),
-  (kind, state, from) => write(kind.migrate(parse(state), from), "the migrated state", kind.migrate),
-  (kind, state, [type, data]) => evolve(kind, state, type, data),
+  (kind, state) => write(kind.deletable(copyOf(state)), "the result of deletable", kind.deletable),
+  (kind, state, from) => write(kind.migrate(copyOf(state), from), "the migrated state", kind.migrate),
+  (kind, state, [type, data]) => evolve(kind, state, type, data)[0],
 ];
 
 function invoke(name, number, state, input) {
   const kind = kinds.get(name);
   if (kind === undefined) throw new Mistake(`the modules do not define the kind ${name}`);
-  return FUNCTIONS[number](kind, state, parse(input));
+  return FUNCTIONS[number](kind, stateOf(state), parse(input));
 }
 
 Object.defineProperties(globalThis, {

@@ -13,7 +13,7 @@ const { isArray } = Array;
 const { MAX_SAFE_INTEGER } = Number;
 
 /** Deeper values are refused, so a cycle is too. */
-const DEPTH_MAX = 100;
+export const DEPTH_MAX = 100;
 
 export class Rejection {
   constructor(code, detail) {

@@ -16,6 +16,7 @@ mod runner;
 mod simulated;
 #[cfg(test)]
 mod tests;
+mod texts;
 mod worker;
 
 use std::sync::Arc;

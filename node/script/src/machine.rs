@@ -14,6 +14,7 @@ use berth_node_entity::script::{Cause, Code, Failure, Invocation, Ran};
 use crate::failures::{caught, too_long};
 use crate::modules::{ENTRY, Sources};
 use crate::natives::{self, Outside, Setting, Shared, now, processor_time};
+use crate::texts;
 
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 const STACK_BYTES_MAX: usize = 512 * 1024;
@@ -96,9 +97,10 @@ impl Machine {
             let mut running = self.shared.lock();
             (running.seed, running.draws) = (seed, 0);
         }
-        let arguments = (kind, function as u8, state, input);
-        let (mut output, processor_time) =
-            self.timed(time_max, |ctx| ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments));
+        let (mut output, processor_time) = self.timed(time_max, |ctx| {
+            let arguments = (kind, function as u8, texts::state(ctx, state)?, input);
+            ctx.globals().get::<_, Function<'_>>("__invoke")?.call(arguments)
+        });
         if output.is_ok() && self.has_jobs() {
             output = Err(Failure::invalid("it uses a promise, but the functions of kinds cannot be asynchronous"));
         }

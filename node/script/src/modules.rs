@@ -7,10 +7,11 @@ use rquickjs::{Ctx, Error, Exception, Module};
 
 use berth_node_entity::script::{Modules, Place};
 
-const BUILT_IN: [(&str, &str); 8] = [
+const BUILT_IN: [(&str, &str); 9] = [
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
     ("berth/definition", include_str!("../js/definition.js")),
+    ("berth/drafts", include_str!("../js/drafts.js")),
     ("berth/globals", include_str!("../js/globals.js")),
     ("berth/locale", include_str!("../js/locale.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),

@@ -91,6 +91,7 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
     native.set("isDevelopment", purpose == Purpose::Development)?;
     native.set("isStrict", is_strict)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
+    native.set("state", Function::new(ctx.clone(), state)?)?;
     let place = |stack: String| serde_json::json!(place_in(&stack)).to_string();
     native.set("placeIn", Function::new(ctx.clone(), place)?)?;
     let place =
@@ -130,6 +131,10 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
     };
     native.set("log", Function::new(ctx.clone(), log)?)?;
     ctx.globals().set("berthNative", native)
+}
+
+fn state(ctx: Ctx<'_>, json: String) -> rquickjs::Result<rquickjs::Value<'_>> {
+    crate::texts::state(&ctx, &json)
 }
 
 /// The first time of a schedule after `now`, both in milliseconds.

@@ -63,7 +63,8 @@ pub struct Invocation<'a> {
 /// The functions of a kind, with their input and output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Function {
-    /// Takes the command, its body and the context. Returns lines: the decision, and for each event its data and the state after it.
+    /// Takes the command, its body and the context. Returns lines: the decision, and for each event its data and the state after it,
+    /// as a [patch](super::patch).
     Decide,
     /// Returns the timer, or `null`.
     Due,
@@ -71,7 +72,7 @@ pub enum Function {
     Deletable,
     /// Takes the state's version. Returns the new state.
     Migrate,
-    /// Takes the pair of an event's type and data. Returns the state after it.
+    /// Takes the pair of an event's type and data. Returns the state after it, as a [patch](super::patch).
     Replay,
 }
 

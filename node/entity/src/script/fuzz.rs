@@ -1,6 +1,9 @@
-//! The fuzz target for deltas and deployments.
+//! The fuzz target for deltas, deployments, and the outlines and patches of large states.
 
-use super::{Deployment, History, delta};
+use serde_json::{Value, json};
+
+use super::outline::{LARGE_BYTES, Outline};
+use super::{Deployment, History, delta, excerpt, patch};
 
 /// Reads any bytes as stored data, and checks that a delta made from them leads to its state.
 pub fn stored(bytes: &[u8]) {
@@ -9,6 +12,7 @@ pub fn stored(bytes: &[u8]) {
         history.entries().iter().for_each(|entry| drop(history.modules(&deployment, entry.number)));
         assert_eq!(Deployment::decode(&deployment.encode()).ok(), Some(deployment));
     }
+    outlined(bytes);
     let (previous, rest) = bytes.split_at(bytes.first().map_or(0, |length| usize::from(*length).min(bytes.len())));
     if let Ok((state, _)) = delta::apply(previous, rest) {
         assert!(state.len() <= crate::erased::STATE_BYTES_MAX);
@@ -23,4 +27,17 @@ pub fn stored(bytes: &[u8]) {
     let place = event.len() + bytes.iter().map(|byte| usize::from(*byte)).sum::<usize>() % (data.len() - event.len());
     data[place] ^= bytes.last().copied().unwrap_or(1);
     drop(delta::apply(previous, &data));
+}
+
+/// Puts the bytes into a large state. If that is JSON, then its members must be the parser's, and its excerpt must be JSON too.
+fn outlined(bytes: &[u8]) {
+    drop(patch::pieces(bytes, &String::from_utf8_lossy(bytes)));
+    let state = |more: &[u8]| Outline::new([b"[[\"", &[b'a'; LARGE_BYTES][..], b"\"", more, b"]]"].concat().into());
+    let (Some(before), Some(after)) = (state(b""), state(&[b",", bytes].concat())) else { return };
+    let excerpt = excerpt::of(&json!({}), &before, &after);
+    let Ok(Value::Array(items)) = serde_json::from_slice(after.json()) else { return };
+    let members = after.members(0..after.json().len()).expect("it is an array");
+    let found: Result<Vec<Value>, _> = members.all().map(|member| serde_json::from_slice(member.value())).collect();
+    assert_eq!(found.ok(), Some(items));
+    assert!(serde_json::from_slice::<Value>(&excerpt).is_ok());
 }

@@ -8,6 +8,7 @@ mod delta;
 mod deployment;
 mod engine;
 mod evolution;
+mod excerpt;
 mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -16,6 +17,8 @@ mod host;
 mod interned;
 mod kind;
 mod manifest;
+pub mod outline;
+pub mod patch;
 mod penalties;
 mod running;
 mod schemas;

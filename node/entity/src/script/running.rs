@@ -16,9 +16,10 @@ use berth_types::key;
 use super::decision::{Called, Head, Sent, Timer};
 use super::kind::Stored;
 use super::manifest::in_script_terms;
+use super::outline::{LARGE_BYTES, Outline};
 use super::{
     Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Ran, ScriptCommand, ScriptKind, defaults,
-    delta, interned, schemas,
+    delta, excerpt, interned, patch, schemas,
 };
 use crate::ambient::{self, Ambient};
 use crate::call::check_calls;
@@ -31,6 +32,8 @@ use crate::{Context, Timestamp};
 
 /// From this size, the state may be the reason why a script is slow.
 const LARGE_STATE_BYTES: usize = 16 * 1024;
+/// Limit on the states on the way of a replay, which are not stored.
+const REPLAYED_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
 
 /// A decision that is yet to run, so that several can go to the engine together.
 #[derive(Debug)]
@@ -87,7 +90,7 @@ impl ScriptKind {
     pub fn verdict(&self, request: &Request, output: Result<String, Failure>) -> Result<Verdict, Error> {
         let function = format!("decide.{}", request.command);
         let output = output.map_err(|failure| self.explained(&function, request.invocation(), failure))?;
-        self.read_decision(&function, &request.state, &output)
+        self.read_decision(&function, request, &output)
     }
 
     /// The time of the state's timer. It is remembered with the state, so an entity in memory needs no script for it.
@@ -129,7 +132,9 @@ impl ScriptKind {
             self.check_stored_event(event)?;
             let pair = format!("[{},{}]", json!(event_type), String::from_utf8_lossy(delta::shown_slice(&event.data)));
             let before = self.text_of(self.stored(&state)?)?;
-            let json = self.invoke(&format!("evolve.{event_type}"), Function::Replay, before, &pair)?;
+            let function = format!("evolve.{event_type}");
+            let line = self.invoke(&function, Function::Replay, before, &pair)?;
+            let json = self.patched(&function, before.as_bytes(), &line, REPLAYED_BYTES_MAX)?;
             let json = defaults::fill(&filled, &json).into_owned();
             Ok(State::new(Stored::new(json.into(), self.definition.state_version)))
         })
@@ -179,7 +184,8 @@ impl ScriptKind {
         self.verdict(&request, self.running_host().and_then(|host| host.invoke(&self.code, request.invocation())))
     }
 
-    fn read_decision(&self, function: &str, state: &State, output: &str) -> Result<Verdict, Error> {
+    fn read_decision(&self, function: &str, request: &Request, output: &str) -> Result<Verdict, Error> {
+        let (state, base) = (&request.state, request.filled.as_deref());
         let before = self.stored(state)?;
         let mut lines = output.split('\n');
         let head: Head<'_> = self.read(function, lines.next().unwrap_or_default())?;
@@ -194,7 +200,7 @@ impl ScriptKind {
             checked.map_err(|cause| self.mistake(function, format!("the reply {cause}")))?;
         }
         check_size(self.name, "the events", head.types.len() + usize::from(head.delete), EVENTS_MAX)?;
-        let (mut events, after) = self.events(function, before, &head.types, lines)?;
+        let (mut events, after) = self.events(function, before, base, &head.types, lines)?;
         let state = match after {
             _ if head.delete => {
                 events.push(EventBody::tombstone());
@@ -241,21 +247,32 @@ impl ScriptKind {
         Ok(Accepted { events, reply: "null".into(), state: State::new(after), messages: Vec::new(), calls: Vec::new() })
     }
 
-    /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one.
+    /// Checks the events of a decision, and gives each its delta. Also returns the state after the last one. `filled` is
+    /// `before` as the script got it, if that has further defaults.
     fn events<'a>(
         &self,
         function: &str,
         before: &Stored,
+        filled: Option<&str>,
         types: &[String],
         mut lines: impl Iterator<Item = &'a str>,
     ) -> Result<(SmallVec<[EventBody; 1]>, Option<Stored>), Error> {
         let (mut events, mut last, mut event_bytes, mut delta_bytes) = (SmallVec::new(), None, 0, 0);
+        let mut base = filled.map_or_else(|| before.json.clone(), |filled| filled.to_owned().into());
+        let mut outline = None;
         for event_type in types {
-            let (data, state) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+            let (data, line) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
             event_bytes += data.len();
             check_size(self.name, "the event data", event_bytes, EVENT_BYTES_MAX)?;
             let name = self.check_event(event_type, data).map_err(|message| self.mistake(function, message))?;
-            let after = self.checked_state(&format!("evolve.{name}"), state, Some(last.as_ref().unwrap_or(before)))?;
+            let evolve = format!("evolve.{name}");
+            let json = Bytes::from(self.patched(&evolve, &base, line, STATE_BYTES_MAX)?);
+            let after = if self.changes_fit(&base, &json, &mut outline) {
+                Stored { is_checked: true, ..Stored::new(json, self.definition.state_version) }
+            } else {
+                self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(last.as_ref().unwrap_or(before)))?
+            };
+            base = after.json.clone();
             let event = self.event(name, data, last.as_ref().unwrap_or(before), &after)?;
             delta_bytes += event.data.len() - data.len();
             check_size(self.name, "the changes of the state", delta_bytes, EVENT_BYTES_MAX)?;
@@ -263,6 +280,30 @@ impl ScriptKind {
             last = Some(after);
         }
         Ok((events, last))
+    }
+
+    /// The state that a line of the engine's output describes.
+    fn patched(&self, function: &str, before: &[u8], line: &str, bytes_max: usize) -> Result<String, Error> {
+        let damaged = || self.mistake(function, "the engine has returned a damaged state".to_owned());
+        let pieces = patch::pieces(before, line).ok_or_else(damaged)?;
+        check_size(self.name, "the state", pieces.iter().map(|piece| piece.len()).sum(), bytes_max)?;
+        String::from_utf8(pieces.concat()).map_err(|_| damaged())
+    }
+
+    /// True if a large state fits the schema, judged by what has changed. False means that all of it must be checked. `outline`
+    /// is that of `before` if it is known, and becomes that of `after`.
+    fn changes_fit(&self, before: &Bytes, after: &Bytes, outline: &mut Option<Outline>) -> bool {
+        let known = outline.take();
+        // Deployments in development may have left states that do not fit.
+        if after.len() < LARGE_BYTES || self.definition.lineage.may_misfit {
+            return false;
+        }
+        *outline = Outline::new(after.clone());
+        let Some((before, after)) = known.or_else(|| Outline::new(before.clone())).zip(outline.as_ref()) else {
+            return false;
+        };
+        let excerpt = String::from_utf8(excerpt::of(&self.definition.state, &before, after));
+        excerpt.is_ok_and(|excerpt| schemas::check(&self.schemas.state, &excerpt).is_ok())
     }
 
     fn event(&self, event_type: &'static str, json: &str, before: &Stored, after: &Stored) -> Result<EventBody, Error> {
@@ -379,11 +420,10 @@ impl ScriptKind {
     }
 
     /// Adds advice, if a large state may be the cause of a failure.
-    fn explained(&self, name: &str, Invocation { function, state, .. }: Invocation<'_>, mut failure: Failure) -> Error {
+    fn explained(&self, name: &str, Invocation { state, .. }: Invocation<'_>, mut failure: Failure) -> Error {
         if failure.cause == Cause::Time && state.len() >= LARGE_STATE_BYTES {
-            let advice = if function == Function::Decide { "write fewer events at once, " } else { "" };
             failure.message = format!(
-                "{}; each event copies the state, which has {} KiB, so {advice}keep less in one entity, or raise scripts.time_max",
+                "{}; the state has {} KiB, so visit fewer of its parts, keep less in one entity, or raise scripts.time_max",
                 failure.message,
                 state.len() / 1024
             );

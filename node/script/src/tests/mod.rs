@@ -1,5 +1,6 @@
 //! Tests of scripts in the real engine, through the interfaces that nodes and `berth test` use.
 
+mod drafts;
 mod features;
 mod limits;
 mod mistakes;

@@ -81,5 +81,9 @@ fn a_replay_gives_each_event_its_own_time() {
     let last = script.replay(&large, &[event(json!(2)), event(json!(3))]).unwrap();
     assert_eq!(kind.state_json(&script.migrated(&initial, last).unwrap().state).unwrap(), r#"{"n":3}"#);
     let late = script.replay(&large, &[event(json!(13))]).unwrap_err().to_string();
-    assert!(late.contains("a.ts:6:") && late.contains("20 KiB, so keep less in one entity, or raise"), "{late}");
+    assert!(
+        late.contains("a.ts:6:")
+            && late.contains("20 KiB, so visit fewer of its parts, keep less in one entity, or raise"),
+        "{late}"
+    );
 }

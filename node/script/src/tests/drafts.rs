@@ -1,0 +1,104 @@
+//! Scripts cannot tell the draft of a large state from a parsed copy, and the checks of its changes miss nothing.
+
+use berth_node_entity::erased::{Accepted, Error, Kind, State, Verdict};
+use berth_node_entity::script::{Code, Engine, Function, Invocation, Pace, RUNTIME};
+use berth_node_entity::{Context, Timestamp, ambient::random_value};
+use berth_types::key::EntityKey;
+
+use super::*;
+use crate::pool::Pool;
+
+/// `n` is a list of 500 items, and an event runs its text as a program.
+const LIST: &str = "state: t.object({ n: t.array(t.object({ id: t.integer(), text: t.string() }), { maxItems: 501 }) }), \
+    initial: { n: Array.from({ length: 500 }, (_, id) => ({ id, text: 'a text of some length' })) }, \
+    evolve: { set: (state, { n }) => void eval(n) }";
+
+fn kind_of(source: &str) -> Arc<dyn Kind> {
+    load(&crate::host(PATIENT), modules(source)).unwrap().get("a").unwrap().clone()
+}
+
+fn run(kind: &dyn Kind, state: &State, body: Value) -> Result<Accepted, Error> {
+    let key = EntityKey::new("a", "x").unwrap();
+    let context = Context { now: Timestamp::from_micros(0), key: &key, version: 0, principal: "" };
+    match kind.decide(state, &kind.decode("go", body.to_string().as_bytes()).unwrap(), &context)? {
+        Verdict::Accepted(accepted) => Ok(accepted),
+        Verdict::Rejected(rejected) => panic!("{rejected:?}"),
+    }
+}
+
+/// The same state with a space in front, which no script gets as a draft.
+fn whole(kind: &dyn Kind, state: &State) -> State {
+    kind.state_from_json(&[b" ", &kind.state_json(state).unwrap()[..]].concat()).unwrap()
+}
+
+#[test]
+fn random_commands_give_the_same_bytes_with_and_without_drafts() {
+    let source = include_str!("scrambler.js");
+    // Two deployments, each with its own workers.
+    let owners = [kind_of(source), kind_of(&format!("{source}\n"))];
+    let (plain, mut state) = (&*owners[0], owners[0].initial());
+    for command in 0..24 {
+        let seed = |event| 1 + (random_value(command, event) % 2_000_000_000) as u32;
+        let seeds: Vec<u32> = (0..=command as u64 % 3).map(seed).collect();
+        let owner = &*owners[seeds[0] as usize % 2];
+        let accepted = run(owner, &state, json!({ "seeds": seeds })).unwrap();
+        for (place, (seed, event)) in seeds.iter().zip(&accepted.events).enumerate() {
+            let expected = run(plain, &whole(plain, &state), json!({ "seeds": [seed] })).unwrap();
+            assert!(place > 0 || accepted.reply == expected.reply, "decide with {seed}");
+            // As a replica does it, which may be the next owner.
+            state = owner.evolve(state, event).unwrap();
+            assert!(
+                plain.state_json(&state).unwrap() == plain.state_json(&expected.state).unwrap(),
+                "evolve with {seed}"
+            );
+        }
+        let rest = |state: &State| (owner.due(state).unwrap().map(|(at, _)| at), owner.deletable(state).unwrap());
+        assert_eq!(rest(&accepted.state), rest(&whole(plain, &state)), "after {seeds:?}");
+    }
+}
+
+#[test]
+fn an_event_writes_only_its_change() {
+    let code = Code::new(modules(&kind_with("(_, { n }) => set(n)", LIST)), RUNTIME);
+    let items: Vec<Value> = (0..500).map(|id| json!({ "id": id, "text": "a text of some length" })).collect();
+    let (pool, state) = (Pool::new(PATIENT), json!({ "n": items }).to_string());
+    for program in ["state.n[250].id++", "state.n.push({ id: 1, text: '' })", "delete state.n[499].text"] {
+        let input = json!(["set", { "n": program }]).to_string();
+        let invocation = Invocation { kind: "a", function: Function::Replay, state: &state, input: &input, seed: 0 };
+        let output = pool.invoke(&code, &[invocation], Pace::Quick).remove(0).output.unwrap();
+        assert!(output.len() < 100, "{output}");
+    }
+}
+
+#[test]
+fn large_states_are_refused_as_small_ones_are() {
+    let kind = kind_of(&kind_with("(_, { n }) => set(n)", LIST));
+    for (program, cause) in [
+        ("state.n[250].id = 'a'", "at '/n/250/id'"),
+        ("delete state.n[0].text", "at '/n/0"),
+        ("state.n.splice(9, 2, 1, state.n[10])", "at '/n/9'"),
+        ("state.n.push(state.n[0], state.n[0])", "at '/n'"),
+        ("state.m = state.n", "does not fit"),
+        ("delete state.n", "does not fit"),
+        ("state.n[7].id = NaN", "has at n.7.id NaN"),
+        ("state.n[7].id = new Map()", "has at n.7.id a Map"),
+        ("state.n[7] = undefined", "has at n.7 undefined"),
+        ("state.n[7].id = state", "a cycle"),
+        ("state.n = Array(60).fill(state.n)", "1048576"),
+    ] {
+        let refusal = |state: &State| run(&*kind, state, json!({ "n": program })).unwrap_err().to_string();
+        let drafted = refusal(&kind.initial());
+        assert!(drafted.contains(cause), "{program}: {drafted}");
+        assert_eq!(drafted, refusal(&whole(&*kind, &kind.initial())));
+    }
+}
+
+#[test]
+fn a_kept_draft_stays_usable() {
+    let keep = "(state, { n }) => { calls ||= state; return { ...set(n), reply: calls.n[300].id }; }";
+    let kind = kind_of(&kind_with(keep, LIST));
+    let first = run(&*kind, &kind.initial(), json!({ "n": "state.n.shift()" })).unwrap();
+    let second = run(&*kind, &first.state, json!({ "n": "state.n = [calls.n[0], state.n[0]]" })).unwrap();
+    let state: Value = serde_json::from_slice(&kind.state_json(&second.state).unwrap()).unwrap();
+    assert_eq!((&second.reply[..], &state["n"][0]["id"], &state["n"][1]["id"]), (&b"300"[..], &json!(0), &json!(1)));
+}

@@ -1,0 +1,101 @@
+//! Gives scripts a large state as text that stays in Rust. `js/drafts.js` asks for the parts that a script touches.
+
+use std::sync::Arc;
+
+use rquickjs::convert::List;
+use rquickjs::{Ctx, Exception, Function, IntoJs, Object, Result, Value};
+
+use berth_node_entity::script::outline::{LARGE_BYTES, Member, Members, Outline};
+use berth_node_entity::script::patch;
+
+use crate::machine::MEMORY_BYTES_MAX;
+
+/// An array or object with less text than this is parsed at once, because a draft of it would cost more.
+const TINY_BYTES: usize = 32;
+
+/// Returns a string, or for a large state the object that `js/drafts.js` calls `Text`.
+pub(crate) fn state<'js>(ctx: &Ctx<'js>, json: &str) -> Result<Value<'js>> {
+    let outline = (json.len() >= LARGE_BYTES).then(|| Outline::new(json.to_owned().into())).flatten();
+    outline.map_or_else(|| json.into_js(ctx), |outline| text(ctx, outline))
+}
+
+fn text<'js>(ctx: &Ctx<'js>, outline: Outline) -> Result<Value<'js>> {
+    let (text, outline) = (Object::new(ctx.clone())?, Arc::new(outline));
+    text.set("bytes", outline.json().len())?;
+    text.set("isArray", outline.json().starts_with(b"["))?;
+
+    let own = outline.clone();
+    let find = move |ctx: Ctx<'js>, start: usize, end: usize, key: Value<'js>| {
+        let members = members(&ctx, &own, start, end)?;
+        let found = match key.as_string() {
+            Some(name) => members.named(name.to_string()?.as_bytes()),
+            None => members.get(key.get()?),
+        };
+        found.map(|member| described(&ctx, &member)).transpose()
+    };
+    text.set("find", Function::new(ctx.clone(), find)?)?;
+
+    let own = outline.clone();
+    let last = move |ctx: Ctx<'js>, start: usize, end: usize| -> Result<_> {
+        let members = members(&ctx, &own, start, end)?;
+        let name = members.all().next_back().map(|member| String::from_utf8_lossy(member.name()).into_owned());
+        Ok(List((members.count(), name)))
+    };
+    text.set("last", Function::new(ctx.clone(), last)?)?;
+
+    let own = outline.clone();
+    let open = move |ctx: Ctx<'js>, start: usize, end: usize| match own.json().get(start..end) {
+        Some(small) if small.len() < LARGE_BYTES => ctx.json_parse([b"[", small, b"]"].concat()),
+        _ => ctx.json_parse(shallow(&members(&ctx, &own, start, end)?)),
+    };
+    text.set("open", Function::new(ctx.clone(), open)?)?;
+
+    let patched = move |ctx: Ctx<'js>, line: String| {
+        let pieces = patch::pieces(outline.json(), &line).ok_or_else(|| misplaced(&ctx))?;
+        if pieces.iter().map(|piece| piece.len()).sum::<usize>() > MEMORY_BYTES_MAX {
+            return Err(rquickjs::Error::Allocation);
+        }
+        state(&ctx, std::str::from_utf8(&pieces.concat())?)
+    };
+    text.set("patched", Function::new(ctx.clone(), patched)?)?;
+    Ok(text.into_value())
+}
+
+fn members<'a>(ctx: &Ctx<'_>, outline: &'a Outline, start: usize, end: usize) -> Result<Members<'a>> {
+    outline.members(start..end).ok_or_else(|| misplaced(ctx))
+}
+
+fn misplaced(ctx: &Ctx<'_>) -> rquickjs::Error {
+    Exception::throw_range(ctx, "the state has no such part")
+}
+
+/// Where the member begins, where its value begins and ends, whether that is an array, and the value unless it gets a draft.
+fn described<'js>(ctx: &Ctx<'js>, member: &Member<'_>) -> Result<Value<'js>> {
+    let (json, place) = (member.value(), member.place());
+    let value = (!gets_draft(json)).then(|| ctx.json_parse(json)).transpose()?;
+    List((member.start, place.start, place.end, json.starts_with(b"["), value)).into_js(ctx)
+}
+
+fn gets_draft(json: &[u8]) -> bool {
+    json.len() >= TINY_BYTES && matches!(json[0], b'[' | b'{')
+}
+
+/// A JSON array. Its first item is the container, with its start in place of each value that gets a draft. Each such value then
+/// has four items: its key, its start, its end, and whether it is an array.
+fn shallow(members: &Members<'_>) -> Vec<u8> {
+    let brackets = if members.is_array() { b"[]" } else { b"{}" };
+    let (mut json, mut drafts) = (vec![b'[', brackets[0]], Vec::new());
+    for (index, member) in members.all().enumerate() {
+        json.extend((index > 0).then_some(b','));
+        let (value, place) = (member.value(), member.place());
+        if !gets_draft(value) {
+            json.extend_from_slice(member.text);
+            continue;
+        }
+        json.extend_from_slice(&member.text[..member.text.len() - value.len()]);
+        json.extend_from_slice(place.start.to_string().as_bytes());
+        let key = if members.is_array() { index.to_string().into() } else { String::from_utf8_lossy(member.name()) };
+        drafts.extend_from_slice(format!(",{key},{},{},{}", place.start, place.end, value[0] == b'[').as_bytes());
+    }
+    [&json[..], &brackets[1..], &drafts[..], b"]"].concat()
+}
