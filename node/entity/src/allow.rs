@@ -35,15 +35,22 @@ pub(super) enum Action {
 pub enum Who {
     /// Every caller with the role `use`.
     Anyone,
-    /// Every caller with a credential, as long as the entity has never existed. Only for commands.
+    /// Every caller with a credential, as long as the entity has never existed. Only for commands. Together with
+    /// [`Id`](Self::Id) or a condition on an ancestor, it also holds for an erased entity. Only a rule with it can create a child.
     New,
-    /// The caller whose name is the entity's id. The [name](super::name_of) is the subject of a token, or the name of an API key.
+    /// The caller whose name is the entity's id, or its last segment for a child. The [name](super::name_of) is the subject of a token, or the name of an API key.
     Id,
     /// The callers whose [principal](super::Context::principal), such as `jwt:alice`, is in this field of the state. The field
-    /// is a dotted path to a text, an array of texts, or a map with principals as its keys.
+    /// is a dotted path to a text, an array of texts, or a map with principals as its keys. A field of an ancestor is written
+    /// with `@` and its kind, as in `@org.members`.
     In(&'static str),
     /// The callers whose claim with this name has this value, or is an array that contains it.
     Claim(&'static str, &'static str),
+    /// The callers whose claim with this name is in this field, as in `ClaimIn("email", "invited")`. The field is as for
+    /// [`In`](Self::In). Of a claim that is an array, one element is enough.
+    ClaimIn(&'static str, &'static str),
+    /// The callers who meet all of these conditions, as in `All(&[New, In("@org.members")])`.
+    All(&'static [Who]),
 }
 
 impl Allow {
@@ -56,7 +63,7 @@ impl Allow {
     /// [shown events](super::Entity::SHOWN_EVENTS). The present state decides, also for the history. To everybody else, the
     /// entity looks absent.
     ///
-    /// With [`Who::In`], the id of a deleted entity cannot be used again, because its new readers would see the old history.
+    /// With [`Who::In`], the id of a deleted entity cannot be used again until it is erased, because its new readers would see the old history.
     pub const fn read(who: Who) -> Self {
         Self { action: Action::Read, who }
     }

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::Timestamp;
 
-pub(crate) use check::check_calls;
+pub(crate) use check::{bytes_of, check_calls};
 #[doc(hidden)]
 pub use check::{check_header_name, check_target, refuse_invalid};
 #[doc(hidden)]

@@ -13,12 +13,13 @@ use berth_types::key;
 use super::commands::{Commands, Rules};
 use super::variant::{self, UnitContent};
 use super::violations::{self, BodySchema};
-use super::{Entity, Replicated, event, indexes, replicated};
+use super::{Entity, Replicated, event, family, indexes, replicated};
 
 /// The description of a kind for its callers.
 pub(super) struct Description {
     /// `{"kind","state":schema,"commands":{name:schema},"events":{type:schema},"reply":schema}`; each schema stands alone.
-    /// A replicated kind also has `"replicated":true`, and a kind that lists its codes has `"rejections":[code]`.
+    /// A replicated kind also has `"replicated":true`, and a kind that lists its codes has `"rejections":[code]`. One with
+    /// commands that may erase has `"erasing":[name]`.
     pub(super) json: Bytes,
     /// The schema of the state, as in `json`.
     pub(super) state: Value,
@@ -64,6 +65,8 @@ pub enum Error {
     Access(#[from] super::access::Error),
     #[error("{0}")]
     Script(String),
+    #[error("{0}")]
+    Family(String),
     #[error("its description is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -84,7 +87,12 @@ pub(super) fn entity<E: Entity>(rules: Rules) -> Result<(Description, Commands<E
     for name in events.keys() {
         event::check_type(name.as_bytes()).map_err(|source| Error::Event { name: name.clone(), source })?;
     }
-    let known = json!({ "kind": E::KIND, "commands": public, "events": events });
+    let mut known = json!({ "kind": E::KIND, "commands": public, "events": events });
+    if !E::ERASING.is_empty() {
+        let names: Vec<&str> = commands.schemas.iter().map(|(name, _)| name.as_str()).collect();
+        family::check_erasing(E::ERASING.iter().copied(), &names)?;
+        known["erasing"] = json!(E::ERASING);
+    }
     Ok((description::<E::State, E::Reply>(known, E::REJECTIONS)?, commands))
 }
 

@@ -19,6 +19,7 @@ use berth_types::replicated::{self, Origin};
 use super::access::Access;
 use super::call::Call;
 use super::extract::{Fields, Paths};
+use super::family::Ask;
 use super::json::{self, shorten};
 use super::script::{Cause, Failure, ScriptKind};
 use super::system::unique::UniqueValue;
@@ -104,6 +105,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// True if only other entities and timers may run this command.
     fn is_internal(&self, command: &str) -> bool;
 
+    /// [`Entity::ERASING`].
+    fn erasing(&self) -> &'static [&'static str] {
+        &[]
+    }
+
     /// [`Entity::ENDPOINTS`].
     fn endpoints(&self) -> &'static [&'static str] {
         &[]
@@ -165,8 +171,13 @@ pub trait Kind: fmt::Debug + Send + Sync {
 #[derive(Clone)]
 pub struct State(pub(super) Arc<dyn Any + Send + Sync>);
 
-/// A parsed and valid command.
-pub struct Command(Box<dyn Any + Send + Sync>);
+/// A parsed and valid command. Cheap to clone.
+#[derive(Clone)]
+pub struct Command {
+    parsed: Arc<dyn Any + Send + Sync>,
+    /// True if its kind in Rust has declared that it may erase.
+    pub(super) may_erase: bool,
+}
 
 /// An entity's decision on a command.
 #[derive(Clone, Debug)]
@@ -177,7 +188,7 @@ pub enum Verdict {
 
 #[derive(Clone, Debug)]
 pub struct Accepted {
-    /// The last one is a tombstone if the decision deletes its entity.
+    /// The last one is a tombstone if the decision deletes its entity. An erasure is the only one.
     pub events: SmallVec<[EventBody; 1]>,
     /// JSON.
     pub reply: Bytes,
@@ -236,6 +247,11 @@ pub enum Error {
     TooLarge { kind: &'static str, what: &'static str, size: usize, size_max: usize },
     #[error("kind {kind} decided a change that is not allowed: {message}")]
     Change { kind: &'static str, message: String },
+    #[error("kind {kind} cannot run or read a relative: {message}")]
+    Family { kind: &'static str, message: String },
+    /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).
+    #[error("the decision has called run or read, which cannot be answered here")]
+    Asks(Box<Ask>),
     /// Its text may quote data.
     #[error("kind {kind} failed: {failure}")]
     Script { kind: &'static str, failure: Box<Failure> },
@@ -378,11 +394,15 @@ impl State {
 
 impl Command {
     pub(super) fn new<C: Send + Sync + 'static>(command: C) -> Self {
-        Self(Box::new(command))
+        Self { parsed: Arc::new(command), may_erase: false }
+    }
+
+    pub(super) fn erasing(self, may_erase: bool) -> Self {
+        Self { may_erase, ..self }
     }
 
     pub(super) fn get<C: 'static>(&self, kind: &'static str) -> Result<&C, Error> {
-        self.0.downcast_ref().ok_or(Error::Foreign(kind))
+        self.parsed.downcast_ref().ok_or(Error::Foreign(kind))
     }
 }
 

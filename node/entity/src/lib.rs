@@ -22,6 +22,8 @@ pub mod erased;
 mod event;
 #[doc(hidden)]
 pub mod extract;
+#[doc(hidden)]
+pub mod family;
 mod index;
 #[doc(hidden)]
 pub mod indexes;
@@ -67,6 +69,8 @@ pub use berth_types::key::EntityKey;
 pub use call::{Call, CallResult};
 #[doc(inline)]
 pub use cron::Cron;
+#[doc(inline)]
+pub use family::Ref;
 pub use index::Index;
 pub use message::{Answer, Due, Message, Outcome};
 pub use registry::{Happened, Registry};
@@ -138,6 +142,10 @@ pub use unique::Unique;
 /// ```
 pub trait Entity: Send + Sync + 'static {
     /// `[a-z][a-z0-9-]{0,63}`: the first part of an entity's address, `kind/id`.
+    ///
+    /// A dot gives the kind a parent, and its ids one segment per name: `org.issue/acme/17` is a child of `org/acme`. An entity and
+    /// all below it are a family. It lives on one shard, one command can [change several](Context::run) of its entities, and
+    /// children are deleted or erased with their parent.
     const KIND: &'static str;
 
     /// True if commands are refused with a number that would change when stored, because it has more digits than a double holds.
@@ -156,6 +164,10 @@ pub trait Entity: Send + Sync + 'static {
     /// Commands that only [messages](Message) and [timers](Self::due) may run, such as the answer to a message. Clients get
     /// 404 (`unknown-command`). The names are those of URLs, and a node refuses to start if one is no command.
     const INTERNAL: &'static [&'static str] = &[];
+
+    /// The commands that may [erase](Decision::erase) their entity. Any other one that tries fails. The command of a
+    /// [timer](Self::due) has no name, so it may erase if this list has any entry.
+    const ERASING: &'static [&'static str] = &[];
 
     /// Every [code](Rejection::code) with which `decide` rejects a command. `berth types` makes a type of them, so that a misspelt
     /// one does not compile, and a [`Scenario`](testing::Scenario) fails on any other. Without the list, clients expect any code.
@@ -277,6 +289,7 @@ pub struct Decision<E, R = ()> {
     messages: Vec<Message>,
     calls: Vec<Call>,
     deletes: bool,
+    erases: bool,
     reply: R,
 }
 
@@ -296,6 +309,7 @@ impl<E> Decision<E> {
             messages: Vec::new(),
             calls: Vec::new(),
             deletes: false,
+            erases: false,
             reply: (),
         }
     }
@@ -304,7 +318,8 @@ impl<E> Decision<E> {
 impl<E, R> Decision<E, R> {
     /// Sets the reply.
     pub fn reply<T>(self, reply: T) -> Decision<E, T> {
-        Decision { events: self.events, messages: self.messages, calls: self.calls, deletes: self.deletes, reply }
+        let Self { events, messages, calls, deletes, erases, .. } = self;
+        Decision { events, messages, calls, deletes, erases, reply }
     }
 
     /// Sends a message to another entity, together with the events.
@@ -333,6 +348,13 @@ impl<E, R> Decision<E, R> {
         Self { deletes: true, ..self }
     }
 
+    /// Erases the entity with its whole history, and its descendants with theirs. The decision's own events are not written, but
+    /// its messages are sent. [`Entity::ERASING`] must list the command.
+    #[must_use]
+    pub fn erase(self) -> Self {
+        Self { erases: true, ..self }
+    }
+
     pub fn messages(&self) -> &[Message] {
         &self.messages
     }
@@ -342,7 +364,8 @@ impl<E, R> Decision<E, R> {
     }
 }
 
-/// The input of a decision besides state and command. Its methods give the caller's claims and roles, and random values.
+/// The input of a decision besides state and command. Its methods give the caller's claims and roles, random values, and the
+/// entity's relatives.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     /// Time of the events. Strictly increasing within a shard, across all its owners.

@@ -1,6 +1,7 @@
 //! The kinds of a node, by name. Kinds that break the rules of the programming model are refused at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,13 +17,14 @@ use super::script::{self, Code, Deployment, Host, ScriptKind};
 use super::system::unique::UniqueValue;
 use super::typed::{Erased, read_event};
 use super::uniqueness::{Transition, UniqueFields};
-use super::{Changed, Entity, EntityKey, Index, Message, Replicated, describe, replicated, start};
+use super::{Changed, Entity, EntityKey, Index, Message, Replicated, describe, family, replicated, start};
 
 /// Reasons why a kind is not added.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
-        "the kind '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens"
+        "the kind '{0}' is not named by a lower-case letter followed by up to 63 lower-case letters, digits or hyphens; a child \
+         has such names joined by dots, with at most 64 bytes in all"
     )]
     Name(&'static str),
     #[error("there are two kinds named {0}")]
@@ -118,6 +120,18 @@ impl Registry {
             rest.kinds.remove(UniqueValue::KIND);
         }
         rest
+    }
+
+    /// These kinds and those of `preferred`, which replace any with the same name.
+    pub(crate) fn replacing(&self, preferred: &Self) -> Self {
+        let (mut all, preferred) = (self.without(|kind| preferred.get(kind).is_some()), preferred.clone());
+        all.kinds.extend(preferred.kinds);
+        all.reactions.extend(preferred.reactions);
+        all.change_reactions.extend(preferred.change_reactions);
+        all.reacted_to.extend(preferred.reacted_to);
+        all.indexes.extend(preferred.indexes);
+        all.unique.extend(preferred.unique);
+        all
     }
 
     /// Lets other entities react to what happens to those of a kind. The messages belong to the same commit; if the function
@@ -247,7 +261,7 @@ impl Registry {
         })
     }
 
-    /// Checks what is known only once all kinds are added: that each reaction has its kind.
+    /// Checks what is known only once all kinds are added: that each reaction has its kind, and that families are whole.
     #[doc(hidden)]
     pub fn check_complete(&self) -> Result<(), Error> {
         for &(kind, is_replicated) in &self.reacted_to {
@@ -256,7 +270,36 @@ impl Registry {
                 return Err(Error::Types { kind, source: describe::Error::Reaction(sort) });
             }
         }
-        Ok(())
+        self.iter().try_for_each(|kind| self.check_family(kind.name()))
+    }
+
+    pub(crate) fn check_family(&self, name: &str) -> Result<(), Error> {
+        let Some(kind) = self.get(name) else { return Ok(()) };
+        family::check_kind(self, &**kind).map_err(|source| Error::Types { kind: kind.name(), source })
+    }
+
+    /// True if the kind has a parent or children.
+    #[doc(hidden)]
+    pub fn is_in_family(&self, kind: &str) -> bool {
+        kind.contains('.') || self.has_children(kind)
+    }
+
+    #[doc(hidden)]
+    pub fn has_children(&self, kind: &str) -> bool {
+        self.below(kind).next().is_some()
+    }
+
+    /// The kinds of which this entity can have descendants, parents first. A root whose id has a slash has none: the ids that begin
+    /// with it belong to another family.
+    #[doc(hidden)]
+    pub fn descendant_kinds<'a>(&'a self, key: &'a EntityKey) -> impl Iterator<Item = &'a Arc<dyn Kind>> {
+        self.below(key.kind()).filter(move |_| key.has_parent() || !key.id().contains('/'))
+    }
+
+    fn below<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Arc<dyn Kind>> {
+        let later = self.kinds.range::<str, _>((Bound::Excluded(kind), Bound::Unbounded));
+        let longer = later.take_while(move |(name, _)| name.starts_with(kind));
+        longer.filter(move |(name, _)| key::is_ancestor_kind(kind, name)).map(|(_, kind)| kind)
     }
 
     #[expect(clippy::should_implement_trait, reason = "the operator `+` would say less")]
@@ -280,7 +323,10 @@ impl Registry {
     pub fn with_deployment(&self, deployment: &Deployment, host: Option<&Arc<Host>>) -> Result<Self, Error> {
         let code = Arc::new(Code::new(deployment.modules.clone(), deployment.manifest.runtime));
         let mut kinds = deployment.manifest.kinds.iter();
-        kinds.try_fold(self.clone(), |registry, (name, definition)| registry.add_script(name, definition, &code, host))
+        let all =
+            kinds.try_fold(self.clone(), |all, (name, definition)| all.add_script(name, definition, &code, host))?;
+        deployment.manifest.kinds.keys().try_for_each(|name| all.check_family(name))?;
+        Ok(all)
     }
 
     pub(crate) fn add_script(

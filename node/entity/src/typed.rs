@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 use berth_types::event::{EventBody, REPLY_BYTES_MAX};
 
@@ -19,7 +19,7 @@ use super::erased::{
 };
 use super::extract::{Fields, Paths};
 use super::json::shorten;
-use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event};
+use super::{Context, Decision, Entity, Retention, Start, Timestamp, Unique, event, family};
 
 /// Adapts a typed [`Entity`] to [`Kind`].
 pub(super) struct Erased<E: Entity> {
@@ -74,13 +74,14 @@ impl<E: Entity> Kind for Erased<E> {
     }
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
-        self.commands.decode(command, body)
+        Ok(self.commands.decode(command, body)?.erasing(E::ERASING.contains(&command)))
     }
 
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error> {
         let typed_state = state.get::<E>()?;
-        let command = command.get::<E::Command>(E::KIND)?;
-        contain(E::KIND, "decide", || match self.entity.decide(typed_state, command, context) {
+        let typed_command = command.get::<E::Command>(E::KIND)?;
+        let decided = contain(E::KIND, "decide", || match self.entity.decide(typed_state, typed_command, context) {
+            Ok(decision) if decision.erases && !command.may_erase => Err(family::undeclared_erasure(E::KIND)),
             Ok(decision) => {
                 let mut accepted = accept::<E>(state, &decision)?;
                 if !decision.calls.is_empty() {
@@ -90,7 +91,12 @@ impl<E: Entity> Kind for Erased<E> {
                 Ok(Verdict::Accepted(accepted))
             }
             Err(rejection) => reject(E::KIND, &rejection).map(Verdict::Rejected),
-        })?
+        });
+        family::interruption(E::KIND).map_or(decided, Err)?
+    }
+
+    fn erasing(&self) -> &'static [&'static str] {
+        E::ERASING
     }
 
     fn is_internal(&self, command: &str) -> bool {
@@ -113,7 +119,7 @@ impl<E: Entity> Kind for Erased<E> {
     fn due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {
         let state = state.get::<E>()?;
         let due = contain(E::KIND, "due", || E::due(state))?;
-        Ok(due.map(|due| (due.at, Command::new(due.command))))
+        Ok(due.map(|due| (due.at, Command::new(due.command).erasing(!E::ERASING.is_empty()))))
     }
 
     fn evolve(&self, state: State, event: &EventBody) -> Result<State, Error> {
@@ -164,7 +170,11 @@ fn accept<E: Entity>(state: &State, decision: &Decision<E::Event, E::Reply>) -> 
     let reply = write(E::KIND, &decision.reply)?;
     check_size(E::KIND, "the reply", reply.len(), REPLY_BYTES_MAX)?;
     let count = decision.events.len() + usize::from(decision.deletes);
-    let messages = check_messages(E::KIND, decision.messages(), count > 0)?;
+    let messages = check_messages(E::KIND, decision.messages(), count > 0 || decision.erases)?;
+    if decision.erases {
+        let (events, state) = (smallvec![EventBody::erasure()], State::new(E::State::default()));
+        return Ok(Accepted { events, reply, state, calls: Vec::new(), messages });
+    }
     if count == 0 {
         return Ok(Accepted { events: SmallVec::new(), reply, state: state.clone(), calls: Vec::new(), messages });
     }

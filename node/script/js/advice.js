@@ -22,7 +22,7 @@ export function advise(name, decider, before, state, decision) {
     const text = `decide.${name} has called reject, and has then accepted the command; return or throw the rejection`;
     warn(parse(native.placeIn(rejectedAt)), text);
   }
-  if (!decision.events?.length && decision.delete !== true && isChanged(before, state)) {
+  if (!decision.events?.length && decision.delete !== true && decision.erase !== true && isChanged(before, state)) {
     const text = `decide.${name} has changed its state and returned no event, so the change is lost; return an event, and change the state in evolve`;
     warn(placeOf(decider), text);
   }

@@ -20,17 +20,26 @@ export function cron(schedule) {
 }
 
 export const allow = {
-  run: (commands, who) => ({ action: "run", commands, who: callers(who) }),
-  read: (who) => ({ action: "read", who: callers(who) }),
-  delete: (who) => ({ action: "delete", who: callers(who) }),
+  run: (commands, ...who) => ({ action: "run", commands, who: all(who) }),
+  read: (...who) => ({ action: "read", who: all(who) }),
+  delete: (...who) => ({ action: "delete", who: all(who) }),
 };
+
+function all(conditions) {
+  // As in ["id", "anyone"].map(allow.read), which also passes an index and the array.
+  const isMapped = typeof conditions[1] === "number" && Array.isArray(conditions[2]);
+  return conditions.length > 1 && !isMapped ? { all: conditions.map(callers) } : callers(conditions[0]);
+}
 
 function callers(who) {
   const names = typeof who === "object" && who !== null ? Object.keys(who).sort().join() : "";
   if (who === "anyone" || who === "new" || who === "id") return who;
   if (names === "in") return { in: who.in };
   if (names === "claim,value") return { claim: [who.claim, who.value] };
-  throw new TypeError('a rule applies to "anyone", "new", "id", { in: field } or { claim: name, value }');
+  if (names === "claim,in") return { "claim-in": [who.claim, who.in] };
+  throw new TypeError(
+    'a rule applies to "anyone", "new", "id", { in: field }, { claim: name, value } or { claim: name, in: field }',
+  );
 }
 
 /** The schemas that `t.optional` has made. */
@@ -64,6 +73,10 @@ export const t = {
   number: ofType("number"),
   boolean: ofType("boolean"),
   null: ofType("null"),
+  ref(name, options) {
+    if (typeof name !== "string") throw new TypeError('t.ref takes the name of a kind, as in t.ref("org.member")');
+    return { type: "string", "x-berth-ref": name, ...options };
+  },
   any: (options) => ({ ...options }),
   literal: (value, options) => ({ type: value === null ? "null" : typeof value, const: value, ...options }),
   enum: (values, options) => ({

@@ -6,7 +6,7 @@ const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "e
 const FUNCTIONS = ["decide", "evolve", "due", "deletable", "migrate"];
 const OPTIONAL = [
   ...["internal", "reply", "rejections", "due", "deletable", "stateVersion", "migrate", "retention", "indexes"],
-  ...["unique", "start", "endpoints", "access", "shownState", "shownEvents"],
+  ...["unique", "start", "endpoints", "access", "shownState", "shownEvents", "erasing"],
 ];
 /** The members of the elements of lists. */
 const ELEMENTS = {

@@ -5,6 +5,7 @@ import * as berth from "berth";
 import { advise, forgetRejection } from "berth/advice";
 import { describe, kinds } from "berth/definition";
 import { copyOf, stateOf, writeState } from "berth/drafts";
+import { beginAttempt, endAttempt, read, run } from "berth/family";
 import { random, randomId, setTime } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
@@ -21,7 +22,7 @@ import {
   writeDecision,
 } from "berth/shared";
 
-const DECISION = ["events", "reply", "messages", "calls", "delete"];
+const DECISION = ["events", "reply", "messages", "calls", "delete", "erase"];
 const EVENT = ["type", "data"];
 const { hasOwn } = Object;
 
@@ -65,21 +66,34 @@ class Context {
   get randomId() {
     return randomId;
   }
+
+  get run() {
+    return run;
+  }
+
+  get read() {
+    return read;
+  }
 }
 
 function decide(kind, state, input) {
   const [decider, copy] = [kind.decide[input[1]], copyOf(state)];
   let decision;
+  let hasFailed = false;
   forgetRejection();
   setTime(input[2]);
+  beginAttempt(input[9]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
   } catch (thrown) {
-    if (!(thrown instanceof Rejection)) throw thrown;
+    hasFailed = !(thrown instanceof Rejection);
     decision = thrown;
   } finally {
     setTime(null);
   }
+  const asks = endAttempt(decider, !hasFailed);
+  if (asks !== null) return asks;
+  if (hasFailed) throw decision;
   if (decision instanceof Rejection) return wellFormed(stringify(decision));
   if (decision instanceof Promise) throw new Mistake("decide must not return a promise", decider);
   checkMembers(decision, DECISION, "a decision", decider);
@@ -88,6 +102,7 @@ function decide(kind, state, input) {
   const { events = [], reply, messages, calls } = decision;
   if (!Array.isArray(events)) throw new Mistake("the events of a decision must be an array", decider);
   const head = { types: /** @type {string[]} */ ([]), reply, messages, calls, delete: decision.delete };
+  if (decision.erase !== undefined) Object.assign(head, { erase: decision.erase });
   let lines = "";
   for (let place = 0; place < events.length; place++) {
     checkMembers(events[place], EVENT, "an event", decider);
@@ -105,7 +120,8 @@ function decide(kind, state, input) {
     lines += `\n${json}\n${after[0]}`;
   }
   const json = writeDecision(head, decider);
-  if (events.length === 0 || decision.delete === true || kind.due === undefined) return json + lines;
+  const isRemoved = decision.delete === true || decision.erase === true;
+  if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;
   return `${json.slice(0, -1)},"due":${due(kind, state)}}${lines}`;
 }
 
@@ -137,7 +153,7 @@ function invoke(name, number, state, input) {
 Object.defineProperties(globalThis, {
   __describe: { value: describe },
   __invoke: { value: invoke },
-  __seal: { value: () => seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId]) },
+  __seal: { value: () => seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, read, run]) },
   __tidy: { value: tidyGlobals },
 });
 noteGlobals();

@@ -7,11 +7,12 @@ use rquickjs::{Ctx, Error, Exception, Module};
 
 use berth_node_entity::script::{Modules, Place};
 
-const BUILT_IN: [(&str, &str); 9] = [
+const BUILT_IN: [(&str, &str); 10] = [
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
     ("berth/definition", include_str!("../js/definition.js")),
     ("berth/drafts", include_str!("../js/drafts.js")),
+    ("berth/family", include_str!("../js/family.js")),
     ("berth/globals", include_str!("../js/globals.js")),
     ("berth/locale", include_str!("../js/locale.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),

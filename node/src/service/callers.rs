@@ -155,7 +155,8 @@ impl Service {
                 Err(Error::NotFound | Error::Deleted) => Content::Nothing,
                 Err(_) => Content::Unreadable,
             };
-            let readers = user.access.readers().list(state.as_ref().ok().map(|read| &*read.state), only.as_deref());
+            let readers =
+                user.access.readers().list(&key, state.as_ref().ok().map(|read| &*read.state), &[], only.as_deref());
             let (followed, incarnation) =
                 (Followed { version, content, readers }, answering.reader.shard.seen().incarnation);
             let response = match named_in.filter(|_| incarnation > 0) {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use berth_types::access::{FORBIDDEN, HIDDEN, Readers, User};
+pub use berth_types::access::{FORBIDDEN, HIDDEN, Joint, Readers, User};
 
 use crate::ids::Version;
 use crate::protocol::message::Request;
@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(peer::encode(&crate::protocol::message::Precondition::New).unwrap(), &[5][..]);
         assert_eq!(peer::encode(&follow).unwrap(), &b"\x19\x02\x01k\x01i\x01\x01p"[..]);
         let (claims, principals) = (vec![("n".into(), "v".into())], vec!["p".into()]);
-        let readers = Readers { anyone: false, namesake: true, claims, principals };
+        let readers = Readers { anyone: false, namesake: true, claims, principals, joint: Vec::new() };
         let followed = Response::Followed(Followed { version: 7, content: Content::State(b"{}"), readers });
         let sample = b"\x15\x07\x01\x02{}\x00\x01\x01\x01n\x01v\x01\x01p";
         assert_eq!(peer::encode(&followed).unwrap(), &sample[..]);

@@ -27,6 +27,20 @@ pub struct Readers {
     pub claims: Vec<(String, String)>,
     /// Ascending.
     pub principals: Vec<String>,
+    /// The rules that the lists above cannot express. They are no part of this type's bytes, which release 0.2.0 has fixed.
+    #[serde(skip)]
+    pub joint: Vec<Joint>,
+}
+
+/// The users who meet several conditions at once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Joint {
+    /// The [name](name_of) that the user must have.
+    pub name: Option<String>,
+    /// The user must be one of these. Ascending.
+    pub principals: Option<Vec<String>>,
+    /// The user must have each of these claims, with one of its values.
+    pub claims: Vec<(String, Vec<String>)>,
 }
 
 /// The name in a principal: `alice` for `jwt:alice` and `key:alice`. It is the id of the entities that the rule `Id` gives to
@@ -50,7 +64,35 @@ impl User<'_> {
     }
 }
 
+impl Joint {
+    fn includes(&self, user: User<'_>) -> bool {
+        let is_listed = |all: &Vec<String>| all.binary_search_by(|known| known.as_str().cmp(user.principal)).is_ok();
+        !user.is_anonymous()
+            && self.name.as_ref().is_none_or(|name| user.is_named(name))
+            && self.principals.as_ref().is_none_or(is_listed)
+            && self.claims.iter().all(|(name, values)| values.iter().any(|value| user.has_claim(name, value)))
+    }
+
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        let claims = self.claims.iter().flat_map(|(name, values)| values.iter().chain([name]));
+        self.name.iter().chain(self.principals.iter().flatten()).chain(claims)
+    }
+}
+
 impl Readers {
+    /// Adds the users of one rule for the entity with this id, in the plain lists if they fit. The caller sorts `principals`.
+    pub fn add(&mut self, joint: Joint, id: &str) {
+        match (&joint.name, &joint.principals, &joint.claims[..]) {
+            (None, None, []) => self.anyone = true,
+            (Some(name), None, []) if name == id => self.namesake = true,
+            (None, Some(_), []) => self.principals.extend(joint.principals.into_iter().flatten()),
+            (None, None, [(name, values)]) => {
+                self.claims.extend(values.iter().map(|value| (name.clone(), value.clone())));
+            }
+            _ => self.joint.push(joint),
+        }
+    }
+
     /// True if `user` may read the entity, which has this id.
     pub fn include(&self, user: User<'_>, id: &str) -> bool {
         let is_listed = || self.principals.binary_search_by(|known| known.as_str().cmp(user.principal)).is_ok();
@@ -58,11 +100,13 @@ impl Readers {
             || (self.namesake && user.is_named(id))
             || (!user.is_anonymous() && is_listed())
             || self.claims.iter().any(|(name, value)| user.has_claim(name, value))
+            || self.joint.iter().any(|joint| joint.includes(user))
     }
 
     /// The memory that the lists take, roughly.
     pub fn bytes(&self) -> usize {
         let claims = self.claims.iter().map(|(name, value)| name.len() + value.len());
-        self.principals.iter().map(String::len).chain(claims).map(|bytes| bytes + size_of::<String>()).sum()
+        let texts = self.principals.iter().chain(self.joint.iter().flat_map(Joint::texts));
+        texts.map(String::len).chain(claims).map(|bytes| bytes + size_of::<String>()).sum()
     }
 }

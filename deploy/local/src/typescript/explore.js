@@ -11,8 +11,11 @@ const finish = Symbol("finish");
 export function explore(kinds) {
   if (Array.isArray(kinds)) return new Explore(kinds.map(nameOf), (holds) => holds);
   const each = (holds) => (entities) => entities.all(kinds).every(([, state]) => verdict(holds(state)));
-  return new Explore([nameOf(kinds)], each).ids(kinds, ["test"]);
+  return new Explore([nameOf(kinds)], each).ids(kinds, [testId(kinds)]);
 }
+
+/** The id of a test's entity, with one segment for each name of the kind. */
+export const testId = (kind) => kind.name.replace(/[^.]+/g, "test").replaceAll(".", "/");
 
 export function world() {
   return new World([], []);
@@ -147,6 +150,10 @@ class World {
 
   whenDeleted(entity) {
     return this.#run({ step: "delete", entity, caller: this.#caller });
+  }
+
+  whenErased(entity) {
+    return this.#run({ step: "erase", entity });
   }
 
   whenStarted(entity) {

@@ -1,7 +1,7 @@
 // The module "berth/test". `berth test` runs the steps of scenarios behind `__host`, and this module checks their results.
 // Its interface is documented in template/kinds/berth.d.ts.
 
-import { finishWorlds, forgetWorlds } from "berth/explore";
+import { finishWorlds, forgetWorlds, testId } from "berth/explore";
 
 export { explore, world } from "berth/explore";
 export const start = Date.UTC(2026, 0, 1);
@@ -19,10 +19,10 @@ export function test(name, run) {
   tests.push({ name, run });
 }
 
-export function scenario(kind, id = "test") {
+export function scenario(kind, id) {
   if (typeof kind?.name !== "string" || !kind.decide) throw new TypeError("scenario takes the result of kind({…})");
   if (!hasBegun) throw new Error("create the scenario inside a test");
-  scenarios.push(new Scenario(kind.name, id));
+  scenarios.push(new Scenario(kind.name, id ?? testId(kind)));
   return scenarios.at(-1);
 }
 
@@ -87,6 +87,10 @@ class Scenario {
     return this.#run("after the given state", { step: "given-state", state, json: JSON.stringify(state), stateVersion });
   }
 
+  givenRelative(entity, state) {
+    return this.#run(`after the given state of ${entity}`, { step: "given-relative", entity, json: JSON.stringify(state) });
+  }
+
   when(command, body = {}) {
     const json = JSON.stringify(body);
     return this.#run(`after the command ${command} ${show(body)}`, { step: "command", command, body, json });
@@ -117,6 +121,10 @@ class Scenario {
     return this.#run("after the deletion", { step: "delete" });
   }
 
+  whenErased() {
+    return this.#run("after the erasure", { step: "erase" });
+  }
+
   whenStarted() {
     return this.#run("after the start", { step: "start" });
   }
@@ -136,6 +144,10 @@ class Scenario {
 
   thenState(state) {
     return this.#compare("state", state, this.#last.state);
+  }
+
+  thenRelative(entity, state) {
+    return this.#compare(`state of ${entity}`, state, this.#send({ step: "look-at", entity }));
   }
 
   thenVersion(version) {
@@ -175,6 +187,10 @@ class Scenario {
 
   thenRejected(code) {
     return this.#takeRefusal(`rejected with ${code}`, (refusal) => refusal.code === code);
+  }
+
+  thenRejectedByRelative(code) {
+    return this.thenRejected(code);
   }
 
   thenForbidden() {

@@ -31,6 +31,8 @@ declare module "berth" {
     number(options?: NumberOptions): Schema<number>;
     boolean(options?: Notes): Schema<boolean>;
     null(): Schema<null>;
+    /** The whole id of a relative of this kind, such as "acme/ann". Queries can `include` that entity. */
+    ref(kind: string, options?: Notes): Schema<string>;
     /** Any JSON. */
     any(options?: Notes): Schema<Json>;
     literal<const Value extends string | number | boolean | null>(value: Value): Schema<Value>;
@@ -59,14 +61,17 @@ declare module "berth" {
     callResult(): Schema<CallResult>;
   };
 
-  /** Builds the rules for callers with the role `use`. Whatever no rule allows is refused. */
+  /** Builds the rules for callers with the role `use`. All conditions of a rule must hold, and whatever no rule allows is refused. */
   export const allow: {
     run<const Command extends string, const Field extends string = never>(
       commands: readonly Command[],
       who: Who<Field> | "new",
+      ...also: (Who<Field> | "new")[]
     ): Rule<NoInfer<Command>, NoInfer<Field>>;
     read<const Field extends string = never>(who: Who<Field>): Rule<never, NoInfer<Field>>;
+    read<const Field extends string = never>(who: Who<Field>, ...also: Who<Field>[]): Rule<never, NoInfer<Field>>;
     delete<const Field extends string = never>(who: Who<Field>): Rule<never, NoInfer<Field>>;
+    delete<const Field extends string = never>(who: Who<Field>, ...also: Who<Field>[]): Rule<never, NoInfer<Field>>;
   };
 
   /** Parses a schedule in UTC, such as "0 6 * * *". */
@@ -76,7 +81,7 @@ declare module "berth" {
   export function nameOf(principal: string): string | null;
 
   export interface Definition<State, Commands, Events, Reply, Code extends string, Endpoint extends string, Replay> {
-    /** The name in URLs: lowercase letters, digits and hyphens. */
+    /** The name in URLs: lowercase letters, digits and hyphens. A dot gives the kind a parent, as in "org.issue". */
     name: string;
     state: State;
     /** The state before the first event. */
@@ -85,6 +90,8 @@ declare module "berth" {
     commands: Commands;
     /** The commands that only messages, timers and calls may run. */
     internal?: readonly Name<Commands>[];
+    /** The commands that may return `erase: true`. */
+    erasing?: readonly Name<Commands>[];
     /** The data of each type of event. */
     events: Events;
     /** The reply of every command. By default, it is any JSON. */
@@ -125,7 +132,7 @@ declare module "berth" {
     /** The endpoints that decisions may call, by their names in the nodes' settings. */
     endpoints?: readonly Endpoint[];
     /** What callers with the role `use` may do. */
-    access?: readonly Rule<Name<Commands>, Path<State>>[];
+    access?: readonly Rule<Name<Commands>, Path<State> | `@${string}.${string}`>[];
     /** The fields that callers with the role `use` see. Replies and rejections are not filtered. */
     shownState?: readonly Path<State>[];
     /** The types of the events that callers with the role `use` see. */
@@ -139,6 +146,8 @@ declare module "berth" {
     calls?: readonly Call<Command, Endpoint>[];
     /** Deletes the entity after the events, whatever `deletable` says. */
     delete?: boolean;
+    /** Erases the entity and its descendants, with their histories. The kind's `erasing` must list the command. */
+    erase?: boolean;
     rejected?: never;
   } & (null extends Reply ? { reply?: Reply } : { reply: Reply });
 
@@ -176,6 +185,10 @@ declare module "berth" {
     random(): number;
     /** 32 unpredictable hexadecimal digits, for ids and secrets. */
     randomId(): string;
+    /** Runs a command of a relative in the same commit, and returns its reply. Its rejection rejects this command too. */
+    run<Reply = Json>(message: Pick<Message, "kind" | "id" | "command" | "body" | "ifExists">): Reply;
+    /** The state of a relative, or null if the family has no such entity. */
+    read<State = JsonObject>(kind: string, id: string): State | null;
   }
 
   /** A command for another entity, which takes effect exactly once. */
@@ -256,8 +269,12 @@ declare module "berth" {
       }
     | ("unsent" & { response?: undefined; unknown?: undefined });
 
-  /** Everybody, the caller whose name is the id, those whose principal is in a field, or those with a claim. */
-  export type Who<Field extends string = string> = "anyone" | "id" | { in: Field } | { claim: string; value: string };
+  /**
+   * Everybody, the caller whose name is the id, those whose principal is in a field, those with a claim, or those whose claim is in
+   * a field. A field of an ancestor is written as "@org.members".
+   */
+  export type Who<Field extends string = string> =
+    "anyone" | "id" | { in: Field } | { claim: string; value: string } | { claim: string; in: Field };
   export type Role = "use" | "read" | "write" | "audit" | "erase" | "replicate" | "admin";
 
   export interface Rule<Command extends string = string, Field extends string = string> {
@@ -334,7 +351,7 @@ declare module "berth/test" {
 
   /** Adds a test, which fails if it throws. */
   export function test(name: string, run: () => void): void;
-  /** Begins the test of one entity, by default with the id "test". */
+  /** Begins the test of one entity, by default with the id "test", or "test/test" for a child. */
   export function scenario<Types extends KindTypes>(kind: Kind<Types>, id?: string): Scenario<Types>;
   /** Checks that two values have the same JSON. */
   export function equal<Value>(actual: Value, expected: NoInfer<Value>): void;
@@ -354,6 +371,8 @@ declare module "berth/test" {
     given(events: readonly Event<Types["events"]>[]): this;
     /** Begins with a stored state. One of a lower `stateVersion` is migrated. */
     givenState(state: Json, stateVersion: number): this;
+    /** Gives the relative "kind/id" this state. Ancestors that get none exist with their initial state. */
+    givenRelative(entity: string, state: Json): this;
 
     /** Runs a client's command. */
     when<Command extends Name<Types>>(command: Command, ...body: Body<Types, Command>): this;
@@ -368,6 +387,7 @@ declare module "berth/test" {
     /** Advances the clock. The timer and the entity's messages to itself run, and calls reach their deadlines. */
     whenTimePasses(duration: number): this;
     whenDeleted(): this;
+    whenErased(): this;
     /** Runs the entry of `start` that has the scenario's id. */
     whenStarted(): this;
 
@@ -375,6 +395,8 @@ declare module "berth/test" {
     thenEvents(events: readonly Event<Types["events"]>[]): this;
     thenReply(reply: Types["reply"]): this;
     thenState(state: Types["state"]): this;
+    /** Checks the state of the relative "kind/id", which is null if that does not exist. */
+    thenRelative(entity: string, state: Json): this;
     thenVersion(version: number): this;
     thenMessages(messages: readonly Message<Name<Types>>[]): this;
     /** Checks the number of calls, and the members that you give for each. */
@@ -387,6 +409,8 @@ declare module "berth/test" {
     thenReleased(values: readonly Json[]): this;
 
     thenRejected(code: Types["code"] | BuiltInCode): this;
+    /** Checks that a relative has rejected a command that this one runs. */
+    thenRejectedByRelative(code: string): this;
     thenForbidden(): this;
     /** Checks that the body was refused at this JSON Pointer, such as "/quantity". A missing field is reported at its parent. */
     thenInvalid(pointer: string): this;
@@ -463,6 +487,7 @@ declare module "berth/test" {
 
     when(entity: string, command: string, body?: JsonObject): this;
     whenDeleted(entity: string): this;
+    whenErased(entity: string): this;
     /** Runs an entry of `start`. */
     whenStarted(entity: string): this;
     /** Delivers the oldest such message or answer. For a postponed one, the clock moves to its time. */

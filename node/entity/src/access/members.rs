@@ -26,16 +26,26 @@ pub(super) fn contain(state: &[u8], field: &str, principal: &str) -> bool {
     is_found
 }
 
-/// All principals for which [`contain`] is true.
-pub(super) fn all(state: &[u8], field: &str) -> Vec<String> {
+/// All principals in the field at this dotted path.
+pub fn all(state: &[u8], field: &str) -> Vec<String> {
     let mut all = Vec::new();
     principals(state, field, |found| all.push(found.into_owned()));
     all
 }
 
+/// The place of the field's value in the state.
+pub(super) fn span(state: &[u8], field: &str) -> Option<std::ops::Range<usize>> {
+    let value = value_at(state, field)?;
+    let start = value.as_ptr().addr() - state.as_ptr().addr();
+    Some(start..start + value.len())
+}
+
+fn value_at<'a>(state: &'a [u8], field: &str) -> Option<&'a str> {
+    field.split('.').try_fold(std::str::from_utf8(state).ok()?, member)
+}
+
 fn principals<'a>(state: &'a [u8], field: &str, mut visit: impl FnMut(Cow<'a, str>)) {
-    let value = std::str::from_utf8(state).ok().and_then(|state| field.split('.').try_fold(state, member));
-    let Some(value) = value else { return };
+    let Some(value) = value_at(state, field) else { return };
     match text(value) {
         Some(principal) => visit(principal),
         None => _ = each(value, |key, element| text(key.unwrap_or(element)).into_iter().for_each(&mut visit)),

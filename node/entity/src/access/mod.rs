@@ -2,9 +2,12 @@
 //! the kind's code.
 
 mod audience;
+mod cache;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod members;
+mod query;
+mod rule;
 mod schema;
 mod shape;
 mod shown;
@@ -16,21 +19,24 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use berth_types::access::{HIDDEN, User};
+use berth_types::access::HIDDEN;
 use berth_types::event::EventBody;
-use berth_types::index::{self, Definition, TENANT, UPDATED};
+use berth_types::index;
 
-pub use audience::{Audience, Standing};
+pub use audience::{Audience, Range, Standing};
+pub use members::all as members_at;
 pub(crate) use shown::Names;
 pub use shown::Shown;
 
-use super::allow::{Action, Allow, Who};
+use super::allow::{Action, Allow};
+use rule::{Condition, Membership, Rule};
 use shape::Shape;
 
 pub const FORBIDDEN_DETAIL: &str = "no access rule of the kind allows this caller to do that with this entity";
 /// Code of the rejection for a command to a deleted entity whose id [cannot be reused](Access::retires_ids).
 pub const RETIRED: &str = "id-retired";
-pub const RETIRED_DETAIL: &str = "the entity was deleted, and this kind does not reuse ids; use another id";
+pub const RETIRED_DETAIL: &str =
+    "the entity was deleted, and this kind does not reuse ids; use another id, or erase the entity";
 
 /// The declarations of one kind.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +74,16 @@ pub enum Error {
     NoCommands,
     #[error("its ACCESS uses New for reading or deleting, but a new entity has nothing to read or delete")]
     New,
+    #[error("its ACCESS has a rule without conditions; add one")]
+    NoConditions,
+    #[error("its ACCESS uses New together with a field of the entity's own state, but a new entity has no state yet")]
+    NewWithState,
+    #[error(
+        "its ACCESS names '{0}', which is no field of an ancestor; write @, the ancestor's kind, a dot and the field"
+    )]
+    Ancestor(String),
+    #[error("its ACCESS names '{name}', which is no field of that ancestor's state; the state has: {known}")]
+    AncestorField { name: String, known: String },
     #[error("its {place} names '{name}', which is no field of the state's JSON; the state has: {known}")]
     Field { place: &'static str, name: String, known: String },
     #[error("its ACCESS has In(\"{0}\"), but that field is not a text, an array of texts or a map")]
@@ -83,7 +99,9 @@ impl Access {
     /// without rules.
     pub fn new(declared: Declared<'_>, description: &Value) -> Result<Option<Self>, Error> {
         let Declared { rules, shown_state, shown_events } = declared;
-        rules.iter().try_for_each(|rule| check_rule(rule, description))?;
+        let kind = description["kind"].as_str().unwrap_or_default();
+        let rules: Vec<_> = rules.iter().map(|allow| (allow.action, Rule::new(kind, allow.who))).collect();
+        rules.iter().try_for_each(|(action, rule)| check_rule(*action, rule, description))?;
         for name in shown_state {
             field_shape("SHOWN_STATE", name, &description["state"])?;
         }
@@ -93,20 +111,24 @@ impl Access {
         if rules.is_empty() {
             return Ok(None);
         }
-        let of = |applies: &dyn Fn(Action) -> bool| {
-            Audience::new(rules.iter().filter(|rule| applies(rule.action)).map(|rule| rule.who))
+        let of = |applies: &dyn Fn(Action) -> bool, may_create| {
+            Audience::new(rules.iter().filter(|(action, _)| applies(*action)).map(|(_, rule)| rule.clone()), may_create)
         };
-        let of_command = |name| of(&|action| matches!(action, Action::Run(names) if names.contains(&name)));
-        let named = rules.iter().flat_map(|rule| if let Action::Run(names) = rule.action { names } else { &[] });
+        let of_command = |name| of(&|action| matches!(action, Action::Run(names) if names.contains(&name)), true);
+        let named = rules.iter().flat_map(|(action, _)| if let Action::Run(names) = *action { names } else { &[] });
         let runners: BTreeMap<_, _> = named.map(|name| (*name, of_command(*name))).collect();
-        let (readers, deleters) = (of(&|action| action == Action::Read), of(&|action| action == Action::Delete));
+        let (readers, deleters) =
+            (of(&|action| action == Action::Read, false), of(&|action| action == Action::Delete, false));
 
         let member_fields: Vec<&str> = readers.member_fields().collect();
-        let queried = [shown_state, &member_fields].concat();
+        let queried = [shown_state, &readers.named_fields().collect::<Vec<_>>()].concat();
         let spellings = member_fields.iter().flat_map(|field| [(*field).to_owned(), format!("{field}[]")]);
         let own_fields = spellings.filter(|field| index::schema::types(&description["state"], field).is_ok()).collect();
         let mut described = description.clone();
         retain(&mut described["commands"], |name| runners.contains_key(name));
+        if let Some(Value::Array(erasing)) = described.get_mut("erasing") {
+            erasing.retain(|name| name.as_str().is_some_and(|name| runners.contains_key(name)));
+        }
         retain(&mut described["events"], |name| shown_events.contains(&name));
         // Even if all types are shown, a history may have one that this release does not know.
         described["events"][HIDDEN] = json!({ "description": "An event that this caller may not see.", "type": "object", "additionalProperties": false });
@@ -136,6 +158,19 @@ impl Access {
         Ok(Self { state_version: Some(state_version), earlier, ..self })
     }
 
+    /// Checks the conditions on ancestors. `state_of` returns the schema of a kind's state.
+    pub(crate) fn check_ancestors<'a>(&self, state_of: impl Fn(&str) -> Option<&'a Value>) -> Result<(), Error> {
+        let audiences = self.runners.values().chain([&self.readers, &self.deleters]);
+        for membership in audiences.flat_map(Audience::memberships) {
+            let Some(state) = membership.ancestor.and_then(&state_of) else { continue };
+            if !schema::has(state, membership.path) {
+                return Err(Error::AncestorField { name: membership.field(), known: names_in(&state["properties"]) });
+            }
+            check_members(membership, state)?;
+        }
+        Ok(())
+    }
+
     /// The users who may run this command.
     pub fn runners(&self, command: &str) -> Audience {
         self.runners.get(command).cloned().unwrap_or_default()
@@ -151,7 +186,7 @@ impl Access {
 
     /// True if nobody may write to a deleted entity. Its history continues, so new members would read the old events.
     pub fn retires_ids(&self) -> bool {
-        self.readers.member_fields().next().is_some()
+        self.readers.named_fields().next().is_some()
     }
 
     /// The kind's description with only the commands, fields and events that the declarations name, and the event [`HIDDEN`].
@@ -191,64 +226,11 @@ impl Access {
     pub fn shown_event(&self, event: EventBody) -> EventBody {
         self.shown.event(event)
     }
-
-    /// True if [`Self::check_query`] can allow this index to some user.
-    pub fn offers(&self, index: &Definition) -> bool {
-        index.fields().all(|field| self.shows(field) || self.is_member_field(field))
-    }
-
-    /// Checks that a query reads only rows that `user` may see. Filtering its results would not be enough, because cursors hold
-    /// the values of rows that were merely read. `own` are the leading fields of the index that the query fixes to the user's
-    /// principal. The error is a sentence for the user.
-    pub fn check_query(&self, user: User<'_>, index: &Definition, own: &[&str]) -> Result<(), String> {
-        let proves = |field: &str| !user.is_anonymous() && own.contains(&field) && self.is_member_field(field);
-        let is_allowed = self.readers.covers_kind(user) || index.fields().any(proves);
-        if is_allowed && index.fields().all(|field| self.shows(field) || proves(field)) {
-            return Ok(());
-        }
-        match index.fields().find(|field| is_allowed && !self.shows(field) && !proves(field)) {
-            Some(field) if self.is_member_field(field) && !user.is_anonymous() => Err(format!(
-                "the kind does not show the field {field}; leave it out, or use only where={field}:eq:{} for it",
-                user.principal
-            )),
-            Some(_) => {
-                Err("the index has fields that the kind does not show; leave them out of the request".to_owned())
-            }
-            None => Err(self.way_to_own(user, index)),
-        }
-    }
-
-    /// Tells a user who may not read all entities how to find its own, in a query with the fields of `index`.
-    pub fn way_to_own(&self, user: User<'_>, index: &Definition) -> String {
-        let is_used = |field: &&String| index.position(field).is_some();
-        // An index has at most one array field.
-        let is_possible = |field: &&String| !field.contains("[]") || !index.fields().any(|used| used.contains("[]"));
-        let field = self.own_fields.iter().find(is_used).or_else(|| self.own_fields.iter().find(is_possible));
-        let way = match field {
-            _ if user.is_anonymous() => "send a credential".to_owned(),
-            Some(field) => {
-                format!("add where={field}:eq:{} in place of any other condition on that field", user.principal)
-            }
-            None => "no index for this request can name their readers, so read each entity by its id".to_owned(),
-        };
-        format!("this caller may not read all entities of the kind; {way}")
-    }
-
-    /// True if the field of an index is a shown field, or lies below one.
-    fn shows(&self, field: &str) -> bool {
-        let path = field.replace("[]", "");
-        field == UPDATED || field == TENANT || self.names.state.iter().any(|shown| shown::is_within(&path, shown))
-    }
-
-    /// True if the values of an index's field are principals who may read the entity.
-    fn is_member_field(&self, field: &str) -> bool {
-        let path = field.strip_suffix("[]").unwrap_or(field);
-        self.readers.member_fields().any(|members| members == path)
-    }
 }
 
-fn check_rule(rule: &Allow, description: &Value) -> Result<(), Error> {
-    match rule.action {
+fn check_rule(action: Action, rule: &Rule, description: &Value) -> Result<(), Error> {
+    match action {
+        _ if rule.0.is_empty() => return Err(Error::NoConditions),
         Action::Run([]) => return Err(Error::NoCommands),
         Action::Run(names) => {
             let commands = &description["commands"];
@@ -256,15 +238,27 @@ fn check_rule(rule: &Allow, description: &Value) -> Result<(), Error> {
                 return Err(Error::Command { name: (*name).to_owned(), known: names_in(commands) });
             }
         }
-        Action::Read | Action::Delete if rule.who == Who::New => return Err(Error::New),
+        Action::Read | Action::Delete if rule.has(Condition::New) => return Err(Error::New),
         Action::Read | Action::Delete => {}
     }
-    match rule.who {
-        Who::In(field) if !field_shape("ACCESS", field, &description["state"])?.has_members_at(field) => {
-            Err(Error::Members(field.to_owned()))
+    let state = &description["state"];
+    for own in rule.memberships().filter(|membership| membership.ancestor.is_none()) {
+        // A state that is a map has every field, so on a child a misspelt ancestor would pass.
+        let is_child = description["kind"].as_str().is_some_and(|kind| kind.contains('.'));
+        if own.path.starts_with('@') && (is_child || !schema::has(state, own.path)) {
+            return Err(Error::Ancestor(own.field()));
         }
-        _ => Ok(()),
+        check_members(own, state)?;
+        if rule.has(Condition::New) {
+            return Err(Error::NewWithState);
+        }
     }
+    Ok(())
+}
+
+fn check_members(membership: Membership, state: &Value) -> Result<(), Error> {
+    let has_members = field_shape("ACCESS", membership.path, state)?.has_members_at(membership.path);
+    if has_members { Ok(()) } else { Err(Error::Members(membership.field())) }
 }
 
 /// The shape of a state that has only this field.

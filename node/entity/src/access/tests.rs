@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use berth_types::access::User;
 use berth_types::event::SUMMARY;
 
 use super::*;
@@ -250,12 +251,13 @@ proptest! {
         let access = declare(&rules, &[], &[]).unwrap().unwrap();
         let state = json!({ "owner": names[0], "members": [names[1]], "roles": { &names[2]: names[3] }, "code": names[4] }).to_string();
         let claims = berth_types::caller::Claims::default();
+        let key = crate::EntityKey::new("room", "a").unwrap();
         for principal in &names {
             let (user, state) = (User { principal, claims: &claims }, Some(state.as_bytes()));
             let expected = !principal.is_empty() && (names[..3].contains(principal) || principal == "k:a");
-            prop_assert_eq!(access.readers().includes_reader(user, "a", state), expected);
+            prop_assert_eq!(access.readers().includes_reader(user, &key, state, &[]), expected);
             for only in [None, Some(principal.as_str())] {
-                prop_assert_eq!(access.readers().list(state, only).include(user, "a"), expected);
+                prop_assert_eq!(access.readers().list(&key, state, &[], only).include(user, "a"), expected);
             }
         }
     }

@@ -155,7 +155,7 @@ fn check_texts(call: &Call) -> Result<(), &'static str> {
     }
 }
 
-fn bytes_of(call: &Call) -> usize {
+pub(crate) fn bytes_of(call: &Call) -> usize {
     let headers: usize = call.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let fields = call.answer.as_ref().map_or(0, |(_, fields)| fields.to_string().len());
     let named: usize = call.response_headers.iter().map(String::len).sum();

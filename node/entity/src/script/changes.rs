@@ -153,6 +153,7 @@ fn notes(before: &Definition, after: &Definition) -> Vec<String> {
         ("state", before.state != after.state),
         ("initial", before.initial != after.initial),
         ("internal", before.internal != after.internal),
+        ("erasing", before.erasing != after.erasing),
         ("reply", before.reply != after.reply),
         ("rejections", before.rejections != after.rejections),
         ("retention", before.retention != after.retention),

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 use super::Code;
 use crate::call::Members;
+use crate::family::{Ask, Run};
 use crate::message::Written;
 use crate::{Call, Message, Timestamp};
 
@@ -27,9 +28,26 @@ pub(super) struct Head<'a> {
     pub(super) messages: Vec<Sent>,
     pub(super) calls: Vec<Called>,
     pub(super) delete: bool,
+    pub(super) erase: bool,
+    /// The call of `run` or `read` that has ended the attempt. No other member counts then.
+    #[serde(borrow)]
+    pub(super) asks: Option<&'a RawValue>,
     /// The timer of the state after the events.
     #[serde(borrow)]
     pub(super) due: Option<&'a RawValue>,
+}
+
+/// A call of `run`, or of `read` if it has no command.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct Asks {
+    kind: String,
+    id: String,
+    command: Option<String>,
+    #[serde(default = "empty_body")]
+    body: Box<RawValue>,
+    #[serde(default)]
+    if_exists: bool,
 }
 
 #[derive(Deserialize)]
@@ -119,6 +137,14 @@ impl Millis {
 
     pub(super) fn time(self) -> Timestamp {
         Timestamp::from_micros(self.micros())
+    }
+}
+
+impl Asks {
+    pub(super) fn into_ask(self, written: &str) -> Ask {
+        let Self { kind, id, command, body, if_exists } = self;
+        let run = command.map(|command| Run { command, body: body.get().to_owned(), if_exists });
+        Ask { kind, id, run, written: written.to_owned() }
     }
 }
 

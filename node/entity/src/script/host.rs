@@ -71,6 +71,11 @@ impl Host {
         (result, MEASURED.replace(outer).1)
     }
 
+    /// The processor time of this thread's scripts. Only the difference between two readings has a meaning.
+    pub(crate) fn spent() -> Duration {
+        MEASURED.get().1
+    }
+
     /// Counts the processor time that an attempt has taken.
     pub fn charge(&self, attempt: Attempt<'_>, processor_time: Duration, time_micros: u64) {
         lock(&self.usage).charge(attempt, processor_time, time_micros);

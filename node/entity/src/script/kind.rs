@@ -35,6 +35,7 @@ pub struct ScriptKind {
     unique: &'static [Unique],
     start: &'static [Start],
     endpoints: &'static [&'static str],
+    erasing: &'static [&'static str],
 }
 
 /// A command whose body fits its schema.
@@ -101,6 +102,7 @@ impl ScriptKind {
             unique: definition.unique(),
             start: definition.start(),
             endpoints: interned::texts(&definition.endpoints),
+            erasing: interned::texts(&definition.erasing),
         })
     }
 
@@ -213,6 +215,10 @@ impl Kind for ScriptKind {
 
     fn endpoints(&self) -> &'static [&'static str] {
         self.endpoints
+    }
+
+    fn erasing(&self) -> &'static [&'static str] {
+        self.erasing
     }
 
     fn access(&self) -> Option<&Arc<Access>> {

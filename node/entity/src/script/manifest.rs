@@ -47,6 +47,8 @@ pub struct Definition {
     pub(super) initial_json: Option<String>,
     pub(super) commands: Map<String, Value>,
     pub(super) internal: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) erasing: Vec<String>,
     pub(super) events: Map<String, Value>,
     pub(super) reply: Value,
     pub(super) rejections: Option<Vec<String>>,
@@ -130,6 +132,8 @@ pub(super) enum Callers {
     Id,
     In(String),
     Claim(String, String),
+    ClaimIn(String, String),
+    All(Vec<Callers>),
 }
 
 impl Manifest {
@@ -171,6 +175,7 @@ impl Manifest {
             after.shown_earlier = before.shown_below(after.state_version);
         }
         if terms.has_older_nodes {
+            manifest.refuse_families()?;
             manifest = manifest.with_first_runtime();
         }
         if manifest.kinds.len() > KINDS_MAX {
@@ -192,7 +197,30 @@ impl Manifest {
             let added = registry.add_script(name, definition, &code, None);
             registry = added.map_err(|error| refused(in_script_terms(&error.to_string())))?;
         }
+        for (name, definition) in &deployment.manifest.kinds {
+            let refused = |message: String| Failure::invalid(in_script_terms(&message)).at(definition.place.clone());
+            registry.check_family(name).map_err(|error| refused(error.to_string()))?;
+        }
         Ok((deployment.manifest, all))
+    }
+
+    /// Refuses what the nodes of release 0.2.0 cannot read, or would ignore.
+    fn refuse_families(&self) -> Result<(), Failure> {
+        for (name, definition) in &self.kinds {
+            let is_new = |rule: &Rule| matches!(rule.callers(), Callers::All(_) | Callers::ClaimIn(..));
+            let feature = match definition {
+                _ if name.contains('.') => "has a parent",
+                Definition { erasing, .. } if !erasing.is_empty() => "has `erasing`",
+                Definition { access, .. } if access.iter().any(is_new) => {
+                    "has a rule with several conditions, or with a claim in a field"
+                }
+                _ => continue,
+            };
+            let message =
+                format!("the kind {name} {feature}, which needs cluster version 19; finish the upgrade first");
+            return Err(Failure::invalid(message).at(definition.place.clone()));
+        }
+        Ok(())
     }
 
     /// The manifest as release 0.2.0 would have computed it, for a cluster that still has such nodes.
@@ -273,8 +301,8 @@ impl Definition {
     fn removed(mut self) -> Self {
         self.commands.retain(|name, _| self.internal.contains(name));
         self.access.retain(|rule| !matches!(rule, Rule::Run { .. }));
-        let (functions, start, endpoints) = Default::default();
-        Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, ..self }
+        let (functions, start, endpoints, erasing) = Default::default();
+        Self { is_removed: true, migrate: Migrate::None, place: None, functions, start, endpoints, erasing, ..self }
     }
 
     /// The `shown_earlier` of the deployment that follows this one.
@@ -292,11 +320,7 @@ impl Definition {
 
     /// The fields of the state that indexes, unique values and access rules read.
     pub(super) fn read_fields(&self) -> impl Iterator<Item = &str> {
-        let members = self.access.iter().filter_map(
-            |(Rule::Run { who, .. } | Rule::Read { who } | Rule::Delete { who })| {
-                if let Callers::In(field) = who { Some(field) } else { None }
-            },
-        );
+        let members = self.access.iter().flat_map(|rule| rule.callers().fields());
         let indexed = self.indexes.iter().flat_map(|index| index.on.iter().chain(&index.with));
         indexed.chain(self.unique.iter().map(|unique| &unique.field)).chain(members).map(String::as_str)
     }
@@ -329,19 +353,42 @@ impl Definition {
     }
 
     pub(super) fn rules(&self) -> Vec<Allow> {
-        let who = |callers: &Callers| match callers {
-            Callers::Anyone => Who::Anyone,
-            Callers::New => Who::New,
-            Callers::Id => Who::Id,
-            Callers::In(field) => Who::In(interned::text(field)),
-            Callers::Claim(name, value) => Who::Claim(interned::text(name), interned::text(value)),
-        };
+        let who = Callers::who;
         let rule = |rule: &Rule| match rule {
             Rule::Run { commands, who: callers } => Allow::run(interned::texts(commands), who(callers)),
             Rule::Read { who: callers } => Allow::read(who(callers)),
             Rule::Delete { who: callers } => Allow::delete(who(callers)),
         };
         self.access.iter().map(rule).collect()
+    }
+}
+
+impl Rule {
+    fn callers(&self) -> &Callers {
+        let (Self::Run { who, .. } | Self::Read { who } | Self::Delete { who }) = self;
+        who
+    }
+}
+
+impl Callers {
+    fn who(&self) -> Who {
+        match self {
+            Self::Anyone => Who::Anyone,
+            Self::New => Who::New,
+            Self::Id => Who::Id,
+            Self::In(field) => Who::In(interned::text(field)),
+            Self::Claim(name, value) => Who::Claim(interned::text(name), interned::text(value)),
+            Self::ClaimIn(name, field) => Who::ClaimIn(interned::text(name), interned::text(field)),
+            Self::All(all) => Who::All(interned::list(all.iter().map(Self::who))),
+        }
+    }
+
+    fn fields(&self) -> Vec<&String> {
+        match self {
+            Self::In(field) | Self::ClaimIn(_, field) => vec![field],
+            Self::All(all) => all.iter().flat_map(Self::fields).collect(),
+            Self::Anyone | Self::New | Self::Id | Self::Claim(..) => Vec::new(),
+        }
     }
 }
 
@@ -359,12 +406,14 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 
 /// Script kinds pass the checks of Rust kinds, whose messages use the names of Rust.
 pub(super) fn in_script_terms(message: &str) -> String {
-    const TERMS: [(&str, &str); 14] = [
+    const TERMS: [(&str, &str); 16] = [
         ("its ACCESS", "its `access`"),
         ("its SHOWN_STATE", "its `shownState`"),
         ("its SHOWN_EVENTS", "its `shownEvents`"),
         ("its INTERNAL", "its `internal`"),
         ("in INTERNAL", "in `internal`"),
+        ("its ERASING", "its `erasing`"),
+        ("in ERASING", "in `erasing`"),
         ("its ENDPOINTS", "its `endpoints`"),
         ("its START", "its `start`"),
         ("its UNIQUE", "its unique"),

@@ -13,7 +13,7 @@ use berth_types::caller::Roles;
 use berth_types::event::{EventBody, REPLY_BYTES_MAX, is_tombstone};
 use berth_types::key;
 
-use super::decision::{Called, Head, Sent, Timer};
+use super::decision::{Asks, Called, Head, Sent, Timer};
 use super::kind::Stored;
 use super::manifest::in_script_terms;
 use super::outline::{LARGE_BYTES, Outline};
@@ -28,7 +28,7 @@ use crate::erased::{
     Verdict, check_messages, check_size,
 };
 use crate::json::shorten;
-use crate::{Context, Timestamp};
+use crate::{Context, Timestamp, family};
 
 /// From this size, the state may be the reason why a script is slow.
 const LARGE_STATE_BYTES: usize = 16 * 1024;
@@ -164,6 +164,15 @@ impl ScriptKind {
         self.checked_state("state", &self.prepared(stored)?, Some(stored)).map(drop)
     }
 
+    /// The state as `read` returns it. It runs no script.
+    pub(crate) fn json_with_defaults(&self, state: &State) -> Result<Bytes, Error> {
+        let stored = self.stored(state)?;
+        Ok(match self.prepared(stored)? {
+            Cow::Borrowed(_) => stored.json.clone(),
+            Cow::Owned(filled) => filled.into(),
+        })
+    }
+
     /// Checks data that a test gives as an event of this type.
     pub(crate) fn check_event(&self, event_type: &str, data: &str) -> Result<&'static str, String> {
         let Some((name, schema)) = self.schemas.events.get_key_value(event_type) else {
@@ -189,6 +198,9 @@ impl ScriptKind {
         let before = self.stored(state)?;
         let mut lines = output.split('\n');
         let head: Head<'_> = self.read(function, lines.next().unwrap_or_default())?;
+        if let Some(written) = head.asks.map(RawValue::get) {
+            return Err(Error::Asks(Box::new(self.read::<Asks>(function, written)?.into_ask(written))));
+        }
         if let Some(code) = &head.rejected {
             let reason = self.rejection_code(code).map_err(|message| self.mistake(function, message))?;
             return Ok(Verdict::Rejected(Rejected { reason, detail: shorten(head.detail, DETAIL_BYTES_MAX) }));
@@ -202,6 +214,14 @@ impl ScriptKind {
         check_size(self.name, "the events", head.types.len() + usize::from(head.delete), EVENTS_MAX)?;
         let (mut events, after) = self.events(function, before, base, &head.types, lines)?;
         let state = match after {
+            _ if head.erase => {
+                if !self.erasing().iter().any(|name| function.strip_prefix("decide.") == Some(name)) {
+                    let message = family::undeclared_erasure(self.name).to_string();
+                    return Err(self.mistake(function, in_script_terms(&message)));
+                }
+                events = smallvec![EventBody::erasure()];
+                self.initial()
+            }
             _ if head.delete => {
                 events.push(EventBody::tombstone());
                 self.initial()
@@ -472,5 +492,14 @@ fn input(command: &ScriptCommand, context: &Context<'_>, ambient: &Ambient) -> S
         roles.join(" "),
     );
     // Texts and numbers always encode.
-    format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['))
+    let mut input =
+        format!("[{},{}", command.body, serde_json::to_string(&rest).unwrap_or_default().trim_start_matches('['));
+    if let Some(asking) = &ambient.asking {
+        let pair = |asked: &Arc<family::Asked>| {
+            format!("[{},{}]", json!(asked.ask.written), String::from_utf8_lossy(&asked.json))
+        };
+        input.pop();
+        input.extend([",[", &asking.answers.iter().map(pair).collect::<Vec<_>>().join(","), "]]"]);
+    }
+    input
 }

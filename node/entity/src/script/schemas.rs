@@ -10,7 +10,7 @@ use berth_types::key;
 use super::{Definition, MIGRATED, Migrate, defaults, interned};
 use crate::json::{self, push_segment};
 use crate::violations::{BodySchema, Violation};
-use crate::{STORED_DEPTH_MAX, describe, event};
+use crate::{STORED_DEPTH_MAX, describe, event, family};
 
 /// 2⁵³ − 1. Beyond it, JavaScript rounds integers.
 pub(super) const SAFE_MAX: f64 = 9_007_199_254_740_991.0;
@@ -67,6 +67,8 @@ fn check_names(definition: &Definition) -> Result<(), describe::Error> {
         let known: Vec<&str> = definition.commands.keys().map(String::as_str).collect();
         return Err(describe::Error::Internal { name: interned::text(name), known: known.join(", ") });
     }
+    let commands: Vec<&str> = definition.commands.keys().map(String::as_str).collect();
+    family::check_erasing(definition.erasing.iter().map(String::as_str), &commands)?;
     if let Some(name) = definition.endpoints.iter().find(|name| key::check_name(name).is_err()) {
         return Err(describe::Error::EndpointName(interned::text(name)));
     }
@@ -98,6 +100,9 @@ pub(super) fn description(name: &str, definition: &Definition) -> Value {
     let mut description = json!({ "kind": name, "language": "typescript", "commands": commands, "events": events, "state": state, "reply": reply });
     if let Some(rejections) = rejections {
         description["rejections"] = json!(rejections);
+    }
+    if !definition.erasing.is_empty() {
+        description["erasing"] = json!(definition.erasing);
     }
     description
 }

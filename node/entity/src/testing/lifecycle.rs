@@ -10,7 +10,7 @@ use crate::erased::State;
 use crate::uniqueness::{Handling, Notice, Transition, ValueHash, WantedChanges, WantedSince};
 use crate::{Answer, Entity, EntityKey, Message, Outcome, Start};
 
-type Claims = (Vec<Message>, WantedChanges);
+pub(super) type Claims = (Vec<Message>, WantedChanges);
 
 /// The scenario's stand-in for the entities of unique values.
 #[derive(Default)]

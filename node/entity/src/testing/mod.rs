@@ -18,14 +18,16 @@
 //!     .then_no_timer();
 //! ```
 //!
-//! A scenario does not run other entities, and has no retention, idempotency keys or loop protection. A [`World`] runs several
+//! A scenario runs other entities only for [`Context::run`](crate::Context::run), and has no retention, idempotency keys or loop protection. A [`World`] runs several
 //! entities, [`Explore`] generates the steps of both, and [`Regions`] tests replicated kinds.
 
 mod assertions;
 mod calls;
+mod deciding;
 mod explore;
 mod lifecycle;
 mod regions;
+mod relatives;
 mod runner;
 mod session;
 mod step;
@@ -77,11 +79,11 @@ pub struct Scenario<E: Entity> {
 }
 
 impl<E: Entity> Scenario<E> {
-    /// Starts with an entity that has the id `test` and no events. Panics if a node would refuse the kind.
+    /// Starts with an entity that has the id `test`, or `test/test` for a child, and no events. Panics if a node would refuse the kind.
     #[track_caller]
     pub fn new(entity: E) -> Self {
         let registry = or_panic(Registry::new().add(entity));
-        Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, "test")), start()))
+        Self::of(Runner::new(registry, or_panic(EntityKey::new(E::KIND, &id_for(E::KIND, "test"))), start()))
     }
 
     fn of(mut runner: Runner) -> Self {
@@ -226,6 +228,11 @@ impl<E: Entity> fmt::Debug for Scenario<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Scenario({}, {})", self.runner.key.as_str(), self.step)
     }
+}
+
+/// An id for this kind, each of whose segments is `name`.
+fn id_for(kind: &str, name: &str) -> String {
+    vec![name; berth_types::key::segments_of(kind)].join("/")
 }
 
 #[track_caller]

@@ -1,5 +1,5 @@
-//! Runs one entity for a scenario, by the rules of a shard's executor: internal commands, the timer, messages, deletion and
-//! size limits. It reports results and never panics.
+//! Runs one entity for a scenario, by the rules of a shard's executor: internal commands, the timer and messages.
+//! It reports results and never panics.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -17,14 +17,12 @@ use super::lifecycle::ValueClaims;
 use super::users::Caller;
 use super::watch::Watch;
 use super::world::network::answer_message;
-use crate::access::{RETIRED, RETIRED_DETAIL};
-use crate::ambient::Ambient;
 use crate::call::{Call, CallResult};
-use crate::erased::{self, Command, CommandError, Kind, STATE_BYTES_MAX, State, TIMER_INTERVAL_MIN, Verdict};
+use crate::erased::{self, Command, CommandError, Kind, State, TIMER_INTERVAL_MIN};
 use crate::json::has_same_content;
 use crate::system::unique::CHECK;
 use crate::violations::Violation;
-use crate::{Answer, Context, EntityKey, Message, Outcome, Registry, Timestamp};
+use crate::{Answer, EntityKey, Message, Outcome, Registry, Timestamp};
 
 /// Limit on the commands that run while time passes once, so that a loop fails its test instead of hanging.
 const COMMANDS_MAX: usize = 100_000;
@@ -42,10 +40,10 @@ pub(super) struct Runner {
     pub(super) kind: Arc<dyn Kind>,
     pub(super) state: State,
     pub(super) exists: bool,
-    /// All events so far, including tombstones.
+    /// All events since the last erasure, including tombstones.
     pub(super) history: Vec<EventBody>,
     /// The client whose command runs next.
-    client: Option<Caller>,
+    pub(super) client: Option<Caller>,
     pub(super) claims: ValueClaims,
     /// The details of the answer that runs next.
     pub(super) answer: Option<Box<Answer>>,
@@ -61,6 +59,9 @@ pub(super) struct Runner {
     pub(super) calls: Vec<(Timestamp, Call)>,
     /// Set in random tests and worlds.
     pub(super) watch: Option<Watch>,
+    /// The other entities. A world lends all of its own for one step.
+    pub(super) relatives: BTreeMap<EntityKey, Runner>,
+    pub(super) is_in_world: bool,
 }
 
 /// What one step of a scenario did.
@@ -76,6 +77,8 @@ pub(super) struct Effects {
     pub(super) reply: Option<Bytes>,
     /// Refusals that the test has not checked yet.
     pub(super) refusals: VecDeque<Refusal>,
+    /// The effects on other entities.
+    pub(super) relatives: BTreeMap<EntityKey, Effects>,
 }
 
 /// An outcome that a test may expect.
@@ -104,6 +107,8 @@ pub(super) enum Error {
     Broken { rule: String, detail: String },
     #[error("the kind rejects with {0}, which its REJECTIONS lacks; add it there")]
     Unlisted(String),
+    #[error("{0}")]
+    Family(String),
     #[error(
         "the timer and the entity's own messages ran more than {COMMANDS_MAX} commands; end the loop, or let less time pass"
     )]
@@ -136,11 +141,9 @@ impl Runner {
             unanswered,
             calls: Vec::new(),
             watch: None,
+            relatives: BTreeMap::new(),
+            is_in_world: false,
         }
-    }
-
-    fn may_reject_with(&self, code: &str) -> bool {
-        self.rejections.is_empty() || self.rejections.contains(&code)
     }
 
     pub(super) fn state_json(&self) -> Result<Bytes, Error> {
@@ -162,6 +165,7 @@ impl Runner {
         caller: &Caller,
         effects: &mut Effects,
     ) -> Result<(), Error> {
+        self.assume_ancestors()?;
         let body = body.to_string();
         let refusal = match self.kind.decode(name, body.as_bytes()) {
             _ if body.len() > BODY_BYTES_MAX => {
@@ -257,29 +261,6 @@ impl Runner {
             .min()
     }
 
-    pub(super) fn delete(&mut self, effects: &mut Effects) -> Result<(), Error> {
-        if self.version == 0 {
-            effects.reject("not-found", "the entity has no events".to_owned());
-        } else if self.exists && !self.kind.deletable(&self.state)? {
-            effects.reject("not-deletable", "`deletable` returned false".to_owned());
-        } else if self.exists {
-            let (tombstone, initial) = ([EventBody::tombstone()], self.kind.initial());
-            let messages = self.reactions(&tombstone, &initial)?;
-            if let Some(rejected) = self.refuse_invalid(&messages) {
-                effects.reject(rejected.reason, rejected.detail);
-                return Ok(());
-            }
-            self.claim_values(self.claims_of(&tombstone, &initial, false)?, &initial, effects);
-            self.send(messages, effects)?;
-            (self.state, self.exists, self.timer) = (initial, false, None);
-            // They still finish, but their results reach nobody.
-            self.calls.clear();
-            self.version += 1;
-            self.history.push(EventBody::tombstone());
-        }
-        Ok(())
-    }
-
     fn deliver_own(&mut self, effects: &mut Effects) -> Result<(), Error> {
         let Some((at, mut messages)) = self.own.pop_first() else { return Ok(()) };
         let Some((message, details)) = messages.pop_front() else { return Ok(()) };
@@ -308,66 +289,6 @@ impl Runner {
         Ok(())
     }
 
-    /// `is_answered` is true if the caller learns the outcome.
-    pub(super) fn execute(
-        &mut self,
-        command: &Command,
-        principal: &str,
-        is_answered: bool,
-        effects: &mut Effects,
-    ) -> Result<Outcome, Error> {
-        let context = Context { now: self.now, key: &self.key, version: self.version, principal };
-        self.decisions += 1;
-        let mut ambient = Ambient::new(self.decisions);
-        ambient.answer = self.answer.take();
-        if let Some(client) = self.client.take() {
-            (ambient.claims, ambient.roles) = (client.claims, client.roles);
-        }
-        if self.version > 0 && !self.exists && self.kind.access().is_some_and(|access| access.retires_ids()) {
-            return Ok(effects.reject(RETIRED, RETIRED_DETAIL.to_owned()));
-        }
-        let mut accepted = match ambient.around(|| self.kind.decide(&self.state, command, &context)) {
-            Ok(Verdict::Accepted(accepted)) => accepted,
-            Ok(Verdict::Rejected(rejected)) if !self.may_reject_with(rejected.reason) => {
-                return Err(Error::Unlisted(rejected.reason.to_owned()));
-            }
-            Ok(Verdict::Rejected(rejected)) => return Ok(effects.reject(rejected.reason, rejected.detail)),
-            Err(error @ erased::Error::TooLarge { .. }) => return self.exceed(error.to_string(), effects),
-            Err(error) => return Err(error.into()),
-        };
-        if !self.exists && accepted.events.first().is_some_and(|event| is_tombstone(&event.event_type)) {
-            // There is nothing to delete, so nothing is written and no call is made.
-            accepted.events.clear();
-            accepted.calls.clear();
-        }
-        let json = self.kind.state_json(&accepted.state)?;
-        if json.len() > STATE_BYTES_MAX {
-            return self.exceed("the state would be larger than 1 MiB".to_owned(), effects);
-        }
-        let messages = [accepted.messages, self.reactions(&accepted.events, &accepted.state)?].concat();
-        let claims = self.claims_of(&accepted.events, &accepted.state, false)?;
-        if let Some(rejected) = self.refuse_invalid(&messages).filter(|_| is_answered) {
-            return Ok(effects.reject(rejected.reason, rejected.detail));
-        }
-        match self.refuse_calls(&accepted.events, &accepted.calls) {
-            Some(rejected) if is_answered => return Ok(effects.reject(rejected.reason, rejected.detail)),
-            Some(rejected) => return Err(Error::InvalidCall(rejected.detail)),
-            None => {}
-        }
-        self.claim_values(claims, &accepted.state, effects);
-        self.commit(&json, &accepted.events)?;
-        self.make_calls(accepted.calls, effects);
-        if !self.exists {
-            // They still finish, but do not concern a new entity with this id.
-            self.calls.clear();
-        }
-        self.send(messages, effects)?;
-        effects.events.extend(accepted.events.into_iter().filter(|event| !is_tombstone(&event.event_type)));
-        let outcome = Outcome::Accepted(parsed(&accepted.reply));
-        effects.reply = Some(accepted.reply);
-        Ok(outcome)
-    }
-
     /// Continues from the state that a node would read from its snapshot after these events.
     pub(super) fn commit(&mut self, json: &[u8], events: &[EventBody]) -> Result<(), Error> {
         if events.is_empty() {
@@ -379,13 +300,17 @@ impl Runner {
             return Err(Error::RoundTrip { written, again });
         }
         self.version += events.len() as Version;
+        if events.last().is_some_and(EventBody::is_erasure) {
+            self.history.clear();
+            self.watch.iter_mut().for_each(Watch::forget_history);
+        }
         self.history.extend_from_slice(events);
         self.exists = events.last().is_some_and(|last| !is_tombstone(&last.event_type));
         self.timer = if self.exists { self.kind.due(&self.state)?.map(|(at, _)| at) } else { None };
         self.check_watched(&again)
     }
 
-    fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
+    pub(super) fn send(&mut self, messages: Vec<Message>, effects: &mut Effects) -> Result<(), Error> {
         for message in messages {
             self.check(&message)?;
             if (message.kind.as_str(), message.id.as_str()) == (self.key.kind(), self.key.id()) {
@@ -399,7 +324,7 @@ impl Runner {
         Ok(())
     }
 
-    fn refuse_invalid(&self, messages: &[Message]) -> Option<erased::Rejected> {
+    pub(super) fn refuse_invalid(&self, messages: &[Message]) -> Option<erased::Rejected> {
         let (own, others): (Vec<_>, Vec<_>) = messages.iter().partition(|message| message.kind == self.key.kind());
         self.registry.refuse_invalid(own).or_else(|| self.receivers.as_ref()?.refuse_invalid(others))
     }

@@ -33,6 +33,9 @@ enum Step {
     CallEnds { command: String, result: CallResult },
     TimePasses { ms: u64 },
     Delete,
+    Erase,
+    GivenRelative { entity: String, json: String },
+    LookAt { entity: String },
     Start,
     Given { events: Vec<Given> },
     GivenState { state: Value, json: Option<String>, state_version: Option<u32> },
@@ -58,12 +61,16 @@ impl Session {
         let key = EntityKey::new(kind, id).map_err(|error| error.to_string())?;
         let mut runner = Runner::new(registry.clone(), key, super::start());
         runner.receivers = Some(registry);
+        runner.assume_ancestors().map_err(|error| error.to_string())?;
         Ok(Self { runner, caller: Caller::trusted("") })
     }
 
     /// Runs a step, and reports its effects and the entity afterwards. An error is a fault of the kind or of the test.
     pub fn step(&mut self, step: Value) -> Result<Value, String> {
         let step = serde_json::from_value(step).map_err(|error| format!("the step is invalid: {error}"))?;
+        if let Step::LookAt { entity } = &step {
+            return self.runner.relative_state(entity).map_err(|error| error.to_string());
+        }
         let mut effects = Effects::default();
         self.run(step, &mut effects).and_then(|()| self.report(effects)).map_err(|error| error.to_string())
     }
@@ -90,8 +97,10 @@ impl Session {
                 runner.end_call(place.ok_or(format!("no call waits for the answer {command}"))?, &result, effects)?;
             }
             Step::TimePasses { ms } => runner.advance(Duration::from_millis(ms), effects)?,
-            Step::Delete if runner.admit(&self.caller, None, effects)? => runner.delete(effects)?,
-            Step::Delete | Step::Look => {}
+            Step::Delete => runner.delete_for(&self.caller, effects)?,
+            Step::Erase => runner.remove(EventBody::erasure(), effects)?,
+            Step::GivenRelative { entity, json } => runner.give_relative(&entity, &json)?,
+            Step::Look | Step::LookAt { .. } => {}
             Step::Start => {
                 let start = runner.kind.start().iter().find(|start| start.id == runner.key.id());
                 runner.start(*start.ok_or(format!("`start` does not list the id {:?}", runner.key.id()))?, effects)?;

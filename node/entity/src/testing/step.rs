@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use berth_types::event::EventBody;
 use serde_json::Value;
 
 use super::runner::{Effects, Error, Refusal, Runner};
@@ -15,6 +16,8 @@ pub enum Step {
     Command { to: EntityKey, caller: Caller, name: String, body: Value, copies: Vec<Copied> },
     /// A client's deletion.
     Delete { to: EntityKey, caller: Caller },
+    /// An operator's erasure.
+    Erase(EntityKey),
     /// An entry of `START` runs.
     Start(EntityKey),
     /// The clock advances. In a scenario, that runs whatever falls due.
@@ -74,7 +77,7 @@ impl Step {
     pub(super) fn entity(&self) -> Option<&EntityKey> {
         match self {
             Self::Command { to, .. } | Self::Delete { to, .. } | Self::Deliver { to, .. } => Some(to),
-            Self::Start(key) | Self::Ring(key) | Self::EndCall { of: key, .. } => Some(key),
+            Self::Erase(key) | Self::Start(key) | Self::Ring(key) | Self::EndCall { of: key, .. } => Some(key),
             Self::Wait(_) | Self::DeliverAll | Self::Receive { .. } | Self::Answer { .. } => None,
         }
     }
@@ -87,6 +90,7 @@ impl Runner {
         let ran = match step {
             Step::Command { caller, name, body, .. } => self.request(name, body, caller, &mut effects),
             Step::Delete { caller, .. } => self.delete_for(caller, &mut effects),
+            Step::Erase(_) => self.remove(EventBody::erasure(), &mut effects),
             Step::Start(key) => self.start_listed(key.id(), &mut effects),
             Step::Wait(duration) => self.advance(*duration, &mut effects),
             Step::EndCall { answer, result, skipped, .. } => {
@@ -122,7 +126,8 @@ impl Runner {
     }
 
     pub(super) fn delete_for(&mut self, caller: &Caller, effects: &mut Effects) -> Result<(), Error> {
-        if self.admit(caller, None, effects)? { self.delete(effects) } else { Ok(()) }
+        self.assume_ancestors()?;
+        if self.admit(caller, None, effects)? { self.remove(EventBody::tombstone(), effects) } else { Ok(()) }
     }
 
     /// Runs the entry of `START` with this id, if there is one.

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::runner::{Effects, Error, Runner};
 use super::{Scenario, or_panic};
-use crate::Entity;
 use crate::access::{Access, Audience, FORBIDDEN_DETAIL, Standing};
+use crate::{Entity, EntityKey};
 
 /// The code of the problem that a client gets.
 const FORBIDDEN: &str = "forbidden";
@@ -170,8 +170,8 @@ impl Runner {
     }
 
     pub(super) fn is_among(&self, caller: &Caller, audience: &Audience) -> Result<bool, Error> {
-        let entity = Standing { id: self.key.id(), is_new: self.version == 0 };
-        audience.includes(caller.user(), entity, || self.exists.then(|| self.state_json()).transpose())
+        let state = |key: &EntityKey| self.family_member(key).filter(|it| it.exists).map(Self::state_json).transpose();
+        audience.includes(caller.user(), Standing { key: &self.key, life: self.life() }, state)
     }
 }
 

@@ -71,6 +71,10 @@ impl Watch {
     pub(super) fn new(invariants: Vec<Invariant<State>>) -> Self {
         Self { invariants, replayed: None, folded: 0 }
     }
+
+    pub(super) fn forget_history(&mut self) {
+        (self.replayed, self.folded) = (None, 0);
+    }
 }
 
 impl Runner {

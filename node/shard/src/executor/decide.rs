@@ -6,6 +6,7 @@ use smallvec::{SmallVec, smallvec};
 use berth_node_entity::access::{FORBIDDEN_DETAIL, RETIRED, RETIRED_DETAIL, Standing};
 use berth_node_entity::ambient::Ambient;
 use berth_node_entity::erased::{self, Accepted, State};
+use berth_node_entity::family::Life;
 use berth_node_entity::uniqueness::WantedChanges;
 use berth_node_entity::{Call, Context, Message, Timestamp};
 use berth_node_storage::record::{EventBody, Outcome, Status, is_tombstone};
@@ -145,8 +146,13 @@ pub(super) fn refusal_before_kind(view: &View, command: &Command) -> Result<Opti
 /// Applies the kind's access rules, if the caller needs one.
 fn is_allowed(view: &View, command: &Command) -> Result<bool, erased::Error> {
     let Some(Client { audience: Some(audience), claims, .. }) = &command.client else { return Ok(true) };
-    let entity = Standing { id: command.key.id(), is_new: view.version == 0 };
-    let state = || view.exists().then(|| view_json(view, command)).transpose();
+    let life = match (view.version, view.deleted) {
+        (0, _) => Life::Unused,
+        (_, true) => Life::Deleted,
+        (_, false) => Life::Exists,
+    };
+    let entity = Standing { key: &command.key, life };
+    let state = |key: &_| (command.key == *key && view.exists()).then(|| view_json(view, command)).transpose();
     audience.includes(User { principal: &command.principal, claims }, entity, state)
 }
 

@@ -162,7 +162,7 @@ impl EndUser {
     }
 
     fn may_read(&self, key: &EntityKey, state: Option<&[u8]>) -> bool {
-        self.access.readers().includes_reader(self.user(), key.id(), state)
+        self.access.readers().includes_reader(self.user(), key, state, &[])
     }
 }
 

@@ -157,7 +157,9 @@ impl<'a> Generator<'a> {
         {
             return listed;
         }
-        let mut numbered = (1..=self.used.len()).flat_map(|number| EntityKey::new(&sent.kind, &number.to_string()));
+        let prefix = listed.parent().map(|parent| format!("{}/", parent.id())).unwrap_or_default();
+        let mut numbered =
+            (1..=self.used.len()).flat_map(|number| EntityKey::new(&sent.kind, &format!("{prefix}{number}")));
         numbered.find(|key| !self.used.contains(key)).unwrap_or(listed)
     }
 
@@ -259,6 +261,8 @@ impl<'a> Generator<'a> {
         // A single entity would otherwise know only its own id.
         let others = [("", "a"), ("", "b")].into_iter().filter(|_| self.plan.alone.is_some());
         let keys = self.commands.iter().flat_map(|(_, entities)| entities).filter(|_| self.plan.alone.is_none());
+        // The ids of another family's children are of no use to an entity.
+        let keys = keys.filter(|key| !key.has_parent() || key.root().0 != to.root().0 || key.is_relative_of(&to));
         let mut values = Values {
             random: &mut self.random,
             root: &sent.schema,
@@ -280,7 +284,10 @@ impl<'a> Generator<'a> {
 
     /// Often the user whose name is the entity's id.
     fn caller(&mut self, to: &EntityKey) -> Caller {
-        let namesake = self.callers.iter().find(|caller| name_of(&caller.principal) == to.id());
+        let namesake = self
+            .callers
+            .iter()
+            .find(|caller| name_of(&caller.principal) == to.id().rsplit('/').next().unwrap_or_default());
         let caller = namesake.filter(|_| self.random.chance(30)).or_else(|| self.random.pick(self.callers));
         caller.unwrap_or(&self.callers[0]).clone()
     }

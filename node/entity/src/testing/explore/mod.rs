@@ -72,7 +72,8 @@ pub struct Failure {
 }
 
 impl<E: Entity> Explore<E> {
-    /// Tests one entity, with the steps of a [`Scenario`]. Panics if a node would refuse the kind.
+    /// Tests one entity, with the steps of a [`Scenario`]. Panics if a node would refuse the kind. A child needs its
+    /// ancestors, so test it with [`kinds`](Explore::kinds).
     #[track_caller]
     pub fn new(entity: E) -> Self {
         Self { plan: or_panic(Plan::new(or_panic(Registry::new().add(entity)), Some(E::KIND))), subject: PhantomData }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_types::key;
 use serde_json::Value;
 
 use crate::erased::State;
@@ -114,7 +115,7 @@ impl Plan {
     }
 
     pub fn add_user(&mut self, name: &str) -> Result<(), String> {
-        berth_types::key::check_id(name).map_err(|error| format!("the user's name {name:?} is no id: {error}"))?;
+        key::check_id(name).map_err(|error| format!("the user's name {name:?} is no id: {error}"))?;
         self.callers.push(Caller::named(name));
         Ok(())
     }
@@ -158,7 +159,17 @@ impl Plan {
             None if self.alone.is_some() => starts.chain(users).chain(["test"]).collect(),
             None => starts.chain(users).chain(IDS.into_iter().skip(self.callers.len() - 1)).collect(),
         };
-        ids.into_iter().flat_map(|id| EntityKey::new(kind, id)).collect()
+        let Some(parent) = key::parent_kind(kind).filter(|_| !self.ids.contains_key(kind)) else {
+            return ids.into_iter().flat_map(|id| EntityKey::new(kind, id)).collect();
+        };
+        // Most children share a parent, because their races are what matters.
+        let parents = self.entities(parent).into_iter().zip([usize::MAX, 1]);
+        let names = ids.iter().filter(|id| !id.contains('/'));
+        let child = |parent: &EntityKey, name| EntityKey::new(kind, &format!("{}/{name}", parent.id())).ok();
+        let children = |(parent, count)| names.clone().take(count).filter_map(move |name| child(&parent, name));
+        let mut all: Vec<_> = parents.flat_map(children).collect();
+        all.extend(ids.iter().flat_map(|id| EntityKey::new(kind, id)));
+        all
     }
 
     /// True if commands may also go to entities of this kind that [`Self::entities`] does not list.

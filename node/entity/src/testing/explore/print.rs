@@ -64,6 +64,7 @@ pub(in crate::testing) fn world_step(step: &Step) -> String {
     match step {
         Step::Command { to, name, body, .. } => format!(".when({:?}, {name:?}, {})", to.as_str(), json(body)),
         Step::Delete { to, .. } => format!(".when_deleted({:?})", to.as_str()),
+        Step::Erase(key) => format!(".when_erased({:?})", key.as_str()),
         Step::Start(key) => format!(".when_started({:?})", key.as_str()),
         Step::Wait(time) => format!(".when_clock_moves({})", duration(*time)),
         Step::EndCall { of, answer, result, skipped } => {
@@ -82,6 +83,7 @@ fn scenario_step(step: &Step) -> String {
     match step {
         Step::Command { name, body, .. } => format!(".when({name:?}, {})", json(body)),
         Step::Delete { .. } => ".when_deleted()".to_owned(),
+        Step::Erase(_) => ".when_erased()".to_owned(),
         Step::Start(key) => format!(".when_started({:?})", key.id()),
         Step::Wait(time) => format!(".when_time_passes({})", duration(*time)),
         Step::EndCall { answer, result, .. } => format!(".when_call_ends({answer:?}, {})", call_result(result)),

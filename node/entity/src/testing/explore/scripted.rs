@@ -56,6 +56,7 @@ enum Setting {
 enum Request {
     Command { entity: String, caller: User, command: String, body: Value },
     Delete { entity: String, caller: User },
+    Erase { entity: String },
     Start { entity: String },
     MessageArrives { from: String, to: String, command: String, skipped: usize },
     AllMessagesArrive,
@@ -146,6 +147,7 @@ impl Request {
                 Step::Command { to, caller, name: command, body, copies: Vec::new() }
             }
             Self::Delete { entity, caller } => Step::Delete { to: parse_key(&entity)?, caller: caller.into_caller()? },
+            Self::Erase { entity } => Step::Erase(parse_key(&entity)?),
             Self::Start { entity } => Step::Start(parse_key(&entity)?),
             Self::MessageArrives { from, to, command, skipped } => {
                 Step::Deliver { from: parse_key(&from)?, to: parse_key(&to)?, command, skipped }
@@ -214,6 +216,7 @@ fn step_line(step: &Step) -> String {
     match step {
         Step::Command { to, name, body, .. } => method("when", [json!(to.as_str()), json!(name), body.clone()]),
         Step::Delete { to, .. } => method("whenDeleted", [json!(to.as_str())]),
+        Step::Erase(key) => method("whenErased", [json!(key.as_str())]),
         Step::Start(key) => method("whenStarted", [json!(key.as_str())]),
         Step::Wait(time) => format!(".whenClockMoves({})", time.as_micros() as f64 / 1e3),
         Step::EndCall { of, answer, result, skipped } => {

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::random::Random;
 use crate::Timestamp;
+use crate::family::REF;
 use crate::json::push_segment;
 
 /// The depth from which optional parts are left out, so that recursive types end.
@@ -100,6 +101,10 @@ impl Values<'_> {
         }
         if let Some(combined) = self.combined(schema, place) {
             return self.value(&combined, place);
+        }
+        let referred: Vec<&str> = self.ids.iter().filter(|(kind, _)| schema[REF] == *kind).map(|(_, id)| *id).collect();
+        if !referred.is_empty() && self.random.chance(80) {
+            return self.random.pick(&referred).copied().into();
         }
         match self.type_of(schema, place) {
             "object" => self.object(schema, place),
@@ -229,15 +234,19 @@ impl Values<'_> {
         text.chars().chain(padding).take(most).collect()
     }
 
-    /// An id or a principal. A member such as `productId` mostly gets an id of the kind `product`.
+    /// An id or a principal. A member such as `productId` mostly gets an id of the kind `product`, or the last segment of
+    /// one of `shop.product`.
     fn name(&mut self, member: &str) -> Option<&str> {
         if let Some(principal) = self.random.pick(self.principals).filter(|_| self.random.chance(20)) {
             return Some(principal);
         }
         let member = member.to_lowercase();
-        let named: Vec<_> = self.ids.iter().filter(|(kind, _)| member.contains(&kind.replace('-', ""))).collect();
+        let named: Vec<_> =
+            self.ids.iter().filter(|(kind, _)| member.contains(&last(kind, '.').replace('-', ""))).collect();
         let named = self.random.pick(&named).copied().filter(|_| self.random.chance(90));
-        named.or_else(|| self.random.pick(self.ids)).map(|(_, id)| *id)
+        named
+            .or_else(|| self.random.pick(self.ids))
+            .map(|(kind, id)| if kind.contains('.') { last(id, '/') } else { id })
     }
 
     fn integer(&mut self, schema: &Value, place: Place<'_>) -> Value {
@@ -278,6 +287,10 @@ impl Values<'_> {
     fn is_extreme(&mut self) -> bool {
         self.random.chance(self.extremes)
     }
+}
+
+fn last(text: &str, separator: char) -> &str {
+    text.rsplit(separator).next().unwrap_or(text)
 }
 
 fn is_time(member: &str) -> bool {

@@ -96,6 +96,12 @@ impl World {
         self.run(&Step::Delete { to: key(entity), caller })
     }
 
+    /// Erases an entity and its descendants, as a client with the role `erase` would.
+    #[track_caller]
+    pub fn when_erased(self, entity: &str) -> Self {
+        self.run(&Step::Erase(key(entity)))
+    }
+
     /// Runs an entry of [`START`](crate::Entity::START).
     #[track_caller]
     pub fn when_started(self, entity: &str) -> Self {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use berth_types::event::EventBody;
 use serde_json::json;
 
 use super::Entities;
@@ -93,6 +94,11 @@ impl Network {
             }
             Step::Delete { to, caller } => {
                 let ((), effects) = self.decide(to, |runner, effects| runner.delete_for(caller, effects))?;
+                let done = Done::of(&effects)?;
+                return self.conclude(to, effects).map(|()| done);
+            }
+            Step::Erase(to) => {
+                let ((), effects) = self.decide(to, |runner, effects| runner.remove(EventBody::erasure(), effects))?;
                 let done = Done::of(&effects)?;
                 return self.conclude(to, effects).map(|()| done);
             }
@@ -205,24 +211,29 @@ impl Network {
         action: impl FnOnce(&mut Runner, &mut Effects) -> Result<T, Error>,
     ) -> Result<(T, Effects), Stop> {
         let (now, mut effects) = (self.now, Effects::default());
-        let runner = self.runner(key)?;
-        runner.now = now;
+        self.runner(key)?;
+        let mut runner = self.entities.runners.remove(key).expect("it has just been added");
+        (runner.now, runner.is_in_world, runner.relatives) = (now, true, std::mem::take(&mut self.entities.runners));
         // Nobody learns when a call without an answering command ends, so it may take all its time.
         runner.calls.retain(|(deadline, call)| call.answer.is_some() || *deadline >= now);
         let version = runner.version;
-        let result = action(runner, &mut effects).map_err(|error| Stop::of(key, &error))?;
-        if runner.version > version {
+        let result = action(&mut runner, &mut effects);
+        if runner.version > version || !effects.relatives.is_empty() {
             self.is_unchecked = [true; 2];
         }
-        Ok((result, effects))
+        self.entities.runners = std::mem::take(&mut runner.relatives);
+        self.entities.runners.insert(key.clone(), runner);
+        Ok((result.map_err(|error| Stop::of(key, &error))?, effects))
     }
 
     /// Sends the messages of a decision, and checks the invariants.
-    fn conclude(&mut self, from: &EntityKey, effects: Effects) -> Result<(), Stop> {
-        for message in effects.messages.into_iter().chain(effects.about_values) {
-            let Ok(to) = EntityKey::new(&message.kind, &message.id) else { continue };
-            let postponed = message.at.filter(|at| *at > self.now);
-            self.letters.push_back(Letter { from: from.clone(), to, message, details: None, postponed });
+    fn conclude(&mut self, from: &EntityKey, mut effects: Effects) -> Result<(), Stop> {
+        for (from, effects) in std::mem::take(&mut effects.relatives).into_iter().chain([(from.clone(), effects)]) {
+            for message in effects.messages.into_iter().chain(effects.about_values) {
+                let Ok(to) = EntityKey::new(&message.kind, &message.id) else { continue };
+                let postponed = message.at.filter(|at| *at > self.now);
+                self.letters.push_back(Letter { from: from.clone(), to, message, details: None, postponed });
+            }
         }
         (self.now, self.decisions) = (self.now + TICK, self.decisions + 1);
         self.check()

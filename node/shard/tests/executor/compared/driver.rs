@@ -57,6 +57,7 @@ impl Driver {
         match step {
             Step::Command { to, caller, name, body, .. } => return self.request(to, caller, name, body).await,
             Step::Delete { to, caller } => return self.request(to, caller, "", &Value::Null).await,
+            Step::Erase(_) => unreachable!("no erasures are generated"),
             Step::Start(key) => self.start(key).await,
             Step::Wait(time) if self.alone.is_some() => self.pass(self.now() + time.as_micros() as u64).await,
             Step::Wait(time) => self.reach(self.now() + time.as_micros() as u64).await,

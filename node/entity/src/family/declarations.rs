@@ -1,0 +1,68 @@
+//! Checks what a kind declares about its family, once all kinds are known. Pure.
+
+use serde_json::Value;
+
+use berth_types::key;
+
+use super::REF;
+use crate::erased::{Error, Kind};
+use crate::{Registry, describe};
+
+/// Checks a kind's parent, its rules on ancestors, and its references.
+pub(crate) fn check_kind(registry: &Registry, kind: &dyn Kind) -> Result<(), describe::Error> {
+    let is_removed = |kind: &dyn Kind| kind.script().is_some_and(|script| script.definition().is_removed);
+    // It cannot be corrected any more, so it must not hold up changes of the others.
+    if is_removed(kind) {
+        return Ok(());
+    }
+    if let Some(name) = key::parent_kind(kind.name()) {
+        let cause = match registry.get(name) {
+            _ if kind.is_replicated() => Some("a replicated kind has no parent; name it without a dot"),
+            None => Some("there is no such kind; add it, or name this one without a dot"),
+            Some(parent) if parent.is_replicated() => Some("a replicated kind has no children"),
+            Some(parent) if is_removed(&**parent) => Some("that kind is removed; remove both, or neither"),
+            Some(_) => None,
+        };
+        if let Some(cause) = cause {
+            return Err(describe::Error::Family(format!("its name makes it a child of the kind {name}, but {cause}")));
+        }
+    }
+    if let Some(access) = kind.access() {
+        access.check_ancestors(|name| registry.get(name).map(|ancestor| ancestor.state_schema()))?;
+    }
+    let is_relative = |name: &str| registry.get(name).is_some() && key::root_kind(name) == key::root_kind(kind.name());
+    match find_reference(kind.state_schema(), &|name| !is_relative(name)) {
+        Some(name) => Err(describe::Error::Family(format!(
+            "its state has a reference to {name:?}, which is no kind of its family; use a plain string for other families"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A misspelt name would fail only when the command erases.
+pub(crate) fn check_erasing<'a>(
+    mut erasing: impl Iterator<Item = &'a str>,
+    commands: &[&str],
+) -> Result<(), describe::Error> {
+    erasing.find(|name| !commands.contains(name)).map_or(Ok(()), |name| {
+        let known = commands.join(", ");
+        Err(describe::Error::Family(format!(
+            "its ERASING names '{name}', which is no command; write one of these: {known}"
+        )))
+    })
+}
+
+pub(crate) fn undeclared_erasure(kind: &'static str) -> Error {
+    Error::Change { kind, message: "the command erases its entity, so list it in ERASING".to_owned() }
+}
+
+fn find_reference<'a>(schema: &'a Value, matches: &dyn Fn(&str) -> bool) -> Option<&'a str> {
+    match schema {
+        Value::Object(members) => {
+            let own = members.get(REF).and_then(Value::as_str).filter(|name| matches(name));
+            own.or_else(|| members.values().find_map(|member| find_reference(member, matches)))
+        }
+        Value::Array(items) => items.iter().find_map(|item| find_reference(item, matches)),
+        _ => None,
+    }
+}

@@ -1,0 +1,377 @@
+//! Decides a command together with the commands that it runs on relatives. It works on copies, so the caller may discard the
+//! result. No kind's code is re-entered: an attempt has ended before the command that it asks for is decided.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use berth_types::event::{EventBody, is_tombstone};
+use berth_types::ids::Version;
+use berth_types::key;
+
+use super::life::drop_idle_tombstone;
+use super::{
+    ASKS_MAX, Ask, Asked, Asking, Deciding, ENTITIES_MAX, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND,
+    Relative, Run, retired, settle,
+};
+use crate::ambient::{Ambient, random_value};
+use crate::erased::{
+    Accepted, Command, CommandError, DETAIL_BYTES_MAX, EVENT_BYTES_MAX, EVENTS_MAX, Error, Kind, MESSAGES_MAX,
+    Rejected, State, Verdict, check_size, content_bytes,
+};
+use crate::json::shorten;
+use crate::script::{Cause, Failure, Host, Migrate, shown_slice};
+use crate::{Context, EntityKey, Registry, Timestamp, call};
+
+/// The answer to `read` if there is no such relative.
+const ABSENT: (Bytes, Option<State>) = (Bytes::from_static(b"null"), None);
+
+/// Decides a command with all that it runs and reads. `relatives` is called once for each other entity, and returns `None` for one
+/// that is not in memory.
+pub fn decide(deciding: Deciding<'_>, relatives: &mut dyn FnMut(&EntityKey) -> Option<Member>) -> Result<Group, Halt> {
+    let Deciding { registry, kind, own, command, context, ambient, first, may_block } = deciding;
+    let mut driver = Driver {
+        registry,
+        relatives,
+        now: context.now,
+        seed: ambient.seed(),
+        may_block,
+        entries: vec![Entry::new(context.key.clone(), kind.clone(), own)],
+        asks: 0,
+        spent_before: Host::spent(),
+    };
+    let decided = driver.decide_own(command, context.principal, &ambient, first);
+    let (verdict, refuser) = match decided {
+        Ok(accepted) => (Verdict::Accepted(accepted), None),
+        Err(End::Rejected(rejected, refuser)) => (Verdict::Rejected(rejected), refuser),
+        Err(End::Halt(halt)) => return Err(halt),
+    };
+    let is_accepted = matches!(verdict, Verdict::Accepted(_));
+    let relatives = driver.entries.into_iter().skip(1).map(|entry| entry.into_relative(is_accepted));
+    Ok(Group { verdict, refuser, relatives: relatives.collect::<Result<_, _>>().map_err(Halt::Failed)? })
+}
+
+struct Driver<'a> {
+    registry: &'a Registry,
+    relatives: &'a mut dyn FnMut(&EntityKey) -> Option<Member>,
+    now: Timestamp,
+    seed: u128,
+    may_block: bool,
+    /// The first one is the command's own entity. An entry's ancestors have entries too.
+    entries: Vec<Entry>,
+    asks: usize,
+    spent_before: Duration,
+}
+
+/// An entity that the command has touched.
+struct Entry {
+    key: EntityKey,
+    kind: Arc<dyn Kind>,
+    before: Member,
+    /// The merged decisions so far. It has events.
+    changes: Option<Accepted>,
+    /// True while one of its commands waits for a call.
+    is_deciding: bool,
+}
+
+/// The end of the whole command.
+enum End {
+    Rejected(Rejected, Option<&'static str>),
+    Halt(Halt),
+}
+
+impl Driver<'_> {
+    fn decide_own(
+        &mut self,
+        command: &Command,
+        principal: &str,
+        ambient: &Ambient,
+        first: Option<Box<Ask>>,
+    ) -> Result<Accepted, End> {
+        if let Some(parent) = self.entries[0].key.parent() {
+            self.place_of(parent)?;
+        }
+        self.check_ancestors(0)?;
+        let accepted = self.repeat(0, command, principal, ambient, first)?;
+        self.check_totals(&accepted)?;
+        // An entity whose decision was running counted as existing. It may have ended without creating itself.
+        let is_written = |(place, entry): (usize, &Entry)| match place {
+            0 => !accepted.events.is_empty(),
+            _ => entry.changes.is_some(),
+        };
+        let all = || self.entries.iter().enumerate();
+        for (_, absent) in all().filter(|it| it.1.before.life != Life::Exists && !is_written(*it)) {
+            if all().any(|it| is_written(it) && absent.is_ancestor_of(&it.1.key)) {
+                return Err(End::rejected(NOT_FOUND, NO_PARENT_DETAIL.to_owned()));
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Repeats a decision until it has all its answers.
+    fn repeat(
+        &mut self,
+        place: usize,
+        command: &Command,
+        principal: &str,
+        ambient: &Ambient,
+        mut first: Option<Box<Ask>>,
+    ) -> Result<Accepted, End> {
+        let entry = &mut self.entries[place];
+        entry.is_deciding = true;
+        let (key, kind, state, life) = (entry.key.clone(), entry.kind.clone(), entry.state(), entry.life());
+        let context = Context { now: self.now, key: &key, version: entry.version(), principal };
+        let mut answers = Vec::new();
+        loop {
+            let attempt = if let Some(ask) = first.take() {
+                Err(Error::Asks(ask))
+            } else {
+                self.check_script(&*kind)?;
+                let mut ambient = ambient.clone();
+                ambient.asking = (!answers.is_empty()).then(|| Box::new(Asking::new(answers.clone())));
+                ambient.around(|| kind.decide(&state, command, &context))
+            };
+            match attempt {
+                Ok(Verdict::Accepted(mut accepted)) => {
+                    drop_idle_tombstone(life, &mut accepted);
+                    self.entries[place].is_deciding = false;
+                    return Ok(accepted);
+                }
+                Ok(Verdict::Rejected(rejected)) => return Err(End::Rejected(rejected, Some(kind.name()))),
+                Err(Error::Asks(ask)) => answers.push(Arc::new(self.answer(&key, kind.name(), *ask)?)),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    fn answer(&mut self, from: &EntityKey, kind: &'static str, ask: Ask) -> Result<Asked, End> {
+        self.asks += 1;
+        check_size(kind, "the calls of run and read", self.asks, ASKS_MAX)?;
+        self.check_kind(from, &ask.kind).map_err(|message| mistake(kind, message))?;
+        let (json, state) = match (address(from, &ask), &ask.run) {
+            (Ok(key), run) => {
+                let place = self.place_of(key)?;
+                match run {
+                    Some(run) => (self.run(from, kind, place, run)?, None),
+                    None => self.read(place)?,
+                }
+            }
+            (Err(message), Some(_)) => return Err(mistake(kind, message)),
+            // The id often comes from a client, and `read` is the way to check it.
+            (Err(_), None) => ABSENT,
+        };
+        Ok(Asked { ask, json, state })
+    }
+
+    fn check_kind(&self, from: &EntityKey, kind: &str) -> Result<(), String> {
+        match self.registry.get(kind) {
+            None => Err(format!("there is no kind {kind:?}")),
+            Some(_) if key::root_kind(kind) == from.root().0 => Ok(()),
+            Some(_) => Err(format!("the kind {kind} belongs to another family; send it a message instead")),
+        }
+    }
+
+    /// Returns the reply.
+    fn run(&mut self, from: &EntityKey, sender: &'static str, place: usize, run: &Run) -> Result<Bytes, End> {
+        let Run { command: name, body, if_exists } = run;
+        let kind = self.entries[place].kind.clone();
+        let receiver = kind.name();
+        if self.entries[place].is_deciding {
+            let message = format!("the command {name:?} would run on a {receiver} that is still deciding, in a cycle");
+            return Err(mistake(sender, message));
+        }
+        let command = kind.decode(name, body.as_bytes()).map_err(|error| match error {
+            CommandError::Unknown(detail) => mistake(sender, format!("it runs {name:?}, but {detail}")),
+            CommandError::Invalid { detail, .. } => End::rejected(
+                "invalid-message",
+                format!("the command would run {name} on the kind {receiver}, but {detail}"),
+            ),
+            CommandError::Failed(error) => error.into(),
+        })?;
+        self.check_ancestors(place)?;
+        let life = self.entries[place].life();
+        if *if_exists && life != Life::Exists {
+            return Err(End::rejected(NOT_FOUND, format!("the command needs a {receiver} that does not exist")));
+        }
+        if let Some(rejected) = retired(self.registry, &*kind, life) {
+            return Err(End::Rejected(rejected, None));
+        }
+        if let Some(migration) = self.migration(place)? {
+            self.entries[place].add(migration);
+        }
+        // The decision's own random values count from zero, so these seeds are none of them.
+        let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
+        let accepted = self.repeat(place, &command, &format!("entity:{from}"), &ambient, None)?;
+        let reply = accepted.reply.clone();
+        self.entries[place].add(accepted);
+        Ok(reply)
+    }
+
+    fn read(&self, place: usize) -> Result<(Bytes, Option<State>), End> {
+        let entry = &self.entries[place];
+        if entry.life() != Life::Exists || self.check_ancestors(place).is_err() {
+            return Ok(ABSENT);
+        }
+        let state = self.migration(place)?.map_or_else(|| entry.state(), |migration| migration.state);
+        let json = match entry.kind.script() {
+            Some(script) => script.json_with_defaults(&state)?,
+            None => entry.kind.state_json(&state)?,
+        };
+        Ok((json, Some(state)))
+    }
+
+    /// The decision that converts a script's state of an earlier version.
+    fn migration(&self, place: usize) -> Result<Option<Accepted>, End> {
+        let (entry, state) = (&self.entries[place], self.entries[place].state());
+        let Some(script) = entry.kind.script().filter(|script| script.is_outdated(&state)) else { return Ok(None) };
+        if script.definition().migrate == Migrate::Replay {
+            return Err(End::Halt(Halt::Outdated(entry.key.clone())));
+        }
+        self.check_script(script)?;
+        Ok(Some(script.migrate(&state)?))
+    }
+
+    /// Finds or adds the entries of an entity and its ancestors.
+    fn place_of(&mut self, key: EntityKey) -> Result<usize, End> {
+        if let Some(place) = self.entries.iter().position(|entry| entry.key == key) {
+            return Ok(place);
+        }
+        if let Some(parent) = key.parent() {
+            self.place_of(parent)?;
+        }
+        let own = self.entries[0].kind.name();
+        check_size(own, "the entities of a command", self.entries.len() + 1, ENTITIES_MAX)?;
+        let kind = self.registry.get(key.kind());
+        let kind = kind.ok_or_else(|| mistake(own, format!("there is no kind {:?}", key.kind())))?.clone();
+        let member = (self.relatives)(&key).ok_or_else(|| End::Halt(Halt::Missing(key.clone())))?;
+        self.entries.push(Entry::new(key, kind, member));
+        Ok(self.entries.len() - 1)
+    }
+
+    /// An ancestor that is deciding may be about to create itself.
+    fn check_ancestors(&self, place: usize) -> Result<(), End> {
+        let mut ancestors = self.entries.iter().filter(|entry| entry.is_ancestor_of(&self.entries[place].key));
+        if ancestors.all(|entry| entry.life() == Life::Exists || entry.is_deciding) {
+            return Ok(());
+        }
+        Err(End::rejected(NOT_FOUND, NO_PARENT_DETAIL.to_owned()))
+    }
+
+    /// No further script starts once those of the command have used up its time.
+    fn check_script(&self, kind: &dyn Kind) -> Result<(), End> {
+        let Some(script) = kind.script() else { return Ok(()) };
+        if !self.may_block {
+            return Err(End::Halt(Halt::Blocks));
+        }
+        let spent = Host::spent().saturating_sub(self.spent_before);
+        if script.host().is_some_and(|host| spent > host.options().time_max) {
+            let message = "the scripts of the command and of those that it runs took longer than scripts.time_max";
+            let failure = Box::new(Failure::new(Cause::Time, message));
+            return Err(Error::Script { kind: self.entries[0].kind.name(), failure }.into());
+        }
+        Ok(())
+    }
+
+    /// The limits of one decision hold for all of them together, because they are replicated as one.
+    fn check_totals(&self, own: &Accepted) -> Result<(), Error> {
+        let kind = self.entries[0].kind.name();
+        let all = || self.entries.iter().filter_map(|entry| entry.changes.as_ref()).chain([own]);
+        let events = || all().flat_map(|accepted| &accepted.events);
+        let data_bytes: usize = events().map(|event| shown_slice(&event.data).len()).sum();
+        let delta_bytes = events().map(|event| event.data.len()).sum::<usize>() - data_bytes;
+        let sent = all().map(|accepted| accepted.messages.len() + accepted.calls.len()).sum();
+        let messages = all().flat_map(|accepted| &accepted.messages).map(content_bytes);
+        let sent_bytes = messages.chain(all().flat_map(|accepted| &accepted.calls).map(call::bytes_of)).sum();
+        check_size(kind, "the events", events().count(), EVENTS_MAX)?;
+        check_size(kind, "the event data", data_bytes, EVENT_BYTES_MAX)?;
+        check_size(kind, "the changes of the states", delta_bytes, EVENT_BYTES_MAX)?;
+        check_size(kind, "the messages and calls", sent, MESSAGES_MAX)?;
+        check_size(kind, "the bodies of the messages and calls", sent_bytes, EVENT_BYTES_MAX)
+    }
+}
+
+impl Entry {
+    fn new(key: EntityKey, kind: Arc<dyn Kind>, before: Member) -> Self {
+        Self { key, kind, before, changes: None, is_deciding: false }
+    }
+
+    fn is_ancestor_of(&self, other: &EntityKey) -> bool {
+        key::is_ancestor_kind(self.key.kind(), other.kind())
+            && other.id().strip_prefix(self.key.id()).is_some_and(|rest| rest.starts_with('/'))
+    }
+
+    fn life(&self) -> Life {
+        match self.changes.as_ref().and_then(|changes| changes.events.last()) {
+            None => self.before.life,
+            Some(last) if last.is_erasure() => Life::Sweeping,
+            Some(last) if is_tombstone(&last.event_type) => Life::Deleted,
+            Some(_) => Life::Exists,
+        }
+    }
+
+    fn version(&self) -> Version {
+        self.before.version + self.changes.as_ref().map_or(0, |changes| changes.events.len() as Version)
+    }
+
+    fn state(&self) -> State {
+        match &self.changes {
+            Some(changes) => changes.state.clone(),
+            None if self.before.life == Life::Exists => self.before.state.clone(),
+            None => self.kind.initial(),
+        }
+    }
+
+    fn add(&mut self, next: Accepted) {
+        if next.events.is_empty() {
+            return;
+        }
+        let Some(changes) = &mut self.changes else {
+            self.changes = Some(next);
+            return;
+        };
+        if next.events.last().is_some_and(EventBody::is_erasure) {
+            changes.events.clear();
+        }
+        changes.events.extend(next.events);
+        changes.messages.extend(next.messages);
+        changes.calls.extend(next.calls);
+        (changes.state, changes.reply) = (next.state, next.reply);
+    }
+
+    fn into_relative(self, is_accepted: bool) -> Result<Relative, Error> {
+        let Self { key, kind, before, changes, .. } = self;
+        let mut accepted = changes.filter(|_| is_accepted);
+        // Each of the merged decisions had something to delete, if it deleted.
+        let json = accepted.as_mut().map(|accepted| settle(&*kind, Life::Exists, accepted, None)).transpose()?;
+        Ok(Relative { key, kind, before, accepted, json })
+    }
+}
+
+impl End {
+    fn rejected(reason: &'static str, detail: String) -> Self {
+        Self::Rejected(Rejected { reason, detail: shorten(detail, DETAIL_BYTES_MAX) }, None)
+    }
+}
+
+impl From<Error> for End {
+    fn from(error: Error) -> Self {
+        Self::Halt(Halt::Failed(error))
+    }
+}
+
+/// The errors quote no id, because a node logs them.
+fn address(from: &EntityKey, Ask { kind, id, .. }: &Ask) -> Result<EntityKey, String> {
+    if from.root().1.contains('/') && kind.contains('.') {
+        return Err("this entity's id has a slash, so it can have no children".to_owned());
+    }
+    let key = EntityKey::new(kind, id).map_err(|error| format!("the id for the kind {kind} is invalid: {error}"))?;
+    if !key.is_relative_of(from) {
+        return Err(format!("the id for the kind {kind} belongs to another family; send a message instead"));
+    }
+    Ok(key)
+}
+
+fn mistake(kind: &'static str, message: String) -> End {
+    Error::Family { kind, message: shorten(message, DETAIL_BYTES_MAX) }.into()
+}

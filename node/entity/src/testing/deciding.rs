@@ -1,0 +1,224 @@
+//! Decides one command for the runner, with the driver that a node uses, and commits it to every entity that it changes. The
+//! descendants of a deleted entity go in the same step.
+
+use berth_types::event::{EventBody, is_tombstone};
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::lifecycle::Claims;
+use super::runner::{Effects, Error, Runner};
+use super::watch::Watch;
+use crate::ambient::Ambient;
+use crate::erased::{self, Accepted, Command, Rejected, Verdict};
+use crate::family::{self, Deciding, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND, Relative};
+use crate::{Context, EntityKey, Message, Outcome};
+
+/// The change of one entity, before it is committed.
+struct Change {
+    key: EntityKey,
+    accepted: Accepted,
+    json: Bytes,
+    /// Those of the decision, and those of the reactions to it.
+    messages: Vec<Message>,
+    claims: Claims,
+}
+
+impl Runner {
+    pub(super) fn life(&self) -> Life {
+        match self.history.last() {
+            _ if self.exists => Life::Exists,
+            None => Life::Unused,
+            Some(last) if last.is_erasure() => Life::Erased,
+            Some(_) => Life::Deleted,
+        }
+    }
+
+    /// The runner of this entity or of another one, if a step has touched it.
+    pub(super) fn family_member(&self, key: &EntityKey) -> Option<&Self> {
+        if *key == self.key { Some(self) } else { self.relatives.get(key) }
+    }
+
+    /// A runner for an entity without events, under the same checks as this one. The registry must have its kind.
+    pub(super) fn for_relative(&self, key: &EntityKey) -> Self {
+        let mut runner = Self::new(self.registry.clone(), key.clone(), self.now);
+        runner.receivers.clone_from(&self.receivers);
+        runner.watch = self.watch.as_ref().map(|_| Watch::new(Vec::new()));
+        runner.decisions = u128::from(key.own_hash()) << 64;
+        runner
+    }
+
+    /// `is_answered` is true if the caller learns the outcome.
+    pub(super) fn execute(
+        &mut self,
+        command: &Command,
+        principal: &str,
+        is_answered: bool,
+        effects: &mut Effects,
+    ) -> Result<Outcome, Error> {
+        self.assume_ancestors()?;
+        let Group { verdict, refuser, relatives } = match self.decide(command, principal) {
+            Ok(group) => group,
+            Err(Halt::Failed(error @ erased::Error::TooLarge { .. })) => {
+                return self.exceed(error.to_string(), effects);
+            }
+            Err(Halt::Failed(error)) => return Err(error.into()),
+            Err(halt) => return Err(Error::Family(format!("a test cannot go on after {halt:?}"))),
+        };
+        let mut accepted = match verdict {
+            Verdict::Accepted(accepted) => accepted,
+            Verdict::Rejected(Rejected { reason, detail }) => {
+                if refuser.is_some_and(|kind| !self.may_reject_with(kind, reason)) {
+                    return Err(Error::Unlisted(reason.to_owned()));
+                }
+                return Ok(effects.reject(reason, detail));
+            }
+        };
+        let json = match family::settle(&*self.kind, self.life(), &mut accepted, None) {
+            Err(error @ erased::Error::TooLarge { .. }) => return self.exceed(error.to_string(), effects),
+            json => json?,
+        };
+        let mut changes = Vec::new();
+        for Relative { key, accepted, json, .. } in relatives {
+            let Some((accepted, json)) = accepted.zip(json) else { continue };
+            changes.push(self.runner_of(&key).change(accepted, json)?);
+        }
+        let reply = accepted.reply.clone();
+        changes.push(self.change(accepted, json)?);
+        for Change { key, accepted, messages, .. } in &changes {
+            let runner = self.runner_of(key);
+            if let Some(rejected) = runner.refuse_invalid(messages).filter(|_| is_answered) {
+                return Ok(effects.reject(rejected.reason, rejected.detail));
+            }
+            match runner.refuse_calls(&accepted.events, &accepted.calls) {
+                Some(rejected) if is_answered => return Ok(effects.reject(rejected.reason, rejected.detail)),
+                Some(rejected) => return Err(Error::InvalidCall(rejected.detail)),
+                None => {}
+            }
+        }
+        self.commit_all(changes, effects)?;
+        let outcome = Outcome::Accepted(serde_json::from_slice(&reply).unwrap_or_default());
+        effects.reply = Some(reply);
+        Ok(outcome)
+    }
+
+    /// Deletes or erases the entity for a client.
+    pub(super) fn remove(&mut self, tombstone: EventBody, effects: &mut Effects) -> Result<(), Error> {
+        if self.version == 0 {
+            effects.reject(NOT_FOUND, "the entity has no events".to_owned());
+        } else if let Some(rejected) = family::refuse_deletion(&*self.kind, self.life(), &self.state)? {
+            effects.reject(rejected.reason, rejected.detail);
+        } else if self.exists || tombstone.is_erasure() {
+            let change = self.removal(tombstone)?;
+            match self.refuse_invalid(&change.messages) {
+                Some(rejected) => drop(effects.reject(rejected.reason, rejected.detail)),
+                None => self.commit_all(vec![change], effects)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn decide(&mut self, command: &Command, principal: &str) -> Result<Group, Halt> {
+        self.decisions += 1;
+        let mut ambient = Ambient::new(self.decisions);
+        ambient.answer = self.answer.take();
+        if let Some(client) = self.client.take() {
+            (ambient.claims, ambient.roles) = (client.claims, client.roles);
+        }
+        let is_orphan = self.key.ancestors().any(|key| self.relatives.get(&key).is_none_or(|it| !it.exists));
+        let orphaned = is_orphan.then(|| Rejected { reason: NOT_FOUND, detail: NO_PARENT_DETAIL.to_owned() });
+        if let Some(rejected) = orphaned.or_else(|| family::retired(&self.registry, &*self.kind, self.life())) {
+            return Ok(Group { verdict: Verdict::Rejected(rejected), refuser: None, relatives: Vec::new() });
+        }
+        let deciding = Deciding {
+            registry: &self.registry,
+            kind: &self.kind,
+            own: self.member(),
+            command,
+            context: Context { now: self.now, key: &self.key, version: self.version, principal },
+            ambient,
+            first: None,
+            may_block: true,
+        };
+        family::decide(deciding, &mut |key| match self.relatives.get(key) {
+            Some(relative) => Some(relative.member()),
+            None => Some(Member { version: 0, life: Life::Unused, state: self.registry.get(key.kind())?.initial() }),
+        })
+    }
+
+    fn member(&self) -> Member {
+        Member { version: self.version, life: self.life(), state: self.state.clone() }
+    }
+
+    fn may_reject_with(&self, kind: &str, code: &str) -> bool {
+        if kind == self.key.kind() {
+            return self.rejections.is_empty() || self.rejections.contains(&code);
+        }
+        let description = self.registry.get(kind).and_then(|kind| serde_json::from_slice(kind.description()).ok());
+        let description: Value = description.unwrap_or_default();
+        description["rejections"].as_array().is_none_or(|codes| codes.iter().any(|listed| listed == code))
+    }
+
+    pub(super) fn runner_of(&mut self, key: &EntityKey) -> &mut Self {
+        if *key == self.key {
+            return self;
+        }
+        let (now, new) = (self.now, (!self.relatives.contains_key(key)).then(|| self.for_relative(key)));
+        self.relatives.extend(new.map(|runner| (key.clone(), runner)));
+        let runner = self.relatives.get_mut(key).expect("it has just been added");
+        runner.now = now;
+        runner
+    }
+
+    fn change(&self, mut accepted: Accepted, json: Bytes) -> Result<Change, Error> {
+        let mut messages = std::mem::take(&mut accepted.messages);
+        // Erasing a deleted entity does not repeat its deletion.
+        if self.exists || !accepted.events.first().is_some_and(EventBody::is_erasure) {
+            messages.extend(self.reactions(&accepted.events, &accepted.state)?);
+        }
+        let claims = self.claims_of(&accepted.events, &accepted.state, false)?;
+        Ok(Change { key: self.key.clone(), accepted, json, messages, claims })
+    }
+
+    fn removal(&self, tombstone: EventBody) -> Result<Change, Error> {
+        let (state, events) = (self.kind.initial(), [tombstone].into());
+        let json = self.kind.state_json(&state)?;
+        self.change(Accepted { events, reply: "null".into(), state, messages: Vec::new(), calls: Vec::new() }, json)
+    }
+
+    fn commit_all(&mut self, changes: Vec<Change>, effects: &mut Effects) -> Result<(), Error> {
+        let mut removed = Vec::new();
+        for change in changes {
+            let tombstone = change.accepted.events.last().filter(|last| is_tombstone(&last.event_type));
+            removed.extend(tombstone.map(|tombstone| (change.key.clone(), tombstone.clone())));
+            self.commit_change(change, effects)?;
+        }
+        for (ancestor, tombstone) in removed {
+            let goes = |runner: &&Self| {
+                (runner.exists || (tombstone.is_erasure() && runner.life() == Life::Deleted))
+                    && runner.key.ancestor(ancestor.kind()).is_some_and(|key| key == ancestor)
+            };
+            let going = self.relatives.values().chain([&*self]).filter(goes);
+            for key in going.map(|runner| runner.key.clone()).collect::<Vec<_>>() {
+                let change = self.runner_of(&key).removal(tombstone.clone())?;
+                self.commit_change(change, effects)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn commit_change(&mut self, change: Change, effects: &mut Effects) -> Result<(), Error> {
+        let Change { key, accepted, json, messages, claims } = change;
+        let effects = if key == self.key { effects } else { effects.relatives.entry(key.clone()).or_default() };
+        let runner = self.runner_of(&key);
+        runner.claim_values(claims, &accepted.state, effects);
+        runner.commit(&json, &accepted.events)?;
+        runner.make_calls(accepted.calls, effects);
+        if !runner.exists {
+            // They still finish, but do not concern a new entity with this id.
+            runner.calls.clear();
+        }
+        runner.send(messages, effects)?;
+        effects.events.extend(accepted.events.into_iter().filter(|event| !is_tombstone(&event.event_type)));
+        Ok(())
+    }
+}
