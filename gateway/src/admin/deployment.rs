@@ -97,7 +97,7 @@ fn is_trusted(admin: &Admin, caller: &Principal, parts: &Parts) -> bool {
 
 fn parse(body: Result<Bytes, BytesRejection>) -> Result<Proposal, Problem> {
     let body = body.map_err(|rejection| match rejection.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => Problem::new(Code::TooLarge, "a deployment may have 1 MiB of modules at most"),
+        StatusCode::PAYLOAD_TOO_LARGE => Problem::new(Code::TooLarge, "a deployment may have 3 MiB of modules at most"),
         _ => Problem::invalid(rejection.body_text()),
     })?;
     serde_json::from_slice(&body).map_err(|error| {

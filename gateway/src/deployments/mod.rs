@@ -256,7 +256,7 @@ fn check_size(Proposal { modules, remove, message, accept, .. }: &Proposal) -> R
     let texts = modules.iter().flat_map(|(name, source)| [name, source]).chain(remove).chain(accept);
     match (texts.map(String::len).sum::<usize>(), message.as_ref().map_or(0, String::len)) {
         (bytes, _) if bytes > deployment_view::BYTES_MAX => {
-            Err(format!("the modules have {bytes} bytes, and the limit is 1 MiB"))
+            Err(format!("the modules have {bytes} bytes, and the limit is 3 MiB before compression"))
         }
         (_, bytes) if bytes > MESSAGE_BYTES_MAX => {
             Err(format!("the message has {bytes} bytes, and the limit is {MESSAGE_BYTES_MAX}"))

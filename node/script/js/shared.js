@@ -40,9 +40,9 @@ export class Mistake extends Error {
   }
 }
 
-/** Where a function is defined, or null. */
+/** Where a function is defined in the user's own files, or null. */
 export const placeOf = (code) =>
-  code?.fileName ? { file: code.fileName, line: code.lineNumber, column: code.columnNumber } : null;
+  code?.fileName ? parse(native.placeIn(`at f (${code.fileName}:${code.lineNumber}:${code.columnNumber})`)) : null;
 
 /** Like `JSON.stringify`, but refuses what that would lose or change without a word. */
 export function write(value, what, culprit) {

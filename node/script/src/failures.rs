@@ -4,13 +4,18 @@ use std::time::Duration;
 
 use rquickjs::{Coerced, Ctx, Error, FromJs, Type, Value};
 
-use berth_node_entity::script::{Cause, Failure, Place};
+use berth_node_entity::script::{Cause, Failure, Modules, Place};
 
 use crate::machine::MEMORY_BYTES_MAX;
-use crate::modules::is_built_in;
+use crate::modules::{Sources, is_built_in};
 
-/// The first place in a stack trace that is in a user's file.
-pub fn place_in(stack: &str) -> Option<Place> {
+/// The first place in a stack trace of these modules that is in a user's file.
+pub fn own_place(modules: &Modules, stack: &str) -> Option<Place> {
+    place_in(&Sources::new(modules).unbundled(stack))
+}
+
+/// The first place in a stack trace that is in no built-in module.
+pub(crate) fn place_in(stack: &str) -> Option<Place> {
     stack.lines().find_map(place_of_frame)
 }
 
@@ -25,16 +30,16 @@ fn place_of_frame(frame: &str) -> Option<Place> {
 }
 
 /// Takes the pending exception out of `ctx`, if `error` is one.
-pub(crate) fn caught(ctx: &Ctx<'_>, error: Error) -> Failure {
+pub(crate) fn caught(ctx: &Ctx<'_>, error: Error, sources: &Sources) -> Failure {
     match error {
-        Error::Exception => of_thrown(ctx, ctx.catch()),
+        Error::Exception => of_thrown(ctx, ctx.catch(), sources),
         Error::Allocation => out_of_memory(),
         Error::WouldBlock => Failure::invalid("a module waits for a promise that is never settled"),
         error => Failure::invalid(error.to_string()),
     }
 }
 
-fn of_thrown<'js>(ctx: &Ctx<'js>, thrown: Value<'js>) -> Failure {
+fn of_thrown<'js>(ctx: &Ctx<'js>, thrown: Value<'js>, sources: &Sources) -> Failure {
     // QuickJS throws null if it has no memory for an error.
     if matches!(thrown.type_of(), Type::Null | Type::Uninitialized) {
         return out_of_memory();
@@ -43,7 +48,7 @@ fn of_thrown<'js>(ctx: &Ctx<'js>, thrown: Value<'js>) -> Failure {
         let text = thrown.as_object()?.get::<_, Option<rquickjs::String<'js>>>(name).ok()??;
         text.to_string_lossy().ok()
     };
-    let stack = member("stack").unwrap_or_default();
+    let stack = sources.unbundled(&member("stack").unwrap_or_default());
     let failure = match (member("name").as_deref(), member("message"), member("rejected")) {
         (Some("InternalError"), Some(message), _) if message.starts_with("out of memory") => out_of_memory(),
         (Some("Mistake"), Some(message), _) => Failure::invalid(message),

@@ -4,6 +4,7 @@
 //!
 //! In the node, `pool` gives a call one of the `places` and a `worker`. In the worker, a `runner` gives it a `machine`.
 
+mod bundle;
 mod collation;
 mod failures;
 mod log;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use berth_node_entity::script::{Code, Failure, Host, Modules, Options, RUNTIME};
 
-pub use failures::place_in;
+pub use failures::own_place;
 
 use pool::Pool;
 use simulated::Simulated;

@@ -130,7 +130,7 @@ impl Machine {
         };
         self.context.with(|ctx| {
             let offered = Function::new(ctx.clone(), call).and_then(|call| ctx.globals().set("__host", call));
-            offered.map_err(|error| caught(&ctx, error))
+            offered.map_err(|error| caught(&ctx, error, &self.sources))
         })
     }
 
@@ -158,7 +158,7 @@ impl Machine {
             running.not_before = now().checked_add(time_max);
         }
         self.outside.watch(Some(time_max));
-        let result = self.context.with(|ctx| run(&ctx).map_err(|error| caught(&ctx, error)));
+        let result = self.context.with(|ctx| run(&ctx).map_err(|error| caught(&ctx, error, &self.sources)));
         self.outside.watch(None);
         let spent = processor_time(ClockId::ThreadCPUTime).saturating_sub(began);
         let mut running = self.shared.lock();

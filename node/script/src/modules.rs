@@ -5,7 +5,10 @@ use std::sync::Arc;
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
 use rquickjs::{Ctx, Error, Exception, Module};
 
-use berth_node_entity::script::{Modules, Place};
+use berth_node_entity::script::{Modules, Origins, Place};
+
+use crate::bundle::Bundle;
+use crate::failures::place_in;
 
 const BUILT_IN: [(&str, &str); 10] = [
     ("berth", include_str!("../js/berth.js")),
@@ -23,15 +26,27 @@ const BUILT_IN: [(&str, &str); 10] = [
 /// The name of the module that imports all others.
 pub(crate) const ENTRY: &str = "berth/entry";
 
-/// The text of all modules, by name.
+const NEEDS_ESBUILD: &str = "run `npm install --save-dev esbuild` in the project";
+
+/// The text of all modules by name, and the origins of a bundle among them.
 #[derive(Clone)]
-pub(crate) struct Sources(Arc<Modules>);
+pub(crate) struct Sources(Arc<Modules>, Option<Arc<Bundle>>);
 
 impl Sources {
     pub(crate) fn new(modules: &Modules) -> Self {
         let mut all = modules.clone();
         all.extend(BUILT_IN.iter().map(|(name, source)| ((*name).to_owned(), (*source).to_owned())));
-        Self(Arc::new(all))
+        Self(Arc::new(all), Bundle::of(modules).map(Arc::new))
+    }
+
+    /// The text, with each position in a bundle replaced by its origin.
+    pub(crate) fn unbundled(&self, text: &str) -> String {
+        self.1.as_ref().map_or_else(|| text.to_owned(), |bundle| bundle.unbundled(text))
+    }
+
+    /// `None` for a place in a package.
+    fn own(&self, place: &Place) -> Option<Place> {
+        place_in(&self.unbundled(&format!("at f ({place})")))
     }
 
     /// The place of the import that QuickJS's message about a missing export refers to. It names only the exporting module.
@@ -47,23 +62,28 @@ impl Sources {
                 };
                 let found = names.match_indices(name).map(|(at, _)| at).find(is_word);
                 let at = found.or((name == "default").then_some(0))?;
-                (self.find(file, specifier)? == module).then(|| place_at(file, source, start + at))
+                (self.find(file, specifier)? == module).then(|| self.own(&place_at(file, source, start + at)))?
             })
         })
     }
 
-    /// The place of a call of `kind`. QuickJS reports `last`, the last name in the call's argument, which is often many lines below.
-    pub(crate) fn call_of_kind(&self, last: Place) -> Place {
-        let Some(source) = self.0.get(&last.file) else { return last };
-        let is_call = |at: &usize| {
-            // Stripped type arguments leave spaces.
-            let argument = source[at + "kind".len()..].trim_start().strip_prefix('(');
-            argument.is_some_and(|argument| !argument.starts_with(')')) && !source[..*at].ends_with(is_in_name)
+    /// The place of a call of `kind`. Its stack has the last name in the call's argument, which is often many lines below.
+    pub(crate) fn call_of_kind(&self, stack: &str) -> Option<Place> {
+        let call = || {
+            let last = place_in(stack)?;
+            let source = self.0.get(&last.file)?;
+            let is_call = |at: &usize| {
+                // A bundler numbers the names of imports, and stripped type arguments leave spaces.
+                let rest = source[at + "kind".len()..].trim_start_matches(|sign: char| sign.is_ascii_digit());
+                let argument = rest.trim_start().strip_prefix('(');
+                argument.is_some_and(|argument| !argument.starts_with(')')) && !source[..*at].ends_with(is_in_name)
+            };
+            let calls = source.match_indices("kind").map(|(at, _)| at).filter(is_call);
+            let places = calls.map(|at| place_at(&last.file, source, at));
+            self.own(&places.take_while(|call| (call.line, call.column) <= (last.line, last.column)).last()?)
         };
-        let calls = source.match_indices("kind").map(|(at, _)| at).filter(is_call);
-        let places = calls.map(|at| place_at(&last.file, source, at));
-        let call = places.take_while(|call| (call.line, call.column) <= (last.line, last.column)).last();
-        call.unwrap_or(last)
+        let last = place_in(&self.unbundled(stack))?;
+        Some(call().filter(|call| call.file == last.file).unwrap_or(last))
     }
 
     fn find(&self, base: &str, specifier: &str) -> Option<String> {
@@ -81,8 +101,8 @@ impl Sources {
             }
         }
         let path = path.join("/");
-        let stem = path.strip_suffix(".js").unwrap_or(&path);
-        let candidates = [".ts", ".js", "/index.ts", "/index.js"].map(|ending| format!("{stem}{ending}"));
+        let stem = path.strip_suffix(".js").or(path.strip_suffix(".mjs")).unwrap_or(&path);
+        let candidates = [".ts", ".js", ".mts", "/index.ts", "/index.js"].map(|ending| format!("{stem}{ending}"));
         [path.clone()].into_iter().chain(candidates).find(|name| self.0.contains_key(name) && !is_built_in(name))
     }
 }
@@ -98,11 +118,17 @@ impl Resolver for Sources {
         if let Some(found) = self.find(base, name) {
             return Ok(found);
         }
+        let depth = base.matches('/').count();
+        let is_data = name.rsplit_once('.').is_some_and(|(_, ending)| ending == "json");
         let message = match name.starts_with('.') {
+            _ if name.starts_with("berth/") => format!("cannot import {name:?} here"),
+            _ if self.1.is_some() => format!("cannot import {name:?}, because the bundle does not have it"),
+            true if is_data => format!("cannot import {name:?}: for JSON files, {NEEDS_ESBUILD}"),
+            true if name.matches("../").count() > depth => {
+                format!("cannot import {name:?}: for files outside the folder of kinds, {NEEDS_ESBUILD}")
+            }
             true => format!("there is no file {name:?} among those of the kinds"),
-            false => format!(
-                "cannot import {name:?}: kinds import only \"berth\" and relative files, so bundle packages first"
-            ),
+            false => format!("cannot import {name:?}: for packages and path aliases, {NEEDS_ESBUILD}"),
         };
         let exception = Exception::from_message(ctx.clone(), &message)?;
         if let Some(source) = self.0.get(base) {
@@ -135,6 +161,8 @@ fn is_in_name(sign: char) -> bool {
 
 fn place_at(file: &str, source: &str, at: usize) -> Place {
     let before = &source[..at];
-    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    let start = before.rsplit('\n').next().unwrap_or_default();
+    // A place in a bundle counts bytes, as those of QuickJS do.
+    let column = 1 + if file == Origins::BUNDLE { start.len() } else { start.chars().count() };
     Place { file: file.to_owned(), line: before.matches('\n').count() as u32 + 1, column: column as u32 }
 }

@@ -92,10 +92,11 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
     native.set("isStrict", is_strict)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     native.set("state", Function::new(ctx.clone(), state)?)?;
-    let place = |stack: String| serde_json::json!(place_in(&stack)).to_string();
+    let own = sources.clone();
+    let place = move |stack: String| serde_json::json!(place_in(&own.unbundled(&stack))).to_string();
     native.set("placeIn", Function::new(ctx.clone(), place)?)?;
-    let place =
-        move |stack: String| serde_json::json!(place_in(&stack).map(|last| sources.call_of_kind(last))).to_string();
+    let own = sources.clone();
+    let place = move |stack: String| serde_json::json!(own.call_of_kind(&stack)).to_string();
     native.set("placeOfKind", Function::new(ctx.clone(), place)?)?;
 
     let own = shared.clone();
@@ -119,7 +120,7 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
     let own = shared.clone();
     let write = move |sort, text: rquickjs::String<'_>| {
         if !own.lock().is_muted {
-            outside.log(Line { sort, text: text.to_string_lossy().unwrap_or_default() });
+            outside.log(Line { sort, text: sources.unbundled(&text.to_string_lossy().unwrap_or_default()) });
         }
     };
     let own = write.clone();

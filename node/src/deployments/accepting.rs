@@ -160,13 +160,9 @@ impl Case {
     }
 
     fn row(&self, next: &Deployment, before: Option<(&Deployment, History)>) -> Result<Bytes, Refusal> {
-        let plain = next.encode();
-        if plain.len() > Deployment::BYTES_MAX {
-            let message = format!("the deployment has {} bytes with its schemas, and the limit is 1 MiB", plain.len());
-            return Err(Refusal::Mistake(Mistake::new(message)));
-        }
+        next.check_size(self.has_older_nodes).map_err(|message| Refusal::Mistake(Mistake::new(message)))?;
         if self.has_older_nodes {
-            return Ok(plain);
+            return Ok(next.encode());
         }
         let origin = (self.submission.principal.clone(), self.submission.proposal.message.clone());
         let history = History::up_to(next, origin, before).map_err(|error| unavailable(&error.to_string()))?;

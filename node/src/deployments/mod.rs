@@ -21,7 +21,7 @@ use berth_shared::views::release_view::Kept;
 
 use crate::config::Config;
 use crate::entity::Timestamp;
-use crate::entity::script::{BusyEntity, Deployment, Entry, History, Incident, Modules};
+use crate::entity::script::{BusyEntity, Deployment, Entry, History, Incident, Modules, Origins};
 use crate::links::Links;
 use crate::shard::kinds::{Kinds, Program};
 use crate::shard::table::Replica;
@@ -180,7 +180,7 @@ fn summary(deployment: &Deployment) -> Summary {
     Summary {
         number: deployment.number,
         time: Timestamp::from_micros(deployment.time_micros).to_string(),
-        modules: deployment.modules.keys().cloned().collect(),
+        modules: Origins::files_of(&deployment.modules).into_keys().collect(),
         kinds: kinds.collect(),
     }
 }

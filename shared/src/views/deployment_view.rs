@@ -13,8 +13,8 @@ use crate::cluster_version::ClusterVersion;
 use crate::ids::ShardId;
 use crate::part::Part;
 
-/// Limit on a stored deployment: its modules and its manifest.
-pub const BYTES_MAX: usize = 1024 * 1024;
+/// Limit on a deployment before compression: its modules and its manifest. Nodes also have one after compression.
+pub const BYTES_MAX: usize = 3 * 1024 * 1024;
 /// The beginning of the notice of a node that is not ready for this reason.
 pub const CANNOT_RUN: &str = "it cannot run the deployed kinds";
 /// Limit on the script errors in a view.

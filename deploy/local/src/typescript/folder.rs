@@ -1,25 +1,30 @@
-//! Reads the source files of a folder of kinds, however an editor has saved them, and turns them into JavaScript modules.
+//! Reads the source files of a folder of kinds, however an editor has saved them, and turns them into JavaScript modules:
+//! with the project's esbuild if it has one, and otherwise by removing their types.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use berth_node::entity::script::Modules;
+use berth_node::entity::script::{Modules, Origins};
 use berth_shared::process::text;
 use berth_shared::views::deployment_view::Mistake;
 
-use super::mistake;
+use super::esbuild::Esbuild;
 use super::strip::{check_rejections, strip};
+use super::{bundle, mistake, selection};
 
 /// Bounds all sources of a folder, tests included. The cluster has a lower limit for a deployment.
 const BYTES_MAX: u64 = 8 << 20;
 /// Bounds the entries that one reading visits. It also ends a circle of links.
 const ENTRIES_MAX: usize = 10_000;
 
-/// The text of each source file, by its path within the folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Sources(BTreeMap<String, String>);
+pub(super) struct Sources {
+    /// The text of each source file, by its path within the folder.
+    files: BTreeMap<String, String>,
+    esbuild: Option<Esbuild>,
+}
 
 impl Sources {
     /// Leaves out hidden files, `node_modules`, declarations, and the backups and swap files of editors.
@@ -50,44 +55,65 @@ impl Sources {
                 }
             }
         }
-        Ok(Self(sources))
+        Ok(Self { files: sources, esbuild: Esbuild::find(folder) })
     }
 
     pub(super) fn of(modules: Modules) -> Self {
-        Self(modules)
+        Self { files: modules, esbuild: None }
     }
 
-    pub(super) fn without_tests(mut self) -> Self {
-        self.0.retain(|file, _| is_deployed(file));
-        self
+    pub(super) fn without_tests(self) -> Self {
+        Self { files: selection::deployed(&self.files), ..self }
     }
 
-    pub(super) fn tests(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str).filter(|file| is_test(file))
+    /// The files of tests, each with the other runner that it is written for.
+    pub(super) fn tests(&self) -> impl Iterator<Item = (&str, Option<&'static str>)> {
+        let tests = self.files.iter().filter(|(file, _)| selection::is_test(file));
+        tests.map(|(file, source)| (file.as_str(), selection::other_runner(source)))
     }
 
+    /// The modules of a deployment of all these files.
     pub(super) fn modules(&self) -> Result<Modules, Mistake> {
-        let module = |(file, source): (&String, &String)| {
-            let is_typed = Path::new(file).extension().is_some_and(|ending| ending == "ts");
-            let code = if is_typed { strip(file, source)? } else { source.clone() };
-            if is_deployed(file) {
-                check_rejections(file, &code)?;
-            }
-            Ok((file.clone(), code))
-        };
-        self.0.iter().map(module).collect()
+        self.build(&mut Vec::new())
+    }
+
+    /// Like [`Self::modules`]. It adds to `read` the user's files that a bundle has needed, also if that fails.
+    pub(super) fn build(&self, read: &mut Vec<PathBuf>) -> Result<Modules, Mistake> {
+        if let Some(esbuild) = self.esbuild.as_ref().filter(|_| !self.files.is_empty()) {
+            return bundle::of(esbuild, &self.files.keys().map(String::as_str).collect::<Vec<_>>(), true, read);
+        }
+        let modules = stripped(&self.files)?;
+        self.files.iter().try_for_each(|(file, source)| check_rejections(file, source))?;
+        Ok(modules)
+    }
+
+    /// The modules that run a file of tests, and the name of the one to begin with.
+    pub(super) fn program<'a>(&self, test: &'a str) -> Result<(Modules, &'a str), Mistake> {
+        match &self.esbuild {
+            Some(esbuild) => Ok((bundle::of(esbuild, &[test], false, &mut Vec::new())?, Origins::BUNDLE)),
+            None => Ok((stripped(&selection::for_test(&self.files, test))?, test)),
+        }
     }
 
     /// The text of a mistake for a terminal, with its line.
     pub(super) fn show(&self, folder: &Path, mistake: &Mistake) -> String {
-        mistake::shown(mistake, folder, mistake.file.as_ref().and_then(|file| self.0.get(file)).map(String::as_str))
+        let source = |file: &String| self.files.get(file).cloned().or_else(|| self.esbuild.as_ref()?.read(file));
+        mistake::shown(mistake, folder, mistake.file.as_ref().and_then(source).as_deref())
     }
+}
+
+fn stripped(files: &BTreeMap<String, String>) -> Result<Modules, Mistake> {
+    let module = |(file, source): (&String, &String)| {
+        Ok((file.clone(), if selection::is_typed(file) { strip(file, source)? } else { source.clone() }))
+    };
+    files.iter().map(module).collect()
 }
 
 /// Returns `None` for a file that is no source, or that an editor has just renamed. Reads at most one byte beyond `room`.
 fn read_source(path: &Path, room: u64) -> io::Result<Option<Vec<u8>>> {
-    let is_code = path.extension().is_some_and(|ending| ending == "ts" || ending == "js");
-    if !is_code || path.to_string_lossy().ends_with(".d.ts") || !path.is_file() {
+    let is_code = path.extension().is_some_and(|ending| selection::ENDINGS.iter().any(|known| ending == *known));
+    if !is_code || [".d.ts", ".d.mts"].iter().any(|ending| path.to_string_lossy().ends_with(ending)) || !path.is_file()
+    {
         return Ok(None);
     }
     let mut bytes = Vec::new();
@@ -96,15 +122,6 @@ fn read_source(path: &Path, room: u64) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         file => file?.take(room + 1).read_to_end(&mut bytes).map(|_| Some(bytes)),
     }
-}
-
-/// False for tests, and for all that is in a folder named `tests`.
-pub(super) fn is_deployed(file: &str) -> bool {
-    !is_test(file) && !file.split('/').any(|part| part == "tests")
-}
-
-fn is_test(file: &str) -> bool {
-    file.ends_with(".test.ts") || file.ends_with(".test.js")
 }
 
 fn too_large(folder: &Path, limit: &str) -> Mistake {
@@ -136,8 +153,8 @@ mod tests {
         let folder = folder(&files);
         std::os::unix::fs::symlink("ann@host.123", folder.path().join(".#a.ts")).unwrap();
         let sources = Sources::read(folder.path()).unwrap();
-        assert_eq!(sources.tests().collect::<Vec<_>>(), ["a.test.ts"]);
-        assert_eq!(format!("{:?}", sources.without_tests().0), r#"{"a.ts": "a;\n", "lib/b.js": "b"}"#);
+        assert_eq!(sources.tests().collect::<Vec<_>>(), [("a.test.ts", None)]);
+        assert_eq!(format!("{:?}", sources.without_tests().files), r#"{"a.ts": "a;\n", "lib/b.js": "b"}"#);
     }
 
     #[test]

@@ -22,6 +22,12 @@ pub(super) fn at(place: Option<Place>, message: String) -> Mistake {
     }
 }
 
+pub(super) fn place_at(file: &str, source: &str, offset: usize) -> Place {
+    let before = source.get(..offset).unwrap_or(source);
+    let (line, column) = (before.matches('\n').count(), before.chars().rev().take_while(|sign| *sign != '\n').count());
+    Place { file: file.to_owned(), line: line as u32 + 1, column: column as u32 + 1 }
+}
+
 pub(super) fn of_failure(failure: Failure) -> Mistake {
     at(failure.place, failure.message)
 }

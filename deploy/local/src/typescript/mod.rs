@@ -1,18 +1,23 @@
 //! Kinds in TypeScript as a developer handles them: the commands `init`, `test`, `deploy`, `deployments` and `rollback`, and the option `--kinds`. Types are
-//! removed here, so nodes only ever see JavaScript.
+//! removed and packages are bundled here, so nodes only ever see JavaScript.
 
+mod bundle;
 mod compile;
 pub(crate) mod deploy;
+mod esbuild;
 mod exploring;
 mod folder;
 pub(crate) mod history;
 mod mistake;
 pub(crate) mod once;
+mod paths;
 mod progress;
 pub(crate) mod project;
 #[cfg(feature = "typescript")]
 mod rejections;
 pub(crate) mod release;
+mod selection;
+mod source_map;
 #[cfg(feature = "typescript")]
 mod strip;
 pub(crate) mod testing;

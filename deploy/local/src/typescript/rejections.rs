@@ -7,7 +7,7 @@ use swc_ecma_ast::{
     ArrowExpr, ArrowFunctionBody, BinaryOp, CallExpr, Expr, ExprStmt, Function, Id, ImportSpecifier, Module,
     ModuleExportName, ReturnStmt, UnaryOp,
 };
-use swc_ecma_parser::{Parser, StringInput, Syntax};
+use swc_ecma_parser::{Parser, StringInput, Syntax, TsSyntax};
 use swc_ecma_transforms_base::resolver;
 use swc_ecma_visit::{Visit, VisitMutWith, VisitWith};
 
@@ -26,13 +26,14 @@ struct Search {
     found: Option<(usize, &'static str)>,
 }
 
-/// Returns the offset of the first such call in a module of JavaScript, and the message. The engine reports syntax errors.
-pub(super) fn find_unused(source: &str) -> Option<(usize, &'static str)> {
+/// Returns the offset of the first such call in a module, and the message. The engine reports syntax errors.
+pub(super) fn find_unused(source: &str, is_typed: bool) -> Option<(usize, &'static str)> {
     // Position 0 means "none".
     let input = StringInput::new(source, BytePos(1), BytePos(1 + u32::try_from(source.len()).ok()?));
-    let mut module = Parser::new(Syntax::default(), input, None).parse_module().ok()?;
+    let syntax = if is_typed { Syntax::Typescript(TsSyntax::default()) } else { Syntax::default() };
+    let mut module = Parser::new(syntax, input, None).parse_module().ok()?;
     // This tells apart variables of the same name, such as the `reject` of a promise.
-    GLOBALS.set(&Globals::new(), || module.visit_mut_with(&mut resolver(Mark::new(), Mark::new(), false)));
+    GLOBALS.set(&Globals::new(), || module.visit_mut_with(&mut resolver(Mark::new(), Mark::new(), is_typed)));
     let mut search = Search::in_module(&module);
     module.visit_with(&mut search);
     search.found
@@ -139,13 +140,14 @@ mod tests {
 
     fn found(body: &str) -> Option<String> {
         let source = format!("{IMPORTS}function decide(a) {{ {body} }}");
-        find_unused(&source).map(|(offset, _)| source[offset..].split('(').next().unwrap().to_owned())
+        find_unused(&source, true).map(|(offset, _)| source[offset..].split('(').next().unwrap().to_owned())
     }
 
     #[test]
     fn rejections_without_effect_are_found() {
         for (body, call) in [
             ("if (a) reject('x'); return {};", "reject"),
+            ("const b: number = 1; reject<'x'>('x');", "reject<'x'>"),
             ("a && no('x');", "no"),
             ("a ? 1 : (void berth.reject('x'));", "berth.reject"),
             ("a.forEach((b) => { if (b) return reject('x'); });", "reject"),
@@ -171,6 +173,6 @@ mod tests {
         ] {
             assert_eq!(found(body), None, "{body}");
         }
-        assert_eq!(find_unused("import { reject } from './own.js'; reject('x');"), None);
+        assert_eq!(find_unused("import { reject } from './own.js'; reject('x');", false), None);
     }
 }

@@ -16,7 +16,7 @@ use super::folder::Sources;
 use crate::output;
 
 /// JSON escapes make modules longer.
-const FILE_BYTES_MAX: u64 = 8 * BYTES_MAX as u64;
+const FILE_BYTES_MAX: u64 = 4 * BYTES_MAX as u64;
 
 pub(crate) struct Release {
     pub(crate) proposal: Proposal,

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use berth_node::entity::script::Place;
 use berth_shared::views::deployment_view::Mistake;
 use parking_lot::Mutex;
 use swc_common::errors::{DiagnosticBuilder, Emitter, HANDLER, Handler};
@@ -11,7 +10,7 @@ use swc_common::sync::Lrc;
 use swc_common::{GLOBALS, Globals, SourceMap};
 use swc_ts_fast_strip::{Options, operate};
 
-use super::{mistake, rejections};
+use super::{mistake, rejections, selection};
 
 /// The parser is recursive and unoptimized. Only the part of the stack that it uses takes memory.
 const STACK_BYTES: usize = 512 << 20;
@@ -27,13 +26,13 @@ pub(super) fn strip(file: &str, source: &str) -> Result<String, Mistake> {
     with_large_stack(file, source, parse)
 }
 
-/// Refuses a module of JavaScript with a `reject` that has no effect.
+/// Refuses a source file with a `reject` that has no effect.
 pub(super) fn check_rejections(file: &str, source: &str) -> Result<(), Mistake> {
-    if !source.contains("reject") || check_depth(file, source).is_err() {
+    if !source.contains("reject") || !source.contains("berth") || check_depth(file, source).is_err() {
         return Ok(());
     }
     with_large_stack(file, source, |file, source| {
-        let unused = rejections::find_unused(source);
+        let unused = rejections::find_unused(source, selection::is_typed(file));
         unused.map_or(Ok(()), |(offset, message)| Err(at_offset(file, source, offset, message.to_owned())))
     })
 }
@@ -66,11 +65,13 @@ fn parse(file: &str, source: &str) -> Result<String, Mistake> {
 fn explained(message: String) -> String {
     let Some(syntax) = message.strip_suffix(" is not supported in strip-only mode") else { return message };
     let remedy = match syntax.trim_start_matches("TypeScript ") {
-        "enum" => "use a union of strings, or t.enum",
-        "parameter property" => "declare the field, and assign it in the constructor",
+        "enum" => "use a union of strings",
+        "parameter property" => "assign a declared field in the constructor",
         _ => "use import and export",
     };
-    format!("{syntax} is not supported, because Berth only removes types; {remedy}")
+    format!(
+        "{syntax} is not supported, because Berth only removes types; {remedy}, or run `npm install --save-dev esbuild`"
+    )
 }
 
 /// Brackets in strings and comments count too, which matters only if a thousand of them stay open.
@@ -90,9 +91,7 @@ fn check_depth(file: &str, source: &str) -> Result<(), Mistake> {
 }
 
 fn at_offset(file: &str, source: &str, offset: usize, message: String) -> Mistake {
-    let before = source.get(..offset).unwrap_or(source);
-    let (line, column) = (before.matches('\n').count(), before.chars().rev().take_while(|sign| *sign != '\n').count());
-    mistake::at(Some(Place { file: file.to_owned(), line: line as u32 + 1, column: column as u32 + 1 }), message)
+    mistake::at(Some(mistake::place_at(file, source, offset)), message)
 }
 
 impl Emitter for First {

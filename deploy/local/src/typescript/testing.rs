@@ -60,7 +60,9 @@ struct Run {
     sources: Sources,
     kinds: Registry,
     explorations: Explorations,
+    /// The running file, and its modules.
     file: String,
+    modules: Modules,
     /// The name of the running test, and its scenarios.
     running: Option<(String, Vec<Session>)>,
     passed: usize,
@@ -69,18 +71,18 @@ struct Run {
 
 pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<ExitCode> {
     let (folder, compiler) = (&arguments.folder, Compiler::new(kinds)?);
-    let Some((sources, modules, (kinds, quick_kinds))) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
-    let files: Vec<String> = sources.tests().map(str::to_owned).collect();
+    let Some((sources, (kinds, quick_kinds))) = load(folder, &compiler) else { return Ok(ExitCode::FAILURE) };
+    let files: Vec<_> = sources.tests().map(|(file, runner)| (file.to_owned(), runner)).collect();
     ensure!(!files.is_empty(), "{} has no tests; their files end with .test.ts", folder.display());
     let (arguments, explorations, file) = (arguments.clone(), Explorations::new(quick_kinds), String::new());
-    let run = Run { arguments, sources, kinds, explorations, file, running: None, passed: 0, failed: 0 };
+    let modules = Modules::new();
+    let run = Run { arguments, sources, kinds, explorations, file, modules, running: None, passed: 0, failed: 0 };
     let run = Arc::new(Mutex::new(run));
-    for file in files {
-        run.lock().file.clone_from(&file);
-        let shared = run.clone();
-        let host = move |request: &str| shared.lock().answer(request).map_err(|error| error.to_string());
-        if let Err(failure) = engine::run_file(&modules, &file, host) {
-            run.lock().end(Some(mistake::of_failure(failure)))?;
+    for (file, other_runner) in files {
+        if let Some(runner) = other_runner {
+            output::line(&format!("skip  {file}: it is for {runner}"))?;
+        } else if let Err(mistake) = run_file(&run, &file) {
+            run.lock().end(Some(mistake))?;
         }
     }
     let Run { passed, failed, arguments, .. } = &*run.lock();
@@ -90,15 +92,22 @@ pub(crate) fn run(arguments: &Arguments, kinds: &Registry) -> anyhow::Result<Exi
     Ok(if *failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns all files, all modules and the kinds, or else prints the mistake.
-fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, Modules, (Registry, Registry))> {
+fn run_file(run: &Arc<Mutex<Run>>, file: &str) -> Result<(), Mistake> {
+    file.clone_into(&mut run.lock().file);
+    let (modules, entry) = run.lock().sources.program(file)?;
+    run.lock().modules.clone_from(&modules);
+    let shared = run.clone();
+    let host = move |request: &str| shared.lock().answer(request).map_err(|error| error.to_string());
+    engine::run_file(&modules, entry, host).map_err(mistake::of_failure)
+}
+
+/// Returns all files and the kinds, or else prints the mistake.
+fn load(folder: &Path, compiler: &Compiler) -> Option<(Sources, (Registry, Registry))> {
     let tell = |sources: &Sources, mistake| eprintln!("{}", sources.show(folder, &mistake));
     let sources = Sources::read(folder).map_err(|mistake| tell(&Sources::default(), mistake)).ok()?;
-    let modules = sources.modules().map_err(|mistake| tell(&sources, mistake)).ok()?;
-    let mut deployed = modules.clone();
-    deployed.retain(|file, _| super::folder::is_deployed(file));
-    let kinds = compiler.load_for_tests(&deployed).map_err(|mistake| tell(&sources, mistake)).ok()?;
-    Some((sources, modules, kinds))
+    let loaded = sources.clone().without_tests().modules().and_then(|modules| compiler.load_for_tests(&modules));
+    let kinds = loaded.map_err(|mistake| tell(&sources, mistake)).ok()?;
+    Some((sources, kinds))
 }
 
 impl Run {
@@ -110,7 +119,11 @@ impl Run {
                 self.running.is_some().into()
             }
             (Request::End(thrown), _) => {
-                self.end(thrown.map(|Thrown { message, stack }| mistake::at(engine::place_in(&stack), message)))?;
+                self.end(
+                    thrown.map(|Thrown { message, stack }| {
+                        mistake::at(engine::own_place(&self.modules, &stack), message)
+                    }),
+                )?;
                 Value::Null
             }
             (Request::Open { kind, id }, Some((_, sessions))) => {
@@ -142,7 +155,7 @@ impl Run {
 
 #[cfg(feature = "typescript")]
 mod engine {
-    pub(super) use berth_node::script::place_in;
+    pub(super) use berth_node::script::own_place;
 
     use super::{Failure, Modules};
 
@@ -169,7 +182,7 @@ mod engine {
         Err(Failure::invalid(crate::typescript::SWITCHED_OFF))
     }
 
-    pub(super) fn place_in(_: &str) -> Option<Place> {
+    pub(super) fn own_place(_: &Modules, _: &str) -> Option<Place> {
         None
     }
 }

@@ -1,15 +1,17 @@
 //! The option `--kinds`: deploys a folder to the cluster in this process, and again whenever its files change.
 //!
 //! It compares the files' contents instead of listening for notifications. So it works with every editor's way of saving, and on
-//! the shared folders of containers and virtual machines.
+//! the shared folders of containers and virtual machines. Of the files outside the folder that a bundle needs, it compares the
+//! sizes and times.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use berth_node::entity::Registry;
 use berth_node::entity::script::Modules;
 use berth_shared::process::cause::in_one_line;
-use berth_shared::seam::Seams;
+use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::views::deployment_view::{DeploymentView, Mistake, Refusal, Upload};
 
 use super::compile::Compiler;
@@ -26,13 +28,36 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before the same files are deployed again, after the cluster could not decide on them.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-type Seen = Result<Sources, Mistake>;
+/// In the folders above a bundled file, these decide what an import means, or change when packages are installed.
+const SETTINGS: [&str; 9] = [
+    "package.json",
+    "tsconfig.json",
+    "tsconfig.base.json",
+    "package-lock.json",
+    "pnpm-lock.yaml",
+    "yarn.lock",
+    "bun.lock",
+    "node_modules/.package-lock.json",
+    "node_modules/.modules.yaml",
+];
+
+/// The files at one moment.
+#[derive(Clone, PartialEq)]
+struct Seen {
+    sources: Result<Sources, Mistake>,
+    /// The size and the time of each further file that exists.
+    others: BTreeMap<PathBuf, (u64, Option<SystemTime>)>,
+}
 
 pub(crate) struct Watcher {
     project: Project,
     compiler: Compiler,
-    /// The files that were last deployed or refused.
-    handled: Option<Seen>,
+    /// The files that were last deployed or refused, and what they have built.
+    handled: Option<(Seen, Result<Modules, Mistake>)>,
+    /// The further files to look at.
+    others: BTreeSet<PathBuf>,
+    /// When to repeat a bundle that has failed. The repair may be in a file that no bundle has read yet.
+    retry_at: Option<BootInstant>,
 }
 
 impl Watcher {
@@ -43,7 +68,7 @@ impl Watcher {
             anyhow::bail!("{mistake}. `berth init NAME` creates a project with kinds");
         }
         project.refresh()?;
-        Ok(Self { project, compiler, handled: None })
+        Ok(Self { project, compiler, handled: None, others: BTreeSet::new(), retry_at: None })
     }
 
     /// Never returns.
@@ -56,15 +81,47 @@ impl Watcher {
 
     /// Deploys the files if they have changed.
     pub(crate) async fn reload(&mut self, gateway: &berth_gateway::Handle, seams: &Seams) {
-        let seen = look(&self.project.kinds, seams).await;
-        if self.handled.as_ref() == Some(&seen) || !self.stays(&seen, SETTLE_PAUSE, seams).await {
+        let seen = self.look(seams).await;
+        let is_known = self.handled.as_ref().is_some_and(|(handled, _)| *handled == seen);
+        let is_due = self.retry_at.is_some_and(|time| seams.clock.now() >= time);
+        if (is_known && !is_due) || !self.stays(&seen, SETTLE_PAUSE, seams).await {
             return;
         }
-        let (compiler, sources) = (self.compiler.clone(), seen.clone());
-        let load = move || -> Result<(Modules, Registry), Mistake> {
-            let modules = sources?.modules()?;
-            compiler.load(&modules).map(|kinds| (modules, kinds))
+        let (built, read) = self.build(&seen, seams).await;
+        match &mut self.handled {
+            Some((handled, before)) if handled.sources == seen.sources && *before == built => *handled = seen,
+            _ => self.deploy(seen, built.clone(), gateway, seams).await,
+        }
+        // New files make the next look differ. The bundle is then repeated, so a save during this one is not missed.
+        let folders: BTreeSet<&Path> = read.iter().flat_map(|file| file.ancestors().skip(1)).collect();
+        let settings: Vec<_> = folders.iter().flat_map(|folder| SETTINGS.map(|name| folder.join(name))).collect();
+        if built.is_ok() {
+            self.others.clear();
+        }
+        self.others.extend(read.into_iter().chain(settings));
+    }
+
+    /// Also returns the files that a bundle has read.
+    async fn build(&mut self, seen: &Seen, seams: &Seams) -> (Result<Modules, Mistake>, Vec<PathBuf>) {
+        let sources = seen.sources.clone();
+        let build = move || {
+            let mut read = Vec::new();
+            (sources.and_then(|sources| sources.build(&mut read)), read)
         };
+        let (built, read) = seams.spawner.blocking(build).await;
+        self.retry_at = (built.is_err() && !read.is_empty()).then(|| seams.clock.now() + RETRY_PAUSE);
+        (built, read)
+    }
+
+    async fn deploy(
+        &mut self,
+        seen: Seen,
+        built: Result<Modules, Mistake>,
+        gateway: &berth_gateway::Handle,
+        seams: &Seams,
+    ) {
+        let (compiler, modules) = (self.compiler.clone(), built.clone());
+        let load = move || modules.and_then(|modules| compiler.load(&modules).map(|kinds| (modules, kinds)));
         let (loaded, before) = tokio::join!(seams.spawner.blocking(load), gateway.deployment());
         let outcome = match loaded {
             Ok((modules, kinds)) => {
@@ -78,17 +135,17 @@ impl Watcher {
         };
         match outcome {
             Ok((view, kinds)) => {
-                self.handled = Some(seen);
+                self.handled = Some((seen, built));
                 self.write_types(&kinds, seams).await;
                 gateway.set_kinds_served(true);
                 say(&(deployed(&view) + &listed(view.changes.iter().filter(|change| change.warning))));
             }
             Err(Refusal::Mistake(mistake)) => {
-                let text = seen.as_ref().unwrap_or(&Sources::default()).show(&self.project.kinds, &mistake);
+                let text = seen.sources.as_ref().unwrap_or(&Sources::default()).show(&self.project.kinds, &mistake);
                 gateway.set_refusal(Some(mistake));
                 gateway.set_kinds_served(false);
                 eprintln!("{text}\n{}", what_serves(&before));
-                self.handled = Some(seen);
+                self.handled = Some((seen, built));
             }
             Err(Refusal::Unavailable(why) | Refusal::Outdated(why)) => {
                 eprintln!("berth: the kinds are not deployed yet: {why}");
@@ -99,7 +156,17 @@ impl Watcher {
 
     async fn stays(&self, seen: &Seen, time: Duration, seams: &Seams) -> bool {
         seams.spawner.sleep(time).await;
-        look(&self.project.kinds, seams).await == *seen
+        self.look(seams).await == *seen
+    }
+
+    async fn look(&self, seams: &Seams) -> Seen {
+        let (folder, others) = (self.project.kinds.clone(), self.others.clone());
+        let stamp = |file: PathBuf| file.metadata().ok().map(|facts| (file, (facts.len(), facts.modified().ok())));
+        let look = move || Seen {
+            sources: Sources::read(&folder).map(Sources::without_tests),
+            others: others.into_iter().filter_map(stamp).collect(),
+        };
+        seams.spawner.blocking(look).await
     }
 
     async fn write_types(&self, kinds: &Registry, seams: &Seams) {
@@ -108,11 +175,6 @@ impl Watcher {
             eprintln!("berth: {}", in_one_line(&*error));
         }
     }
-}
-
-async fn look(folder: &Path, seams: &Seams) -> Seen {
-    let folder = PathBuf::from(folder);
-    seams.spawner.blocking(move || Sources::read(&folder).map(Sources::without_tests)).await
 }
 
 /// The deployed kinds that `kinds` lacks.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::manifest::Kept;
-use super::{Definition, Manifest, Migrate, Modules, Terms, widening};
+use super::{Definition, Manifest, Migrate, Modules, Origins, Terms, widening};
 
 /// Limit on the names in one sentence.
 const NAMES_MAX: usize = 10;
@@ -37,6 +37,7 @@ impl Change {
 
     /// The files that differ; `None` if there are none.
     pub fn of_files(before: &Modules, after: &Modules) -> Option<Self> {
+        let (before, after) = (Origins::files_of(before), Origins::files_of(after));
         let changed = after.iter().filter(|(file, source)| before.get(*file).is_some_and(|old| old != *source));
         let parts = [
             ("changed", names(changed.map(|(file, _)| file))),

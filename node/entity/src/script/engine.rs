@@ -28,6 +28,29 @@ pub trait Engine: fmt::Debug + Send + Sync {
     fn invoke(&self, code: &Code, invocations: &[Invocation<'_>], pace: Pace) -> Vec<Ran>;
 
     fn activity(&self) -> Activity;
+
+    /// The lines of `console` that it still has, and whose time is later than `after_micros`. The oldest is first.
+    fn output(&self, _after_micros: u64) -> Vec<Output> {
+        Vec::new()
+    }
+
+    /// Forgets the lines that may quote this entity's data.
+    fn forget(&self, _kind: &str, _id: &str) {}
+}
+
+/// A line that a script has written with `console`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Output {
+    /// Later than that of the engine's line before it.
+    pub time_micros: u64,
+    pub is_warning: bool,
+    /// Empty while modules load.
+    pub kind: String,
+    /// Only a decision knows it.
+    pub id: Option<String>,
+    /// The command's name, or that of the function.
+    pub action: String,
+    pub text: String,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -3,11 +3,14 @@
 use serde_json::{Value, json};
 
 use super::outline::{LARGE_BYTES, Outline};
-use super::{Deployment, History, delta, excerpt, patch};
+use super::{Deployment, History, Origins, delta, excerpt, patch};
 
 /// Reads any bytes as stored data, and checks that a delta made from them leads to its state.
 pub fn stored(bytes: &[u8]) {
     if let Ok(deployment) = Deployment::decode(bytes) {
+        if let Some(origins) = Origins::of(&deployment.modules) {
+            let _ = origins.at(bytes.len() as u32);
+        }
         let history = History::of(&deployment, bytes);
         history.entries().iter().for_each(|entry| drop(history.modules(&deployment, entry.number)));
         assert_eq!(Deployment::decode(&deployment.encode()).ok(), Some(deployment));

@@ -80,7 +80,7 @@ impl History {
         let Some(place) = self.0.iter().position(|entry| entry.number == number) else { return Ok(None) };
         let json = self.0.iter().take(place + 1).skip(1).try_fold(json_of(&present.modules), |later, entry| {
             let frame = BASE64_STANDARD.decode(&entry.modules).map_err(Unreadable::because)?;
-            delta::decompress(&later, &frame, Deployment::BYTES_MAX).map_err(Unreadable::because)
+            delta::decompress(&later, &frame, Deployment::PLAIN_BYTES_MAX).map_err(Unreadable::because)
         })?;
         serde_json::from_slice(&json).map(Some).map_err(Unreadable::because)
     }

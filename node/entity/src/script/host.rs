@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::penalties::Penalties;
 use super::usage::{BusyEntity, CommandTotals, Usage};
-use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran};
+use super::{Activity, Cause, Code, Engine, Failure, Invocation, Options, Output, Pace, Ran};
 
 /// Limit on the failures that a node remembers.
 const INCIDENTS_MAX: usize = 100;
@@ -101,6 +101,11 @@ impl Host {
         lock(&self.incidents).iter().cloned().collect()
     }
 
+    /// The latest lines of `console` after this time, oldest first. They may quote data.
+    pub fn output(&self, after_micros: u64) -> Vec<Output> {
+        self.engine.output(after_micros)
+    }
+
     /// Records a failure. One that has cost a runtime also gets a penalty.
     pub fn note(&self, attempt: Attempt<'_>, failure: Failure, time_micros: u64) {
         if matches!(failure.cause, Cause::Time | Cause::Memory | Cause::Crash) {
@@ -120,10 +125,12 @@ impl Host {
         lock(&self.penalties).has(attempt, time_micros)
     }
 
-    /// Forgets an erased entity, because its failures may quote its data.
+    /// Forgets an erased entity, because its failures and its output may quote its data.
     pub fn forget(&self, entity: &str) {
         lock(&self.incidents).retain(|incident| incident.entity != entity);
         lock(&self.usage).forget(entity);
+        let (kind, id) = entity.split_once('/').unwrap_or_default();
+        self.engine.forget(kind, id);
     }
 
     /// Runs one invocation, as part of what this thread [measures](Self::measure).

@@ -182,7 +182,7 @@ impl Manifest {
             return Err(Failure::invalid(format!("a deployment may have at most {KINDS_MAX} kinds")));
         }
         let deployment = Deployment { number: 0, time_micros: 0, modules: modules.clone(), manifest };
-        check_size(deployment.encode().len())?;
+        deployment.check_size(terms.has_older_nodes).map_err(Failure::invalid)?;
         let (code, mut registry) = (Arc::new(Code::new(Modules::new(), RUNTIME)), rust.clone());
         for (name, definition) in &deployment.manifest.kinds {
             let refused = |message| Failure::invalid(message).at(definition.place.clone());
@@ -398,10 +398,10 @@ fn is_zero(number: &u32) -> bool {
 }
 
 fn check_size(bytes: usize) -> Result<(), Failure> {
-    if bytes <= Deployment::BYTES_MAX {
+    if bytes <= Deployment::PLAIN_BYTES_MAX {
         return Ok(());
     }
-    Err(Failure::invalid(format!("the deployment has {bytes} bytes with its schemas, and the maximum is 1 MiB")))
+    Err(Failure::invalid(format!("the modules have {bytes} bytes, and the limit is 3 MiB before compression")))
 }
 
 /// Script kinds pass the checks of Rust kinds, whose messages use the names of Rust.

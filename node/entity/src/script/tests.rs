@@ -134,6 +134,28 @@ fn large_and_unrelated_deployments_shorten_the_history() {
 }
 
 #[test]
+fn the_limit_applies_after_compression() {
+    let refusal = |source: &str, has_older_nodes| deployment(1, source).check_size(has_older_nodes).unwrap_err();
+    let large = "let a = 1;".repeat(200_000);
+    let (present, history) = deploy_all([large.clone(), large.clone() + "b"]);
+    assert_eq!((present.check_size(false), present.encode()[0]), (Ok(()), 2));
+    assert_eq!(history.modules(&present, 1).unwrap(), Some(deployment(0, &large).modules));
+    assert!(refusal(&large, true).ends_with("until the whole cluster is updated"));
+    assert!(refusal(&large.repeat(2), false).ends_with("3 MiB before compression"));
+    assert!(refusal(&random_text(1, 2_300_000), false).contains("after compression"));
+}
+
+#[test]
+fn a_compressed_deployment_stays_readable() {
+    let content = br#"{"modules":{"a.js":"a"},"manifest":{"kinds":{}}}"#;
+    // A frame with its size, and one block that is stored as it is.
+    let frame = [0x28, 0xb5, 0x2f, 0xfd, 0x20, 48, 0x81, 0x01, 0];
+    let row = [&[2, 7, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0][..], &frame, content].concat();
+    assert_eq!(Deployment::decode(&row).unwrap(), deployment(7, "a"));
+    assert!(Deployment::decode(&row[..40]).is_err());
+}
+
+#[test]
 fn stored_histories_and_lineages_stay_readable() {
     let content = include_bytes!("sample-history.json");
     let row = [&[1, 4, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0][..], content].concat();

@@ -19,7 +19,9 @@ fn a_bad_definition_is_refused_with_its_place() {
     let modules = [
         ("\nlet = = 1;", 2, "SyntaxError"),
         ("\n\nimport './b';", 3, "there is no file \"./b\""),
-        ("\nimport 'zod';", 2, "bundle packages first"),
+        ("\nimport 'zod';", 2, "for packages and path aliases, run `npm install --save-dev esbuild`"),
+        ("\nimport './a.json';", 2, "for JSON files, run `npm"),
+        ("\nimport '../a.ts';", 2, "for files outside the folder of kinds, run `npm"),
         ("import {\n  kind,\n  rejct } from 'berth';", 3, "rejct"),
         ("\nimport { Infer } from 'berth';", 2, "if it is a type, use `import type`"),
         ("\nDate.now();", 2, "Date.now() works only in decide"),

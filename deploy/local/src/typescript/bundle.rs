@@ -1,0 +1,133 @@
+//! Makes the one module of a deployment from esbuild's output, and mistakes from its complaints. The module has nothing that
+//! depends on the machine or on the package manager.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+
+use berth_node::entity::script::{Modules, Origin, Origins, Place};
+use berth_shared::process::cause::in_one_line;
+use berth_shared::views::deployment_view::Mistake;
+
+use super::esbuild::{Bundled, Complaint, ENTRY, Esbuild};
+use super::strip::check_rejections;
+use super::{mistake, paths};
+
+/// Bundles these files of the folder. It adds to `read` the user's files that have mattered, also if it fails.
+pub(super) fn of(
+    esbuild: &Esbuild,
+    entries: &[&str],
+    is_deployed: bool,
+    read: &mut Vec<PathBuf>,
+) -> Result<Modules, Mistake> {
+    let path = |file: &str| paths::joined(&esbuild.folder, file);
+    read.extend(entries.iter().filter_map(|file| path(file)));
+    let bundled = esbuild.run(entries, &[]).map_err(|error| Mistake::new(in_one_line(&*error)))?;
+    let bundled = bundled.map_err(|complaints| {
+        let mistake = explain(esbuild, entries, &complaints);
+        read.extend(mistake.file.as_deref().and_then(path));
+        mistake
+    })?;
+    // An input with import attributes is named like `a.json with { type: 'json' }`.
+    let files = bundled.inputs.keys().map(|name| name.split(" with {").next().unwrap_or_default());
+    let own: Vec<&str> = files.filter(|file| is_own(file)).collect();
+    read.extend(own.iter().filter_map(|file| path(file)));
+    let mut origins = Origins::default();
+    for file in own {
+        let source = esbuild.read(file).unwrap_or_default();
+        if is_deployed {
+            check_rejections(file, &source)?;
+        }
+        origins.note(file, source.as_bytes());
+    }
+    module(&bundled, origins).ok_or_else(|| Mistake::new("the source map that esbuild has written cannot be read"))
+}
+
+fn is_own(file: &str) -> bool {
+    file != ENTRY && !file.starts_with("(disabled):") && !file.starts_with('<') && paths::in_package(file).is_none()
+}
+
+fn module(Bundled { code, map, .. }: &Bundled, mut origins: Origins) -> Option<Modules> {
+    let (mut text, mut packages) = (String::with_capacity(code.len()), BTreeMap::<&str, String>::new());
+    let (mut copied, mut package) = (0, None);
+    let sources: Vec<_> = map.sources.iter().map(|file| (file.as_str(), paths::in_package(file))).collect();
+    for mapping in map.mappings(code)? {
+        let piece = code.get(copied..mapping.offset)?;
+        let start = text.len();
+        push_without_paths(&mut text, piece);
+        if let Some(name) = package {
+            packages.entry(name).or_default().push_str(&text[start..]);
+        }
+        let (file, in_package) = *sources.get(mapping.source)?;
+        (copied, package) = (mapping.offset, in_package.map(|(name, _)| name));
+        let origin = match in_package {
+            Some((_, file)) => Origin { file, position: None },
+            None if file.ends_with(ENTRY) => Origin { file: Origins::BUNDLE, position: None },
+            None if file.rsplit('.').next() == Some("json") => Origin { file, position: None },
+            None => Origin { file, position: Some((mapping.line, mapping.column)) },
+        };
+        origins.mark(u32::try_from(text.len()).ok()?, origin);
+    }
+    push_without_paths(&mut text, &code[copied..]);
+    for (name, code) in packages {
+        origins.note(name, code.as_bytes());
+    }
+    Some(origins.with_code(&text))
+}
+
+/// esbuild names the function that loads a module of CommonJS after its path, as in `__commonJS({"../node_modules/a/b.js"(`.
+fn push_without_paths(text: &mut String, mut code: &str) {
+    while let Some((before, rest)) = code.split_once("({\"") {
+        let path = rest.split('"').next().unwrap_or_default();
+        let is_loader = before.trim_end_matches(|sign: char| sign.is_ascii_digit());
+        let is_loader = is_loader.ends_with("__commonJS") || is_loader.ends_with("__esm");
+        let name = paths::in_package(path).filter(|_| is_loader).map_or(path, |(_, name)| name);
+        text.extend([before, "({\"", name]);
+        code = &rest[path.len()..];
+    }
+    text.push_str(code);
+}
+
+/// The first complaint, at a place in the user's own files.
+fn explain(esbuild: &Esbuild, entries: &[&str], complaints: &[Complaint]) -> Mistake {
+    let is_in_own = |complaint: &&Complaint| complaint.place.as_ref().is_some_and(|place| is_own(&place.file));
+    let Some(complaint) = complaints.iter().find(is_in_own).or(complaints.first()) else { return Mistake::default() };
+    let message = match unresolved(complaint) {
+        Some(module) if complaint.needs_node => format!("cannot import {module:?}: kinds have no modules of Node.js"),
+        Some(module) if module.starts_with('.') => format!("there is no file {module:?}"),
+        Some(module) => format!("cannot import {module:?}: no installed package and no path in tsconfig.json has it"),
+        None => complaint.text.clone(),
+    };
+    let Some(place) = complaint.place.clone().filter(|place| place.file != ENTRY) else { return Mistake::new(message) };
+    let Some((_, name)) = paths::in_package(&place.file) else {
+        let source = esbuild.read(&place.file).unwrap_or_default();
+        let line = source.lines().nth(place.line.saturating_sub(1) as usize).unwrap_or_default();
+        let column = line.char_indices().take_while(|(at, _)| at + 1 < place.column as usize).count() as u32 + 1;
+        return mistake::at(Some(Place { column, ..place }), message);
+    };
+    let external: Vec<&str> = complaints.iter().filter_map(unresolved).collect();
+    let import = import_of(esbuild, entries, &external, &place.file);
+    mistake::at(import, format!("{name}:{}: {message}", place.line))
+}
+
+fn unresolved(complaint: &Complaint) -> Option<&str> {
+    complaint.text.strip_prefix("Could not resolve \"")?.strip_suffix('"')
+}
+
+/// The import in the user's files that leads to the file of a package. Only a bundle that succeeds tells who imports what, so
+/// this one leaves out the modules that are missing.
+fn import_of(esbuild: &Esbuild, entries: &[&str], external: &[&str], file: &str) -> Option<Place> {
+    let Bundled { inputs, .. } = esbuild.run(entries, external).ok()?.ok()?;
+    let (mut unread, mut seen) = (VecDeque::from([file]), BTreeSet::from([file]));
+    while let Some(imported) = unread.pop_front() {
+        for (importer, input) in &inputs {
+            let Some(import) = input.imports.iter().find(|import| import.path == imported) else { continue };
+            if is_own(importer) {
+                let (source, module) = (esbuild.read(importer)?, import.original.as_deref()?);
+                let at = ['"', '\''].iter().find_map(|quote| source.find(&format!("{quote}{module}{quote}")));
+                return Some(mistake::place_at(importer, &source, at.unwrap_or(0)));
+            }
+            unread.extend(seen.insert(importer.as_str()).then_some(importer.as_str()));
+        }
+    }
+    None
+}
