@@ -13,6 +13,7 @@ import { messagesView } from "./messages.js";
 import { empty, failure, heading, loading, sentence } from "./notices.js";
 import { attempt } from "./poll.js";
 import { current, link } from "./routes.js";
+import { scriptsView } from "./scripts.js";
 import { CREDENTIALS_CHANGED, signIn, signOut } from "./sign-in.js";
 
 /**
@@ -38,6 +39,7 @@ const SECTIONS = [
   { name: "consumers", title: "Consumers", needs: "entities", views: [consumersView] },
   { name: "messages", title: "Messages", needs: "cluster", views: [messagesView] },
   { name: "deployment", title: "Deployment", needs: "cluster", views: [deploymentView] },
+  { name: "scripts", title: "Scripts", needs: "cluster", views: [scriptsView] },
 ];
 const THEME_KEY = "berth-theme";
 

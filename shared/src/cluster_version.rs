@@ -121,6 +121,8 @@ impl ClusterVersion {
     pub const CALL_DEMANDS: Self = Self(19);
     /// Nodes answer requests for the entities whose scripts take the most time.
     pub const BUSIEST_ENTITIES: Self = Self(19);
+    /// Nodes answer requests for the totals and the output of their scripts.
+    pub const SCRIPT_OUTPUT: Self = Self(19);
     /// The cluster keeps its last deployments, and a kind remembers the schemas of its stored states.
     pub const DEPLOYMENT_HISTORY: Self = Self(19);
     /// Tags and stream ids name their history after a restore or a recovery, and nodes judge them.

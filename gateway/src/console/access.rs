@@ -43,7 +43,7 @@ pub(crate) struct Access {
 pub(super) enum Right {
     /// Nodes, shards, rates, and the numbers of messages.
     Cluster,
-    /// Parked messages, which name entities, with retry and drop. Also the errors of scripts, and rollbacks.
+    /// Parked messages, which name entities, with retry and drop. Also the errors and the output of scripts, and rollbacks.
     Messages,
     /// The API of the public port.
     Entities,

@@ -57,6 +57,7 @@ const PAGES: &[(&str, &str)] = embed!(
         "rates.js",
         "removal.js",
         "routes.js",
+        "scripts.js",
         "sign-in.js",
         "style.css",
         "timeline.js"

@@ -135,6 +135,7 @@ impl Console {
                 self.access.require(Right::Cluster, &parts).await?;
                 Ok(json(&self.deployments.history().await?))
             }
+            "/scripts" => self.scripts(&parts).await,
             "/messages" => {
                 let operator = self.access.require(Right::Cluster, &parts).await?;
                 let is_listed = self.access.allows(Right::Messages, &operator);
@@ -167,6 +168,15 @@ impl Console {
         // It would lead to a path of the public port.
         response.headers_mut().remove(header::LINK);
         Ok(response)
+    }
+
+    /// The output of scripts may quote any entity, so only an administrator gets it.
+    async fn scripts(&self, parts: &Parts) -> Result<Response<Body>, Problem> {
+        let operator = self.access.require(Right::Cluster, parts).await?;
+        let cursors = decode(parts.uri.query().and_then(|query| query.strip_prefix("after=")).unwrap_or_default())?;
+        let shows_output = self.access.allows(Right::Messages, &operator);
+        let nodes = self.deployments.scripts(shows_output.then_some(&*cursors)).await;
+        Ok(json(&json!({ "showsOutput": shows_output, "nodes": nodes })))
     }
 
     /// Retries or drops a parked message.

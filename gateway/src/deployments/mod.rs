@@ -2,6 +2,7 @@
 //! console, and programs that embed the gateway.
 
 mod history;
+mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use berth_node_entity::script::{
-    Activity, BATCH_TIME_MAX, Cause, Code, Engine, Failure, Invocation, Options, Pace, Ran,
+    Activity, BATCH_TIME_MAX, Cause, Code, Engine, Failure, Invocation, Options, Output, Pace, Ran,
 };
 
 use crate::places::Places;
@@ -122,6 +122,14 @@ impl Engine for Pool {
             self.one_by_one(code, invocations.get(results.len()..).unwrap_or_default(), &mut results);
         }
         results
+    }
+
+    fn output(&self, after_micros: u64) -> Vec<Output> {
+        self.books.log.lock().after(after_micros)
+    }
+
+    fn forget(&self, kind: &str, id: &str) {
+        self.books.log.lock().forget(kind, id);
     }
 
     fn activity(&self) -> Activity {

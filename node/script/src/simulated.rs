@@ -68,7 +68,7 @@ impl Engine for Simulated {
 
 impl Outside for Mutex<Log> {
     fn log(&self, line: Line) {
-        self.lock().write(line);
+        self.lock().write(line, None);
     }
 
     fn watch(&self, _: Option<Duration>) {}

@@ -5,6 +5,7 @@ pub(crate) mod ability;
 mod accepting;
 mod metrics;
 mod review;
+mod scripts;
 mod spreading;
 mod uses;
 
@@ -46,6 +47,7 @@ impl Deployments {
             Ask::Busiest => Answer::Busiest(self.busiest()),
             Ask::Submit(submission) => Answer::Decided(self.accept(*submission).await),
             Ask::Uses(commands) => Answer::Uses(self.uses(commands).await),
+            Ask::Scripts { lines_after_micros } => Answer::Scripts(self.scripts(lines_after_micros)),
             Ask::History => {
                 let kinds = self.program.newest();
                 Answer::History(self.seams.spawner.blocking(move || kept(&kinds)).await)

@@ -9,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::release_view::{Change, Decision, FoundUses, Kept, Submission};
+use super::script_view::ScriptsView;
 use crate::cluster_version::ClusterVersion;
 use crate::ids::ShardId;
 use crate::part::Part;
@@ -91,6 +92,10 @@ pub enum Ask {
     Modules {
         number: u64,
     },
+    /// Answered with [`Answer::Scripts`], which has lines only if a time is given. Since [`ClusterVersion::SCRIPT_OUTPUT`].
+    Scripts {
+        lines_after_micros: Option<u64>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +109,7 @@ pub enum Answer {
     History(Vec<Kept>),
     /// `None` if the deployment is not kept.
     Modules(Option<BTreeMap<String, String>>),
+    Scripts(ScriptsView),
 }
 
 /// What one node knows and does.

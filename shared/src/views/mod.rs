@@ -12,5 +12,6 @@ pub mod region_view;
 pub mod release_view;
 pub mod report;
 mod shown;
+pub mod script_view;
 pub mod split_view;
 pub mod witnesses;

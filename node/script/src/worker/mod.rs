@@ -59,7 +59,7 @@ pub(crate) struct Books {
     pub(crate) workers: AtomicUsize,
     pub(crate) lost: AtomicU64,
     pub(crate) processor_micros: AtomicU64,
-    log: Mutex<Log>,
+    pub(crate) log: Mutex<Log>,
 }
 
 /// The end of a worker before its answer.
@@ -146,10 +146,12 @@ impl Worker {
     /// Returns the reply with which the worker stops to wait.
     fn exchange(&mut self, request: &Request<'_>, results: &mut Vec<Ran>) -> io::Result<Reply> {
         self.send(request)?;
+        let invocations = if let Request::Invoke(_, all) = request { &all[..] } else { &[] };
+        let earlier = results.len();
         loop {
             match wire::receive(&mut self.socket, &mut self.buffer)? {
                 Reply::Ran(ran) => results.push(ran),
-                Reply::Log(line) => self.books.log.lock().write(line),
+                Reply::Log(line) => self.books.log.lock().write(line, invocations.get(results.len() - earlier)),
                 Reply::Alive(total) => self.book(total),
                 reply @ (Reply::Done(total) | Reply::Last(total)) => {
                     self.book(total);
