@@ -28,6 +28,7 @@ pub(crate) struct CommandLine {
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
     Init(project::Arguments),
+    Check(project::CheckArguments),
     Test(testing::Arguments),
     Deploy(Box<deploy::Arguments>),
     Deployments(history::ListArguments),

@@ -134,6 +134,7 @@ fn run(
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         return match command {
             Command::Init(arguments) => project::init(arguments).map(|()| ExitCode::SUCCESS),
+            Command::Check(arguments) => project::check(arguments, &kinds()?),
             Command::Test(arguments) => {
                 // For the `console.log` of kinds.
                 let _log = runtime.block_on(log_of_subcommand("test", LOG_FILTER.to_owned(), &Seams::system()))?;

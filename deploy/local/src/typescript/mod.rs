@@ -1,4 +1,4 @@
-//! Kinds in TypeScript as a developer handles them: the commands `init`, `test`, `deploy`, `deployments` and `rollback`, and the option `--kinds`. Types are
+//! Kinds in TypeScript as a developer handles them: the commands `init`, `check`, `test`, `deploy`, `deployments` and `rollback`, and the option `--kinds`. Types are
 //! removed and packages are bundled here, so nodes only ever see JavaScript.
 
 mod bundle;
@@ -8,6 +8,7 @@ mod esbuild;
 mod exploring;
 mod folder;
 pub(crate) mod history;
+mod local_module;
 mod mistake;
 pub(crate) mod once;
 mod paths;

@@ -170,8 +170,8 @@ impl Watcher {
     }
 
     async fn write_types(&self, kinds: &Registry, seams: &Seams) {
-        let (project, descriptions) = (self.project.clone(), kinds.descriptions());
-        if let Err(error) = seams.spawner.blocking(move || project.write_types(&descriptions)).await {
+        let (project, kinds) = (self.project.clone(), kinds.clone());
+        if let Err(error) = seams.spawner.blocking(move || project.write_types(&kinds)).await {
             eprintln!("berth: {}", in_one_line(&*error));
         }
     }
