@@ -11,7 +11,7 @@ pub mod recovery_view;
 pub mod region_view;
 pub mod release_view;
 pub mod report;
-mod shown;
 pub mod script_view;
+mod shown;
 pub mod split_view;
 pub mod witnesses;

@@ -81,8 +81,10 @@ pub(crate) fn init(Arguments { folder }: &Arguments) -> anyhow::Result<()> {
     // A new repository often has these.
     let is_common = |path: &Path| ["README.md", ".gitignore", "package.json"].iter().any(|name| path.ends_with(name));
     let hint = match is_taken(&folder.join("package.json")) {
-        true => "\n\nYour package.json is unchanged. To import packages, and to use Vitest or Jest, run:\n\n  \
-                 npm install --save-dev esbuild ./kinds/.berth",
+        true => {
+            "\n\nYour package.json is unchanged. To import packages, and to use Vitest or Jest, run:\n\n  \
+                 npm install --save-dev esbuild ./kinds/.berth"
+        }
         false => "",
     };
     files.retain(|(path, _)| !(is_common(path) && is_taken(path)));
@@ -234,7 +236,8 @@ mod tests {
         let package = parse(&fs::read_to_string(folder.path().join("package.json")).unwrap());
         let checked_with = &parse(include_str!("../../../../gateway/console/tests/package.json"))["devDependencies"];
         let (esbuild, typescript) = (&checked_with["esbuild"], &checked_with["typescript"]);
-        let expected = serde_json::json!({ "berth": "file:kinds/.berth", "esbuild": esbuild, "typescript": typescript });
+        let expected =
+            serde_json::json!({ "berth": "file:kinds/.berth", "esbuild": esbuild, "typescript": typescript });
         assert_eq!(package["devDependencies"], expected);
         assert!(folder.path().join("kinds/.berth/package.json").is_file());
         assert_eq!(package.keys().filter(|key| key.ends_with("ependencies")).count(), 1);
