@@ -11,8 +11,16 @@ declare module "berth" {
     const Code extends string = string,
     const Endpoint extends string = never,
     const Replay extends "replay" = never,
+    Decide = unknown,
+    Evolve = unknown,
+    Migrate = unknown,
   >(
-    definition: Definition<State, Commands, Events, Reply, Code, Endpoint, Replay>,
+    definition: NoInfer<Review<State, Commands, Events, Reply, Replay, Decide, Evolve, Migrate>> &
+      Definition<State, Commands, Events, Reply, Code, Endpoint, Replay, AnyEvent> & {
+        decide: Decide;
+        evolve: Evolve;
+        migrate?: Migrate;
+      },
   ): Kind<{
     state: Infer<State>;
     commands: InferEach<Commands>;
@@ -80,7 +88,16 @@ declare module "berth" {
   /** The name in a principal: "alice" for "jwt:alice", and null for an empty one. */
   export function nameOf(principal: string): string | null;
 
-  export interface Definition<State, Commands, Events, Reply, Code extends string, Endpoint extends string, Replay> {
+  export interface Definition<
+    State,
+    Commands,
+    Events,
+    Reply,
+    Code extends string,
+    Endpoint extends string,
+    Replay,
+    OtherEvents = never,
+  > {
     /** The name in URLs: lowercase letters, digits and hyphens. A dot gives the kind a parent, as in "org.issue". */
     name: string;
     state: State;
@@ -104,7 +121,16 @@ declare module "berth" {
         state: Infer<State>,
         body: Infer<Commands[Command]>,
         context: Context,
-      ) => Returned<Decision<InferEach<Events>, Infer<Reply>, Name<Commands>, Endpoint> | Rejection<Code>, State>;
+      ) => Returned<
+        | Decision<
+            [OtherEvents] extends [never] ? InferEach<Events> : OtherEvents,
+            Infer<Reply>,
+            Name<Commands>,
+            Endpoint
+          >
+        | Rejection<Code>,
+        State
+      >;
     };
     /** Applies one event. It returns the new state, or changes its own copy and returns nothing. */
     evolve: {
@@ -186,16 +212,21 @@ declare module "berth" {
     /** 32 unpredictable hexadecimal digits, for ids and secrets. */
     randomId(): string;
     /** Runs a command of a relative in the same commit, and returns its reply. Its rejection rejects this command too. */
-    run<Reply = Json>(message: Pick<Message, "kind" | "id" | "command" | "body" | "ifExists">): Reply;
+    run<Reply = Json, const Given extends Run = KnownRun>(
+      message: Given & NoInfer<KnownRun extends Given ? unknown : Or<MessageMistake<Given, keyof Run>, unknown>>,
+    ): KnownRun extends Given ? Reply : PartOf<Given["kind"], "reply", Reply>;
     /** The state of a relative, or null if the family has no such entity. */
-    read<State = JsonObject>(kind: string, id: string): State | null;
+    read<State = JsonObject, const To extends Suggested<keyof ProjectKinds> = string>(
+      kind: To extends unknown ? Or<KindMistake<To>, To> : never,
+      id: string,
+    ): PartOf<To, "state", State> | null;
   }
 
   /** A command for another entity, which takes effect exactly once. */
   export interface Message<Answer extends string = string> {
-    kind: string;
+    kind: Suggested<keyof ProjectKinds>;
     id: string;
-    command: string;
+    command: Suggested<KeyOf<CommandsOf<keyof ProjectKinds>>>;
     body?: JsonObject;
     /** The sender's command that gets `{ outcome }`. */
     answer?: Answer;
@@ -281,6 +312,9 @@ declare module "berth" {
     readonly [brand]: { command: Command; field: Field };
   }
 
+  /** The state, the reply and the commands of the project's kinds, by name. berth-kinds.d.ts adds them. */
+  export interface ProjectKinds {}
+
   export interface Kind<Types extends KindTypes = KindTypes> {
     readonly name: string;
     readonly [brand]: Types;
@@ -338,10 +372,140 @@ declare module "berth" {
       ? { command: Command; body?: Infer<Commands[Command]> }
       : { command: Command; body: Infer<Commands[Command]> };
   }[keyof Commands];
+  type Bodies<Commands> = {
+    [Command in keyof Commands]: {} extends Commands[Command]
+      ? { command: Command; body?: Commands[Command] }
+      : { command: Command; body: Commands[Command] };
+  }[keyof Commands];
   /** Only the first part of a dotted path is checked. */
   type PathIn<Value> = Value extends object ? `${keyof Value & string}${"" | "[]" | `${"" | "[]"}.${string}`}` : never;
   type Path<State> = NoInfer<PathIn<Infer<State>>>;
+  type Suggested<Known> = (Known & string) | (string & {});
+  type Run = Pick<Message, "kind" | "id" | "command" | "body" | "ifExists">;
+  /** What `run` takes after a type argument, when TypeScript infers nothing. */
+  type KnownRun = Or<
+    {
+      [To in keyof ProjectKinds]: { kind: To; id: string; ifExists?: boolean } & Bodies<CommandsOf<To>>;
+    }[keyof ProjectKinds],
+    Run
+  >;
+  /** The state or the reply of a kind, if the project says what it is. */
+  type PartOf<To, Part, Otherwise> = Or<Checkable<At<At<ProjectKinds, To>, Part>>, Otherwise>;
   type Indexed<State> = Path<State> | "@updated" | "@tenant";
+
+  // TypeScript lets a function return more fields than its type has, and explains a wrong one at great length. So `kind` infers
+  // what each function returns, and reviews that. A function with a mistake must then be a sentence, which the error quotes.
+  type Review<State, Commands, Events, Reply, Replay, Decide, Evolve, Migrate> = {
+    decide: {
+      [Key in keyof Decide]: Key extends keyof Commands
+        ? Or<DecisionMistake<Result<Decide[Key]>, InferEach<Events>, Infer<Reply>>, Emitter<InferEach<Events>>>
+        : `there is no command ${Text<Key>}`;
+    };
+    evolve: Complaints<{
+      [Key in keyof Evolve]: [Key extends keyof Events ? true : Replay] extends [never]
+        ? `there is no event ${Text<Key>}`
+        : StateMisfit<Result<Evolve[Key]>, Infer<State>>;
+    }>;
+  } & Complaints<{ migrate: StateMisfit<Result<Migrate>, Infer<State>> }>;
+  /** `Definition` lets all events pass, so that the review is the first to see them. */
+  type AnyEvent = { [type: string]: Literals };
+  type Emitter<Events> = (
+    ...values: never
+  ) => Rejection | { [Key in keyof Decision<Events>]?: Key extends "events" ? readonly Event<Events>[] : unknown };
+  type Complaints<Found> = { [Key in keyof Found as [Found[Key]] extends [never] ? never : Key]: Found[Key] };
+  type Result<Code> = Code extends (...values: any) => infer Value ? Checkable<Exclude<Value, void>> : never;
+  type StateMisfit<Given, State> = [Given, State] extends [object, Record<string, any>]
+    ? PartsMisfit<Given, State, "state", []>
+    : Misfit<Given, State, "state">;
+  type DecisionMistake<Given, Events, Reply> = Given extends { rejected: string }
+    ? never
+    : Given extends Promise<unknown> | readonly unknown[] | string | number | boolean
+      ? "decide returns an object such as { events: […] }, and is not async"
+      : | Stray<Given, keyof Decision<Events>, "a decision">
+        | EventMistake<Item<At<Given, "events">>, Events>
+        | MessageMistake<Item<At<Given, "messages">>, keyof Message>
+        | Stray<Item<At<Given, "calls">>, keyof Call, "a call">
+        | Misfit<At<Given, "reply">, Reply, "reply">;
+  type EventMistake<Given, Events> = Given extends { type: infer Type extends string }
+    ? Type extends keyof Events
+      ? Stray<Given, "type" | "data", "an event"> | Misfit<At<Given, "data">, Events[Type], Type>
+      : Unknown<Type, `there is no event ${Type}`>
+    : never;
+  type MessageMistake<Given, Members> = Given extends unknown
+    ? Stray<Given, Members, "a message"> | (true extends At<Given, "unchecked"> ? never : CommandMistake<Given>)
+    : never;
+  type CommandMistake<Given> = Given extends { kind: infer To extends string; command: infer Command extends string }
+    ? IfAll<
+        To extends keyof ProjectKinds
+          ? BodyMistake<BodyOf<Given>, To, Command, CommandsOf<To>>
+          : Or<KindMistake<To>, null>
+      >
+    : never;
+  /** Any other kind may be written in Rust. */
+  type KindMistake<To extends string> = To extends keyof ProjectKinds
+    ? never
+    : To extends `${keyof ProjectKinds}.${string}`
+      ? Unknown<To, `there is no kind ${To}`>
+      : never;
+  type BodyOf<Given> = Or<Exclude<At<Given, "body">, undefined>, Record<never, 0>>;
+  type CommandsOf<To> = At<At<ProjectKinds, To>, "commands">;
+  type BodyMistake<Body, To extends string, Command extends string, Commands> = Command extends keyof Commands
+    ? Or<Misfit<Body, Commands[Command], Command> | Missing<Body, Commands[Command], Command>, null>
+    : Or<Unknown<Command, `${To} has no command ${Command}`>, null>;
+  type Missing<Given, Wanted, Where extends string> = unknown extends Given
+    ? never
+    : `${Where} needs the field ${Text<Exclude<Needed<Wanted>, KeyOf<Given>>>}`;
+  /** Says why no value of the type `Given` can be `Wanted`. A type that is only too wide passes. */
+  type Misfit<Given, Wanted, Where extends string, Depth extends 0[] = []> =
+    IsSettled<Given, Wanted, Depth> extends true
+      ? never
+      : [Extract<Given, object>] extends [never]
+        ? Primitive<Exclude<Given, undefined>, Wanted, Where>
+        : PartsMisfit<Extract<Given, object>, Extract<Wanted, object>, Where, [...Depth, 0]>;
+  /** The first test is wrapped so that it also has a result for the type parameter of a function that makes kinds. */
+  type IsSettled<Given, Wanted, Depth extends 0[]> = { one: Wanted } extends { one: Given | null | undefined }
+    ? true
+    : Json extends Wanted
+      ? true
+      : Depth["length"] extends 5
+        ? true
+        : false;
+  type Primitive<Given, Wanted, Where extends string> = [Given] extends [never]
+    ? never
+    : [Given & Wanted] extends [never]
+      ? `${Where} has a wrong type or value`
+      : never;
+  type PartsMisfit<Given, Wanted, Where extends string, Depth extends 0[]> = [Wanted] extends [never]
+    ? `${Where} has a wrong type or value`
+    : Given extends readonly unknown[]
+      ? Misfit<Given[number], Extract<Wanted, readonly unknown[]>[number], `${Where}[]`, Depth>
+      : {
+          [Key in keyof Given]-?: string extends Key
+            ? never
+            : Text<Key> extends FieldOf<Wanted>
+              ? Misfit<Given[Key], At<Wanted, Text<Key>>, `${Where}.${Text<Key>}`, Depth>
+              : undefined extends Given[Key]
+                ? never
+                : `${Where} has no field ${Text<Key>}`;
+        }[keyof Given];
+  type FieldOf<Value> = Value extends Record<string, never> ? never : KeyOf<Value>;
+  type Stray<Given, Members, What extends string> = Given extends unknown
+    ? Unknown<Text<Exclude<Needed<Given>, Members>>, `${What} has no member ${Text<Exclude<Needed<Given>, Members>>}`>
+    : never;
+  /** The keys that every value of the type has. */
+  type Needed<Value> = keyof {
+    [Key in keyof Value as string extends Key ? never : {} extends Pick<Value, Key> ? never : Key]: 0;
+  };
+  /** Nothing can be said about a name that is any string. */
+  type Unknown<Given extends string, Mistake> = {} extends Record<Given, 0> ? never : Mistake;
+  /** If a kind or a command is one of several, it is enough that one fits. `null` stands for that one. */
+  type IfAll<Mistake> = null extends Mistake ? never : Mistake;
+  type Or<Mistake, Otherwise> = [Mistake] extends [never] ? Otherwise : Mistake;
+  type Checkable<Value> = unknown extends Value ? never : Exclude<Value, undefined>;
+  type At<Value, Key> = Value extends unknown ? (Key extends keyof Value ? Value[Key] : never) : never;
+  type Item<List> = unknown extends List ? never : List extends readonly (infer One)[] ? Checkable<One> : never;
+  type KeyOf<Value> = Value extends unknown ? keyof Value : never;
+  type Text<Key> = `${Key & (string | number)}`;
 
   export {};
 }
