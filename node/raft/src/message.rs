@@ -381,6 +381,7 @@ pub(super) mod tests {
                 event_type: Bytes::from_static(b"added"),
                 data: Bytes::from_static(br#"{"by":1}"#),
             }],
+            is_joined: false,
         };
         Batch::new(5, vec![record; records])
     }

@@ -2,21 +2,28 @@
 //! must stay usable.
 
 use berth_node_entity::erased;
+use berth_node_entity::family::Life;
 use berth_shared::ids::{Term, Version};
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::access::WOULD_CREATE;
 use berth_shared::replicated;
+use berth_shared::telemetry::AUDIT;
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::computing::Computed;
+use super::families::NOT_YET;
+use super::grouping::Group;
+use super::kin::Stop;
 use super::lifecycle::report_start;
 use super::{Draft, Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View, decide};
 use crate::executor::in_flight::{Decided, Recorded};
 use crate::executor::speculation::BatchNumber;
-use crate::state::agenda::{Envelope, erasure};
+use crate::state::agenda::Envelope;
 use crate::state::machine::After;
 use berth_node_storage::record::{Agenda, AgendaChange, EventBody, KeyOrigin, Record, metadata};
 
@@ -28,6 +35,7 @@ pub(super) struct Decision {
     base_version: Version,
     time_micros: u64,
     agenda: Option<Box<Agenda>>,
+    group: Group,
 }
 
 /// The fate of a command that gets no decision of its entity.
@@ -41,8 +49,10 @@ pub(super) enum Undecided {
     /// Likewise, for the seconds after a script has passed a limit. Waiting for their end would use up the request's time.
     Penalized(&'static str),
     Refused(Code, &'static str),
-    /// The entity was passivated since it was loaded, and is read again with the next batch.
-    Passivated,
+    /// This entity is not in memory. It is loaded, and the command is decided again before any other.
+    Missing(EntityKey),
+    /// The command is decided again with the next batch.
+    Later,
 }
 
 impl Executor {
@@ -55,6 +65,9 @@ impl Executor {
     ) {
         let Some(command) = self.admit(term, command, loaded) else { return };
         let Some(command) = self.check_body(term, command) else { return };
+        if command.key.has_parent() && !self.allows_families() {
+            return self.conclude(batch, command.into(), Undecided::Failed(Code::NeedsUpdate, NOT_YET), draft);
+        }
         let Some(command) = self.take_turn(command, loaded) else { return };
         let Some(mut command) = self.replay_before(batch, command, loaded, draft) else { return };
         let (migration, computed) =
@@ -71,7 +84,10 @@ impl Executor {
             return self.conclude(batch, command.into(), undecided, draft);
         }
         match self.decision(&mut command, computed, loaded) {
-            Ok(decision) => self.record(term, batch, command, decision, draft),
+            Ok(decision) => {
+                self.count_for_family(&command.key);
+                self.record(term, batch, command, decision, draft);
+            }
             Err(undecided) => self.conclude(batch, command.into(), undecided, draft),
         }
     }
@@ -92,17 +108,20 @@ impl Executor {
     ) -> Result<Decision, Undecided> {
         self.check_internal(command, loaded)?;
         let origin = self.origin_for(command)?;
-        let view = self.view(command, loaded).ok_or(Undecided::Passivated)?;
+        let view = self.view(command, loaded).ok_or_else(|| Undecided::Missing(command.key.clone()))?;
         // The background pass would repeat a migration for ever after any other code.
         let code = if matches!(command.action, Action::Migrate(_)) { Code::Internal } else { Code::Unavailable };
         let view = view.map_err(|detail| Undecided::Failed(code, detail))?;
-        let time_micros = self.next_time();
-        let (verdict, timers) = if command.kind.script().is_some() && !matches!(command.action, Action::PassTime(_)) {
-            let (verdict, timers) = self.script_verdict(&view, command, computed, time_micros)?;
-            (verdict, Some(timers))
-        } else {
-            (self.direct_verdict(&view, command, time_micros, origin)?, None)
-        };
+        let mut time_micros = self.next_time();
+        let (mut verdict, timers) =
+            if self.families.needs_job(command) && !matches!(command.action, Action::PassTime(_)) {
+                let (verdict, timers) = self.script_verdict(&view, command, computed, time_micros)?;
+                (verdict, Some(timers))
+            } else {
+                (self.direct_verdict(&view, command, time_micros, origin, loaded)?, None)
+            };
+        self.check_family_version(command, &verdict)?;
+        let relatives = std::mem::take(&mut verdict.relatives);
         let mut verdict = self.check_messages(&view, command, verdict)?;
         Self::check_limit_of_result(command, &verdict)?;
         self.check_calls(&view, command, &mut verdict)?;
@@ -113,18 +132,19 @@ impl Executor {
             return Err(Undecided::Refused(Code::NotFound, WOULD_CREATE));
         }
         self.check_lifecycle_version(command, &verdict)?;
-        let agenda = self.agenda_of(&view, command, &verdict, timers, time_micros);
-        let mut agenda = agenda.map_err(|detail| Undecided::Failed(Code::Internal, detail))?;
-        self.check_chain(command, verdict.messages.len() + verdict.calls.len())?;
-        if verdict.events.last().is_some_and(EventBody::is_erasure) && self.may_hold_messages(loaded) {
-            agenda.get_or_insert_default().rows.push(erasure(time_micros, &command.key));
+        let mut group = Group::default();
+        if !relatives.is_empty() {
+            group = self.group_of((&view, command, &mut verdict), relatives)?;
+            time_micros = self.schedule(&mut group, command, time_micros, loaded)?;
         }
+        let agenda = self.effects_of((&view, command, &verdict), timers, time_micros, command, loaded)?;
+        self.check_chain(command, verdict.messages.len() + verdict.calls.len() + group.sent())?;
         if let Some(agenda) = &agenda {
             self.check_room(command, &agenda.rows)?;
         }
         self.report_limit(command, &verdict.outcome);
         report_start(&view, command, &verdict);
-        Ok(Decision { verdict, base_version: view.version, time_micros, agenda })
+        Ok(Decision { verdict, base_version: view.version, time_micros, agenda, group })
     }
 
     /// The verdict of a kind whose code runs on the executor's task.
@@ -134,6 +154,7 @@ impl Executor {
         command: &mut Command,
         time_micros: u64,
         origin: Option<replicated::Origin>,
+        loaded: &Loaded,
     ) -> Result<Verdict, Undecided> {
         command.check_time(time_micros)?;
         if command.is_timer() {
@@ -143,10 +164,7 @@ impl Executor {
             let detail = "the time is not yet in the past by the clock of the entity's shard; try again later";
             return Err(Undecided::Refused(Code::InvalidRequest, detail));
         }
-        self.verdict(view, command, time_micros, origin).map_err(|error| {
-            tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
-            Undecided::Failed(Code::Internal, KIND_FAILED)
-        })
+        self.verdict(view, command, time_micros, origin, loaded).map_err(|stop| self.stopped(command, stop))
     }
 
     /// The entity's verdict, with the messages that follow from it.
@@ -156,21 +174,22 @@ impl Executor {
         command: &Command,
         time_micros: u64,
         origin: Option<replicated::Origin>,
-    ) -> Result<Verdict, erased::Error> {
+        loaded: &Loaded,
+    ) -> Result<Verdict, Stop> {
         if let Some(verdict) = self.verdict_without_kind(view, command)? {
             return Ok(verdict);
         }
-        let mut verdict = decide(view, command, time_micros, origin)?;
-        let has_reacted = match command.action {
-            // In the region that decided the command.
-            Action::Merge(_) => !planted::is(Bug::MergeRunsReactions),
-            Action::Erase => view.deleted,
-            _ => false,
+        let mut verdict = match self.families.has(&command.key) {
+            true => self.decide_with_kin(view, command, time_micros, loaded)?,
+            false => match decide(view, command, time_micros, origin) {
+                // The family's rules say what is wrong with that.
+                Err(erased::Error::Asks(_)) if origin.is_none() => {
+                    self.decide_with_kin(view, command, time_micros, loaded)?
+                }
+                decided => decided?,
+            },
         };
-        if !has_reacted {
-            verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
-            self.follow_change(view, command, &mut verdict)?;
-        }
+        self.add_reactions(view, command, &mut verdict)?;
         Ok(verdict)
     }
 
@@ -182,36 +201,31 @@ impl Executor {
         decision: Decision,
         draft: &mut Draft,
     ) {
-        let Decision { verdict, base_version, time_micros, agenda } = decision;
-        let Verdict { outcome, events, state, deleted, json, wanted, .. } = verdict;
-        let (version, changed) = (base_version + events.len() as Version, !events.is_empty());
+        let Decision { verdict, base_version, time_micros, agenda, mut group } = decision;
+        let (version, changed) = (base_version + verdict.events.len() as Version, !verdict.events.is_empty());
         let stored = changed
             || !matches!(command.request.origin, KeyOrigin::Gateway { .. } | KeyOrigin::Internal)
             || matches!(command.action, Action::PassTime(_))
             || (command.attempt > 1 && !matches!(command.action, Action::Merge(_)))
-            || agenda.is_some();
+            || agenda.is_some()
+            || group.has_changes();
         if !stored {
-            return self.answer_without_record(term, Decided { command, outcome, version, json });
+            let Verdict { outcome, json, .. } = verdict;
+            return self.answer_without_record(term, Decided { command, outcome, version, json }, &group);
         }
-        let next = View { version, deleted, state: state.clone(), json: json.clone(), is_readable: true };
-        self.speculation.record(batch, &command, changed.then_some(next));
-        self.speculation.wanted_since.note(&command.key, wanted);
+        let next = changed.then(|| self.view_after(&command, version, &verdict));
+        self.speculation.record(batch, &command, next);
         if let Some(sequence) = &command.sequence {
             self.senders.record(batch, sequence.key.clone());
         }
-        if let Some(agenda) = &agenda {
-            self.note_rows(batch, &agenda.rows, draft);
-            if planted::is(Bug::CallBeforeCommit) {
-                self.shard.machine().agenda.calls.report_early(&agenda.rows);
-            }
+        let (first, mut rest) = (draft.records.len(), None);
+        if group.keys().next().is_some() {
+            rest = Some(group.after_own());
+            self.record_group(batch, &command, group, draft);
         }
-        let metadata = if changed { metadata_of(&command) } else { Bytes::new() };
-        draft.bytes += outcome.reply.len() + events.iter().map(|event| event.data.len()).sum::<usize>();
-        if changed {
-            draft.state_bytes +=
-                json.as_ref().map_or(0, Bytes::len) + state.replicated().map_or(0, replicated::State::bytes);
-        }
-        draft.after.push(json.clone().filter(|_| changed).map(|json| After { state, json }));
+        let (outcome, json) = (verdict.outcome.clone(), verdict.json.clone());
+        let events = self.note_effects(batch, &command, verdict, agenda.as_deref(), draft);
+        draft.bytes += outcome.reply.len();
         draft.records.push(Record {
             key: command.key.clone(),
             request: command.request,
@@ -219,14 +233,63 @@ impl Executor {
             time_micros,
             outcome: outcome.clone(),
             events,
-            metadata,
+            metadata: if changed { metadata_of(&command) } else { Bytes::new() },
             agenda,
+            is_joined: false,
         });
-        draft.decided.push(Recorded::Entity(Decided { command, outcome, version, json }));
+        let Some(rest) = rest else {
+            return draft.decided.push(Recorded::Entity(Decided { command, outcome, version, json }));
+        };
+        let own = draft.decided.len();
+        self.record_group(batch, &command, rest, draft);
+        draft.decided.insert(own, Recorded::Entity(Decided { command, outcome, version, json }));
+        draft.records[first + 1..].iter_mut().for_each(|record| record.is_joined = true);
+    }
+
+    /// The entity after a verdict with events, which leads to `version`.
+    pub(super) fn view_after(&self, command: &Command, version: Version, verdict: &Verdict) -> View {
+        let if_erased = match verdict.deleted && self.allows_families() {
+            true if self.begins_sweep(command) => Life::Sweeping,
+            true => Life::Erased,
+            false => Life::Deleted,
+        };
+        View::after(version, verdict, if_erased)
+    }
+
+    /// Lets later decisions and the machine know the effects of the next record, and counts its size. Returns its events.
+    pub(super) fn note_effects(
+        &mut self,
+        batch: BatchNumber,
+        command: &Command,
+        verdict: Verdict,
+        agenda: Option<&Agenda>,
+        draft: &mut Draft,
+    ) -> SmallVec<[EventBody; 1]> {
+        if verdict.deleted && command.is_run() && verdict.erases() {
+            // Before the commit, so that no crash can keep an erasure out of the log.
+            let (principal, entity) = (command.principal.as_str(), command.key.as_str());
+            tracing::info!(target: AUDIT, principal, entity, "erasure decided by a command");
+        }
+        let Verdict { events, state, json, wanted, .. } = verdict;
+        self.speculation.wanted_since.note(&command.key, wanted);
+        if let Some(agenda) = agenda {
+            self.note_rows(batch, &agenda.rows, draft);
+            if planted::is(Bug::CallBeforeCommit) {
+                self.shard.machine().agenda.calls.report_early(&agenda.rows);
+            }
+        }
+        let changed = !events.is_empty();
+        if changed {
+            draft.bytes += events.iter().map(|event| event.data.len()).sum::<usize>();
+            draft.state_bytes +=
+                json.as_ref().map_or(0, Bytes::len) + state.replicated().map_or(0, replicated::State::bytes);
+        }
+        draft.after.push(json.filter(|_| changed).map(|json| After { state, json }));
+        events
     }
 }
 
-fn metadata_of(command: &Command) -> Bytes {
+pub(super) fn metadata_of(command: &Command) -> Bytes {
     let cause = command.envelope().map(Envelope::id).unwrap_or_default();
     let traceparent = command.answer.sampled_trace().map(|trace| trace.text().as_str().to_owned()).unwrap_or_default();
     metadata::encode(&metadata::Fields {

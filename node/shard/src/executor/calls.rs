@@ -13,7 +13,7 @@ use berth_shared::problem::Code;
 
 use super::Executor;
 use super::batching::Undecided;
-use crate::executor::command::{Action, Command};
+use crate::executor::command::Command;
 use crate::executor::decide::{Verdict, View};
 use crate::executor::internal_command::InternalCommand;
 use crate::state::agenda::{self, CallKey, Envelope, Removal, calls_of};
@@ -22,7 +22,7 @@ impl Executor {
     /// Refuses a decision with an invalid call, and one by which an entity deletes itself although a result is to come. A caller that
     /// learns the outcome gets a rejection; otherwise a message is parked and a timer is put off.
     pub(super) fn check_calls(&self, view: &View, command: &Command, verdict: &mut Verdict) -> Result<(), Undecided> {
-        let deletes_itself = verdict.deleted && !verdict.events.is_empty() && matches!(command.action, Action::Run(_));
+        let deletes_itself = verdict.deleted && !verdict.events.is_empty() && command.is_run();
         if verdict.calls.is_empty() && !deletes_itself {
             return Ok(());
         }
@@ -41,7 +41,7 @@ impl Executor {
             }
             None => return Ok(()),
         };
-        if command.internal.is_none() || command.envelope().is_some_and(|envelope| envelope.answer.is_some()) {
+        if command.is_heard() {
             *verdict = Verdict::refused(view, Status::Rejected, detail, reason);
             return Ok(());
         }

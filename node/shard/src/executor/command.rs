@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::executor::computing::Prepared;
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::migrating::Replayed;
-use crate::state::agenda::Envelope;
+use crate::state::agenda::{Envelope, Sweep};
 
 /// A decoded command. It is kept until it is answered, because it may have to be decided again.
 pub struct Command {
@@ -106,6 +106,25 @@ impl Command {
         now > self.deadline && self.ahead.0.is_none()
     }
 
+    /// True if the kind's `decide` makes the decision.
+    pub(super) fn is_run(&self) -> bool {
+        matches!(self.action, Action::Run(_) | Action::Follow)
+    }
+
+    /// True for a deletion or an erasure that does not ask the kind's `deletable`.
+    pub(super) fn is_forced(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| client.is_forced) || self.sweep().is_some()
+    }
+
+    pub(super) fn sweep(&self) -> Option<&Sweep> {
+        if let InternalCommand::Sweep(sweep) = self.internal.as_deref()? { Some(sweep) } else { None }
+    }
+
+    /// True if a client or the sender of a message learns of a rejection.
+    pub(super) fn is_heard(&self) -> bool {
+        self.internal.is_none() || self.envelope().is_some_and(|envelope| envelope.answer.is_some())
+    }
+
     pub(super) fn is_migration(&self) -> bool {
         matches!(self.action, Action::Migrate(_))
     }
@@ -120,6 +139,8 @@ impl Command {
 pub enum Action {
     /// One of the kind's own commands.
     Run(erased::Command),
+    /// Stands for the commands that another entity of the family has run on this one. It is never decided.
+    Follow,
     /// Writes a tombstone, unless the entity is deleted already.
     Delete,
     /// Writes a tombstone, and removes all events before it.

@@ -10,6 +10,7 @@ use hashbrown::HashMap;
 
 use berth_node_entity::Timestamp;
 use berth_node_entity::erased::{self, Kind};
+use berth_node_entity::family::Life;
 use berth_node_entity::script::{BATCH_TIME_MAX, Host, Pace, Ran, Request, ScriptCommand, ScriptKind};
 use berth_node_storage::record::Outcome;
 use berth_shared::ids::{RequestId, Version};
@@ -17,7 +18,9 @@ use berth_shared::key::EntityKey;
 use berth_shared::seam::Clock;
 
 use crate::executor::command::{Action, Command};
-use crate::executor::decide::{Verdict, View, conclude_run, decide, migrate, refusal_before_kind, with_context};
+use crate::executor::decide::{Verdict, View, migrate, with_context};
+use crate::executor::families::Relatives;
+use crate::executor::kin::{Kin, Relative, Seen, Stop};
 
 /// A batch for the engine is closed once its states and bodies exceed this.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
@@ -27,6 +30,7 @@ pub(super) struct Job {
     commands: VecDeque<(Command, View)>,
     /// The entities that the commands so far would change.
     changed: HashMap<EntityKey, View>,
+    relatives: Relatives,
     pace: Pace,
     /// The time of all decisions.
     time_micros: u64,
@@ -39,6 +43,8 @@ pub(super) struct Prepared {
     pub(super) request_id: RequestId,
     /// The kind and the entity on which they rest.
     basis: (Arc<dyn Kind>, View),
+    /// The relatives on which they rest.
+    pub(super) seen: Vec<Seen>,
     /// Set if the entity must be migrated before the command.
     pub(super) migration: Option<Computed>,
     /// `None` if the migration has failed.
@@ -48,7 +54,7 @@ pub(super) struct Prepared {
 pub(super) struct Computed {
     /// The time that the script has seen. Its record gets a later one.
     pub(super) time_micros: u64,
-    pub(super) result: Result<Scripted, erased::Error>,
+    pub(super) result: Result<Scripted, Stop>,
 }
 
 /// All that the executor needs from a kind for one decision.
@@ -60,29 +66,37 @@ pub(super) struct Scripted {
 }
 
 /// The times of an entity's timer before and after a decision with events.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Timers {
     pub(super) before: Option<Timestamp>,
     pub(super) after: Option<Timestamp>,
 }
 
 impl Job {
-    pub(super) fn new(commands: Vec<(Command, View)>, pace: Pace, time_micros: u64, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(
+        commands: Vec<(Command, View)>,
+        relatives: Relatives,
+        pace: Pace,
+        time_micros: u64,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         let results = Vec::with_capacity(commands.len());
-        Self { commands: commands.into(), changed: HashMap::new(), pace, time_micros, clock, results }
+        Self { commands: commands.into(), changed: HashMap::new(), relatives, pace, time_micros, clock, results }
     }
 
     /// Blocks. Returns the results of the first commands, at least one.
     pub(super) fn run(mut self) -> Vec<Prepared> {
         let began = self.clock.now();
         while !self.commands.is_empty() {
-            let requests = self.next_requests();
+            let (requests, versions) = self.next_requests();
             let outputs = self.send(&requests);
             let is_cut_short = outputs.len() < requests.len();
             if outputs.is_empty() {
                 self.prepare_next(None);
             }
-            requests.iter().zip(outputs).for_each(|decided| self.prepare_next(Some(decided)));
+            for ((request, ran), version) in requests.iter().zip(outputs).zip(versions) {
+                self.prepare_next(Some((request, ran, version)));
+            }
             if is_cut_short || self.clock.now().since(began) >= BATCH_TIME_MAX {
                 break;
             }
@@ -90,9 +104,10 @@ impl Job {
         self.results
     }
 
-    /// The requests of the next commands, as far as each needs just one decision, and none rests on another.
-    fn next_requests(&self) -> Vec<Request> {
-        let (mut requests, mut bytes) = (Vec::new(), 0);
+    /// The requests of the next commands, as far as each needs just one decision, and none rests on another. Each comes with the version
+    /// of its entity, which a relative's command before it may still change.
+    fn next_requests(&self) -> (Vec<Request>, Vec<Version>) {
+        let (mut requests, mut versions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let code = |command: &Command| command.kind.script().map(ScriptKind::code_id);
         for (place, (command, view)) in self.commands.iter().enumerate() {
             let mut before = self.commands.iter().take(place).map(|(earlier, _)| earlier);
@@ -102,11 +117,28 @@ impl Job {
                 break;
             }
             let view = for_script(command, self.changed.get(&command.key).unwrap_or(view));
-            let Some(request) = request_of(&view, command, self.time_micros) else { break };
+            let Some(request) = self.request_of(&view, command) else { break };
             bytes += request.bytes();
             requests.push(request);
+            versions.push(view.version);
         }
-        requests
+        (requests, versions)
+    }
+
+    /// `None` unless the command goes straight to its kind's `decide`.
+    fn request_of(&self, view: &View, command: &Command) -> Option<Request> {
+        let (Action::Run(own), Some(script)) = (&command.action, command.kind.script()) else { return None };
+        let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
+        let mut kin = Kin::new(&self.relatives.registry, &source, true);
+        if command.needs_migration(view) || !matches!(kin.refusal(view, command), Ok(None)) {
+            return None;
+        }
+        let own = ScriptCommand::of(own)?;
+        with_context(view, command, self.time_micros, |context| script.request(&view.state, own, context)).ok()
+    }
+
+    fn relative(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
+        self.changed.get(key).cloned().or_else(|| self.relatives.view(key, kind))
     }
 
     fn send(&self, requests: &[Request]) -> Vec<Ran> {
@@ -117,32 +149,46 @@ impl Job {
     }
 
     /// `decided` is set if the next command's script has run already.
-    fn prepare_next(&mut self, decided: Option<(&Request, Ran)>) {
+    fn prepare_next(&mut self, decided: Option<(&Request, Ran, Version)>) {
         let Some((mut command, view)) = self.commands.pop_front() else { return };
         let mut view = for_script(&command, self.changed.get(&command.key).unwrap_or(&view));
-        let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran)| ran.processor_time);
+        let earlier = decided.as_ref().map_or(Duration::ZERO, |(_, ran, _)| ran.processor_time);
+        let decided = decided.filter(|(.., version)| *version == view.version).map(|(request, ran, _)| (request, ran));
+        let source = |key: &EntityKey, kind: &dyn Kind| self.relative(key, kind);
+        let kin = Kin::new(&self.relatives.registry, &source, true);
         let (prepared, spent) =
-            Host::measure(self.pace, || prepare(&mut view, &mut command, decided, self.time_micros));
+            Host::measure(self.pace, || prepare(&mut view, &mut command, decided, kin, self.time_micros));
         if let Some(script) = command.kind.script()
             && let Some(host) = script.host()
         {
             host.charge(command.attempt_of(script), earlier + spent, self.time_micros);
         }
-        self.results.push(prepared);
         if !self.commands.is_empty() {
+            let verdict = prepared.own.as_ref().and_then(|own| own.result.as_ref().ok()).map(|own| &own.verdict);
+            for Relative { seen, change, .. } in verdict.iter().flat_map(|verdict| &verdict.relatives) {
+                self.changed.extend(change.as_ref().map(|change| (seen.key.clone(), after(&seen.view, change))));
+            }
             self.changed.insert(command.key, view);
         }
+        self.results.push(prepared);
     }
 }
 
 impl Prepared {
-    /// True if the scripts would see the same now. The version alone does not tell, because decisions may have been voided.
+    /// True if the scripts would see the same of their own entity now.
     pub(super) fn rests_on(&self, kind: &Arc<dyn Kind>, view: &View) -> bool {
         let (own_kind, own) = &self.basis;
-        let content = |view: &View| (kind.version_of(&view.state), kind.state_json(&view.state).ok());
-        Arc::ptr_eq(own_kind, kind)
-            && (own.version, own.deleted, own.is_readable) == (view.version, view.deleted, view.is_readable)
-            && (!view.exists() || content(own) == content(view))
+        Arc::ptr_eq(own_kind, kind) && own.is_same(view, &**kind)
+    }
+}
+
+impl View {
+    /// The version alone does not tell, because decisions may have been voided.
+    pub(super) fn is_same(&self, other: &Self, kind: &dyn Kind) -> bool {
+        let json = |view: &Self| view.json.clone().or_else(|| kind.state_json(&view.state).ok());
+        let content = |view: &Self| (kind.version_of(&view.state), json(view));
+        (self.version, self.life, self.is_readable) == (other.version, other.life, other.is_readable)
+            && (!other.exists() || content(self) == content(other))
     }
 }
 
@@ -151,70 +197,76 @@ fn for_script(command: &Command, view: &View) -> View {
     if view.exists() { view.clone() } else { View { state: command.kind.initial(), json: None, ..view.clone() } }
 }
 
-/// `None` unless the command goes straight to its kind's `decide`.
-fn request_of(view: &View, command: &Command, time_micros: u64) -> Option<Request> {
-    let (Action::Run(own), Some(script)) = (&command.action, command.kind.script()) else { return None };
-    if command.needs_migration(view) || !matches!(refusal_before_kind(view, command), Ok(None)) {
-        return None;
-    }
-    let own = ScriptCommand::of(own)?;
-    with_context(view, command, time_micros, |context| script.request(&view.state, own, context)).ok()
-}
-
 /// Leaves `view` as the command would.
-fn prepare(view: &mut View, command: &mut Command, decided: Option<(&Request, Ran)>, time_micros: u64) -> Prepared {
+fn prepare(
+    view: &mut View,
+    command: &mut Command,
+    decided: Option<(&Request, Ran)>,
+    mut kin: Kin<'_>,
+    time_micros: u64,
+) -> Prepared {
     let kind = command.kind.clone();
     let basis = (kind.clone(), view.clone());
-    let mut prepared = Prepared { request_id: command.request_id, basis, migration: None, own: None };
-    let Some(script) = kind.script() else { return prepared };
+    let mut prepared = Prepared { request_id: command.request_id, basis, seen: Vec::new(), migration: None, own: None };
     if command.needs_migration(view) && !command.is_migration() {
-        let migration = compute(script, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
+        let migration = compute(&*kind, view, time_micros, |view| Ok((migrate(view, command, None)?, None)));
         if prepared.migration.insert(migration).result.is_err() {
             return prepared;
         }
     }
-    prepared.own = Some(compute(script, view, time_micros, |view| {
-        if let Some((request, ran)) = decided {
-            return Ok((conclude_run(view, command, script.verdict(request, ran.output), None)?, None));
-        }
+    prepared.own = Some(compute(&*kind, view, time_micros, |view| {
         if !matches!(command.action, Action::Wake) {
-            return Ok((decide(view, command, time_micros, None)?, None));
+            let first = decided.zip(kind.script()).map(|((request, ran), script)| script.verdict(request, ran.output));
+            return Ok((kin.decide(view, command, time_micros, first)?, None));
         }
         let due = if view.exists() { kind.due(&view.state)? } else { None };
-        let ringing = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros);
-        let Some(run) = ringing.and_then(|(_, run)| Action::of_script(run)) else {
+        let Some((_, run)) = due.as_ref().filter(|(at, _)| at.as_micros() <= time_micros) else {
             return Ok((Verdict::without_events(view, Outcome::done()), due));
         };
-        command.action = run;
-        Ok((decide(view, command, time_micros, None)?, due))
+        command.action = Action::Run(run.clone());
+        Ok((kin.decide(view, command, time_micros, None)?, due))
     }));
+    prepared.seen = kin.seen;
     prepared
 }
 
 fn compute(
-    script: &ScriptKind,
+    kind: &dyn Kind,
     view: &mut View,
     time_micros: u64,
-    run: impl FnOnce(&View) -> Result<(Verdict, Option<(Timestamp, erased::Command)>), erased::Error>,
+    run: impl FnOnce(&View) -> Result<(Verdict, Option<(Timestamp, erased::Command)>), Stop>,
 ) -> Computed {
-    let with_timers = || {
-        let (verdict, due) = run(view)?;
-        if verdict.events.is_empty() {
-            return Ok(Scripted { verdict, due, timers: Timers::default() });
+    let with_timers = || -> Result<Scripted, Stop> {
+        let (mut verdict, due) = run(view)?;
+        for Relative { seen, change, timers } in &mut verdict.relatives {
+            *timers = change.as_ref().map(|change| timers_of(&*seen.kind, &seen.view, change)).transpose()?;
         }
-        let after = if verdict.deleted { None } else { script.due_at(&verdict.state)? };
-        // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
-        let before = view.exists().then(|| script.due_at(&view.state).ok()).flatten().flatten();
-        Ok(Scripted { verdict, due, timers: Timers { before, after } })
+        let timers = if verdict.events.is_empty() { Timers::default() } else { timers_of(kind, view, &verdict)? };
+        Ok(Scripted { verdict, due, timers })
     };
     let result = catch_unwind(AssertUnwindSafe(with_timers)).unwrap_or_else(|_| {
-        Err(erased::Error::Panicked { kind: script.name(), action: "the engine", message: String::new() })
+        Err(erased::Error::Panicked { kind: kind.name(), action: "the engine", message: String::new() }.into())
     });
-    if let Ok(Scripted { verdict: Verdict { events, state, deleted, json, .. }, .. }) = &result
-        && !events.is_empty()
+    if let Ok(Scripted { verdict, .. }) = &result
+        && !verdict.events.is_empty()
     {
-        let version = view.version + events.len() as Version;
-        *view = View { version, deleted: *deleted, state: state.clone(), json: json.clone(), is_readable: true };
+        *view = after(view, verdict);
     }
     Computed { time_micros, result }
+}
+
+/// The entity after a verdict with events. If a sweep follows, the executor knows better, and has later commands computed again.
+fn after(view: &View, verdict: &Verdict) -> View {
+    View::after(view.version + verdict.events.len() as Version, verdict, Life::Erased)
+}
+
+fn timers_of(kind: &dyn Kind, view: &View, verdict: &Verdict) -> Result<Timers, erased::Error> {
+    let due = |state| match kind.script() {
+        Some(script) => script.due_at(state),
+        None => kind.due(state).map(|due| due.map(|(at, _)| at)),
+    };
+    let after = if verdict.deleted { None } else { due(&verdict.state)? };
+    // A failure must not keep the entity from being repaired or deleted. A row that stays is corrected when it is due.
+    let before = view.exists().then(|| due(&view.state).ok()).flatten().flatten();
+    Ok(Timers { before, after })
 }

@@ -3,19 +3,21 @@
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use berth_node_entity::access::{FORBIDDEN_DETAIL, RETIRED, RETIRED_DETAIL, Standing};
+use berth_node_entity::access::{FORBIDDEN_DETAIL, Standing};
 use berth_node_entity::ambient::Ambient;
-use berth_node_entity::erased::{self, Accepted, State};
-use berth_node_entity::family::Life;
+use berth_node_entity::erased::{self, Accepted, Rejected, State};
+use berth_node_entity::family::{self, Life};
 use berth_node_entity::uniqueness::WantedChanges;
 use berth_node_entity::{Call, Context, Message, Timestamp};
 use berth_node_storage::record::{EventBody, Outcome, Status, is_tombstone};
 use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::{FORBIDDEN, User};
 use berth_shared::protocol::message::Precondition;
 use berth_shared::replicated::Origin;
 
 use crate::executor::command::{Action, Client, Command};
+use crate::executor::kin::Relative;
 use crate::executor::replicated;
 use crate::state::agenda::Envelope;
 
@@ -27,6 +29,8 @@ pub const STATE_BYTES_MAX: usize = erased::STATE_BYTES_MAX;
 pub struct View {
     pub version: Version,
     pub deleted: bool,
+    /// Where that makes no difference to its kind, an erased entity may count as deleted.
+    pub life: Life,
     pub state: State,
     pub json: Option<Bytes>,
     /// False if the history cannot be folded. `state` is then the initial one, and only an erasure may be decided.
@@ -37,6 +41,17 @@ impl View {
     /// True if the entity has a state of its own.
     pub(super) fn exists(&self) -> bool {
         self.version > 0 && !self.deleted && self.is_readable
+    }
+
+    /// The entity after a verdict with events. `if_erased` is its life if they erase it.
+    pub(super) fn after(version: Version, verdict: &Verdict, if_erased: Life) -> Self {
+        let life = match verdict.deleted {
+            true if verdict.erases() => if_erased,
+            true => Life::Deleted,
+            false => Life::Exists,
+        };
+        let (state, json) = (verdict.state.clone(), verdict.json.clone());
+        Self { version, deleted: verdict.deleted, life, state, json, is_readable: true }
     }
 }
 
@@ -54,13 +69,36 @@ pub struct Verdict {
     pub messages: Vec<Message>,
     pub calls: Vec<Call>,
     pub(super) wanted: WantedChanges,
+    /// The other entities of the family on which the decision rests, or which it changes.
+    pub(super) relatives: Vec<Relative>,
 }
 
 impl Verdict {
     pub(super) fn without_events(view: &View, outcome: Outcome) -> Self {
         let (state, deleted) = (view.state.clone(), view.deleted);
-        let (events, messages, calls, wanted) = Default::default();
-        Self { outcome, events, state, deleted, json: None, messages, calls, wanted }
+        let (events, messages, calls, wanted, relatives) = Default::default();
+        Self { outcome, events, state, deleted, json: None, messages, calls, wanted, relatives }
+    }
+
+    /// `json` is the state after the decision.
+    pub(super) fn accepted(view: &View, accepted: Accepted, json: Bytes, is_replicated: bool) -> Self {
+        let Accepted { events, reply, state, calls, messages } = accepted;
+        let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
+        let deleted = events.last().map_or(view.deleted, |last| !is_replicated && is_tombstone(&last.event_type));
+        let (wanted, relatives) = Default::default();
+        Self { outcome, events, state, deleted, json: Some(json), calls, messages, wanted, relatives }
+    }
+
+    pub(super) fn erases(&self) -> bool {
+        self.events.last().is_some_and(EventBody::is_erasure)
+    }
+
+    pub(super) fn rejected(view: &View, Rejected { reason, detail }: Rejected) -> Self {
+        Self::refused(view, Status::Rejected, detail, reason)
+    }
+
+    pub(super) fn forbidden(view: &View) -> Self {
+        Self::refused(view, Status::Rejected, FORBIDDEN_DETAIL, FORBIDDEN)
     }
 
     /// Refusals do not return the state, so its JSON is not built.
@@ -80,11 +118,22 @@ pub fn decide(
     if let Some(refusal) = refusal_before_kind(view, command)? {
         return Ok(refusal);
     }
-    let deletes = matches!(command.action, Action::Delete | Action::Erase);
-    let is_forced = command.client.as_ref().is_some_and(|client| client.is_forced);
-    if deletes && !is_forced && !view.deleted && view.is_readable && !command.kind.deletable(&view.state)? {
-        let detail = "the entity waits for the answer of another one, and can be deleted afterwards";
-        return Ok(Verdict::refused(view, Status::Rejected, detail, "not-deletable"));
+    decide_admitted(view, command, time_micros, origin)
+}
+
+/// Decides a command that has passed its rules and its precondition.
+pub(super) fn decide_admitted(
+    view: &View,
+    command: &Command,
+    time_micros: u64,
+    origin: Option<Origin>,
+) -> Result<Verdict, erased::Error> {
+    if matches!(command.action, Action::Delete | Action::Erase)
+        && !command.is_forced()
+        && view.is_readable
+        && let Some(rejected) = family::refuse_deletion(&*command.kind, view.life, &view.state)?
+    {
+        return Ok(Verdict::rejected(view, rejected));
     }
     let verdict = match &command.action {
         Action::Run(own) => {
@@ -102,6 +151,7 @@ pub fn decide(
         }
         // The executor replaces `Wake` by the command that is due, answers `CheckValue`, and refuses `Invalid`.
         Action::Delete
+        | Action::Follow
         | Action::Migrate(_)
         | Action::PassTime(_)
         | Action::Wake
@@ -124,35 +174,44 @@ fn limits_as_refusals(view: &View, verdict: Result<Verdict, erased::Error>) -> R
     }
 }
 
-/// The refusal that needs none of the kind's code, if there is one.
-pub(super) fn refusal_before_kind(view: &View, command: &Command) -> Result<Option<Verdict>, erased::Error> {
+/// The refusal that needs none of the kind's code, if there is one. The entity has no family.
+fn refusal_before_kind(view: &View, command: &Command) -> Result<Option<Verdict>, erased::Error> {
     // Before all that depends on the entity, so that a stranger learns nothing about it.
-    if !is_allowed(view, command)? {
-        return Ok(Some(Verdict::refused(view, Status::Rejected, FORBIDDEN_DETAIL, FORBIDDEN)));
+    if !is_allowed(view, command, |_| Ok::<_, erased::Error>(None))? {
+        return Ok(Some(Verdict::forbidden(view)));
     }
-    let deletes = matches!(command.action, Action::Delete | Action::Erase);
-    // Checked next: a failed precondition would hide that the entity never existed (RFC 9110, section 13.2.1).
-    if deletes && view.version == 0 {
-        return Ok(Some(Verdict::refused(view, Status::NotFound, "the entity has no events", "")));
-    }
-    if let Some(detail) = unmet(&command.precondition, view) {
-        return Ok(Some(Verdict::refused(view, Status::VersionMismatch, detail, "")));
-    }
-    let is_retired = view.deleted && command.kind.access().is_some_and(|access| access.retires_ids());
-    let is_refused = is_retired && matches!(command.action, Action::Run(_));
-    Ok(is_refused.then(|| Verdict::refused(view, Status::Rejected, RETIRED_DETAIL, RETIRED)))
+    Ok(refusal_by_version(view, command, || family::retired_alone(&*command.kind, view.life)))
 }
 
-/// Applies the kind's access rules, if the caller needs one.
-fn is_allowed(view: &View, command: &Command) -> Result<bool, erased::Error> {
+/// The refusal that follows from the entity's version. `retired` is asked if it is deleted.
+pub(super) fn refusal_by_version(
+    view: &View,
+    command: &Command,
+    retired: impl FnOnce() -> Option<Rejected>,
+) -> Option<Verdict> {
+    // Checked first: a failed precondition would hide that the entity never existed (RFC 9110, section 13.2.1).
+    if view.version == 0 && matches!(command.action, Action::Delete | Action::Erase) {
+        return Some(Verdict::refused(view, Status::NotFound, "the entity has no events", ""));
+    }
+    if let Some(detail) = unmet(&command.precondition, view) {
+        return Some(Verdict::refused(view, Status::VersionMismatch, detail, ""));
+    }
+    let rejected = (view.deleted && command.is_run()).then(retired)??;
+    Some(Verdict::rejected(view, rejected))
+}
+
+/// Applies the kind's access rules, if the caller needs one. `ancestor` returns the state of one that exists.
+pub(super) fn is_allowed<E: From<erased::Error>>(
+    view: &View,
+    command: &Command,
+    mut ancestor: impl FnMut(&EntityKey) -> Result<Option<Bytes>, E>,
+) -> Result<bool, E> {
     let Some(Client { audience: Some(audience), claims, .. }) = &command.client else { return Ok(true) };
-    let life = match (view.version, view.deleted) {
-        (0, _) => Life::Unused,
-        (_, true) => Life::Deleted,
-        (_, false) => Life::Exists,
+    let entity = Standing { key: &command.key, life: view.life };
+    let state = |key: &EntityKey| match *key == command.key {
+        true => view.exists().then(|| view_json(view, command)).transpose().map_err(E::from),
+        false => ancestor(key),
     };
-    let entity = Standing { key: &command.key, life };
-    let state = |key: &_| (command.key == *key && view.exists()).then(|| view_json(view, command)).transpose();
     audience.includes(User { principal: &command.principal, claims }, entity, state)
 }
 
@@ -163,18 +222,22 @@ pub(super) fn with_context<T>(
     time_micros: u64,
     decide: impl FnOnce(&Context<'_>) -> T,
 ) -> T {
-    let context = Context {
-        now: Timestamp::from_micros(time_micros),
-        key: &command.key,
-        version: view.version,
-        principal: &command.principal,
-    };
+    let context = context_of(view, command, time_micros);
+    ambient_of(command).around(|| decide(&context))
+}
+
+pub(super) fn context_of<'a>(view: &View, command: &'a Command, time_micros: u64) -> Context<'a> {
+    let now = Timestamp::from_micros(time_micros);
+    Context { now, key: &command.key, version: view.version, principal: &command.principal }
+}
+
+pub(super) fn ambient_of(command: &Command) -> Ambient {
     let mut ambient = Ambient::new(command.request_id.0);
     if let Some(client) = &command.client {
         (ambient.claims, ambient.roles) = (client.claims.clone(), client.roles);
     }
     ambient.answer = command.envelope().and_then(Envelope::answer_details).map(Box::new);
-    ambient.around(|| decide(&context))
+    ambient
 }
 
 /// Turns what a kind has decided on one of its own commands into the verdict.
@@ -193,24 +256,12 @@ fn verdict_of(
     decided: erased::Verdict,
     origin: Option<Origin>,
 ) -> Result<Verdict, erased::Error> {
-    let Accepted { mut events, reply, state, calls, messages } = match decided {
+    let mut accepted = match decided {
         erased::Verdict::Accepted(accepted) => accepted,
-        erased::Verdict::Rejected(rejected) => {
-            return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
-        }
+        erased::Verdict::Rejected(rejected) => return Ok(Verdict::rejected(view, rejected)),
     };
-    let deletes = origin.is_none() && events.last().is_some_and(|last| is_tombstone(&last.event_type));
-    if deletes && events.len() == 1 && (view.deleted || view.version == 0) {
-        // There is nothing to delete.
-        events.clear();
-    }
-    let json = if events.is_empty() { view_json(view, command)? } else { command.kind.state_json(&state)? };
-    if json.len() > STATE_BYTES_MAX {
-        return Ok(Verdict::refused(view, Status::TooLarge, "the state would be larger than 1 MiB", ""));
-    }
-    let outcome = Outcome { status: Status::Accepted, reply, reason: Bytes::new() };
-    let deleted = if events.is_empty() { view.deleted } else { deletes };
-    Ok(Verdict { outcome, events, state, deleted, json: Some(json), calls, messages, wanted: WantedChanges::default() })
+    let json = family::settle(&*command.kind, view.life, &mut accepted, view.json.clone())?;
+    Ok(Verdict::accepted(view, accepted, json, origin.is_some()))
 }
 
 /// Decides the event that gives a script's entity the state `replayed`, or else the result of its kind's `migrate`.

@@ -11,13 +11,13 @@ use berth_shared::problem::Code;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::Executor;
 use super::batching::Undecided;
 use super::computing::Timers;
+use super::{Executor, Loaded};
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::{Verdict, View};
 use crate::executor::internal_command::InternalCommand;
-use crate::state::agenda::{self, Sending, TimerMark};
+use crate::state::agenda::{self, Sending, Sweep, TimerMark};
 
 /// Least time between two calls of one entity's timer.
 const CALLS_MICROS_MIN: u64 = berth_node_entity::erased::TIMER_INTERVAL_MIN.as_micros() as u64;
@@ -59,7 +59,7 @@ impl Executor {
         let bytes = verdict.messages.iter().map(|message| message.body_json().len()).sum();
         let rejected = self.seams.spawner.in_place(bytes, || self.shard.registry().refuse_invalid(&verdict.messages));
         let Some(rejected) = rejected else { return Ok(verdict) };
-        if command.internal.is_none() || command.envelope().is_some_and(|envelope| envelope.answer.is_some()) {
+        if command.is_heard() {
             return Ok(Verdict::refused(view, Status::Rejected, rejected.detail, rejected.reason));
         }
         tracing::error!(kind = command.key.kind(), error = rejected.detail, "a kind failed to handle a command");
@@ -150,15 +150,23 @@ impl Executor {
         Err(Undecided::Failed(Code::Internal, "it causes too many messages"))
     }
 
-    /// The changes of the agenda that belong to a decision. `computed` is set for a script. An error says why it cannot be carried out.
-    pub(super) fn agenda_of(
+    /// True if the command's tombstone must be followed by those of descendants. A sweep covers all depths, so it begins no other.
+    pub(super) fn begins_sweep(&self, command: &Command) -> bool {
+        self.families.registry.descendant_kinds(&command.key).next().is_some()
+            && command.sweep().is_none()
+            && self.allows_families()
+    }
+
+    /// The changes of the agenda that belong to a decision. `computed` is set if a job has made it. `cause` is the command itself, or
+    /// the one that has run it.
+    pub(super) fn effects_of(
         &self,
-        view: &View,
-        command: &Command,
-        verdict: &Verdict,
+        (view, command, verdict): (&View, &Command, &Verdict),
         computed: Option<Timers>,
         time_micros: u64,
-    ) -> Result<Option<Box<Agenda>>, &'static str> {
+        cause: &Command,
+        loaded: &Loaded,
+    ) -> Result<Option<Box<Agenda>>, Undecided> {
         let version = view.version + verdict.events.len() as Version;
         let envelope = command.envelope();
         let incarnation = self.shard.machine().head().incarnation;
@@ -167,9 +175,9 @@ impl Executor {
             version,
             incarnation,
             time_micros,
-            handled: envelope,
+            handled: cause.envelope(),
             part: self.shard.part(),
-            trace: command.answer.sampled_trace(),
+            trace: cause.answer.sampled_trace(),
         };
         let mut rows = command.settled_with(None);
         if envelope.is_some_and(|envelope| envelope.answer.is_some()) {
@@ -190,12 +198,22 @@ impl Executor {
             rows.extend(self.removal_row(&command.key, verdict, time_micros));
             let timers = computed.map_or_else(|| timers_of(view, command, verdict), Ok).map_err(|error| {
                 tracing::error!(kind = command.key.kind(), %error, "a kind cannot say when it is due");
-                "it cannot say when it is due"
+                Undecided::Failed(Code::Internal, "it cannot say when it is due")
             })?;
-            move_timer(timers, command, self.present(time_micros), &mut rows);
+            move_timer(timers, &command.key, cause.is_timer(), self.present(time_micros), &mut rows);
             rows.extend(self.timer_mark(&*command.kind));
         }
         rows.extend(command.sequence_row(&verdict.outcome, version));
+        if verdict.deleted && !verdict.events.is_empty() {
+            let erases = verdict.erases();
+            // Nobody could know that a decision would erase, so the due lane was not read for it.
+            if erases && (command.is_run() || self.may_hold_messages(loaded)) {
+                rows.push(agenda::erasure(time_micros, &command.key));
+            }
+            rows.extend(
+                self.begins_sweep(command).then(|| Sweep { ancestor: command.key.clone(), version, erases }.row()),
+            );
+        }
         let received = command.received();
         Ok((received.is_some() || !rows.is_empty()).then(|| Box::new(Agenda { received, rows })))
     }
@@ -208,16 +226,16 @@ fn timers_of(view: &View, command: &Command, verdict: &Verdict) -> Result<Timers
     Ok(Timers { before, after: due(verdict.deleted, &verdict.state)?.map(|(at, _)| at) })
 }
 
-fn move_timer(timers: Timers, command: &Command, time_micros: u64, rows: &mut Vec<AgendaChange>) {
+fn move_timer(timers: Timers, key: &EntityKey, has_rung: bool, time_micros: u64, rows: &mut Vec<AgendaChange>) {
     let (before, after) = (timers.before.map(Timestamp::as_micros), timers.after.map(Timestamp::as_micros));
     // A loop through timers is slow.
-    let after = after.map(|at| if command.is_timer() { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
+    let after = after.map(|at| if has_rung { at.max(time_micros + CALLS_MICROS_MIN) } else { at });
     let outdated = before.filter(|before| after != Some(*before));
-    rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at, &command.key), row: None }));
+    rows.extend(outdated.map(|at| AgendaChange { key: agenda::timer(at, key), row: None }));
     let after = after.map(|at| if planted::is(Bug::RingAtOnce) { time_micros } else { at });
     let after = after.filter(|_| !(planted::is(Bug::LoseMovedTimer) && outdated.is_some()));
     // Written even if it is the same: an entity from before its kind had timers has none.
-    rows.extend(after.map(|at| timer(at, &command.key)));
+    rows.extend(after.map(|at| timer(at, key)));
 }
 
 fn timer(at_micros: u64, entity: &EntityKey) -> AgendaChange {

@@ -32,6 +32,8 @@ pub enum Recorded {
     Entity(Decided),
     /// Its record only changes the agenda.
     System(Queued),
+    /// Another record of its group has the command.
+    Relative,
 }
 
 /// The result of a batch.
@@ -70,7 +72,7 @@ impl InFlight {
         let decided = self.decided.take();
         match result {
             Proposed::NotLeader => {
-                self.tell(None, decided.into_iter().map(Recorded::into_queued).collect());
+                self.tell(None, decided.into_iter().filter_map(Recorded::into_queued).collect());
             }
             Proposed::Applied(applied) => {
                 let seen = ReadPosition { incarnation: applied.incarnation, index: applied.log_id.index };
@@ -82,7 +84,7 @@ impl InFlight {
                         | Verdict::KnownKey
                         | Verdict::WrongBase
                         | Verdict::OutOfOrder
-                        | Verdict::WrongShard => again.push(decided.into_queued()),
+                        | Verdict::WrongShard => again.extend(decided.into_queued()),
                     }
                 }
                 // The executor learns of it first. Otherwise a caller who repeats an answered request would be told that it is
@@ -126,6 +128,7 @@ impl Recorded {
         match self {
             Self::Entity(decided) => decided.answer(seen),
             Self::System(queued) => queued.into_answer().outcome(&Outcome::done(), 0, None, false, seen),
+            Self::Relative => {}
         }
     }
 
@@ -133,13 +136,15 @@ impl Recorded {
         match self {
             Self::Entity(decided) => decided.command.answer.trace(),
             Self::System(queued) => queued.answer().trace(),
+            Self::Relative => None,
         }
     }
 
-    fn into_queued(self) -> Queued {
+    fn into_queued(self) -> Option<Queued> {
         match self {
-            Self::Entity(decided) => decided.command.into(),
-            Self::System(queued) => queued,
+            Self::Entity(decided) => Some(decided.command.into()),
+            Self::System(queued) => Some(queued),
+            Self::Relative => None,
         }
     }
 }

@@ -66,6 +66,7 @@ impl Executor {
             InternalCommand::Receive { .. }
             | InternalCommand::Retry { .. }
             | InternalCommand::Timer { .. }
+            | InternalCommand::Sweep(_)
             | InternalCommand::Start => Undecided::Failed(Code::UnknownCommand, "this node cannot run the command"),
         });
         self.conclude(batch, Queued::Agenda(command), undecided, draft);
@@ -120,7 +121,8 @@ impl Executor {
                 None => return queued.into_answer().refuse_at(Code::Unavailable, detail, Some(self.shard.seen())),
             },
             Undecided::Refused(code, detail) => return queued.into_answer().refuse(code, detail),
-            Undecided::Passivated => return self.again.push_back(queued),
+            Undecided::Missing(key) => return self.load_first(queued, key),
+            Undecided::Later => return self.again.push_back(queued),
         };
         let received = queued.internal().and_then(InternalCommand::received);
         self.speculation.receive(batch, received);

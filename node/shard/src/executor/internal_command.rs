@@ -6,7 +6,7 @@ use berth_shared::key::EntityKey;
 use berth_shared::views::deployment_view::DeploymentId;
 use bytes::Bytes;
 
-use crate::state::agenda::{self, Envelope};
+use crate::state::agenda::{self, Envelope, Sweep};
 
 /// `key` is that of the agenda's row which the command settles.
 #[derive(Clone, Debug)]
@@ -23,6 +23,8 @@ pub enum InternalCommand {
     Timer { entity: EntityKey, key: Bytes },
     /// Runs a command of its kind's `START`, unless the entity has ever existed.
     Start,
+    /// Deletes or erases a descendant of an entity that is gone.
+    Sweep(Sweep),
     /// Writes and removes rows, in a record that is later than `after_micros`.
     ChangeRows { rows: Vec<AgendaChange>, after_micros: u64 },
     /// Writes or removes the mark of a call, if the call still exists and its owner still leads in `term`.
@@ -40,6 +42,7 @@ impl InternalCommand {
             | Self::Discard { envelope, .. } => Some(envelope),
             Self::Timer { .. }
             | Self::Start
+            | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }
             | Self::Deploy { .. } => None,
@@ -75,6 +78,7 @@ impl InternalCommand {
             Self::Retry { key, .. } | Self::Discard { key, .. } => agenda::number_of(key).unwrap_or_default(),
             Self::Timer { .. }
             | Self::Start
+            | Self::Sweep(_)
             | Self::ChangeRows { .. }
             | Self::MarkCall { .. }
             | Self::Deploy { .. } => MessageNumber::default(),

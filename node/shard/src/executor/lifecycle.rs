@@ -3,6 +3,7 @@
 
 use berth_node_entity::Entity;
 use berth_node_entity::erased::{self, State};
+use berth_node_entity::script::ScriptKind;
 use berth_node_entity::system::unique::UniqueValue;
 use berth_node_entity::uniqueness::{Handling, Notice, Transition};
 use berth_node_storage::record::{Outcome, Status, is_tombstone};
@@ -44,13 +45,33 @@ impl Executor {
         }
     }
 
-    /// Adds the messages that follow from the states before and after a decision: reactions, claims and releases.
-    pub(super) fn follow_change(
+    /// Adds the messages that follow from a decision.
+    pub(super) fn add_reactions(
         &self,
         view: &View,
         command: &Command,
         verdict: &mut Verdict,
     ) -> Result<(), erased::Error> {
+        let has_reacted = match command.action {
+            // In the region that decided the command.
+            Action::Merge(_) => !planted::is(Bug::MergeRunsReactions),
+            Action::Erase => view.deleted,
+            _ => false,
+        };
+        if let Some(host) = command.kind.script().and_then(ScriptKind::host).filter(|_| verdict.erases()) {
+            host.forget(command.key.as_str());
+        }
+        if has_reacted {
+            return Ok(());
+        }
+        if command.kind.script().is_none() {
+            verdict.messages.extend(self.shard.registry().react(&command.key, &verdict.events)?);
+        }
+        self.follow_change(view, command, verdict)
+    }
+
+    /// Adds the messages that follow from the states before and after a decision: reactions, claims and releases.
+    fn follow_change(&self, view: &View, command: &Command, verdict: &mut Verdict) -> Result<(), erased::Error> {
         if verdict.events.is_empty() {
             return Ok(());
         }

@@ -1,7 +1,11 @@
 //! Reads from the store what a round of decisions needs, so that deciding itself never waits.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use berth_node_entity::erased::Kind;
+use berth_node_entity::family::Life;
+use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use bytes::Bytes;
@@ -9,6 +13,7 @@ use futures_util::future::try_join4;
 use hashbrown::HashMap;
 
 use super::Executor;
+use crate::Shard;
 use crate::executor::command::{Action, Command};
 use crate::executor::decide::View;
 use crate::executor::queued::Queued;
@@ -29,13 +34,47 @@ impl Executor {
         if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::DropBaseVersionCheck)) {
             return Some(Ok(view.clone()));
         }
-        let resident = self.shard.resident(key).or_else(|| loaded.entities.get(key).cloned())?;
-        let Resident { version, deleted, state, json, .. } = resident;
-        let is_readable = state.is_some();
+        let view = self.applied_view(key, &*command.kind, loaded)?;
         // An erasure needs no state, except for the generation of a replicated one.
-        let needs_none = matches!(command.action, Action::Erase) && !command.kind.is_replicated();
-        let state = state.or_else(|| needs_none.then(|| command.kind.initial()));
-        Some(state.map(|state| View { version, deleted, state, json, is_readable }).ok_or(UNREADABLE))
+        let needs_none = || matches!(command.action, Action::Erase) && !command.kind.is_replicated();
+        Some(if view.is_readable || needs_none() { Ok(view) } else { Err(UNREADABLE) })
+    }
+
+    /// Returns `None` if the entity is not in memory, or it is not known whether its tombstone is an erasure.
+    pub(super) fn applied_view(&self, key: &EntityKey, kind: &dyn Kind, loaded: &Loaded) -> Option<View> {
+        let resident = self.shard.resident(key).or_else(|| loaded.entities.get(key).cloned())?;
+        let retires = || self.families.has(key) || kind.access().is_some_and(|access| access.retires_ids());
+        let tombstone = match resident.deleted && retires() && self.allows_families() {
+            true => loaded.lives.get(key).filter(|(version, _)| *version == resident.version)?.1,
+            false => Life::Deleted,
+        };
+        Some(View::of(resident, kind, tombstone))
+    }
+
+    /// Puts a command back at the head of the queue, so that none overtakes it while `key` is loaded.
+    pub(super) fn load_first(&mut self, queued: Queued, key: EntityKey) {
+        self.again.push_front(queued);
+        self.missing = Some(key);
+    }
+
+    /// Reads an entity that a decision has missed.
+    pub(super) async fn load_missing(
+        shard: &Arc<Shard>,
+        key: EntityKey,
+        loaded: &mut Loaded,
+    ) -> Result<(), store::Error> {
+        let resident = match shard.resident(&key) {
+            Some(resident) => Some(resident),
+            None => shard.load(vec![key.clone()]).await?.remove(&key),
+        };
+        let Some(resident) = resident else { return Ok(()) };
+        if resident.deleted {
+            let (of, entity, version) = (shard.clone(), key.clone(), resident.version);
+            let life = shard.blocking(move || of.life_after(&entity, version)).await?;
+            loaded.lives.insert(key.clone(), (version, life));
+        }
+        loaded.entities.insert(key, resident);
+        Ok(())
     }
 
     /// Reads from the store what the next `count` commands need and memory does not have.
@@ -51,9 +90,15 @@ impl Executor {
             for command in commands.clone() {
                 rows.extend(command.scopes().find_map(|scope| machine.window.get(&scope)));
                 senders.extend(command.sequence.as_ref().map(|sequence| sequence.key.clone()));
-                let key = &command.key;
-                if self.speculation.view(key).is_none() && machine.entities.peek(key).is_none() {
-                    keys.push(key.clone());
+                let is_missing =
+                    |key: &EntityKey| self.speculation.view(key).is_none() && machine.entities.peek(key).is_none();
+                if is_missing(&command.key) {
+                    keys.push(command.key.clone());
+                }
+                if self.families.has(&command.key) {
+                    let computed =
+                        command.ahead.0.iter().flat_map(|prepared| &prepared.seen).map(|seen| seen.key.clone());
+                    keys.extend(command.key.ancestors().chain(computed).filter(is_missing));
                 }
             }
             let keyed = commands.filter(|command| command.request.origin != KeyOrigin::Internal);
@@ -76,7 +121,7 @@ impl Executor {
             try_join4(shard.load_here(keys), shard.keys(lookup), outcomes, sequences).await?;
         let agenda = if settled.is_empty() { HashMap::new() } else { self.shard.agenda_rows(settled).await? };
         let erased = self.load_erasures(count).await?;
-        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences })
+        Ok(Loaded { entities, on_disk, rows, outcomes, agenda, has_due, erased, sequences, lives: HashMap::new() })
     }
 
     async fn load_erasures(&mut self, count: usize) -> Result<HashMap<EntityKey, u64>, store::Error> {
@@ -91,11 +136,33 @@ impl Executor {
     }
 }
 
+impl View {
+    /// `tombstone` is the entity's life if it is deleted.
+    pub(super) fn of(resident: Resident, kind: &dyn Kind, tombstone: Life) -> Self {
+        let Resident { version, deleted, state, json, .. } = resident;
+        let life = match (version, deleted) {
+            (0, _) => Life::Unused,
+            (_, true) => tombstone,
+            (_, false) => Life::Exists,
+        };
+        Self {
+            version,
+            deleted,
+            life,
+            is_readable: state.is_some(),
+            state: state.unwrap_or_else(|| kind.initial()),
+            json,
+        }
+    }
+}
+
 /// Data read from the store for one round of decisions. Entities are as new as the machine's at the time of the read, and
 /// cannot have changed since: only this task proposes, and speculation has the changes in flight.
 #[derive(Default)]
 pub(super) struct Loaded {
     entities: HashMap<EntityKey, Resident>,
+    /// The lives of deleted entities, each with the version of its tombstone.
+    lives: HashMap<EntityKey, (Version, Life)>,
     /// The outcomes under the commands' keys on disk. A key that was applied since the lookup is still running, unless the result
     /// of its batch was unknown. In that case the machine drops the second record (rule W1).
     pub(super) on_disk: HashMap<Scope, KeyRow>,

@@ -23,7 +23,7 @@ use crate::Shard;
 use crate::executor::command::{Action, Ahead, Answer, Command};
 use crate::executor::internal_command::InternalCommand;
 use crate::executor::queued::{AgendaCommand, Queued};
-use crate::state::agenda::{self, Envelope};
+use crate::state::agenda::{self, Envelope, Sweep};
 
 /// Time limit for a decision.
 const TIMEOUT: TimeLimit = TimeLimit::from_secs(5).plus_trips(2);
@@ -121,6 +121,16 @@ impl InternalMailbox {
         let kind = self.kind(key)?;
         let action = Action::Run(kind.decode(start.command, start.body.as_bytes()).ok()?);
         self.submit(Some(Handler { key: key.clone(), kind, action }), InternalCommand::Start)
+    }
+
+    /// Deletes or erases a descendant of the sweep's ancestor. Returns true once it is gone, or the sweep no longer counts.
+    pub(crate) async fn sweep(&self, key: EntityKey, sweep: &Sweep) -> bool {
+        let Some(kind) = self.kind(&key) else { return false };
+        let handler = Handler { key, kind, action: if sweep.erases { Action::Erase } else { Action::Delete } };
+        let Some(done) = self.submit_when_free(Some(handler), InternalCommand::Sweep(sweep.clone())).await else {
+            return false;
+        };
+        done.await == Ok(true)
     }
 
     /// Changes the agenda only, at a time after this one.

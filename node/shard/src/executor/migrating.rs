@@ -32,7 +32,7 @@ const REPLAYS_MAX: usize = 1024;
 const DECISION_TIME: Duration = Duration::from_secs(10);
 /// Time for which an entity's commands fail after its replay has, before it is tried again.
 const FAILURE_TIME: Duration = Duration::from_secs(10);
-const REPLAYING: &str = "the entity's history is being folded with new code; try again";
+pub(super) const REPLAYING: &str = "the entity's history is being folded with new code; try again";
 
 /// The state that a replay has computed.
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl Command {
     pub(super) fn needs_migration(&self, view: &View) -> bool {
         let needs_state = match self.action {
             Action::Erase | Action::PassTime(_) => false,
-            Action::Delete => !self.client.as_ref().is_some_and(|client| client.is_forced),
+            Action::Delete => !self.is_forced(),
             _ => true,
         };
         let is_outdated = |script: &ScriptKind| Step::of(script, &view.state) != Step::Keep;

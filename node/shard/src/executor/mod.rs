@@ -9,6 +9,7 @@
 mod admission;
 pub mod attempts;
 mod batching;
+pub mod busy;
 mod calls;
 pub mod chains;
 pub mod command;
@@ -16,10 +17,13 @@ mod computing;
 mod config;
 pub mod decide;
 mod effects;
+mod families;
+mod grouping;
 pub mod in_flight;
 mod internal;
 pub mod internal_command;
 mod invalid;
+mod kin;
 mod lifecycle;
 mod loading;
 pub mod mailbox;
@@ -46,7 +50,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 
 use berth_node_storage::record::Record;
+use berth_node_storage::store;
 use berth_shared::ids::Term;
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{ReadPosition, Response};
@@ -64,6 +70,8 @@ use crate::metrics::Batches;
 use crate::state::machine::{After, Applied};
 use crate::state::time::ShardTime;
 use admission::refuse_expired;
+use busy::Counting;
+use families::Families;
 use loading::Loaded;
 use migrating::Replays;
 use senders::Senders;
@@ -77,6 +85,8 @@ const BATCH_RECORDS_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// A batch is closed once its states, which are kept until it is applied, exceed this.
 const BATCH_STATE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Limit on the entities that are loaded one by one while a batch is filled. It lets the first command have all its relatives.
+const MISSING_MAX: usize = 2 * berth_node_entity::family::ENTITIES_MAX;
 /// Limit on outcomes that wait for batches in flight. At the limit no more commands are decided.
 const WAITING_MAX: usize = 4096;
 /// Time without commands after which an owner looks for expired keys.
@@ -88,6 +98,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     attempts: attempts::Attempts,
+    busiest: parking_lot::Mutex<Option<busy::Busiest>>,
 }
 
 impl Shard {
@@ -131,6 +142,10 @@ pub struct Executor {
     senders: Senders,
     replays: Replays,
     turns: Turns,
+    families: Families,
+    counting: Counting,
+    /// The entity that the first command of `again` has just missed.
+    missing: Option<EntityKey>,
     /// Set while decisions wait for the batches in flight to settle, after a deployment, or one that was not applied in full.
     settling: bool,
     /// Commands to decide before the mailbox is read. Bounded by the commands in flight, those that joined them, those that
@@ -194,6 +209,9 @@ impl Executor {
             senders: Senders::default(),
             replays: Replays::new(internal_sender.downgrade()),
             turns: Turns::default(),
+            families: Families::default(),
+            counting: Counting::new(seams.clock.now()),
+            missing: None,
             settling: false,
             again: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -366,16 +384,11 @@ impl Executor {
             return self.refuse_undecided();
         };
         self.renew_kinds(BATCH_RECORDS_MAX);
+        self.families.follow(self.shard.registry());
         let count = self.again.len().min(BATCH_RECORDS_MAX);
-        let loaded = match self.load(count).await {
+        let mut loaded = match self.load(count).await {
             Ok(loaded) => loaded,
-            Err(error) => {
-                tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
-                let refused = self.again.drain(..count);
-                return refused.for_each(|command| {
-                    command.into_answer().refuse(Code::Unavailable, "the node cannot read its store");
-                });
-            }
+            Err(error) => return self.refuse_unread(count, &error),
         };
         direct::before_long_work().await;
         if *self.leading.borrow() != Some(term) {
@@ -390,22 +403,7 @@ impl Executor {
                 .for_each(|command| command.into_answer().refuse(Code::Unavailable, detail));
         }
         let batch = BatchNumber(self.last_batch.0 + 1);
-        let mut draft = Draft::default();
-        for _ in 0..count {
-            if self.settling || draft.is_full() {
-                break;
-            }
-            let Some(queued) = self.again.pop_front() else { break };
-            if queued.has_left(&self.shard) {
-                refuse_as_not_owner(queued);
-                continue;
-            }
-            match self.keep_in_order(queued, &loaded) {
-                Some(Queued::Entity(command)) => self.decide_one((term, batch), command, &loaded, &mut draft),
-                Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, &loaded, &mut draft),
-                None => {}
-            }
-        }
+        let draft = self.fill((term, batch), count, &mut loaded).await;
         if !draft.records.is_empty() {
             self.last_batch = batch;
             self.propose(term, batch, draft).await;
@@ -416,6 +414,47 @@ impl Executor {
         } else if self.is_record_overdue() {
             // Commands that write nothing keep the shard from being idle.
             self.let_time_pass().await;
+        }
+    }
+
+    /// Decides up to `count` commands. No decision waits: one that misses an entity is dropped, and made again once that is loaded.
+    async fn fill(&mut self, (term, batch): (Term, BatchNumber), mut count: usize, loaded: &mut Loaded) -> Draft {
+        let (mut draft, mut loads) = (Draft::default(), 0);
+        while count > 0
+            && !self.settling
+            && !draft.is_full()
+            && let Some(queued) = self.again.pop_front()
+        {
+            count -= 1;
+            if queued.has_left(&self.shard) {
+                refuse_as_not_owner(queued);
+                continue;
+            }
+            match self.keep_in_order(queued, loaded) {
+                Some(Queued::Entity(command)) => self.decide_one((term, batch), command, loaded, &mut draft),
+                Some(Queued::Agenda(command)) => self.decide_agenda(batch, command, loaded, &mut draft),
+                None => {}
+            }
+            let Some(key) = self.missing.take() else { continue };
+            loads += 1;
+            if loads > MISSING_MAX {
+                break;
+            }
+            let shard = self.shard.clone();
+            match Self::load_missing(&shard, key, loaded).await {
+                Ok(()) => count += 1,
+                Err(error) => self.refuse_unread(1, &error),
+            }
+            direct::before_long_work().await;
+        }
+        draft
+    }
+
+    /// Refuses the next `count` commands.
+    fn refuse_unread(&mut self, count: usize, error: &store::Error) {
+        tracing::error!(shard = %self.shard.id(), %error, "cannot read the store");
+        for command in self.again.drain(..count) {
+            command.into_answer().refuse(Code::Unavailable, "the node cannot read its store");
         }
     }
 }

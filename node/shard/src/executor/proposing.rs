@@ -9,14 +9,17 @@ use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::Response;
 use berth_shared::telemetry::{Role, Tracing};
 
+use super::grouping::Group;
 use super::in_flight::{Decided, InFlight, Recorded};
 use super::speculation::BatchNumber;
 use super::{Draft, Executor, Waiting};
 use crate::group::Proposed;
 
 impl Executor {
-    pub(super) fn answer_without_record(&mut self, term: Term, decided: Decided) {
-        match self.speculation.rests_on(&decided.command.key).filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
+    pub(super) fn answer_without_record(&mut self, term: Term, decided: Decided, group: &Group) {
+        let seen = group.keys().chain([&decided.command.key]);
+        let rests_on = seen.filter_map(|key| self.speculation.rests_on(key)).max();
+        match rests_on.filter(|_| !planted::is(Bug::ReleaseRefusalEarly)) {
             Some(rests_on) => self.waiting.push_back(Waiting { rests_on, decided }),
             None if self.group.holds_lease(term) && !self.shard.has_lost(&decided.command.key) => {
                 let seen = self.shard.seen();

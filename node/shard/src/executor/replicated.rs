@@ -41,7 +41,7 @@ impl Executor {
             return Err(Undecided::Failed(Code::Unavailable, detail));
         }
         // A command that was queued during the load is decided with the next batch.
-        self.origin.map(Some).ok_or(Undecided::Passivated)
+        self.origin.map(Some).ok_or(Undecided::Later)
     }
 
     /// If a merge brings an erasure and later writes, returns a merge of the erasure alone, to be decided just before it. The store,
@@ -106,5 +106,6 @@ pub(super) fn verdict_of(Step { events, state }: Step) -> Verdict {
         calls: Vec::new(),
         messages: Vec::new(),
         wanted: WantedChanges::default(),
+        relatives: Vec::new(),
     }
 }

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 
 use berth_node_entity::erased::{self, Kind};
 use berth_node_entity::script::{Attempt, Cause, Failure, Pace, ScriptCommand, ScriptKind};
+use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
 use berth_shared::seam::Spawner;
 
@@ -15,6 +16,7 @@ use super::admission::refuse_expired;
 use super::batching::{KIND_FAILED, Undecided};
 use super::computing::{Computed, Job, Prepared, Scripted, Timers};
 use super::internal::OUT_OF_ORDER;
+use super::kin::Seen;
 use super::turns::Script;
 use super::{Executor, Loaded};
 use crate::executor::command::{Action, Ahead, Answer, Client, Command};
@@ -55,11 +57,19 @@ impl Executor {
     /// Returns an admitted command that can be decided now, because it has the results of its scripts or needs none. Any other
     /// waits for its turn.
     pub(super) fn take_turn(&mut self, mut command: Command, loaded: &Loaded) -> Option<Command> {
-        if command.kind.script().is_none() {
+        if !self.families.needs_job(&command) {
             return Some(command);
         }
-        let (prepared, is_first) = (command.ahead.0.take(), !self.turns.has(&command.key));
-        let script = self.script_for(&command, loaded);
+        let (script, is_first) = (self.script_for(&command, loaded), !self.turns.has(&command.key));
+        let missing = match &script {
+            None => self.view(&command, loaded).is_none().then(|| command.key.clone()),
+            Some(_) => self.check_relatives(&mut command, loaded),
+        };
+        if let Some(key) = missing {
+            self.load_first(command.into(), key);
+            return None;
+        }
+        let prepared = command.ahead.0.take();
         let Some(script) = script.filter(|_| !is_first || self.check_internal(&command, loaded).is_ok()) else {
             return Some(command);
         };
@@ -74,6 +84,19 @@ impl Executor {
             command.answer.refuse(Code::Overloaded, TOO_SLOW);
         } else {
             self.hold(command.into(), Some(script));
+        }
+        None
+    }
+
+    /// Drops the command's results if a relative on which they rest has changed. Returns one that must be loaded to tell.
+    fn check_relatives(&self, command: &mut Command, loaded: &Loaded) -> Option<EntityKey> {
+        for Seen { key, kind, view } in &command.ahead.0.as_ref()?.seen {
+            let Some(now) = self.view_of_relative(key, &**kind, loaded) else { return Some(key.clone()) };
+            let is_same_kind = self.families.registry.get(key.kind()).is_some_and(|now| Arc::ptr_eq(now, kind));
+            if !is_same_kind || !view.is_same(&now, &**kind) {
+                command.ahead.0 = None;
+                break;
+            }
         }
         None
     }
@@ -99,7 +122,8 @@ impl Executor {
         let paces: &[Pace] = if self.turns.len() == 0 { &[] } else { &[Pace::Quick, Pace::Slow] };
         paces.iter().filter_map(|&pace| {
             let commands = Some(self.turns.start(pace)).filter(|commands| !commands.is_empty())?;
-            let job = Job::new(commands, pace, self.next_time(), self.seams.clock.clone());
+            let relatives = self.relatives_for(&commands);
+            let job = Job::new(commands, relatives, pace, self.next_time(), self.seams.clock.clone());
             Some(Box::pin(self.seams.spawner.blocking(move || (pace, job.run()))) as Running)
         })
     }
@@ -118,13 +142,14 @@ impl Executor {
         self.turns.hold(queued, script);
     }
 
-    /// `None` unless the command has a script to run.
+    /// `None` unless the command needs a job.
     fn script_for(&self, command: &Command, loaded: &Loaded) -> Option<Script> {
-        let script = command.kind.script()?;
-        if matches!(command.action, Action::Invalid { .. } | Action::PassTime(_)) || self.shard.has_lost(&command.key) {
+        let is_decided_here = matches!(command.action, Action::Invalid { .. } | Action::PassTime(_));
+        if is_decided_here || !self.families.needs_job(command) || self.shard.has_lost(&command.key) {
             return None;
         }
         let view = self.view(command, loaded)?.ok()?;
+        let Some(script) = command.kind.script() else { return Some(Script { view, estimate: None }) };
         let estimate = script.host().and_then(|host| host.slow_estimate(command.attempt_of(script)));
         (self.check_script(script, command).is_ok() && !command.needs_replay(&view))
             .then_some(Script { view, estimate })
@@ -156,7 +181,7 @@ impl Executor {
         Ok(())
     }
 
-    /// The verdict of a script kind, with the messages that follow from it.
+    /// The verdict that a job has computed, with the messages that follow from it.
     pub(super) fn script_verdict(
         &mut self,
         view: &View,
@@ -165,35 +190,31 @@ impl Executor {
         time_micros: u64,
     ) -> Result<(Verdict, Timers), Undecided> {
         command.check_time(computed.as_ref().map_or(time_micros, |computed| computed.time_micros))?;
-        if let Some(verdict) = self.verdict_without_kind(view, command).map_err(|error| self.failed(command, error))? {
+        if let Some(verdict) =
+            self.verdict_without_kind(view, command).map_err(|error| self.stopped(command, error.into()))?
+        {
             return Ok((verdict, Timers::default()));
         }
         let Some(Computed { time_micros, result }) = computed else {
             command.kind.script().map_or(Ok(()), |script| self.check_script(script, command))?;
             // Its penalty has ended just now.
-            return Err(Undecided::Passivated);
+            return Err(Undecided::Later);
         };
-        let Scripted { mut verdict, due, timers } = result.map_err(|error| self.failed(command, error))?;
+        let Scripted { mut verdict, due, timers } = result.map_err(|stop| self.stopped(command, stop))?;
         if command.is_timer() {
             self.ring(due, command, time_micros)?;
         }
-        let erases = matches!(command.action, Action::Erase);
-        if !(erases && view.deleted) {
-            self.follow_change(view, command, &mut verdict).map_err(|error| self.failed(command, error))?;
-        }
-        if let Some(host) = command.kind.script().and_then(ScriptKind::host).filter(|_| erases && verdict.deleted) {
-            host.forget(command.key.as_str());
-        }
+        self.add_reactions(view, command, &mut verdict).map_err(|error| self.stopped(command, error.into()))?;
         Ok((verdict, timers))
     }
 
     /// Reports the failure of a script. Its message may quote hidden fields, so only administrators get it.
     pub(super) fn failed(&self, command: &Command, error: erased::Error) -> Undecided {
-        let failure = match error {
-            erased::Error::Script { failure, .. } => *failure,
-            error => Failure::invalid(error.to_string()),
+        let (failure, culprit) = match error {
+            erased::Error::Script { failure, kind } => (*failure, self.families.registry.get(kind)),
+            error => (Failure::invalid(error.to_string()), None),
         };
-        let script = command.kind.script();
+        let script = command.kind.script().or_else(|| culprit?.script());
         let Some((script, host)) = script.zip(script.and_then(ScriptKind::host)) else {
             return Undecided::Failed(
                 Code::Unavailable,
@@ -213,13 +234,6 @@ impl Executor {
         tracing::error!(kind = attempt.kind, action = attempt.action, %error, "a script failed");
         host.note(attempt, failure, time_micros);
         Undecided::Failed(Code::Internal, KIND_FAILED)
-    }
-}
-
-impl Action {
-    /// Runs a copy of a script's command.
-    pub(super) fn of_script(command: &erased::Command) -> Option<Self> {
-        ScriptCommand::of(command).map(|command| Self::Run(command.clone().erased()))
     }
 }
 
@@ -257,7 +271,7 @@ impl Command {
     pub(super) fn copy(&self) -> Self {
         let action = match &self.action {
             _ if self.is_timer() => Some(Action::Wake),
-            Action::Run(own) => Action::of_script(own),
+            Action::Run(own) => Some(Action::Run(own.clone())),
             Action::Delete => Some(Action::Delete),
             Action::Erase => Some(Action::Erase),
             Action::Migrate(replayed) => Some(Action::Migrate(replayed.clone())),

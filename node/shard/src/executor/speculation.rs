@@ -53,6 +53,10 @@ impl Speculation {
         self.ahead.get(key).map(|(_, view)| view)
     }
 
+    pub(super) fn views(&self) -> impl Iterator<Item = (&EntityKey, &View)> {
+        self.ahead.iter().map(|(key, (_, view))| (key, view))
+    }
+
     /// The batch on which an outcome decided on this entity rests.
     pub fn rests_on(&self, key: &EntityKey) -> Option<BatchNumber> {
         self.ahead.get(key).map(|(batch, _)| *batch)
@@ -120,6 +124,12 @@ impl Speculation {
         let running = Running { fingerprint: request.fingerprint, request_id: command.request_id, joined: Vec::new() };
         self.running.insert(request.scope, running);
         self.keys.entry(batch).or_default().push((request.scope, command.key.clone()));
+    }
+
+    /// Records that `command` also changes another entity.
+    pub(super) fn change_relative(&mut self, batch: BatchNumber, command: &Command, key: EntityKey, view: View) {
+        self.ahead.insert(key.clone(), (batch, view));
+        self.keys.entry(batch).or_default().push((command.request.scope, key));
     }
 
     /// Notes that `batch` receives this message, if it is one.

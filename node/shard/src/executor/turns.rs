@@ -1,20 +1,25 @@
 //! The commands of a shard that wait for their scripts, and the choice of those that run next. Pure; owned by the executor's
 //! task, which goes on with other commands meanwhile.
 //!
-//! At most two jobs run for a shard. The quick one has many commands, for which the entities take turns. The slow one has a
-//! single command, and the slow entities take turns too. When a job ends, the executor gets the commands back and handles them
+//! At most two jobs run for a shard. The quick one has many commands, for which the families take turns. The slow one has a
+//! single command, and the slow families take turns too. So a tenant gains nothing from having many entities. An entity without
+//! relatives is a family of its own.
+//!
+//! When a job ends, the executor gets the commands back and handles them
 //! like new ones, so those without a result come here again.
 //!
 //! Invariants:
-//! 1. The commands of one entity, and the messages of one sending part, leave in the order in which they came.
+//! 1. The commands of one family, and the messages of one sending part, leave in the order in which they came.
 //! 2. While a command is here, a job runs or is about to start.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use hashbrown::{HashMap, HashSet};
 
 use berth_node_entity::script::Pace;
 use berth_node_storage::record::{MessageNumber, Scope};
+use berth_shared::entity_permits::root_of;
 use berth_shared::key::EntityKey;
 use berth_shared::part::PartId;
 
@@ -28,11 +33,11 @@ use crate::executor::queued::Queued;
 pub(super) struct Turns {
     /// In the order of their arrival.
     held: Vec<Held>,
-    /// These three sum up `held`.
-    entities: HashMap<EntityKey, Entity>,
+    /// These three sum up `held`. Families are named by their roots.
+    families: HashMap<EntityKey, Family>,
     streams: HashMap<PartId, Stream>,
     scopes: HashSet<Scope>,
-    /// The slow entity with the lowest ticket is next, and then gets a new one.
+    /// The slow family with the lowest ticket is next, and then gets a new one.
     tickets: HashMap<EntityKey, u64>,
     last_ticket: u64,
     is_quick_running: bool,
@@ -57,9 +62,9 @@ struct Held {
     is_running: bool,
 }
 
-/// The commands of one entity that have a script to run.
+/// The commands of one family that have a script to run.
 #[derive(Default)]
-struct Entity {
+struct Family {
     next_round: usize,
     /// The estimates of its first slow command and of all after it.
     slow: Vec<Duration>,
@@ -71,7 +76,7 @@ struct Entity {
 struct Stream {
     last: MessageNumber,
     round: usize,
-    /// True behind a slow message. Later ones run no script yet, so that they hold up no client of their entity.
+    /// True behind a slow message. Later ones run no script yet, so that they hold up no client of their family.
     is_stalled: bool,
 }
 
@@ -80,8 +85,9 @@ impl Turns {
         self.held.len()
     }
 
+    /// True if a command of the entity's family is here.
     pub(super) fn has(&self, entity: &EntityKey) -> bool {
-        self.entities.contains_key(entity)
+        !self.families.is_empty() && self.families.contains_key(&*root(entity))
     }
 
     /// The last message of this part that is here.
@@ -89,13 +95,13 @@ impl Turns {
         self.streams.get(&from).map(|stream| stream.last)
     }
 
-    /// The slow work that a new command of this entity would wait for, without the slowest command. `None` if it is a quick one.
+    /// The slow work that a new command of this entity's family would wait for, without the slowest command. `None` if it is a quick one.
     pub(super) fn work_before(&self, key: &EntityKey, script: &Script) -> Option<Duration> {
-        let own = self.entities.get(key).map_or(0, |entity| entity.slow.len());
+        let own = self.families.get(&*root(key)).map_or(0, |family| family.slow.len());
         if own == 0 && script.estimate.is_none() {
             return None;
         }
-        let before = self.entities.values().flat_map(|entity| entity.slow.iter().take(own + 1));
+        let before = self.families.values().flat_map(|family| family.slow.iter().take(own + 1));
         Some(before.clone().sum::<Duration>().saturating_sub(before.max().copied().unwrap_or_default()))
     }
 
@@ -142,7 +148,7 @@ impl Turns {
             (held.is_running, held.script) = (false, None);
             if let Queued::Entity(command) = &mut held.queued {
                 command.ahead.0 = results.next_if(|result| result.request_id == command.request_id).map(Box::new);
-                self.entities.entry_ref(&command.key).and_modify(|entity| entity.must_return = true);
+                self.families.entry_ref(&*root(&command.key)).and_modify(|family| family.must_return = true);
             }
         }
         // The quick job may have commands that others must not overtake.
@@ -154,13 +160,13 @@ impl Turns {
         self.clear().into_iter().map(|held| held.queued).collect()
     }
 
-    /// Keeps the command whose slow script is running, and the entities that only wait for it to end. Looking at those after
+    /// Keeps the command whose slow script is running, and the families that only wait for it to end. Looking at those after
     /// every quick job would cost more than the job.
     fn release(&mut self) -> Vec<Queued> {
-        let is_waiting = |entity: &Entity| !entity.must_return && entity.slow.len() == entity.next_round;
+        let is_waiting = |family: &Family| !family.must_return && family.slow.len() == family.next_round;
         let stays = |held: &Held| {
-            let entity = held.queued.command().and_then(|command| self.entities.get(&command.key));
-            held.is_running || (held.queued.received().is_none() && entity.is_some_and(is_waiting))
+            let family = held.queued.command().and_then(|command| self.families.get(&*root(&command.key)));
+            held.is_running || (held.queued.received().is_none() && family.is_some_and(is_waiting))
         };
         let staying: Vec<bool> = self.held.iter().map(|held| self.is_slow_running && stays(held)).collect();
         let mut released = Vec::new();
@@ -171,7 +177,7 @@ impl Turns {
     }
 
     fn clear(&mut self) -> Vec<Held> {
-        self.entities.clear();
+        self.families.clear();
         self.streams.clear();
         self.scopes.clear();
         std::mem::take(&mut self.held)
@@ -186,15 +192,15 @@ impl Turns {
         let is_repeated = !self.scopes.insert(held.queued.request().scope);
         held.script = held.script.filter(|_| !is_stalled && !is_repeated);
         if let Some((script, command)) = held.script.as_ref().zip(held.queued.command()) {
-            let entity = self.entities.entry(command.key.clone()).or_default();
-            held.round = held.round.max(entity.next_round);
-            if script.estimate.is_some() || !entity.slow.is_empty() {
-                entity.slow.push(script.estimate.unwrap_or_default());
+            let family = self.families.entry(root_of(&command.key)).or_default();
+            held.round = held.round.max(family.next_round);
+            if script.estimate.is_some() || !family.slow.is_empty() {
+                family.slow.push(script.estimate.unwrap_or_default());
                 // Only the first of its part may run, because it stays here while the others are given back.
                 (held.pace, held.round) = (Pace::Slow, held.round.max(usize::from(stream.is_some())));
             }
-            entity.next_round = held.round + 1;
-            entity.must_return |= received.is_some();
+            family.next_round = held.round + 1;
+            family.must_return |= received.is_some();
         }
         if let Some(received) = received {
             let is_stalled = is_stalled || held.pace == Pace::Slow;
@@ -207,7 +213,7 @@ impl Turns {
         if pace == Pace::Quick { &mut self.is_quick_running } else { &mut self.is_slow_running }
     }
 
-    /// The first command of each entity, then the second, and so on. So the job may stop anywhere.
+    /// The first command of each family, then the second, and so on. So the job may stop anywhere.
     fn quick_ones(&self) -> Vec<usize> {
         let is_quick = |place: &usize| self.held[*place].pace == Pace::Quick && self.held[*place].script.is_some();
         let mut places: Vec<usize> = (0..self.held.len()).filter(is_quick).collect();
@@ -219,16 +225,20 @@ impl Turns {
     fn next_slow_one(&mut self) -> Option<usize> {
         let is_first = |held: &&Held| held.pace == Pace::Slow && held.round == 0 && held.script.is_some();
         let firsts = self.held.iter().enumerate().filter(|(_, held)| is_first(held));
-        let mut next: Option<(u64, usize, &EntityKey)> = None;
-        for (place, key) in firsts.filter_map(|(place, held)| Some((place, &held.queued.command()?.key))) {
+        let mut next: Option<(u64, usize, EntityKey)> = None;
+        for (place, key) in firsts.filter_map(|(place, held)| Some((place, root_of(&held.queued.command()?.key)))) {
             self.last_ticket += 1;
             let ticket = *self.tickets.entry(key.clone()).or_insert(self.last_ticket);
             next = next.filter(|(lowest, ..)| *lowest < ticket).or(Some((ticket, place, key)));
         }
         let (_, place, served) = next?;
-        self.tickets.retain(|key, _| key != served && self.entities.contains_key(key));
+        self.tickets.retain(|key, _| *key != served && self.families.contains_key(key));
         Some(place)
     }
+}
+
+fn root(key: &EntityKey) -> Cow<'_, EntityKey> {
+    if key.has_parent() { Cow::Owned(root_of(key)) } else { Cow::Borrowed(key) }
 }
 
 impl Held {

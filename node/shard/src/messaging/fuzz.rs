@@ -1,4 +1,4 @@
-//! Fuzz entry point for the rows of calls and migrations, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
+//! Fuzz entry point for the rows of calls, migrations and sweeps, which come from other nodes and from archives; see `loadtests/fuzz`. It panics when an
 //! invariant is violated.
 
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use berth_node_entity::call::{Content, Ending, Received, check_target};
 use berth_node_storage::record::AgendaChange;
 
 use crate::messaging::calls::sharing::Demand;
-use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, mark, marked_call};
+use crate::state::agenda::{Agenda, CallKey, MigrationMark, Removal, Request, Sweep, mark, marked_call};
 
 /// Reads a key and a row in every way that the relay does. The first byte is the length of the key.
 pub fn call_rows(data: &[u8]) {
@@ -20,6 +20,9 @@ pub fn call_rows(data: &[u8]) {
     }
     if let Some((kind, mark)) = MigrationMark::read(b"\x01migration/a", row) {
         assert_eq!(mark.row(&kind).row.as_deref(), Some(row));
+    }
+    if let Some(AgendaChange { key: written, row: content }) = Sweep::read(key, row).map(|sweep| sweep.row()) {
+        assert_eq!((&written[..], content.as_deref()), (key, Some(row)));
     }
     let (mut agenda, key) = (Agenda::default(), Bytes::copy_from_slice(key));
     agenda.apply(&AgendaChange { key: key.clone(), row: Some(Bytes::copy_from_slice(row)) });

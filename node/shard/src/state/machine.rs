@@ -37,7 +37,7 @@ pub(crate) use folding::SNAPSHOT_EVENTS;
 pub use folding::{fold, rehydrate};
 pub use hash::content_hash;
 
-/// The result of applying one record.
+/// The result of applying one record. All records of a group have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Applied,
@@ -213,8 +213,11 @@ impl Machine {
         let (mut outcomes, mut key_rows) = (Vec::new(), Vec::with_capacity(batch.records().len() + 1));
         let mut rows: Vec<AgendaChange> = Vec::from_iter(self.pass_gap(log_id, batch, &mut key_rows));
         let mut time = self.head.shard_time_micros;
+        let mut verdict = Verdict::Applied;
         for (position, record) in batch.records().iter().enumerate() {
-            let verdict = self.check(log_id, batch, record, &on_disk);
+            if !record.is_joined {
+                verdict = self.check_group(log_id, batch, position, &on_disk);
+            }
             verdicts.push(verdict);
             if verdict != Verdict::Applied {
                 after = None;
@@ -283,6 +286,18 @@ impl Machine {
             self.head.incarnation = incarnation;
             let sum = xxh3_128_with_seed(&incarnation.to_le_bytes(), mix(&[log_id.term, log_id.index]));
             self.head.content_hash = self.head.content_hash.wrapping_add(sum);
+        }
+    }
+
+    /// Checks the group that begins at `first`. If any of its records fails, all are dropped.
+    fn check_group(&self, log_id: LogId, batch: &Batch, first: usize, on_disk: &HashSet<Scope>) -> Verdict {
+        let (records, mut next) = (batch.records(), first);
+        loop {
+            let verdict = self.check(log_id, batch, &records[next], on_disk);
+            next += 1;
+            if verdict != Verdict::Applied || !records.get(next).is_some_and(|record| record.is_joined) {
+                return verdict;
+            }
         }
     }
 

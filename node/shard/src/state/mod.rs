@@ -14,6 +14,7 @@ pub mod history;
 pub mod incarnation;
 pub(crate) mod key_range;
 pub mod kinds;
+mod life;
 mod loading;
 mod local;
 pub mod machine;

@@ -244,6 +244,7 @@ impl Shard {
                     reason: Bytes::new(),
                 },
                 events,
+                is_joined: false,
             }
         });
         let batch = Batch::new(term, records.collect());

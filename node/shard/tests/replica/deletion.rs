@@ -75,6 +75,7 @@ impl Stay {
             time_micros: index * 1_000_000 + term,
             outcome: Outcome { status: Status::Accepted, reply: index.to_string().into(), reason: Bytes::new() },
             events: std::iter::once(EventBody { event_type: "added".into(), data: r#"{"by":1}"#.into() }).collect(),
+            is_joined: false,
         };
         *version += 1;
         let batch = Arc::new(Batch::new(term, vec![record]));

@@ -66,6 +66,7 @@ impl Log {
             time_micros: index * 1_000_000,
             outcome: Outcome { status: Status::Accepted, reply: index.to_string().into(), reason: Bytes::new() },
             events: std::iter::once(EventBody { event_type: "added".into(), data: r#"{"by":1}"#.into() }).collect(),
+            is_joined: false,
         };
         *version += 1;
         let batch = Arc::new(Batch::new(term, vec![record]));
@@ -485,6 +486,7 @@ async fn states_of_another_version_are_folded_anew_where_they_arrive() {
             time_micros: index * 1_000_000,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
             events: std::iter::once(event).collect(),
+            is_joined: false,
         };
         let payload = Payload::Batch(Arc::new(Batch::new(1, vec![record])));
         apply(&sender, &Entry { log_id: log_id(1, index), payload }).await.unwrap();

@@ -112,6 +112,7 @@ fn record(id: &str, number: u64, time_micros: u64) -> Record {
         events: SmallVec::new(),
         metadata: Bytes::new(),
         agenda: None,
+        is_joined: false,
     }
 }
 

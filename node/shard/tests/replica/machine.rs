@@ -163,6 +163,7 @@ fn batch(entry: &Entry, term: u64, time: &mut u64, reference: &Reference) -> Arc
             time_micros: *time,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
             events: std::iter::repeat_n(event, proposal.events.into()).collect(),
+            is_joined: false,
         });
     }
     Arc::new(Batch::new(term.saturating_sub(entry.decided_before), records))
@@ -242,6 +243,7 @@ fn states_computed_on_top_of_a_dropped_record_are_not_taken() {
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
             events: smallvec![event],
+            is_joined: false,
         };
         Arc::new(Batch::new(1, vec![record]))
     };
@@ -274,6 +276,7 @@ fn replicas_with_different_histories_have_different_content_hashes() {
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
             events: smallvec![EventBody { event_type: "added".into(), data: Bytes::copy_from_slice(by.as_bytes()) }],
+            is_joined: false,
         };
         replica.apply(LogId { term: 1, index: 1 }, &Arc::new(Batch::new(1, vec![record])));
         replica.machine.head().content_hash
@@ -298,6 +301,7 @@ fn metadata_of_a_command_is_kept_with_its_events() {
             time_micros: 5,
             outcome: Outcome { status: Status::Accepted, reply: "null".into(), reason: Bytes::new() },
             events: smallvec![event.clone(), event],
+            is_joined: false,
         };
         let received = Batch::decode(Batch::new(1, vec![record]).bytes().clone()).unwrap();
         let mut replica = Replica::new(&registry, false);

@@ -76,6 +76,7 @@ fn record(key: &EntityKey, number: u64, time_micros: u64) -> Record {
         events: SmallVec::new(),
         metadata: Bytes::new(),
         agenda: None,
+        is_joined: false,
     }
 }
 

@@ -68,6 +68,8 @@ pub const BREAK_LANE: u8 = 6;
 pub const SEQUENCE_LANE: u8 = 7;
 /// The lane of calls to endpoints. The entity follows the lane in their keys.
 pub const CALL_LANE: u8 = 8;
+/// The lane of deleted and erased entities whose descendants must follow them. The entity follows the lane in their keys.
+pub const SWEEP_LANE: u8 = 9;
 
 /// Rows in lanes up to this one are also kept in memory.
 pub const MEMORY_LANE_MAX: u8 = 2;
@@ -75,14 +77,14 @@ pub const MEMORY_LANE_MAX: u8 = 2;
 /// True for the lanes whose keys name an entity. The halves of a split share their rows. All other lanes but [`SENT_LANE`] are
 /// copied.
 pub fn is_shared_lane(lane: u8) -> bool {
-    matches!(lane, PARKED_LANE | DUE_LANE | ERASED_LANE | SEQUENCE_LANE | CALL_LANE)
+    matches!(lane, PARKED_LANE | DUE_LANE | ERASED_LANE | SEQUENCE_LANE | CALL_LANE | SWEEP_LANE)
 }
 
 /// The entity that a key of a [shared lane](is_shared_lane) names, as `kind/id`.
 pub fn agenda_entity(key: &[u8]) -> Option<&[u8]> {
     let rest = match *key.first()? {
         DUE_LANE | ERASED_LANE => key.get(9..)?,
-        PARKED_LANE | SEQUENCE_LANE | CALL_LANE => key.get(1..)?,
+        PARKED_LANE | SEQUENCE_LANE | CALL_LANE | SWEEP_LANE => key.get(1..)?,
         _ => return None,
     };
     Some(&rest[..rest.iter().position(|byte| *byte == 0)?])

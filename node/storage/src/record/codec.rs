@@ -25,17 +25,21 @@ const LAYOUT_VERSION_WITH_GAP: u8 = 5;
 const LAYOUT_VERSION_WITH_KEYS_ON_DISK: u8 = 6;
 /// Has a split instead of records. Written only once the cluster version allows it.
 const LAYOUT_VERSION_OF_SPLIT: u8 = 7;
+/// Like version 6, and records may be joined to groups. Written only once the cluster version allows it.
+const LAYOUT_VERSION_WITH_GROUPS: u8 = 8;
 /// Values of the field that begins a record's agenda.
 const NO_AGENDA: u8 = 0;
 const AGENDA: u8 = 1;
 const AGENDA_OF_MESSAGE: u8 = 2;
+/// Far more than a command may have. It bounds the check of a group.
+const GROUP_RECORDS_MAX: usize = 256;
 /// Version byte and checksum.
 const PREFIX_BYTES: usize = 5;
 
 /// Reason why bytes are not a valid batch.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_OF_SPLIT}")]
+    #[error("the batch has layout version {0}, and this program knows none after {LAYOUT_VERSION_WITH_GROUPS}")]
     LayoutVersion(u8),
     #[error("the batch's checksum is wrong")]
     Checksum,
@@ -69,6 +73,7 @@ impl Fields {
 pub(super) fn encode(fields: &Fields) -> Bytes {
     let &Fields { decision_term, incarnation, gap, keys, ref records, ref split } = fields;
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + 32 + records.iter().map(encoded_len).sum::<usize>());
+    let has_groups = keys == Keys::OnDisk && records.iter().any(|record| record.is_joined);
     let has_gap = keys == Keys::OnDisk
         || gap.is_some()
         || records.iter().any(|record| record.request.origin == KeyOrigin::Internal);
@@ -77,6 +82,7 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
     out.put_u8(match incarnation {
         Some(_) => LAYOUT_VERSION_WITH_INCARNATION,
         None if split.is_some() => LAYOUT_VERSION_OF_SPLIT,
+        None if has_groups => LAYOUT_VERSION_WITH_GROUPS,
         None if keys == Keys::OnDisk => LAYOUT_VERSION_WITH_KEYS_ON_DISK,
         None if has_gap => LAYOUT_VERSION_WITH_GAP,
         None if has_agenda => LAYOUT_VERSION_WITH_AGENDA,
@@ -105,6 +111,9 @@ pub(super) fn encode(fields: &Fields) -> Bytes {
         }
         if has_agenda {
             encode_agenda(&mut out, record.agenda.as_deref());
+        }
+        if has_groups {
+            out.put_u8(u8::from(record.is_joined));
         }
     }
     seal(out)
@@ -208,7 +217,7 @@ fn decode_agenda(input: &mut Bytes) -> Result<Option<Box<Agenda>>, Error> {
 pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     let mut input = bytes.clone();
     let version = take(&mut input, 1, "its version")?.get_u8();
-    if !(LAYOUT_VERSION..=LAYOUT_VERSION_OF_SPLIT).contains(&version) {
+    if !(LAYOUT_VERSION..=LAYOUT_VERSION_WITH_GROUPS).contains(&version) {
         return Err(Error::LayoutVersion(version));
     }
     let checksum = take(&mut input, 4, "its checksum")?.get_u32_le();
@@ -237,6 +246,9 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
         if version >= LAYOUT_VERSION_WITH_AGENDA {
             record.agenda = decode_agenda(&mut input)?;
         }
+        if version >= LAYOUT_VERSION_WITH_GROUPS {
+            record.is_joined = decode_joint(&mut input, &records, &record)?;
+        }
         records.push(record);
     }
     if input.has_remaining() {
@@ -244,6 +256,17 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Fields, Error> {
     } else {
         let keys = if version >= LAYOUT_VERSION_WITH_KEYS_ON_DISK { Keys::OnDisk } else { Keys::InMemory };
         Ok(Fields { decision_term, incarnation, gap, keys, records, split: None })
+    }
+}
+
+/// Replicas check all records of a group before they apply one, so no entity may have two.
+fn decode_joint(input: &mut Bytes, before: &[Record], record: &Record) -> Result<bool, Error> {
+    let group = || before.iter().rposition(|earlier| !earlier.is_joined).map(|first| &before[first..]);
+    let has_room = |group: &[Record]| group.len() < GROUP_RECORDS_MAX && group.iter().all(|one| one.key != record.key);
+    match take(input, 1, "a group")?.get_u8() {
+        0 => Ok(false),
+        1 if group().is_some_and(has_room) => Ok(true),
+        _ => Err(Error::Field("a group")),
     }
 }
 
@@ -299,6 +322,7 @@ fn decode_record(input: &mut Bytes, version: u8) -> Result<Record, Error> {
         events,
         metadata: Bytes::new(),
         agenda: None,
+        is_joined: false,
     })
 }
 
@@ -345,6 +369,7 @@ mod tests {
                 }],
                 metadata: Bytes::new(),
                 agenda: None,
+                is_joined: false,
             },
             Record {
                 key: EntityKey::new("account", "ü").unwrap(),
@@ -363,6 +388,7 @@ mod tests {
                 events: smallvec![],
                 metadata: Bytes::new(),
                 agenda: None,
+                is_joined: false,
             },
         ]
     }
@@ -465,6 +491,30 @@ mod tests {
         assert_eq!(written.with_records(None, sample()).bytes()[0], 6);
     }
 
+    fn sample_with_group() -> Batch {
+        let batch = sample_with_keys_on_disk();
+        let mut records = batch.records().to_vec();
+        records[1].is_joined = true;
+        batch.with_records(batch.gap(), records)
+    }
+
+    #[test]
+    fn a_batch_with_a_group_reads_the_same_and_is_still_written_the_same() {
+        let (written, stored) = (sample_with_group(), from_hex(include_str!("samples/batch-v8.hex")));
+        assert_eq!(stored, *written.bytes(), "{}", hex(written.bytes()));
+        assert_eq!(Batch::decode(stored).unwrap(), written);
+        assert_eq!((written.groups().count(), sample_with_keys_on_disk().groups().count()), (1, 2));
+    }
+
+    #[test]
+    fn an_impossible_group_is_refused() {
+        let [first, second] = sample_with_group().records().to_vec().try_into().unwrap();
+        for records in [vec![second.clone()], vec![first, second.clone(), second]] {
+            let refused = Batch::decode(Batch::with_keys(7, Keys::OnDisk, None, records).bytes().clone());
+            assert!(matches!(refused, Err(Error::Field("a group"))), "{refused:?}");
+        }
+    }
+
     #[test]
     fn a_split_reads_the_same_and_is_still_written_the_same() {
         let (part, create) = (Part::new(6, 12, ShardId(7)).unwrap(), vec![ShardId(19), ShardId(43)]);
@@ -511,6 +561,7 @@ mod tests {
             Batch::of_incarnation(7, 258),
             sample_after_gap(),
             sample_with_keys_on_disk(),
+            sample_with_group(),
         ]) {
             let bytes = batch.bytes().to_vec();
             for bit in 0..bytes.len() * 8 {
@@ -528,6 +579,7 @@ mod tests {
             Batch::of_incarnation(7, 258),
             sample_after_gap(),
             sample_with_keys_on_disk(),
+            sample_with_group(),
         ]) {
             let bytes = batch.bytes();
             for len in 0..bytes.len() {
@@ -538,7 +590,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn hostile_bytes_never_panic(version in 1_u8..=7, body in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn hostile_bytes_never_panic(version in 1_u8..=8, body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = vec![version];
             bytes.extend(crc32c::crc32c(&body).to_le_bytes());
             bytes.extend(body);

@@ -4,7 +4,7 @@
 //!
 //! | bytes | field |
 //! | --- | --- |
-//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, 6 with [`Keys::OnDisk`], else 1 |
+//! | 1 | layout version: 2 for a batch that begins an incarnation of its shard, 3 where a record has metadata, 4 where one has an agenda, 5 with a gap or a record without a key, 6 with [`Keys::OnDisk`], 8 with a group, else 1 |
 //! | 4 | CRC32C of everything after this field |
 //! | 8 | decision term: the Raft term in which the owner decided |
 //! | 4 | incarnation; only in version 2 |
@@ -41,6 +41,10 @@
 //! | 1 | agenda, from version 4 on: 0 none, 1 rows, 2 rows of a command that is a message |
 //! | 2 + 16 + 16 | the shard that sent the message, the number of the one before, its own number |
 //! | 4 | number of rows; each: 2 + n key, 1 if it is written and 0 if it is removed, 4 + n content if it is written |
+//! | 1 | 1 if the record is in one group with the record before it, else 0; only in version 8 |
+//!
+//! A command that concerns several entities of a family is a *group* of adjacent records, one for each entity. They are applied
+//! together or not at all. One has the command's key and outcome. An entity that was only read has a record without events.
 
 mod agenda;
 mod codec;
@@ -58,8 +62,8 @@ use berth_shared::telemetry::Traceparent;
 
 pub use agenda::{
     Agenda, AgendaChange, BREAK_LANE, CALL_LANE, DUE_LANE, Delivery, ERASED_LANE, MEMORY_LANE_MAX, MessageNumber,
-    PARKED_LANE, RECEIVED_LANE, Received, SENT_LANE, SEQUENCE_LANE, agenda_entity, agenda_entity_hash, is_shared_lane,
-    read_received, received_row,
+    PARKED_LANE, RECEIVED_LANE, Received, SENT_LANE, SEQUENCE_LANE, SWEEP_LANE, agenda_entity, agenda_entity_hash,
+    is_shared_lane, read_received, received_row,
 };
 pub use berth_shared::protocol::message::KeyOrigin;
 pub use berth_types::event::{EventBody, REPLY_BYTES_MAX, SUMMARY, is_tombstone};
@@ -121,6 +125,8 @@ pub struct Record {
     pub metadata: Bytes,
     /// `None` for most commands: those that neither send messages nor are one, of kinds without timers.
     pub agenda: Option<Box<Agenda>>,
+    /// True if it is in one group with the record before it. Groups need [`Keys::OnDisk`].
+    pub is_joined: bool,
 }
 
 /// Idempotency key of a request, with a fingerprint of its content.
@@ -186,6 +192,7 @@ impl Batch {
 
     /// Like [`Self::after_gap`], and says how the keys are kept.
     pub fn with_keys(decision_term: Term, keys: Keys, gap: Option<Gap>, records: Vec<Record>) -> Self {
+        debug_assert!(keys == Keys::OnDisk || !records.iter().any(|record| record.is_joined));
         Self::encoded(codec::Fields { decision_term, incarnation: None, gap, keys, records, split: None })
     }
 
@@ -268,6 +275,11 @@ impl Batch {
 
     pub fn records(&self) -> &[Record] {
         &self.records
+    }
+
+    /// The records of each command. Most commands have one.
+    pub fn groups(&self) -> impl Iterator<Item = &[Record]> {
+        self.records.chunk_by(|_, next| next.is_joined)
     }
 }
 

@@ -37,6 +37,7 @@ impl Record {
             events: SmallVec::new(),
             metadata: Bytes::new(),
             agenda: None,
+            is_joined: false,
         }
     }
 

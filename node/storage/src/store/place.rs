@@ -6,7 +6,7 @@
 //! | table | rows that belong to an entity |
 //! | --- | --- |
 //! | `entities`, `snapshots`, `events`, `keys`, `removals` | all |
-//! | `agenda` | parked and postponed messages, timers, erasures and sequence numbers; see [`record::is_shared_lane`] |
+//! | `agenda` | parked and postponed messages, timers, erasures, sequence numbers, calls and sweeps; see [`record::is_shared_lane`] |
 //! | `derived` | lanes 1 to 4; see [`super::derived`] |
 //! | `outcomes`, `segments` | none |
 

@@ -143,5 +143,6 @@ fn record() -> Record {
         time_micros: 1,
         outcome: Outcome { status: Status::Accepted, reply: "1".into(), reason: "".into() },
         events: [EventBody { event_type: "added".into(), data: r#"{"by":1}"#.into() }].into(),
+        is_joined: false,
     }
 }

@@ -1,6 +1,7 @@
 //! The order in which waiting commands run and return. A command is named by its entity's id and a number, as in `a1`.
 
 use berth_node_entity::Registry;
+use berth_node_entity::family::Life;
 use berth_node_storage::record::Received;
 use berth_shared::ids::RequestId;
 use berth_shared::seam::BootInstant;
@@ -31,7 +32,10 @@ fn message(name: &str) -> Command {
 
 fn script(estimate: Option<Duration>) -> Script {
     let state = command("a").kind.initial();
-    Script { view: View { version: 0, deleted: false, state, json: None, is_readable: true }, estimate }
+    Script {
+        view: View { version: 0, deleted: false, life: Life::Unused, state, json: None, is_readable: true },
+        estimate,
+    }
 }
 
 fn hold(turns: &mut Turns, command: Command, estimate: Option<Duration>) {
@@ -54,6 +58,25 @@ fn quick_entities_take_turns_within_a_job() {
     hold(&mut turns, command("d1"), None);
     assert!(start(&mut turns, Pace::Quick).is_empty(), "one job at a time");
     assert_eq!(finish(&mut turns, Pace::Quick), ["a1", "a2", "a3", "b1", "c1", "b2", "d1"]);
+}
+
+#[test]
+fn many_children_get_only_the_turns_of_their_family() {
+    let child = |name: &str| {
+        let key = EntityKey::new("org.issue", &format!("{}/{}", &name[..1], &name[1..])).unwrap();
+        Command { key, ..command(name) }
+    };
+    let mut turns = Turns::default();
+    ["a1", "a2", "a3", "b1"].into_iter().for_each(|name| hold(&mut turns, child(name), None));
+    assert!(turns.has(&EntityKey::new("org", "a").unwrap()));
+    assert_eq!(start(&mut turns, Pace::Quick), ["a1", "b1", "a2", "a3"]);
+    finish(&mut turns, Pace::Quick);
+
+    ["a1", "a2", "a3", "b1"].into_iter().for_each(|name| hold(&mut turns, child(name), SLOW));
+    assert_eq!(start(&mut turns, Pace::Slow), ["a1"]);
+    finish(&mut turns, Pace::Slow);
+    ["a2", "a3", "b1"].into_iter().for_each(|name| hold(&mut turns, child(name), SLOW));
+    assert_eq!(start(&mut turns, Pace::Slow), ["b1"]);
 }
 
 #[test]

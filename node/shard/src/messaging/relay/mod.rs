@@ -1,5 +1,6 @@
 //! The outbox relay works off a shard's agenda while this node owns the shard. It delivers messages, runs what is due, retries
-//! parked messages, drops those to erased entities, sets timers anew after a release, and migrates entities after a deployment.
+//! parked messages, drops those to erased entities, sweeps the descendants of deleted ones, sets timers anew after a release, and
+//! migrates entities after a deployment.
 
 mod bugs;
 mod delivering;
@@ -11,6 +12,7 @@ mod receivers;
 mod renewing;
 mod retrying;
 mod starting;
+mod sweeping;
 
 use std::fmt;
 use std::sync::Arc;
@@ -94,6 +96,7 @@ impl OutboxRelay {
                     self.call_all(),
                     self.retry_all(),
                     self.erase_all(),
+                    self.sweep_all(),
                     self.count_postponed(),
                     self.adopt_deployments(),
                     self.follow_deployments(part),

@@ -27,7 +27,17 @@ impl OutboxRelay {
         }
         // Until then the update may be reversed, to a release that lacks the kinds.
         self.internal.version.exceeds(ClusterVersion(ClusterVersion::LIFECYCLE.0 - 1)).await;
-        stream::iter(starts).for_each_concurrent(CALLS_MAX, |(key, start)| self.start(key, start)).await;
+        // A child needs its parent, whose kind sorts before its own.
+        starts.sort_by(|(one, _), (other, _)| (one.root(), one.kind()).cmp(&(other.root(), other.kind())));
+        let families: Vec<Vec<_>> =
+            starts.chunk_by(|(one, _), (other, _)| one.is_relative_of(other)).map(<[_]>::to_vec).collect();
+        stream::iter(families).for_each_concurrent(CALLS_MAX, |family| self.start_family(family)).await;
+    }
+
+    async fn start_family(&self, starts: Vec<(EntityKey, Start)>) {
+        for (key, start) in starts {
+            self.start(key, start).await;
+        }
     }
 
     async fn start(&self, key: EntityKey, start: Start) {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use hashbrown::HashSet;
 
-use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, read_received};
+use berth_node_storage::record::{AgendaChange, BREAK_LANE, CALL_LANE, RECEIVED_LANE, SWEEP_LANE, read_received};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId};
 
@@ -52,6 +52,8 @@ pub struct Agenda {
     pub(crate) new_due_micros: Option<u64>,
     /// True if an entity was erased since the relay looked.
     pub(crate) has_new_erasure: bool,
+    /// Likewise for an entity whose descendants are to be swept.
+    pub(crate) has_new_sweep: bool,
     /// Messages that wait for each part, as the relay has counted them. Empty unless this node is the owner.
     pub pending: BTreeMap<Part, Pending>,
     /// True while any node holds more messages than `shard.agenda_max`.
@@ -96,6 +98,7 @@ impl Agenda {
                 self.new_due_micros = self.new_due_micros.into_iter().chain(read_due(key)).min();
             }
             (Some(&ERASED), Some(_)) => self.has_new_erasure = true,
+            (Some(&SWEEP_LANE), Some(_)) => self.has_new_sweep = true,
             (Some(&(BREAK_LANE | CALL_LANE)), _) => self.calls.apply(change),
             _ => {}
         }

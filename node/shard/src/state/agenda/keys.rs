@@ -14,8 +14,9 @@
 //! | 6 breaks | | the ends of earlier histories, see [`crate::reads::breaks`] |
 //! | 7 sequences | entity, a zero byte, hash of the sender (16) | a [`berth_node_storage::record::SequenceRow`] |
 //! | 8 calls | entity, a zero byte, and more | see [`super::call_rows`] |
+//! | 9 sweeps | entity, a zero byte, version (8) | a [`Sweep`](super::Sweep) |
 //!
-//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4, 5, 7 and 8 stay with the entity that
+//! Numbers are big-endian, so that rows are in order. At a split, the rows of lanes 2, 4, 5, 7, 8 and 9 stay with the entity that
 //! their key names first, those of lane 3 go with their sender, and both halves get all others.
 
 use bytes::Bytes;

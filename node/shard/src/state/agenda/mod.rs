@@ -10,6 +10,7 @@ mod keys;
 pub mod pending;
 mod received;
 mod sending;
+mod sweep;
 mod tally;
 mod timer_mark;
 
@@ -25,6 +26,7 @@ pub use keys::{
 pub use received::ReceivedNumbers;
 pub(crate) use received::overlapping;
 pub use sending::Sending;
+pub use sweep::Sweep;
 pub use tally::Tally;
 pub use timer_mark::TimerMark;
 

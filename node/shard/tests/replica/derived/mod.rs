@@ -127,6 +127,7 @@ impl Log {
             time_micros: self.time_micros,
             outcome: Outcome { status: Status::Accepted, reply: "0".into(), reason: Bytes::new() },
             events: events.into(),
+            is_joined: false,
         }
     }
 

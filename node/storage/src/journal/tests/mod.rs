@@ -49,6 +49,7 @@ fn batch(term: u64, index: u64) -> Entry {
         time_micros: index,
         outcome: Outcome { status: Status::Accepted, reply: Bytes::from_static(b"1"), reason: Bytes::new() },
         events: smallvec![EventBody { event_type: Bytes::from_static(b"added"), data: Bytes::from_static(b"{}") }],
+        is_joined: false,
     };
     Entry { log_id: log_id(term, index), payload: Payload::Batch(Arc::new(Batch::new(term, vec![record]))) }
 }

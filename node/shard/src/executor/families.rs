@@ -1,0 +1,155 @@
+//! The executor's knowledge of which kinds form families, and its access to the relatives of a command's entity.
+//!
+//! A family with only Rust kinds is decided on the executor's task. If it has a script kind, all its commands are computed in
+//! [jobs](super::computing), because any of them may run a script.
+
+use std::sync::Arc;
+
+use hashbrown::{HashMap, HashSet};
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::{self, Kind};
+use berth_node_entity::family::Life;
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::key::{EntityKey, root_kind};
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+
+use super::batching::{KIND_FAILED, Undecided};
+use super::command::{Answer, Command};
+use super::decide::{Verdict, View};
+use super::kin::{Kin, Stop};
+use super::migrating::REPLAYING;
+use super::{Executor, Loaded};
+use crate::Shard;
+
+pub(super) const NOT_YET: &str = "kinds with a parent, and commands that erase their entity, work once all nodes and gateways run \
+                                  release 0.3.0 or later and the cluster version has risen; nothing was written";
+const UNREADABLE: &str = "the owner cannot read the history of a relative, and nothing was written; its log has the cause. Repair \
+                          the kind, or erase that entity";
+
+/// The families of one registry.
+#[derive(Default)]
+pub(super) struct Families {
+    pub(super) registry: Arc<Registry>,
+    /// The kinds of the roots, each with whether its family has a script kind.
+    roots: HashMap<&'static str, bool>,
+}
+
+impl Families {
+    pub(super) fn follow(&mut self, registry: Arc<Registry>) {
+        if Arc::ptr_eq(&self.registry, &registry) {
+            return;
+        }
+        self.roots.clear();
+        for kind in registry.iter().filter(|kind| registry.is_in_family(kind.name())) {
+            *self.roots.entry(root_kind(kind.name())).or_default() |= kind.script().is_some();
+        }
+        self.registry = registry;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.roots.is_empty()
+    }
+
+    pub(super) fn has(&self, key: &EntityKey) -> bool {
+        !self.is_empty() && self.roots.contains_key(key.root().0)
+    }
+
+    pub(super) fn needs_job(&self, command: &Command) -> bool {
+        command.kind.script().is_some() || (!self.is_empty() && self.roots.get(command.key.root().0) == Some(&true))
+    }
+}
+
+/// Gives a job the entities besides those of its commands. They may change meanwhile, so the executor checks those that were used.
+pub(super) struct Relatives {
+    pub(super) registry: Arc<Registry>,
+    shard: Arc<Shard>,
+    /// The entities of the job's families that were ahead of the machine at its start.
+    ahead: HashMap<EntityKey, View>,
+}
+
+impl Relatives {
+    /// Blocks.
+    pub(super) fn view(&self, key: &EntityKey, kind: &dyn Kind) -> Option<View> {
+        if let Some(view) = self.ahead.get(key) {
+            return Some(view.clone());
+        }
+        let resident = self.shard.glance(key)?;
+        let tombstone =
+            if resident.deleted { self.shard.life_after(key, resident.version).ok()? } else { Life::Deleted };
+        Some(View::of(resident, kind, tombstone))
+    }
+}
+
+impl Executor {
+    pub(super) fn relatives_for(&self, commands: &[(Command, View)]) -> Relatives {
+        let keys = commands.iter().map(|(command, _)| &command.key).filter(|key| self.families.has(key));
+        let roots: HashSet<_> = keys.map(EntityKey::root).collect();
+        let mut ahead = HashMap::new();
+        if !roots.is_empty() && !planted::is(Bug::OmitReadRecord) {
+            let related = self.speculation.views().filter(|(key, _)| roots.contains(&key.root()));
+            ahead.extend(related.map(|(key, view)| (key.clone(), view.clone())));
+        }
+        Relatives { registry: self.families.registry.clone(), shard: self.shard.clone(), ahead }
+    }
+
+    /// Decides a command of a family that has only Rust kinds.
+    pub(super) fn decide_with_kin(
+        &self,
+        view: &View,
+        command: &Command,
+        time_micros: u64,
+        loaded: &Loaded,
+    ) -> Result<Verdict, Stop> {
+        let source = |key: &EntityKey, kind: &dyn Kind| self.view_of_relative(key, kind, loaded);
+        Kin::new(&self.families.registry, &source, false).decide(view, command, time_micros, None)
+    }
+
+    /// Returns `None` if the entity is not in memory.
+    pub(super) fn view_of_relative(&self, key: &EntityKey, kind: &dyn Kind, loaded: &Loaded) -> Option<View> {
+        if let Some(view) = self.speculation.view(key).filter(|_| !planted::is(Bug::OmitReadRecord)) {
+            return Some(view.clone());
+        }
+        let mut view = self.applied_view(key, kind, loaded)?;
+        // Rules read an ancestor's JSON for every command of its descendants.
+        if view.json.is_none() && view.exists() && self.families.registry.has_children(key.kind()) {
+            view.json = kind.state_json(&view.state).ok().inspect(|json| self.shard.keep_json(key, view.version, json));
+        }
+        Some(view)
+    }
+
+    /// Refuses a decision that a node of an earlier release could not apply or deliver.
+    pub(super) fn check_family_version(&self, command: &Command, verdict: &Verdict) -> Result<(), Undecided> {
+        let is_new = !verdict.relatives.is_empty()
+            || (verdict.deleted && command.is_run() && verdict.erases())
+            || verdict.messages.iter().any(|message| message.kind.contains('.'));
+        if is_new && !self.allows_families() { Err(Undecided::Failed(Code::NeedsUpdate, NOT_YET)) } else { Ok(()) }
+    }
+
+    pub(super) fn allows_families(&self) -> bool {
+        self.config.version.allows(ClusterVersion::FAMILIES)
+    }
+
+    /// The fate of a command that has no verdict.
+    pub(super) fn stopped(&mut self, command: &Command, stop: Stop) -> Undecided {
+        match stop {
+            Stop::Missing(key) => Undecided::Missing(key),
+            Stop::Unreadable => Undecided::Failed(Code::Unavailable, UNREADABLE),
+            Stop::Outdated(key) => {
+                if let Some(kind) = self.families.registry.get(key.kind()).cloned() {
+                    self.again.push_back(Command::migration(key, kind, command.deadline, Answer::new(|_| {})).into());
+                }
+                Undecided::Failed(Code::Unavailable, REPLAYING)
+            }
+            // A script's message may quote hidden fields, which the log must not get.
+            Stop::Failed(error) if command.kind.script().is_some() || matches!(error, erased::Error::Script { .. }) => {
+                self.failed(command, error)
+            }
+            Stop::Failed(error) => {
+                tracing::error!(kind = command.key.kind(), %error, "a kind failed to handle a command");
+                Undecided::Failed(Code::Internal, KIND_FAILED)
+            }
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Turns the relatives of a decision into the other records of its group. A relative that changes gets all that a command of its own
+//! would: reactions, claims, messages, calls and its timer. One that was only read gets a record without events, so that the group
+//! is dropped if that entity is at another version (rule W1).
+
+use berth_node_storage::record::{Agenda, Fingerprint, KeyOrigin, Outcome, Record, RequestKey, Status};
+use berth_shared::ids::Version;
+use berth_shared::key::{EntityKey, segments_of};
+use berth_shared::planted::{self, Bug};
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::Precondition;
+use bytes::Bytes;
+
+use super::batching::{Undecided, metadata_of};
+use super::command::{Action, Ahead, Answer, Command};
+use super::computing::Timers;
+use super::decide::{Verdict, View};
+use super::in_flight::Recorded;
+use super::kin::{Relative, Seen};
+use super::speculation::BatchNumber;
+use super::{Draft, Executor, Loaded};
+
+/// The records of a command besides that of its own entity. The entities that change come first, parents before their children and
+/// tombstones last, so that readers of the feed never see a child without its parent.
+#[derive(Default)]
+pub(super) struct Group {
+    parts: Vec<Part>,
+    /// The number of parts that come before the command's own record.
+    pub(super) before_own: usize,
+}
+
+struct Part {
+    /// A stand-in for the relative's commands.
+    command: Command,
+    view: View,
+    verdict: Verdict,
+    timers: Option<Timers>,
+    time_micros: u64,
+    agenda: Option<Box<Agenda>>,
+}
+
+impl Group {
+    pub(super) fn has_changes(&self) -> bool {
+        self.parts.iter().any(Part::changes)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &EntityKey> {
+        self.parts.iter().map(|part| &part.command.key)
+    }
+
+    /// The number of messages and calls.
+    pub(super) fn sent(&self) -> usize {
+        self.parts.iter().map(|part| part.verdict.messages.len() + part.verdict.calls.len()).sum()
+    }
+
+    /// Splits off the parts that follow the command's own record.
+    pub(super) fn after_own(&mut self) -> Self {
+        Self { parts: self.parts.split_off(self.before_own), before_own: 0 }
+    }
+}
+
+impl Part {
+    fn changes(&self) -> bool {
+        !self.verdict.events.is_empty()
+    }
+}
+
+impl Executor {
+    /// Checks the changes of the relatives like those of any command. If one is refused, so is `own`, and nothing changes.
+    pub(super) fn group_of(
+        &mut self,
+        (view, command, own): (&View, &Command, &mut Verdict),
+        relatives: Vec<Relative>,
+    ) -> Result<Group, Undecided> {
+        let mut parts = Vec::with_capacity(relatives.len());
+        for Relative { seen, change, timers } in relatives {
+            let follower = follower(command, &seen);
+            let verdict = match change.filter(|_| own.outcome.status == Status::Accepted) {
+                Some(change) => self.check_change(&seen.view, &follower, change, command)?,
+                None => Verdict::without_events(&seen.view, Outcome::done()),
+            };
+            if verdict.outcome.status != Status::Accepted {
+                *own = Verdict::without_events(view, verdict.outcome.clone());
+            }
+            parts.push(Part { command: follower, view: seen.view, verdict, timers, time_micros: 0, agenda: None });
+        }
+        if own.outcome.status != Status::Accepted {
+            parts.iter_mut().for_each(|part| part.verdict = Verdict::without_events(&part.view, Outcome::done()));
+        }
+        parts.sort_by_key(|part| rank(&part.command.key, &part.verdict));
+        if planted::is(Bug::OmitReadRecord) {
+            parts.retain(Part::changes);
+        }
+        if planted::is(Bug::HalfAGroup) && parts.first().is_some_and(Part::changes) {
+            parts.remove(0);
+        }
+        let own_rank = rank(&command.key, own);
+        let before_own = parts.partition_point(|part| rank(&part.command.key, &part.verdict) < own_rank);
+        Ok(Group { parts, before_own })
+    }
+
+    fn check_change(
+        &mut self,
+        view: &View,
+        follower: &Command,
+        mut change: Verdict,
+        command: &Command,
+    ) -> Result<Verdict, Undecided> {
+        self.add_reactions(view, follower, &mut change).map_err(|error| self.stopped(follower, error.into()))?;
+        let mut change = self.check_messages(view, follower, change)?;
+        self.check_calls(view, follower, &mut change)?;
+        if change.outcome.status != Status::Accepted && !command.is_heard() {
+            let error = &*String::from_utf8_lossy(&change.outcome.reply);
+            tracing::error!(kind = follower.key.kind(), error, "a kind failed to handle a command");
+            return Err(Undecided::Failed(Code::Internal, "the messages or calls of a relative do not allow it"));
+        }
+        Ok(change)
+    }
+
+    /// Gives each part its time, from `first_micros` on, and its changes of the agenda. Returns the time of the command's own record.
+    pub(super) fn schedule(
+        &mut self,
+        group: &mut Group,
+        command: &Command,
+        first_micros: u64,
+        loaded: &Loaded,
+    ) -> Result<u64, Undecided> {
+        let mut times = vec![first_micros];
+        times.extend(group.parts.iter().map(|_| self.next_time()));
+        let own_micros = times.remove(group.before_own);
+        for (part, time_micros) in group.parts.iter_mut().zip(times) {
+            part.time_micros = time_micros;
+            if part.changes() {
+                let decided = (&part.view, &part.command, &part.verdict);
+                part.agenda = self.effects_of(decided, part.timers, time_micros, command, loaded)?;
+            }
+            if let Some(agenda) = &part.agenda {
+                self.check_room(command, &agenda.rows)?;
+            }
+        }
+        Ok(own_micros)
+    }
+
+    /// Adds the records of `group` to the batch. Their events have the metadata of `command`.
+    pub(super) fn record_group(&mut self, batch: BatchNumber, command: &Command, group: Group, draft: &mut Draft) {
+        let metadata = if group.has_changes() { metadata_of(command) } else { Bytes::new() };
+        for Part { command: follower, view, verdict, time_micros, agenda, .. } in group.parts {
+            let changed = !verdict.events.is_empty();
+            if changed {
+                let version = view.version + verdict.events.len() as Version;
+                let next = self.view_after(&follower, version, &verdict);
+                self.speculation.change_relative(batch, command, follower.key.clone(), next);
+            }
+            let metadata = if changed { metadata.clone() } else { Bytes::new() };
+            let events = self.note_effects(batch, &follower, verdict, agenda.as_deref(), draft);
+            draft.records.push(Record {
+                key: follower.key,
+                request: follower.request,
+                base_version: view.version,
+                time_micros,
+                outcome: Outcome::done(),
+                events,
+                metadata,
+                agenda,
+                is_joined: false,
+            });
+            draft.decided.push(Recorded::Relative);
+        }
+    }
+}
+
+/// The place of an entity's record in its group.
+fn rank(key: &EntityKey, verdict: &Verdict) -> (u8, isize) {
+    let depth = segments_of(key.kind()).cast_signed();
+    match (verdict.events.is_empty(), verdict.deleted) {
+        (false, false) => (0, depth),
+        (false, true) => (1, -depth),
+        (true, _) => (2, 0),
+    }
+}
+
+fn follower(command: &Command, Seen { key, kind, .. }: &Seen) -> Command {
+    Command {
+        key: key.clone(),
+        kind: kind.clone(),
+        action: Action::Follow,
+        precondition: Precondition::None,
+        // Only the audit log reads it.
+        principal: if kind.erasing().is_empty() { String::new() } else { command.principal.clone() },
+        client: None,
+        request: RequestKey { fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal, ..command.request },
+        other_scope: None,
+        other_fingerprint: None,
+        answer: Answer::new(|_| {}),
+        internal: None,
+        sequence: None,
+        ahead: Ahead::default(),
+        ..*command
+    }
+}

@@ -1,0 +1,200 @@
+//! Decides a command of an entity in a family: against its ancestors, and with the relatives that it runs and reads. It notes every
+//! entity that it looks at, because the decision holds only while they stay as they were. Pure, except that scripts block.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use berth_node_entity::Registry;
+use berth_node_entity::erased::{self, Kind};
+use berth_node_entity::family::{self, Ask, Deciding, Halt, Life, Member, NO_PARENT_DETAIL};
+use berth_node_storage::record::{Outcome, Status};
+use berth_shared::key::EntityKey;
+
+use super::command::{Action, Command};
+use super::computing::Timers;
+use super::decide::{self, Verdict, View};
+use super::migration_step::Step;
+use crate::state::agenda::Sweep;
+
+/// Returns an entity of this kind as the next decision must see it; `None` if it is not at hand.
+pub(super) type Source<'a> = &'a dyn Fn(&EntityKey, &dyn Kind) -> Option<View>;
+
+/// The relatives of one command's entity.
+pub(super) struct Kin<'a> {
+    registry: &'a Registry,
+    source: Source<'a>,
+    /// False on the executor's task.
+    may_block: bool,
+    /// At most [`family::ENTITIES_MAX`].
+    pub(super) seen: Vec<Seen>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Seen {
+    pub(super) key: EntityKey,
+    pub(super) kind: Arc<dyn Kind>,
+    pub(super) view: View,
+}
+
+#[derive(Debug)]
+pub(super) struct Relative {
+    pub(super) seen: Seen,
+    /// Set if the command changes it. It has events.
+    pub(super) change: Option<Verdict>,
+    /// Set if a job has computed them.
+    pub(super) timers: Option<Timers>,
+}
+
+/// The reason why a command has no verdict.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// This relative must be loaded first.
+    Missing(EntityKey),
+    /// The history of a relative cannot be folded.
+    Unreadable,
+    /// The history of this relative must first be replayed with new code.
+    Outdated(EntityKey),
+    Failed(erased::Error),
+}
+
+impl<'a> Kin<'a> {
+    pub(super) fn new(registry: &'a Registry, source: Source<'a>, may_block: bool) -> Self {
+        Self { registry, source, may_block, seen: Vec::new() }
+    }
+
+    /// Decides a command. `first` is the result of its kind's `decide`, if that has run already.
+    pub(super) fn decide(
+        &mut self,
+        view: &View,
+        command: &Command,
+        time_micros: u64,
+        first: Option<Result<erased::Verdict, erased::Error>>,
+    ) -> Result<Verdict, Stop> {
+        let mut changes = Vec::new();
+        let mut verdict = match self.refusal(view, command)? {
+            Some(refusal) => refusal,
+            None => {
+                let decided = match first {
+                    Some(first) => decide::conclude_run(view, command, first, None),
+                    None => decide::decide_admitted(view, command, time_micros, None),
+                };
+                match decided {
+                    Err(erased::Error::Asks(ask)) => self.drive(view, command, time_micros, ask, &mut changes)?,
+                    decided => decided?,
+                }
+            }
+        };
+        let relative = |seen: &Seen| {
+            let changed = changes.iter_mut().find(|changed| changed.key == seen.key);
+            let change = changed.and_then(|changed| changed.accepted.take().zip(changed.json.take()));
+            let change = change.map(|(accepted, json)| Verdict::accepted(&seen.view, accepted, json, false));
+            Relative { seen: seen.clone(), change, timers: None }
+        };
+        verdict.relatives = self.seen.iter().map(relative).collect();
+        Ok(verdict)
+    }
+
+    /// The verdict that needs no `decide`, if there is one.
+    pub(super) fn refusal(&mut self, view: &View, command: &Command) -> Result<Option<Verdict>, Stop> {
+        if let Some(sweep) = command.sweep() {
+            return Ok(self.is_spared(view, sweep)?.then(|| Verdict::without_events(view, Outcome::done())));
+        }
+        let mut is_orphan = false;
+        // An entity can be erased whatever has become of its ancestors.
+        if matches!(command.action, Action::Run(_) | Action::Delete) {
+            for ancestor in command.key.ancestors() {
+                is_orphan |= self.look(&ancestor)?.view.life != Life::Exists;
+            }
+        }
+        // Before all that depends on the entity, so that a stranger learns nothing about it.
+        if !decide::is_allowed(view, command, |ancestor| self.state_for_rules(ancestor))? {
+            return Ok(Some(Verdict::forbidden(view)));
+        }
+        if is_orphan {
+            return Ok(Some(Verdict::refused(view, Status::NotFound, NO_PARENT_DETAIL, "")));
+        }
+        Ok(decide::refusal_by_version(view, command, || family::retired(self.registry, &*command.kind, view.life)))
+    }
+
+    /// True if the sweep no longer counts, or the entity is gone already. So a step can be repeated.
+    fn is_spared(&mut self, view: &View, sweep: &Sweep) -> Result<bool, Stop> {
+        let is_gone = if sweep.erases { matches!(view.life, Life::Sweeping | Life::Erased) } else { view.deleted };
+        Ok(is_gone || self.look(&sweep.ancestor)?.view.version != sweep.version)
+    }
+
+    /// Repeats the decision, which has asked for a relative, until it has all its answers.
+    fn drive(
+        &mut self,
+        view: &View,
+        command: &Command,
+        time_micros: u64,
+        ask: Box<Ask>,
+        changes: &mut Vec<family::Relative>,
+    ) -> Result<Verdict, Stop> {
+        let Action::Run(own) = &command.action else { return Err(erased::Error::Asks(ask).into()) };
+        let deciding = Deciding {
+            registry: self.registry,
+            kind: &command.kind,
+            own: view.member(),
+            command: own,
+            context: decide::context_of(view, command, time_micros),
+            ambient: decide::ambient_of(command),
+            first: Some(ask),
+            may_block: self.may_block,
+        };
+        let mut stop = None;
+        let decided = family::decide(deciding, &mut |key| {
+            self.look(key).map(|seen| seen.view.member()).map_err(|cause| stop = Some(cause)).ok()
+        });
+        let decided = match decided {
+            Ok(group) => {
+                *changes = group.relatives;
+                Ok(group.verdict)
+            }
+            Err(Halt::Failed(error)) => Err(error),
+            Err(Halt::Missing(key)) => return Err(stop.unwrap_or(Stop::Missing(key))),
+            Err(Halt::Outdated(key)) => return Err(Stop::Outdated(key)),
+            // A family with a script is decided in jobs.
+            Err(Halt::Blocks) => Err(erased::Error::Foreign(command.kind.name())),
+        };
+        Ok(decide::conclude_run(view, command, decided, None)?)
+    }
+
+    /// Rules name the fields of the present state version, so an older state is converted for them.
+    fn state_for_rules(&mut self, ancestor: &EntityKey) -> Result<Option<Bytes>, Stop> {
+        let Seen { kind, view, .. } = self.look(ancestor)?;
+        if !view.exists() {
+            return Ok(None);
+        }
+        let json = match kind.script().map(|script| (script, Step::of(script, &view.state))) {
+            Some((_, Step::Replay)) => return Err(Stop::Outdated(ancestor.clone())),
+            Some((script, Step::Convert)) => kind.state_json(&script.migrate(&view.state)?.state),
+            _ => view.json.clone().map_or_else(|| kind.state_json(&view.state), Ok),
+        };
+        Ok(Some(json?))
+    }
+
+    fn look(&mut self, key: &EntityKey) -> Result<&Seen, Stop> {
+        let known = self.seen.iter().position(|seen| seen.key == *key);
+        if known.is_none() {
+            let kind = self.registry.get(key.kind()).ok_or(Stop::Unreadable)?.clone();
+            let view = (self.source)(key, &*kind).ok_or_else(|| Stop::Missing(key.clone()))?;
+            self.seen.push(Seen { key: key.clone(), kind, view });
+        }
+        let seen = &self.seen[known.unwrap_or(self.seen.len() - 1)];
+        if seen.view.is_readable || seen.view.deleted { Ok(seen) } else { Err(Stop::Unreadable) }
+    }
+}
+
+impl View {
+    fn member(&self) -> Member {
+        Member { version: self.version, life: self.life, state: self.state.clone() }
+    }
+}
+
+impl From<erased::Error> for Stop {
+    fn from(error: erased::Error) -> Self {
+        Self::Failed(error)
+    }
+}
