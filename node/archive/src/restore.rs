@@ -9,6 +9,7 @@
 mod growing;
 mod replay;
 mod selection;
+mod sweeps;
 mod tombstones;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,6 +169,7 @@ async fn attempt(
         for shard in &mut shards {
             end_before_erased(shard, source, target).await?;
             tombstones::add_missing(shard, source, target).await?;
+            sweeps::add_missing(shard.shard, target).await?;
         }
         restored.extend(shards);
     }

@@ -198,14 +198,16 @@ impl Restore<'_> {
             && self.config.bootstrap().installation.zip(archived).is_some_and(|(own, archived)| own.fits(archived))
     }
 
-    /// Raises the cluster version at once if the restored shards have keys on disk, sequence numbers, calls or a deployment. Otherwise a rollback would
+    /// Raises the cluster version at once if the restored shards have keys on disk, sequence numbers, calls, sweeps or a deployment.
+    /// Otherwise a rollback would
     /// be allowed while an older program holds the version back, and that program would not see them and would run retries again.
     async fn require_version_of_rows(&self, shards: &[ShardId]) -> Result<(), Error> {
-        let formats: [(store::Table, &'static [u8], ClusterVersion); 4] = [
+        let formats: [(store::Table, &'static [u8], ClusterVersion); 5] = [
             (store::Table::Segment, &store::keys::Segment::PREFIX, ClusterVersion::KEYS_ON_DISK),
             (store::Table::Agenda, &[crate::record::SEQUENCE_LANE], ClusterVersion::SEQUENCES),
             (store::Table::Agenda, &[crate::record::CALL_LANE], ClusterVersion::CALLS),
             (store::Table::Agenda, agenda::DEPLOYMENT_KEY, ClusterVersion::SCRIPTS),
+            (store::Table::Agenda, &[crate::record::SWEEP_LANE], ClusterVersion::FAMILIES),
         ];
         for (table, prefix, version) in formats {
             let (store, shards) = (self.store.clone(), shards.to_vec());
@@ -222,14 +224,22 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Likewise if they have entities of replicated kinds, whose tombstones an older program would not recognise.
+    /// Likewise if they have entities of replicated kinds, whose tombstones an older program would not recognise, or of kinds with
+    /// a parent, whose keys it cannot read.
     async fn require_version_of_kinds(&self, shards: &[ShardId]) -> Result<(), Error> {
+        let mut needed = None;
         for shard in shards.iter().copied() {
             let store = self.store.clone();
             let kinds = self.seams.spawner.blocking(move || store.shard_view(shard)?.kinds()).await?;
             if kinds.iter().any(|kind| self.registry.get(kind).is_some_and(|kind| kind.is_replicated())) {
-                return self.require_version(ClusterVersion::REPLICATED_KINDS).await;
+                needed = Some(ClusterVersion::REPLICATED_KINDS);
             }
+            if kinds.iter().any(|kind| kind.contains('.')) {
+                return self.require_version(ClusterVersion::FAMILIES).await;
+            }
+        }
+        if let Some(version) = needed {
+            self.require_version(version).await?;
         }
         Ok(())
     }

@@ -265,12 +265,33 @@ struct BatchPrefix {
     is_cut: bool,
 }
 
+/// A group is kept whole, by the time of its first record. That record is later than the command's cause in another shard, and no
+/// later than any of its effects.
 fn up_to(batch: Arc<Batch>, until: Option<u64>) -> BatchPrefix {
     let is_later = |micros: u64| until.is_some_and(|until| micros > until);
     if !batch.records().iter().any(|record| is_later(record.time_micros)) {
         return BatchPrefix { batch, is_cut: false };
     }
-    let records = batch.records().iter().filter(|record| !is_later(record.time_micros)).cloned();
+    let records = batch.groups().filter(|group| !is_later(group[0].time_micros)).flatten().cloned();
     let gap = batch.gap().filter(|gap| !is_later(gap.to_micros));
     BatchPrefix { batch: Arc::new(batch.with_records(gap, records.collect())), is_cut: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_node_storage::record::{Fingerprint, KeyOrigin, Keys, Record, RequestKey, Scope, SystemRecord};
+
+    use super::*;
+
+    #[test]
+    fn a_time_inside_a_group_keeps_it_whole() {
+        let request =
+            RequestKey { scope: Scope([0; 16]), fingerprint: Fingerprint([0; 16]), origin: KeyOrigin::Internal };
+        let record =
+            |(is_joined, micros)| Record { is_joined, ..Record::of_system(SystemRecord::Time, request, micros) };
+        let records = [false, false, true, true, false].into_iter().zip(1..).map(record).collect();
+        let batch = Arc::new(Batch::with_keys(1, Keys::OnDisk, None, records));
+        let kept = [0, 1, 2, 3, 4, 5].map(|until| up_to(batch.clone(), Some(until)).batch.records().len());
+        assert_eq!(kept, [0, 1, 4, 4, 4, 5]);
+    }
 }
