@@ -217,6 +217,7 @@ impl NodeContext {
         notices.of_founding_settings(&config.cluster, &self.links.plans);
         notices.of_snapshots(&self.standing.groups);
         notices.of_messages(shard_table, &config.shard, &node.seams);
+        notices.of_families(&self.capacity.sizes, shard_table, &config.cluster);
         let survey = self.calls.survey.clone();
         notices.of_calls(move || survey.notice());
         let deployments = self.deployments.clone();

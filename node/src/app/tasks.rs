@@ -113,7 +113,8 @@ fn watch_health(node: &Node, context: &NodeContext) {
         node.while_running(stored_size::watch(size, store, table, node.config.cluster.clone(), seams.clone()));
     }
     let (sizes, table) = (context.capacity.sizes.clone(), context.links.shard_table.clone());
-    node.while_running(shard_sizes::run(sizes, context.store.clone(), table, seams.clone()));
+    let limit_bytes = node.config.cluster.shard_size.0;
+    node.while_running(shard_sizes::run(sizes, context.store.clone(), table, limit_bytes, seams.clone()));
     let (found, gatherer) = (context.standing.conflicts.clone(), context.splits.gatherer.clone());
     node.while_running(conflicts::watch(context.links.clone(), found, gatherer, seams.clone()));
 }

@@ -14,6 +14,7 @@ use super::clocks;
 use super::disk_space;
 use super::messages;
 use super::round_trips::RoundTrips;
+use super::shard_sizes::ShardSizes;
 use super::shortage;
 use crate::archive::Lag;
 use crate::cluster::clock::NodeClock;
@@ -28,6 +29,9 @@ use crate::replicas::sees_quorum;
 use crate::shard::group::Status;
 use crate::shard::state::residency::{KeyFigures, Residency};
 use crate::shard::table::{Replica, ShardTable};
+
+/// Limit on the families that a node names.
+const FAMILIES_NAMED_MAX: usize = 3;
 
 type Source = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
@@ -221,6 +225,18 @@ impl Notices {
         let config = config.clone();
         let (table, clock) = (shard_table.clone(), seams.clock.clone());
         self.0.lock().push(Box::new(move || messages::notice(&table, &config, clock.wall_micros())));
+    }
+
+    pub(crate) fn of_families(&self, sizes: &Arc<ShardSizes>, shard_table: &Arc<ShardTable>, config: &ClusterConfig) {
+        let (sizes, table, limit_bytes) = (sizes.clone(), shard_table.clone(), config.shard_size.0);
+        self.0.lock().push(Box::new(move || {
+            let heavy = sizes.heavy_families(&table, limit_bytes);
+            let mut named: Vec<_> = heavy.iter().take(FAMILIES_NAMED_MAX).map(ToString::to_string).collect();
+            if heavy.len() > named.len() {
+                named.push(format!("{} more families are too large or too busy", heavy.len() - named.len()));
+            }
+            Some(named.join("; ")).filter(|text| !text.is_empty())
+        }));
     }
 
     pub(crate) fn of_calls(&self, notice: impl Fn() -> Option<String> + Send + Sync + 'static) {

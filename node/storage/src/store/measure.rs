@@ -1,14 +1,20 @@
 //! Measures one shard by reading all its rows, in steps that each hold a transaction only briefly. So the result is not that of one
 //! moment, and lacks the changes that are not in the file yet. Blocking; changes nothing.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
+use berth_shared::entity_permits::root_of;
 use berth_shared::ids::ShardId;
+use berth_shared::key::{EntityKey, hash_of};
 
 use super::layout::{self, GENERATION_BYTES};
-use super::place::{Place, next_key};
+use super::place::{Place, next_key, split_name};
 use super::tables::Table;
 use super::{Error, Store};
+
+/// Limit on the families that a measurement counts. At the limit it forgets the smaller half.
+const FAMILIES_MAX: usize = 4096;
 
 /// A measurement in progress.
 #[derive(Debug)]
@@ -17,6 +23,8 @@ pub struct Measuring {
     pub entities: u64,
     /// Bytes of keys and rows. Index rows that the halves of a split still share count for both.
     pub bytes: u64,
+    /// The bytes of states and events, by the hash of their family, with its root.
+    families: BTreeMap<u64, (u64, EntityKey)>,
     shard: ShardId,
     place: Place,
     /// The keys that are not read yet, the next ones last.
@@ -38,7 +46,7 @@ impl Store {
         let place = self.shared.queue.lock().place(shard)?;
         let ranges = |table| place.ranges(table, &[], None).into_iter().map(move |range| (table, range));
         let rest = Table::of_generations().flat_map(ranges).collect();
-        Some(Measuring { entities: 0, bytes: 0, shard, place, rest })
+        Some(Measuring { entities: 0, bytes: 0, families: BTreeMap::new(), shard, place, rest })
     }
 
     /// Reads about `bytes_max` more, and at least one row. Blocks.
@@ -64,11 +72,40 @@ impl Store {
 }
 
 impl Measuring {
+    /// The root of the family with the most bytes of states and events, and those bytes. It may be an entity without relatives.
+    pub fn largest_family(&self) -> Option<(u64, EntityKey)> {
+        self.families.values().max().cloned()
+    }
+
+    /// Rows are sorted by kind and id. So those of a large family follow each other, and it has grown before it could be forgotten.
+    fn count_for_family(&mut self, table: Table, key: &[u8], bytes: u64) -> Option<()> {
+        let (kind, id) = match table {
+            Table::Entity | Table::Snapshot => split_name(key)?,
+            Table::Events => split_name(layout::entity_of_events_key(key).ok()?)?,
+            _ => return None,
+        };
+        let hash = hash_of(kind, id);
+        if let Some((sum, _)) = self.families.get_mut(&hash) {
+            *sum += bytes;
+            return Some(());
+        }
+        if self.families.len() >= FAMILIES_MAX {
+            let mut ranked: Vec<_> = std::mem::take(&mut self.families).into_iter().collect();
+            ranked.select_nth_unstable_by_key(FAMILIES_MAX / 2, |(_, (sum, _))| *sum);
+            self.families.extend(ranked.split_off(FAMILIES_MAX / 2));
+        }
+        let entity = EntityKey::new(std::str::from_utf8(kind).ok()?, std::str::from_utf8(id).ok()?).ok()?;
+        self.families.insert(hash, (bytes, root_of(&entity)));
+        Some(())
+    }
+
     fn count(&mut self, table: Table, key: &[u8], row: &[u8]) -> Result<(), Error> {
-        if self.place.is_foreign(table, key.get(GENERATION_BYTES..).unwrap_or_default()) {
+        let (name, bytes) = (key.get(GENERATION_BYTES..).unwrap_or_default(), (key.len() + row.len()) as u64);
+        if self.place.is_foreign(table, name) {
             return Ok(());
         }
-        self.bytes += (key.len() + row.len()) as u64;
+        self.bytes += bytes;
+        self.count_for_family(table, name, bytes);
         if table == Table::Entity {
             let head = layout::decode_entity(key, row).map_err(|error| Error::damaged(table.name(), key, error))?;
             self.entities += u64::from(!head.deleted);
