@@ -1,0 +1,83 @@
+"""What the plain and the async client have in common: their settings, their session, and the naming of entities."""
+
+import copy
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, Generic, Self, TypeVar, cast
+
+from . import _calls
+from . import _options as o
+from ._core import Gateways, Operation, Session
+from ._results import Event, Outcome
+from ._runners import http_settings
+
+ClientType = TypeVar("ClientType", bound="BaseClient")
+EventType = TypeVar("EventType")
+
+
+class BaseClient:
+    def __init__(
+        self,
+        url: str | Sequence[str],
+        *,
+        token: str | Callable[[], str | None | Awaitable[str | None]] | None = None,
+        deadline: float = 30,
+        attempt: float = 5,
+        headers: Mapping[str, str] | None = None,
+        tls: ssl.SSLContext | None = None,
+        trust_env: bool = True,
+    ) -> None:
+        """Nothing is sent until the first call.
+
+        url: a gateway, or several, each of which is used until it fails.
+        token: an API key or token. A function is called before each request, and a 401 is then tried once more.
+        deadline: seconds for a call with all its attempts.
+        attempt: seconds that a gateway gets for one attempt.
+        trust_env: whether httpx takes proxies and certificates from the environment.
+        """
+        self._session = Session(Gateways(o.names(url), token, deadline, attempt))
+        self._settings = http_settings(headers, tls, trust_env)
+        self._owns_connections = True
+        self._connect()
+
+    def _connect(self) -> None:
+        raise NotImplementedError
+
+    @property
+    def session_token(self) -> str | None:
+        """What this session has seen, for `session` in another process. None before the first answer, and if answers have overlapped."""
+        return self._session.token if self._session.is_whole else None
+
+    def session(self, token: str | None = None) -> Self:
+        """A client with the same connections and a session of its own, such as that of one user. It needs no closing."""
+        client = copy.copy(self)
+        client._session, client._owns_connections = Session(self._session.gateways, token), False
+        return client
+
+
+class BaseEntity(Generic[ClientType, EventType]):
+    kind: str
+
+    def __init__(self, client: ClientType, id: str) -> None:
+        self.client, self.id = client, id
+        self._prefix: str | None = None
+
+    def __repr__(self) -> str:
+        return f"<{self.kind}/{self.id}>"
+
+    @classmethod
+    def new(cls, client: ClientType, prefix: str = "") -> Self:
+        """Makes each command create an entity, whose generated id is in the outcome. A child's prefix is its parent's id and a slash."""
+        entity = cls(client, "")
+        entity._prefix = prefix
+        return entity
+
+    @classmethod
+    def events(cls, events: Iterable[Event]) -> list[EventType]:
+        """Selects this kind's events from a page of the feed, and gives them their types."""
+        return cast("list[EventType]", [event for event in events if event["kind"] == cls.kind])
+
+    def _command(self, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
+        if self._prefix is None:
+            return _calls.execute(self.client._session, self.kind, self.id, command, body, options)
+        return _calls.create(self.client._session, self.kind, self._prefix, command, body, options)

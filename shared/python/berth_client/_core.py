@@ -1,0 +1,236 @@
+"""Retries, sessions and the choice of gateways, without I/O.
+
+An operation is a generator. It yields what is to be done, and gets the result back. `_runners` performs those steps, with or without
+asyncio, so both clients share every rule.
+"""
+
+import json
+import math
+import random
+import threading
+import time
+from collections.abc import Callable, Generator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeAlias, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+from ._errors import Failure, Problem, UnknownOutcome
+from ._options import header
+
+T = TypeVar("T")
+
+PAUSE_FIRST, PAUSE_MAX = 0.05, 2.0
+RETRY_AFTER_MAX = 3600
+# What an answer may take beyond the time that its gateway was given.
+GRACE = 1.0
+ANSWER_BYTES_MAX = 64 * 1024 * 1024
+FOREIGN = "the answer does not come from a Berth gateway; check the client's URL"
+# What reading JSON of an unexpected form raises.
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+
+
+@dataclass(frozen=True)
+class Sleep:
+    seconds: float
+
+
+@dataclass(frozen=True)
+class AskToken:
+    """Gives the function's result, or a `Failure`."""
+
+    function: Callable[[], Any]
+
+
+@dataclass(frozen=True)
+class Open:
+    """Sends a request, and gives a `Head` or a `Failure`."""
+
+    method: str
+    url: str
+    headers: Mapping[str, str]
+    body: bytes | None
+    silence_max: float
+
+
+class Read:
+    """Gives the next bytes of the response, which are empty at its end, or a `Failure`."""
+
+
+@dataclass(frozen=True)
+class Emit(Generic[T]):
+    """Hands an item to the user."""
+
+    item: T
+
+
+Step: TypeAlias = Sleep | AskToken | Open | Read
+Operation: TypeAlias = Generator[Step, Any, T]
+Stream: TypeAlias = Generator[Step | Emit[T], Any, None]
+
+
+@dataclass(frozen=True)
+class Head:
+    status: int
+    headers: Mapping[str, str]
+
+
+@dataclass(frozen=True)
+class Call:
+    method: str
+    path: str
+    parameters: Sequence[tuple[str, object]] = ()
+    """Those that are None or False are left out."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    body: str | None = None
+    is_command: bool = False
+    consistency: str | None = None
+    deadline: float | None = None
+    attempt: float | None = None
+    wait: float = 0
+    """How long the gateway waits for events, on top of all time limits."""
+
+
+class Gateways:
+    """The addresses and settings of a client. The first address is used until it fails, then the next, and so on in a circle."""
+
+    def __init__(self, urls: Sequence[str], token: str | Callable[[], Any] | None, deadline: float, attempt: float) -> None:
+        for url in map(urlsplit, urls or [""]):
+            if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or "@" in url.netloc or url.query or url.fragment:
+                raise ValueError("a URL must be that of a gateway, such as http://localhost:8080, without a password or query")
+        if not (deadline > 0 and attempt > 0):
+            raise ValueError("deadline and attempt must be positive numbers of seconds")
+        self.urls, self.current = [url.rstrip("/") for url in urls], 0
+        self.token = token if token is None or callable(token) else header("the token", token)
+        self.deadline, self.attempt = deadline, attempt
+
+    def avoid(self, index: int) -> None:
+        """Moves on, unless another call that saw the same failure has done so."""
+        if self.current == index:
+            self.current = (index + 1) % len(self.urls)
+
+
+class Retry:
+    """The failed attempts of a call, or of a stream since it last worked."""
+
+    def __init__(self, gateways: Gateways) -> None:
+        self.attempts, self.is_unknown = 0, False
+        self.unpaused, self.can_renew, self.has_renewed = len(gateways.urls) - 1, callable(gateways.token), False
+
+    def judge(self, failure: Failure) -> float | None:
+        """The pause before the next attempt, or None to give up."""
+        self.is_unknown |= failure.is_unknown
+        # A token may have expired on its way. A second refusal in a row is final.
+        self.has_renewed = self.can_renew and not self.has_renewed and failure.problem is not None and failure.problem.status == 401
+        if self.has_renewed:
+            return 0
+        if not failure.retry:
+            return None
+        self.attempts += 1
+        if failure.problem is None and not failure.is_unknown and self.unpaused > 0:
+            self.unpaused -= 1
+            return 0
+        # With full jitter, clients that failed together do not return together.
+        ceiling = min(PAUSE_FIRST * 2 ** min(self.attempts - 1, 16), PAUSE_MAX)
+        return (failure.problem.retry_after if failure.problem else 0) + random.uniform(0, ceiling)
+
+
+class Session:
+    """A line of calls, each of which carries the token of the last answer."""
+
+    def __init__(self, gateways: Gateways, token: str | None = None) -> None:
+        self.gateways, self.token = gateways, None if token is None else header("a session token", token)
+        # Tokens cannot be merged here, so after overlapping answers only an owner is sure to have all that the session has seen.
+        self.is_whole = True
+        self._lock = threading.Lock()
+
+    def send(self, call: Call, parse: Callable[[Head, Any], T]) -> Operation[T]:
+        """Makes attempts until there is an answer, a refusal that will not change, or no time left."""
+        seconds = self.gateways.deadline if call.deadline is None else call.deadline
+        if not seconds > 0:
+            raise ValueError("deadline must be a positive number of seconds")
+        deadline, retry = time.monotonic() + seconds + call.wait, Retry(self.gateways)
+        while True:
+            index = self.gateways.current
+            result = yield from self._attempt(call, index, max(deadline - time.monotonic(), 0.001), parse)
+            if not isinstance(result, Failure):
+                return result
+            # A command in progress takes as long at any gateway.
+            if result.retry and not (result.problem and result.problem.status == 409):
+                self.gateways.avoid(index)
+            pause = retry.judge(result)
+            if pause is not None and pause < deadline - time.monotonic():
+                yield Sleep(pause)
+            elif call.is_command and retry.is_unknown and not (result.problem and result.problem.outcome == "settled"):
+                raise UnknownOutcome(call.headers.get("idempotency-key"), result.message) from result.error()
+            else:
+                raise result.error()
+
+    def _attempt(self, call: Call, index: int, remaining: float, parse: Callable[[Head, Any], T]) -> Operation[T | Failure]:
+        attempt = min(call.attempt or self.gateways.attempt, remaining)
+        patience = min(attempt + GRACE + call.wait, remaining)
+        ends = time.monotonic() + patience
+        prefer = {} if call.wait else {"prefer": f"wait={min(math.ceil(attempt), 30)}"}
+        head = yield from self.open(call, index, patience, prefer)
+        if isinstance(head, Failure):
+            return head
+        body = yield from _read_all(ends)
+        if isinstance(body, Failure):
+            return body
+        try:
+            return parse(head, json.loads(body) if body else None)
+        except MALFORMED:
+            return Failure(FOREIGN, retry=False, is_unknown=True)
+
+    def open(self, call: Call, index: int, silence_max: float, more: Mapping[str, str]) -> Operation[Head | Failure]:
+        """Sends a request once. Returns the head of a success, whose body is still to be read."""
+        headers = {"accept": "application/json", **more, **call.headers}
+        token = self.gateways.token
+        if callable(token):
+            token = yield AskToken(token)
+            if isinstance(token, Failure):
+                return token
+        with self._lock:
+            carried, is_whole = self.token, self.is_whole
+        content_type = call.body and "application/json"
+        optional = {"authorization": token and f"Bearer {token}", "berth-session": carried, "content-type": content_type}
+        headers |= {name: value for name, value in optional.items() if value}
+        parameters = [*call.parameters, ("consistency", None if call.consistency == "session" and not is_whole else call.consistency)]
+        given = [(name, "true" if value is True else value) for name, value in parameters if value is not None and value is not False]
+        url = self.gateways.urls[index] + call.path + ("?" + urlencode(given, quote_via=quote) if given else "")
+        ends = time.monotonic() + silence_max
+        head: Head | Failure = yield Open(call.method, url, headers, call.body.encode() if call.body else None, silence_max)
+        if isinstance(head, Failure):
+            return head
+        self._note(carried, head.headers.get("berth-session"))
+        if 200 <= head.status < 300:
+            return head
+        body = yield from _read_all(ends)
+        return body if isinstance(body, Failure) else Failure.of(_problem(head, body))
+
+    def _note(self, carried: str | None, answered: str | None) -> None:
+        with self._lock:
+            if answered not in (None, carried, self.token):
+                self.is_whole &= self.token == carried
+                self.token = answered
+
+
+def _read_all(ends: float) -> Operation[bytearray | Failure]:
+    body = bytearray()
+    while piece := (yield Read()):
+        if isinstance(piece, Failure):
+            return piece
+        body += piece
+        if len(body) > ANSWER_BYTES_MAX:
+            return Failure("the answer is longer than 64 MiB", retry=False, is_unknown=True)
+        if time.monotonic() > ends + GRACE:
+            return Failure("the answer has not ended in time", is_unknown=True)
+    return body
+
+
+def _problem(head: Head, body: bytearray) -> Problem:
+    try:
+        document = json.loads(body) if head.headers.get("content-type", "").startswith("application/problem+json") else None
+    except MALFORMED:
+        document = None
+    seconds = head.headers.get("retry-after", "")
+    return Problem.of(head.status, document, min(float(seconds), RETRY_AFTER_MAX) if seconds.isdecimal() else 0)

@@ -1,0 +1,113 @@
+"""The errors of calls. A mistake in the arguments is a `ValueError` or `TypeError` instead, and nothing is sent."""
+
+from dataclasses import dataclass, field
+from typing import Any, Self
+
+
+@dataclass(frozen=True)
+class Problem:
+    """A problem document, or what is known about the answer of a proxy, which has no `code`."""
+
+    status: int
+    detail: str
+    retry: bool
+    """True if the same request may succeed later."""
+    outcome: str
+    """`unknown`, `not-applied` or `settled`. The class of the error also covers earlier attempts."""
+    code: str = ""
+    reason: str = ""
+    trace_id: str = ""
+    current_version: int | None = None
+    errors: list[dict[str, str]] = field(default_factory=list)
+    """The `pointer` and `detail` of each place in the body that breaks its schema."""
+    time: str | None = None
+    """With `history-changed`: the events up to this time have survived."""
+    resume: str | None = None
+    """With `history-changed`: the cursor to continue with."""
+    retry_after: float = 0
+
+    @classmethod
+    def of(cls, status: int, document: Any, retry_after: float = 0) -> Self:
+        known = document if isinstance(document, dict) else {}
+        # A proxy that gives up on a gateway sends the same status as one that never reached it.
+        is_transient = status >= 500 or status in (408, 425, 429)
+        errors = known.get("errors")
+        return cls(
+            status=status,
+            detail=str(known.get("detail", "the answer does not come from a gateway's API; check the client's URL and any proxy")),
+            retry=known.get("retry", is_transient) is True,
+            outcome=str(known.get("outcome", "unknown" if is_transient or status == 409 else "not-applied")),
+            code=str(known.get("code", "")),
+            reason=str(known.get("reason", "")),
+            trace_id=str(known.get("traceId", "")),
+            current_version=known.get("currentVersion"),
+            errors=[error for error in errors if isinstance(error, dict)] if isinstance(errors, list) else [],
+            time=known.get("time"),
+            resume=known.get("resume"),
+            retry_after=retry_after,
+        )
+
+    def __str__(self) -> str:
+        head = " ".join(filter(None, [str(self.status), self.code, self.reason and f"({self.reason})"]))
+        return f"{head}: {self.detail}" + "".join(f"; at {error.get('pointer')!r}: {error.get('detail')}" for error in self.errors)
+
+
+class Error(Exception):
+    """The base of the four errors. After all but `UnknownOutcome`, the call has changed nothing."""
+
+
+class Rejected(Error):
+    """The kind has rejected the command. `reason` is its own code."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(problem)
+        self.problem, self.reason = problem, problem.reason
+
+
+class Refused(Error):
+    """The cluster or a proxy has refused the request. `code` says why."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(problem)
+        self.problem, self.code = problem, problem.code
+
+    @property
+    def is_absent(self) -> bool:
+        """True if the entity does not exist, or is deleted."""
+        return self.code in ("not-found", "deleted")
+
+
+class Unavailable(Error):
+    """No gateway has answered before the deadline."""
+
+
+class UnknownOutcome(Error):
+    """The command may have been applied. Send it again with `idempotency_key`, or with its sequence number if that is None."""
+
+    def __init__(self, idempotency_key: str | None, last: str) -> None:
+        super().__init__(idempotency_key, last)
+        self.idempotency_key = idempotency_key
+
+    def __str__(self) -> str:
+        remedy = f"the idempotency key {self.idempotency_key}" if self.idempotency_key else "the same sequence number"
+        return f"the command may have been applied ({self.args[1]}); send it again with {remedy} to get its outcome"
+
+
+@dataclass(frozen=True)
+class Failure:
+    """How an attempt has ended without a result."""
+
+    message: str
+    retry: bool = True
+    is_unknown: bool = False
+    problem: Problem | None = None
+
+    @classmethod
+    def of(cls, problem: Problem) -> Self:
+        return cls(str(problem), problem.retry, problem.outcome not in ("not-applied", "settled"), problem)
+
+    def error(self) -> Error:
+        """The error of a call that has changed nothing."""
+        if self.problem is None:
+            return Unavailable(self.message)
+        return Rejected(self.problem) if self.problem.code == "rejected" else Refused(self.problem)

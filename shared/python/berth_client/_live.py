@@ -1,0 +1,194 @@
+"""The operations without an end: followed histories, the feed and watches. No I/O.
+
+Until its first answer, each fails like any call, so that a wrong address shows. After that it waits through outages of any length,
+and logs them.
+"""
+
+import json
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, TypeVar
+
+from . import _calls
+from . import _options as o
+from ._calls import LOG
+from ._core import ANSWER_BYTES_MAX, FOREIGN, MALFORMED, Call, Emit, Operation, Read, Retry, Session, Sleep, Stream
+from ._errors import Error, Failure, Problem, Refused, Unavailable
+from ._results import Event, FeedPage, Page, Totals, Update, members, page_of, totals_of
+
+T = TypeVar("T")
+
+POLL_SECONDS = 20
+# Gateways send a comment at least every 15 s.
+SILENCE_MAX = 45.0
+# Keeps a reader that makes no progress from spinning.
+STALL_PAUSE = 0.1
+
+
+def outage_pause(error: Error) -> float:
+    """Logs an error that may pass, and returns the pause after it. Raises any other."""
+    if not isinstance(error, Unavailable) and not (isinstance(error, Refused) and error.problem.retry):
+        raise error
+    LOG.warning("trying again after: %s", error)
+    return max(error.problem.retry_after if isinstance(error, Refused) else 0, 1)
+
+
+def follow(session: Session, kind: str, id: str, options: o.HistoryOptions) -> Stream[Event]:
+    has_worked, wait = False, 0
+    while True:
+        try:
+            page, _ = yield from _calls.events(session, kind, id, options, wait)
+        except Error as error:
+            page = []
+            if isinstance(error, Refused) and error.code == "not-found" and o.tag_of(options.get("after", 0))[0] == 0:
+                yield Sleep(STALL_PAUSE)
+            elif has_worked:
+                yield Sleep(outage_pause(error))
+            else:
+                raise
+        has_worked, wait = True, POLL_SECONDS
+        for event in page:
+            options["after"] = dict(event)
+            yield Emit(event)
+
+
+def feed(session: Session, options: o.FeedOptions) -> Stream[FeedPage]:
+    o.check(options, o.FeedOptions)
+    request, cursor = _calls.feed_request(options), options.get("cursor")
+    if "partition" in options:
+        request["partition"] = "{}/{}".format(*options["partition"])
+    # The first request does not wait: if a long poll from `now` were lost, its retry would begin later, and miss events.
+    has_worked, has_caught_up, wait = False, False, 0
+    while True:
+        try:
+            page = yield from _calls.feed_page(session, request, cursor, wait)
+        except Error as error:
+            if not has_worked:
+                raise
+            # A gateway with too many long polls still serves requests without a wait.
+            wait = 0
+            yield Sleep(outage_pause(error))
+            continue
+        if page.events or (page.caught_up and not has_caught_up):
+            yield Emit(page)
+        elif not page.caught_up and page.cursor == cursor:
+            yield Sleep(STALL_PAUSE)
+        has_worked, has_caught_up = True, has_caught_up or page.caught_up
+        cursor, wait = page.cursor, POLL_SECONDS if page.caught_up else 0
+
+
+def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Update[Any]]:
+    # What a new stream needs in order to leave out the entities that have not changed.
+    versions: dict[tuple[str, str], dict[str, int]] = {(kind, id): {} for kind, id in entities}
+
+    def call() -> Call:
+        named = [{"kind": kind, "id": id, **version} for (kind, id), version in versions.items()]
+        return Call("POST", "/v1/watch", body=o.to_json({"entities": named}))
+
+    def receive(message: Any) -> Update[Any] | Failure | None:
+        if "problem" in message:
+            return _failure(message["problem"])
+        if message.get("stale"):
+            LOG.warning("the gateway cannot read %s/%s for now", message["kind"], message["id"])
+            return None
+        versions[message["kind"], message["id"]] = {"version": message["version"]}
+        return Update(**members(message))
+
+    return _listen(session, call, receive)
+
+
+def watch_query(session: Session, kind: str, options: o.QueryOptions) -> Stream[Page[Any]]:
+    return _results(session, _calls.query_call(kind, options), page_of)
+
+
+def watch_totals(session: Session, kind: str, options: o.TotalsOptions) -> Stream[Totals]:
+    return _results(session, _calls.totals_call(kind, options), totals_of)
+
+
+def _results(session: Session, call: Call, parse: Callable[[Any], T]) -> Stream[T]:
+    """A new stream begins with the current result, which is left out if it is the last one."""
+    last = None
+
+    def receive(message: Any) -> T | None:
+        nonlocal last
+        last, is_new = message, message != last
+        return parse(message) if is_new else None
+
+    return _listen(session, lambda: call, receive)
+
+
+def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any], T | Failure | None]) -> Stream[T]:
+    """Opens one event stream after another, and emits what `receive` makes of their messages."""
+    gateways = session.gateways
+    retry, deadline = Retry(gateways), time.monotonic() + (call().deadline or gateways.deadline)
+    while True:
+        index = gateways.current
+        failure = yield from _open(session, call(), index)
+        parser, pieces = Parser(), 0
+        while failure is None:
+            piece = yield Read()
+            if not piece or isinstance(piece, Failure):
+                failure = piece or Failure("the gateway has ended the stream", is_unknown=True)
+                break
+            deadline, pieces = float("inf"), pieces + 1
+            # Even a stream that ends at once has a first piece.
+            retry = Retry(gateways) if pieces > 1 else retry
+            for result in _received(parser, piece, receive):
+                if isinstance(result, Failure):
+                    failure = result
+                    break
+                yield Emit(result)
+        pause = retry.judge(failure)
+        if pause is None or time.monotonic() + pause > deadline:
+            raise failure.error()
+        # Gateways end healthy streams too, for example after 5 minutes.
+        (LOG.warning if retry.attempts > 1 else LOG.debug)("opening a stream again after: %s", failure.message)
+        gateways.avoid(index)
+        yield Sleep(pause)
+
+
+def _open(session: Session, call: Call, index: int) -> Operation[Failure | None]:
+    # With the second type, a gateway refuses with a status instead of an empty stream.
+    head = yield from session.open(call, index, SILENCE_MAX, {"accept": "text/event-stream, application/problem+json"})
+    if isinstance(head, Failure):
+        return head
+    return None if head.headers.get("content-type", "").startswith("text/event-stream") else Failure(FOREIGN, retry=False)
+
+
+def _received(parser: "Parser", piece: bytes, receive: Callable[[Any], T | Failure | None]) -> Iterator[T | Failure]:
+    try:
+        for event, data in parser.push(piece):
+            result = _failure(json.loads(data)) if event == b"problem" else receive(json.loads(data))
+            if result is not None:
+                yield result
+    except MALFORMED as error:
+        yield Failure(f"the event stream is malformed: {error!r}", retry=False)
+
+
+def _failure(document: Any) -> Failure:
+    return Failure.of(Problem.of(document["status"], document))
+
+
+class Parser:
+    """Splits an event stream into messages. It works on bytes, because text has more kinds of line breaks than the format."""
+
+    def __init__(self) -> None:
+        self.line, self.data, self.event = bytearray(), bytearray(), b""
+
+    def push(self, piece: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the type and the data of each message that ends in this piece."""
+        *ends, rest = piece.split(b"\n")
+        for end in ends:
+            line, self.line = (self.line + end).removesuffix(b"\r"), bytearray()
+            name, _, value = line.partition(b":")
+            if name == b"data":
+                self.data += value + b"\n"
+            elif name == b"event":
+                self.event = bytes(value.strip())
+            elif not line:
+                event, data, self.event, self.data = self.event, self.data, b"", bytearray()
+                if data:
+                    yield event, bytes(data)
+        self.line += rest
+        if len(self.line) + len(self.data) > ANSWER_BYTES_MAX:
+            raise ValueError("a message is longer than 64 MiB")

@@ -1,0 +1,143 @@
+"""The results of calls. States, replies and events stay as JSON gives them, so unknown fields and values are kept."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, Literal, NotRequired, TypedDict, TypeVar
+
+from ._options import ABSENT, Absent
+
+State = TypeVar("State")
+Reply = TypeVar("Reply")
+
+
+class EventBase(TypedDict):
+    kind: str
+    id: str
+    version: int
+    time: str
+    history: NotRequired[str]
+    principal: NotRequired[str]
+    causation: NotRequired[str]
+    traceparent: NotRequired[str]
+
+
+class Event(EventBase):
+    type: str
+    data: Any
+
+
+class BerthEvent(EventBase):
+    """An event that Berth writes itself."""
+
+    type: Literal["berth-summary", "berth-deleted", "berth-migrated"]
+    data: Any
+
+
+@dataclass(frozen=True, kw_only=True)
+class Update(Generic[State]):
+    """An entity at a version. In a watch, one that does not exist or is deleted has no state."""
+
+    kind: str
+    id: str
+    version: int
+    history: str | None = None
+    """Set after a restore or a recovery, which may give a version's number to other data."""
+    _state: State | Absent = ABSENT
+
+    @property
+    def has_state(self) -> bool:
+        return self._state is not ABSENT
+
+    @property
+    def state(self) -> State:
+        if isinstance(self._state, Absent):
+            raise LookupError(f"this result for {self.kind}/{self.id} has no state; check has_state first")
+        return self._state
+
+
+@dataclass(frozen=True, kw_only=True)
+class Snapshot(Update[State]):
+    """The result of a read. It lacks the state only if it is `pending` and the entity does not exist."""
+
+    pending: bool = False
+    """True if the wait has ended before the state met `until`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Outcome(Snapshot[State], Generic[State, Reply]):
+    """The result of a command. A replay may lack the state, and that of a sequence number has None as its reply."""
+
+    reply: Reply
+    replayed: bool
+    idempotency_key: str | None
+
+
+@dataclass(frozen=True)
+class Written:
+    """The result of a deletion."""
+
+    version: int
+    history: str | None
+    replayed: bool
+    idempotency_key: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Match(Update[State]):
+    """An entity of a query or listing. It has a state if `states` was set and the state can be read."""
+
+    fields: Mapping[str, Any]
+    included: Mapping[tuple[str, str], Update[Any]] = field(repr=False)
+    """The relatives that `include` has added to the page, by kind and id."""
+
+
+@dataclass(frozen=True)
+class Page(Generic[State]):
+    """A page of a query. It may be short or empty although `next` is set."""
+
+    entities: list[Match[State]]
+    next: str | None
+    unreadable: int
+    """Not 0 if entities may be missing, because their states cannot be read."""
+
+
+@dataclass(frozen=True)
+class Total:
+    key: Mapping[str, Any]
+    count: int
+    sum: Mapping[str, Any]
+    min: Mapping[str, Any]
+    max: Mapping[str, Any]
+
+
+@dataclass(frozen=True)
+class Totals:
+    groups: list[Total]
+    unreadable: int
+
+
+@dataclass(frozen=True)
+class FeedPage:
+    events: list[Event]
+    cursor: str
+    """The position after this page. It never expires."""
+    caught_up: bool
+
+
+def members(item: Mapping[str, Any]) -> dict[str, Any]:
+    """The fields of `Update` in an object of an answer."""
+    named = {"kind": item["kind"], "id": item["id"], "version": item["version"]}
+    return named | {"history": item.get("history"), "_state": item.get("state", ABSENT)}
+
+
+def page_of(answer: Mapping[str, Any]) -> Page[Any]:
+    included: dict[tuple[str, str], Update[Any]]
+    included = {(item["kind"], item["id"]): Update(**members(item)) for item in answer.get("included", ())}
+    found = ({"kind": answer["kind"], **item} for item in answer["entities"])
+    matches: list[Match[Any]] = [Match(**members(item), fields=item.get("fields", {}), included=included) for item in found]
+    return Page(matches, answer["next"], answer.get("unreadable", 0))
+
+
+def totals_of(answer: Mapping[str, Any]) -> Totals:
+    groups = [Total(one["key"], one["count"], one.get("sum", {}), one.get("min", {}), one.get("max", {})) for one in answer["groups"]]
+    return Totals(groups, answer.get("unreadable", 0))
