@@ -8,7 +8,7 @@ use super::get;
 
 pub(super) fn add(paths: Paths) -> Paths {
     let all = described("Kinds", "listKinds", "The kinds that are served, with their schemas");
-    let one = described("Kind", "getKind", "One kind, with its schemas").parameter_ref(parameter::kind());
+    let one = described("KindDescription", "getKind", "One kind, with its schemas").parameter_ref(parameter::kind());
     paths
         .path("/v1/kinds", get(response::refused(all, &[])))
         .path("/v1/kinds/{kind}", get(response::refused(one, &[404])))
