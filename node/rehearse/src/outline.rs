@@ -18,6 +18,9 @@ pub(crate) struct Outline {
     pub(crate) shown: Value,
     /// The users who may `read`, `delete` and `run/COMMAND`, as [`berth_node_entity::access::Audience::names`] names them.
     pub(crate) rules: BTreeMap<String, BTreeSet<String>>,
+    /// The fields of the state that the rules of descendants name.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) inherited: BTreeSet<String>,
     pub(crate) indexes: Vec<Definition>,
     /// The unique fields; `None` if the program does not tell them.
     pub(crate) unique: Option<Vec<String>>,
@@ -44,6 +47,8 @@ impl Outline {
             Retention::For(time) => outline.keeps_seconds = Some(time.as_secs()),
             Retention::Last(events) => outline.keeps_events = Some(events),
         }
+        let named = kinds.iter().filter_map(|other| other.access()).flat_map(|access| access.ancestor_fields());
+        outline.inherited = named.filter(|(of, _)| *of == kind.name()).map(|(_, path)| path.to_owned()).collect();
         if let Some(access) = kind.access() {
             outline.shown = parse(access.description());
             let runners = names(&outline.shown["commands"]).map(|name| (format!("run/{name}"), access.runners(name)));
@@ -61,8 +66,20 @@ impl Outline {
 
     /// The fields of the state whose principals have some right.
     pub(crate) fn member_fields(&self) -> BTreeSet<&str> {
-        self.rules.values().flatten().filter_map(|users| users.strip_prefix("in:")).collect()
+        let own = self.rules.values().flatten().flat_map(|users| users.split('&')).filter_map(own_field);
+        own.chain(self.inherited.iter().map(String::as_str)).collect()
     }
+
+    /// The commands that may erase their entity.
+    pub(crate) fn erasing(&self) -> impl Iterator<Item = &str> {
+        self.description["erasing"].as_array().into_iter().flatten().filter_map(Value::as_str)
+    }
+}
+
+/// The field of the entity itself that a condition names.
+pub(crate) fn own_field(condition: &str) -> Option<&str> {
+    let of_claim = || Some(condition.strip_prefix("claim-in:")?.rsplit_once('=')?.1);
+    condition.strip_prefix("in:").or_else(of_claim).filter(|field| !field.starts_with('@'))
 }
 
 /// The names of an object's members.

@@ -158,10 +158,18 @@ impl Access {
         Ok(Self { state_version: Some(state_version), earlier, ..self })
     }
 
+    /// The kind and the path of each field of an ancestor that any rule names.
+    pub fn ancestor_fields(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        self.audiences().flat_map(Audience::ancestor_fields)
+    }
+
+    fn audiences(&self) -> impl Iterator<Item = &Audience> {
+        self.runners.values().chain([&self.readers, &self.deleters])
+    }
+
     /// Checks the conditions on ancestors. `state_of` returns the schema of a kind's state.
     pub(crate) fn check_ancestors<'a>(&self, state_of: impl Fn(&str) -> Option<&'a Value>) -> Result<(), Error> {
-        let audiences = self.runners.values().chain([&self.readers, &self.deleters]);
-        for membership in audiences.flat_map(Audience::memberships) {
+        for membership in self.audiences().flat_map(Audience::memberships) {
             let Some(state) = membership.ancestor.and_then(&state_of) else { continue };
             if !schema::has(state, membership.path) {
                 return Err(Error::AncestorField { name: membership.field(), known: names_in(&state["properties"]) });

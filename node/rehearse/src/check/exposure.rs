@@ -8,7 +8,7 @@ use berth_node_entity::script::Change;
 use serde_json::Value;
 
 use crate::difference::named;
-use crate::outline::{Outline, names};
+use crate::outline::{Outline, names, own_field};
 use crate::schema::{Schema, below};
 
 /// The event that stands for hidden ones.
@@ -115,29 +115,57 @@ pub(super) fn quoted(path: &Path, value: &Value) -> String {
 }
 
 fn new_rules(before: &Outline, after: &Outline) -> Vec<Exposure> {
+    let is_child = after.description["kind"].as_str().is_some_and(|kind| kind.contains('.'));
     let mut found = Vec::new();
     for (action, users) in &after.rules {
         let is_old =
-            |users: &str| before.rules.get(action).is_some_and(|old| old.contains(users) || old.contains("anyone"));
+            |users: &str| before.rules.get(action).into_iter().flatten().any(|old| covers(old, users, is_child));
         let verb = match action.strip_prefix("run/") {
             Some(command) => format!("run {command:?}"),
             None => action.clone(),
         };
         for users in users.iter().filter(|users| !is_old(users)) {
-            let (text, subject) = match users.split_once(':').unwrap_or((users, "")) {
-                ("anyone", _) => (format!("anyone could newly {verb}"), Subject::All),
-                ("new", _) => (format!("every signed-in user could newly {verb} to create an entity"), Subject::Future),
-                ("id", _) => (format!("the user whose name is the id could newly {verb}"), Subject::All),
-                ("in", field) => {
-                    let path = field.split('.').map(|name| Some(name.to_owned())).collect();
-                    (format!("the users in {field:?} could newly {verb}"), Subject::State(path))
-                }
-                (_, claim) => (format!("users with the claim {claim} could newly {verb}"), Subject::All),
+            let creates = users.split('&').any(|condition| condition == "new");
+            let conditions = users.split('&').filter(|condition| *condition != "new");
+            let who = conditions.map(users_of).collect::<Vec<_>>().join(", if also among ");
+            let who = if who.is_empty() { "every signed-in user" } else { who.as_str() };
+            let subject = match users.split('&').find_map(own_field) {
+                _ if creates => Subject::Future,
+                Some(field) => Subject::State(field.split('.').map(|name| Some(name.to_owned())).collect()),
+                None => Subject::All,
             };
+            let text = format!("{who} could newly {verb}{}", if creates { " to create an entity" } else { "" });
             found.push(Exposure { name: format!("{action}/{users}"), text, subject });
         }
     }
+    for command in after.erasing().filter(|command| before.erasing().all(|old| old != *command)) {
+        let text = format!("the command {command:?} could newly erase its entity and all below it, for good");
+        found.push(Exposure { name: format!("erasing/{command}"), text, subject: Subject::All });
+    }
     found
+}
+
+/// True if the rule `old` allows all that `new` does. A further condition narrows a rule, with two exceptions: `new` lets it create
+/// children, and another condition beside `new` may let it reuse erased ids.
+fn covers(old: &str, new: &str, is_child: bool) -> bool {
+    let has = |condition: &str| new.split('&').any(|own| own == condition);
+    if has("new") {
+        return old == new || (old == "anyone" && !is_child);
+    }
+    old.split('&').all(|condition| condition == "anyone" || has(condition))
+}
+
+fn users_of(condition: &str) -> String {
+    match condition.split_once(':').unwrap_or((condition, "")) {
+        ("anyone", _) => "anyone".to_owned(),
+        ("id", _) => "the user whose name is the id".to_owned(),
+        ("in", field) => format!("the users in {field:?}"),
+        ("claim-in", both) => {
+            let (claim, field) = both.rsplit_once('=').unwrap_or_default();
+            format!("users whose claim {claim} is in {field:?}")
+        }
+        (_, claim) => format!("users with the claim {claim}"),
+    }
 }
 
 /// The highest places that the schema `after` has, and `before` lacks or restricts to known fields.
@@ -206,5 +234,23 @@ mod tests {
             outline(json!({ "read": ["id"], "run/say": ["in:members", "claim:roles=staff"], "delete": ["id"] }));
         let names: Vec<String> = between(&before, &after).into_iter().map(|exposure| exposure.name).collect();
         assert_eq!(names, ["delete/id", "run/say/claim:roles=staff"]);
+    }
+
+    #[test]
+    fn families_and_erasures_need_reviews() {
+        let outline = |erasing: Value, rules: Value| Outline {
+            description: json!({ "kind": "org.issue", "erasing": erasing }),
+            rules: serde_json::from_value(rules).unwrap(),
+            ..Outline::default()
+        };
+        let rules = json!({ "read": ["in:@org.members"], "delete": ["id&in:@org.members"], "run/open": ["anyone"] });
+        let before = outline(json!(["purge"]), rules);
+        let rules = json!({ "read": ["claim-in:email=invited&in:@org.members"], "delete": ["id"], "run/open": ["in:@org.members&new"] });
+        let after = outline(json!(["purge", "close"]), rules);
+        let found = between(&before, &after);
+        let names: Vec<&str> = found.iter().map(|exposure| exposure.name.as_str()).collect();
+        assert_eq!(names, ["delete/id", "run/open/in:@org.members&new", "erasing/close"]);
+        assert_eq!(found[1].text, r#"the users in "@org.members" could newly run "open" to create an entity"#);
+        assert_eq!(after.member_fields(), ["invited"].into());
     }
 }
