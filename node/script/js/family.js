@@ -7,6 +7,7 @@ const RUN = ["kind", "id", "command", "body", "ifExists"];
 const OTHER = "decide was repeated, and asked for something else; it may use only its arguments";
 /** Thrown to end an attempt. It is no `Error`, because recording a stack takes time. */
 const UNANSWERED = Object.freeze(Object.create(null));
+/** @type {readonly [string, unknown][]} */
 const NONE = Object.freeze([]);
 
 /** @type {readonly [string, unknown][] | null} Each earlier call as JSON, with its answer. Null outside `decide`. */

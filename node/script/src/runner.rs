@@ -56,8 +56,23 @@ impl Runner {
         Ok(())
     }
 
+    /// Runs the invocations one by one, as far as the caller takes their results.
+    pub(crate) fn invoke_each<'a>(&'a mut self, invocations: &'a [Invocation<'a>]) -> impl Iterator<Item = Ran> {
+        let mut filled: Option<String> = None;
+        invocations.iter().enumerate().map(move |(place, invocation)| {
+            let resumed =
+                filled.as_deref().map(|input| Invocation { function: Function::Decide, input, ..*invocation });
+            let ran = self.invoke(resumed.unwrap_or(*invocation));
+            filled = invocations.get(place + 1).and_then(|next| next.input_after(&ran));
+            ran
+        })
+    }
+
     /// Runs a function of the selected code.
     pub(crate) fn invoke(&mut self, invocation: Invocation<'_>) -> Ran {
+        if invocation.function == Function::Resume {
+            return Ran::failed(Failure::new(Cause::Busy, "there is no reply to resume it with"));
+        }
         let machine = match self.take_machine() {
             Ok(machine) => machine,
             Err(failure) => return Ran::failed(failure),

@@ -49,16 +49,17 @@ impl Engine for Simulated {
     }
 
     fn invoke(&self, code: &Code, invocations: &[Invocation<'_>], _: Pace) -> Vec<Ran> {
-        let mut results = Vec::new();
-        for invocation in invocations {
-            let is_slow = invocation.seed % SLOW_ONE_IN == 1;
-            let processor_time = if is_slow { BATCH_TIME_MAX } else { Duration::ZERO };
-            results.push(Ran { processor_time, ..self.with(code, |runner| runner.invoke(*invocation)) });
-            if is_slow {
-                break;
+        self.with(code, |runner| {
+            let mut results = Vec::new();
+            for (invocation, ran) in invocations.iter().zip(runner.invoke_each(invocations)) {
+                let is_slow = invocation.seed % SLOW_ONE_IN == 1;
+                results.push(Ran { processor_time: if is_slow { BATCH_TIME_MAX } else { Duration::ZERO }, ..ran });
+                if is_slow {
+                    break;
+                }
             }
-        }
-        results
+            results
+        })
     }
 
     fn activity(&self) -> Activity {

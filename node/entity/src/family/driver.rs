@@ -10,10 +10,11 @@ use berth_types::event::{EventBody, is_tombstone};
 use berth_types::ids::Version;
 use berth_types::key;
 
+use super::attempts::Attempts;
 use super::life::drop_idle_tombstone;
 use super::{
-    ASKS_MAX, Ask, Asked, Asking, Deciding, ENTITIES_MAX, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND,
-    Relative, Run, retired, settle,
+    ASKS_MAX, Ask, Asked, Deciding, ENTITIES_MAX, Group, Halt, Life, Member, NO_PARENT_DETAIL, NOT_FOUND, Relative,
+    Run, retired, settle,
 };
 use crate::ambient::{Ambient, random_value};
 use crate::erased::{
@@ -41,8 +42,9 @@ pub fn decide(deciding: Deciding<'_>, relatives: &mut dyn FnMut(&EntityKey) -> O
         asks: 0,
         spent_before: Host::spent(),
     };
-    let decided = driver.decide_own(command, context.principal, &ambient, first);
-    let (verdict, refuser) = match decided {
+    let mut attempts = driver.begin(0, context.key, (command, context.principal), ambient);
+    attempts.ahead = first.map(|ask| Err(Error::Asks(ask)));
+    let (verdict, refuser) = match driver.decide_own(attempts) {
         Ok(accepted) => (Verdict::Accepted(accepted), None),
         Err(End::Rejected(rejected, refuser)) => (Verdict::Rejected(rejected), refuser),
         Err(End::Halt(halt)) => return Err(halt),
@@ -82,18 +84,12 @@ enum End {
 }
 
 impl Driver<'_> {
-    fn decide_own(
-        &mut self,
-        command: &Command,
-        principal: &str,
-        ambient: &Ambient,
-        first: Option<Box<Ask>>,
-    ) -> Result<Accepted, End> {
+    fn decide_own(&mut self, attempts: Attempts<'_>) -> Result<Accepted, End> {
         if let Some(parent) = self.entries[0].key.parent() {
             self.place_of(parent)?;
         }
         self.check_ancestors(0)?;
-        let accepted = self.repeat(0, command, principal, ambient, first)?;
+        let accepted = self.repeat(0, attempts)?;
         self.check_totals(&accepted)?;
         // An entity whose decision was running counted as existing. It may have ended without creating itself.
         let is_written = |(place, entry): (usize, &Entry)| match place {
@@ -109,59 +105,58 @@ impl Driver<'_> {
         Ok(accepted)
     }
 
-    /// Repeats a decision until it has all its answers.
-    fn repeat(
+    /// Begins a decision on the entity as it is now.
+    fn begin<'a>(
         &mut self,
         place: usize,
-        command: &Command,
-        principal: &str,
-        ambient: &Ambient,
-        mut first: Option<Box<Ask>>,
-    ) -> Result<Accepted, End> {
+        key: &'a EntityKey,
+        (command, principal): (&'a Command, &'a str),
+        ambient: Ambient,
+    ) -> Attempts<'a> {
         let entry = &mut self.entries[place];
         entry.is_deciding = true;
-        let (key, kind, state, life) = (entry.key.clone(), entry.kind.clone(), entry.state(), entry.life());
-        let context = Context { now: self.now, key: &key, version: entry.version(), principal };
-        let mut answers = Vec::new();
+        let context = Context { now: self.now, key, version: entry.version(), principal };
+        let (kind, state) = (entry.kind.clone(), entry.state());
+        Attempts { kind, state, command, context, ambient, answers: Vec::new(), ahead: None }
+    }
+
+    /// Repeats a decision until it has all its answers.
+    fn repeat(&mut self, place: usize, mut attempts: Attempts<'_>) -> Result<Accepted, End> {
         loop {
-            let attempt = if let Some(ask) = first.take() {
-                Err(Error::Asks(ask))
-            } else {
-                self.check_script(&*kind)?;
-                let mut ambient = ambient.clone();
-                ambient.asking = (!answers.is_empty()).then(|| Box::new(Asking::new(answers.clone())));
-                ambient.around(|| kind.decide(&state, command, &context))
-            };
-            match attempt {
+            if attempts.ahead.is_none() {
+                self.check_script(&*attempts.kind)?;
+            }
+            match attempts.ahead.take().unwrap_or_else(|| attempts.run()) {
                 Ok(Verdict::Accepted(mut accepted)) => {
-                    drop_idle_tombstone(life, &mut accepted);
+                    drop_idle_tombstone(self.entries[place].life(), &mut accepted);
                     self.entries[place].is_deciding = false;
                     return Ok(accepted);
                 }
-                Ok(Verdict::Rejected(rejected)) => return Err(End::Rejected(rejected, Some(kind.name()))),
-                Err(Error::Asks(ask)) => answers.push(Arc::new(self.answer(&key, kind.name(), *ask)?)),
+                Ok(Verdict::Rejected(rejected)) => return Err(End::Rejected(rejected, Some(attempts.kind.name()))),
+                Err(Error::Asks(ask)) => {
+                    let (json, state) = self.answer(&mut attempts, &ask)?;
+                    attempts.answers.push(Arc::new(Asked { ask: *ask, json, state }));
+                }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn answer(&mut self, from: &EntityKey, kind: &'static str, ask: Ask) -> Result<Asked, End> {
+    fn answer(&mut self, asker: &mut Attempts<'_>, ask: &Ask) -> Result<(Bytes, Option<State>), End> {
+        let (from, kind) = (asker.context.key, asker.kind.name());
         self.asks += 1;
         check_size(kind, "the calls of run and read", self.asks, ASKS_MAX)?;
         self.check_kind(from, &ask.kind).map_err(|message| mistake(kind, message))?;
-        let (json, state) = match (address(from, &ask), &ask.run) {
-            (Ok(key), run) => {
-                let place = self.place_of(key)?;
-                match run {
-                    Some(run) => (self.run(from, kind, place, run)?, None),
-                    None => self.read(place)?,
-                }
-            }
-            (Err(message), Some(_)) => return Err(mistake(kind, message)),
+        let place = match address(from, ask) {
+            Ok(key) => self.place_of(key)?,
             // The id often comes from a client, and `read` is the way to check it.
-            (Err(_), None) => ABSENT,
+            Err(_) if ask.run.is_none() => return Ok(ABSENT),
+            Err(message) => return Err(mistake(kind, message)),
         };
-        Ok(Asked { ask, json, state })
+        match &ask.run {
+            Some(run) => Ok((self.run(asker, ask, place, run)?, None)),
+            None => self.read(place),
+        }
     }
 
     fn check_kind(&self, from: &EntityKey, kind: &str) -> Result<(), String> {
@@ -173,10 +168,10 @@ impl Driver<'_> {
     }
 
     /// Returns the reply.
-    fn run(&mut self, from: &EntityKey, sender: &'static str, place: usize, run: &Run) -> Result<Bytes, End> {
+    fn run(&mut self, asker: &mut Attempts<'_>, ask: &Ask, place: usize, run: &Run) -> Result<Bytes, End> {
         let Run { command: name, body, if_exists } = run;
         let kind = self.entries[place].kind.clone();
-        let receiver = kind.name();
+        let (sender, receiver) = (asker.kind.name(), kind.name());
         if self.entries[place].is_deciding {
             let message = format!("the command {name:?} would run on a {receiver} that is still deciding, in a cycle");
             return Err(mistake(sender, message));
@@ -202,7 +197,11 @@ impl Driver<'_> {
         }
         // The decision's own random values count from zero, so these seeds are none of them.
         let ambient = Ambient::new(random_value(self.seed, u64::MAX - self.asks as u64));
-        let accepted = self.repeat(place, &command, &format!("entity:{from}"), &ambient, None)?;
+        let (key, principal) = (self.entries[place].key.clone(), format!("entity:{}", asker.context.key));
+        let mut attempts = self.begin(place, &key, (&command, &principal), ambient);
+        self.check_script(&*kind)?;
+        attempts.run_ahead_with(asker, ask);
+        let accepted = self.repeat(place, attempts)?;
         let reply = accepted.reply.clone();
         self.entries[place].add(accepted);
         Ok(reply)

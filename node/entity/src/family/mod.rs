@@ -2,10 +2,13 @@
 //! executor and the test runner share. Pure, except that a kind's script blocks.
 
 mod asking;
+mod attempts;
 mod declarations;
 mod driver;
 mod life;
 mod reference;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::decision::Head;
 use super::{Failure, Modules};
 
 /// The rules under which new deployments run. See [`Manifest::runtime`](super::Manifest::runtime).
@@ -97,6 +98,9 @@ pub enum Function {
     Migrate,
     /// Takes the pair of an event's type and data. Returns the state after it, as a [patch](super::patch).
     Replay,
+    /// `Decide` for a decision that has asked to run the invocation before it. Its input ends with a blank for that one's reply.
+    /// An engine [fills it in](Invocation::input_after), or else lets the invocation fail.
+    Resume,
 }
 
 /// How long a script is expected to run.
@@ -127,6 +131,16 @@ pub struct Activity {
     pub slow_calls: usize,
     /// True if there is no worker, and the last attempt to start one has failed.
     pub cannot_start: bool,
+}
+
+impl Invocation<'_> {
+    /// The input with which a [`Function::Resume`] runs as a decision. `None` unless `previous` is an accepted decision.
+    pub fn input_after(&self, previous: &Ran) -> Option<String> {
+        let start = self.input.strip_suffix("null]]]").filter(|_| self.function == Function::Resume)?;
+        let head: Head<'_> = serde_json::from_str(previous.output.as_ref().ok()?.split('\n').next()?).ok()?;
+        let reply = head.reply.map_or("null", |reply| reply.get());
+        (head.rejected.is_none() && head.asks.is_none()).then(|| format!("{start}{reply}]]]"))
+    }
 }
 
 impl Default for Options {

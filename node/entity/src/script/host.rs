@@ -135,11 +135,21 @@ impl Host {
 
     /// Runs one invocation, as part of what this thread [measures](Self::measure).
     pub(super) fn invoke(&self, code: &Code, invocation: Invocation<'_>) -> Result<String, Failure> {
+        self.invoke_all(code, &[invocation]).0
+    }
+
+    /// Like [`Self::invoke`] for the first invocation. Also returns the output of a second one, if that has run and not failed.
+    pub(super) fn invoke_all(
+        &self,
+        code: &Code,
+        invocations: &[Invocation<'_>],
+    ) -> (Result<String, Failure>, Option<String>) {
         let (pace, before) = MEASURED.get();
-        let ran = self.engine.invoke(code, &[invocation], pace).pop();
-        let Ran { output, processor_time } = ran.ok_or_else(|| Failure::new(Cause::Busy, "it has not run"))?;
-        MEASURED.set((pace, before + processor_time));
-        output
+        let results = self.engine.invoke(code, invocations, pace);
+        MEASURED.set((pace, before + results.iter().map(|ran| ran.processor_time).sum::<Duration>()));
+        let mut outputs = results.into_iter().map(|Ran { output, .. }| output);
+        let first = outputs.next().unwrap_or_else(|| Err(Failure::new(Cause::Busy, "it has not run")));
+        (first, outputs.next().and_then(Result::ok))
     }
 }
 

@@ -86,6 +86,14 @@ impl ScriptKind {
         }
     }
 
+    /// The second step for `first`, and then for the decision that has asked for it, whose last answer is still blank. The second
+    /// output is missing if that has not run, or has failed.
+    pub(crate) fn run_and_resume(&self, first: &Request, asker: &Request) -> (Result<String, Failure>, Option<String>) {
+        let invocations = [first.invocation(), Invocation { function: Function::Resume, ..asker.invocation() }];
+        self.running_host()
+            .map_or_else(|failure| (Err(failure), None), |host| host.invoke_all(&self.code, &invocations))
+    }
+
     /// The third step: checks the output of a request. It runs no script.
     pub fn verdict(&self, request: &Request, output: Result<String, Failure>) -> Result<Verdict, Error> {
         let function = format!("decide.{}", request.command);

@@ -180,8 +180,20 @@ fn are_enforced(schema: &Value, place: Option<&mut Vec<Step>>, stops_at: &dyn Fn
             _ => false,
         };
         match keyword.as_str() {
-            "type" | "required" | "enum" | "const" | "title" | "description" | "default" | "examples" | "format"
-            | "deprecated" | "readOnly" | "writeOnly" | "$ref" => true,
+            "type"
+            | "required"
+            | "enum"
+            | "const"
+            | "title"
+            | "description"
+            | "default"
+            | "examples"
+            | "format"
+            | "deprecated"
+            | "readOnly"
+            | "writeOnly"
+            | "$ref"
+            | crate::family::REF => true,
             "minimum" => is_natural(schema, says, 0) || refuses(below(says)),
             "maximum" => is_natural(schema, says, 1) || refuses(above(says)),
             "minLength" => refuses(says.as_u64().and_then(|length| length.checked_sub(1)).and_then(text)),

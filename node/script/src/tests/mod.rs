@@ -1,6 +1,7 @@
 //! Tests of scripts in the real engine, through the interfaces that nodes and `berth test` use.
 
 mod drafts;
+mod families;
 mod features;
 mod limits;
 mod mistakes;

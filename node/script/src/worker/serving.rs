@@ -100,8 +100,7 @@ fn answer_all(socket: &UnixStream, watchdog: &Arc<Watchdog>) -> io::Result<()> {
 /// Returns true if the worker should end, which is the only sure way to give its memory back.
 fn invoke_all(runner: &mut Runner, invocations: &[Invocation<'_>], watchdog: &Watchdog) -> io::Result<bool> {
     let mut spent = Duration::ZERO;
-    for invocation in invocations {
-        let ran = runner.invoke(*invocation);
+    for ran in runner.invoke_each(invocations) {
         let cause = ran.output.as_ref().err().map(|failure| failure.cause);
         spent += ran.processor_time;
         watchdog.add(ran)?;

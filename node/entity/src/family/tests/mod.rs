@@ -1,0 +1,218 @@
+//! Commands that run and read relatives, rules on ancestors, and the end of a family, through worlds and scenarios.
+
+mod kinds;
+mod rules;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::kinds::{Counter, CrdtSet};
+use crate::testing::{Explore, Scenario, World};
+use kinds::{Comment, Issue, Org, Seat, all};
+
+/// The org acme of ann, with two credits.
+fn founded() -> World {
+    World::new(all()).as_user("ann").when("org/acme", "found", json!({}))
+}
+
+fn org(world: &World) -> Value {
+    world.entities().json("org").next().map(|(_, state)| state).unwrap_or_default()
+}
+
+fn ids(world: &World, kind: &str) -> Vec<String> {
+    world.entities().json(kind).map(|(id, _)| id.to_owned()).collect()
+}
+
+fn run(kind: &str, id: &str, command: &str) -> Value {
+    json!({ "run": [kind, id, command, {}] })
+}
+
+fn unused(registry: &Registry, key: &EntityKey) -> Member {
+    Member { version: 0, life: Life::Unused, state: registry.get(key.kind()).unwrap().initial() }
+}
+
+/// Decides `try` on the issue acme/1 with the driver alone. The org exists with two credits, and nothing else does.
+fn attempt(steps: Value, relatives: impl Fn(&EntityKey) -> bool) -> Result<Group, Halt> {
+    let (registry, key) = (all(), EntityKey::new("org.issue", "acme/1").unwrap());
+    let kind = registry.get("org.issue").unwrap();
+    let command = kind.decode("try", json!({ "steps": steps }).to_string().as_bytes()).unwrap();
+    let context = Context { now: crate::testing::start(), key: &key, version: 0, principal: "" };
+    let (own, ambient) = (unused(&registry, &key), Ambient::new(1));
+    let deciding =
+        Deciding { registry: &registry, kind, own, command: &command, context, ambient, first: None, may_block: false };
+    decide(deciding, &mut |key| {
+        let state = registry.get("org").unwrap().state_from_json(br#"{"members":[],"credits":2}"#).unwrap();
+        let org = Member { version: 5, life: Life::Exists, state };
+        relatives(key).then(|| if key.kind() == "org" { org } else { unused(&registry, key) })
+    })
+}
+
+fn outcome(steps: Value) -> Result<Value, String> {
+    match attempt(steps, |_| true).map(|group| group.verdict) {
+        Ok(Verdict::Accepted(accepted)) => Ok(serde_json::from_slice(&accepted.reply).unwrap()),
+        Ok(Verdict::Rejected(rejected)) => Err(format!("rejected with {}", rejected.reason)),
+        Err(Halt::Failed(error)) => Err(error.to_string()),
+        Err(halt) => panic!("{halt:?}"),
+    }
+}
+
+#[test]
+fn one_command_creates_parent_and_child() {
+    assert_eq!(ids(&founded(), "org.seat"), ["acme/ann"]);
+}
+
+#[test]
+fn a_rejection_undoes_earlier_runs() {
+    let twice = json!({ "steps": [run("org", "acme", "spend"), run("org", "acme", "spend")] });
+    let world = founded().when("org.issue/acme/1", "open", json!({}));
+    let world = world.principal("").when("org.issue/acme/2", "try", twice).then_rejected("no-credit");
+    assert_eq!((org(&world)["credits"].clone(), ids(&world, "org.issue")), (json!(1), vec!["acme/1".to_owned()]));
+}
+
+#[test]
+fn runs_on_one_entity_are_merged() {
+    let steps = json!([run("org", "acme", "spend"), { "read": ["org", "acme"] }, run("org", "acme", "spend"),
+        { "read": ["org.seat", "acme/bob"] }]);
+    assert_eq!(outcome(steps.clone()), Ok(json!([1, { "members": [], "credits": 1 }, 0, null])));
+    let relatives = attempt(steps, |_| true).unwrap().relatives;
+    let shown = |it: &Relative| (it.key.to_string(), it.before.version, it.accepted.as_ref().map(|it| it.events.len()));
+    let expected = [("org/acme".to_owned(), 5, Some(2)), ("org.seat/acme/bob".to_owned(), 0, None)];
+    assert_eq!(relatives.iter().map(shown).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn a_rejected_group_only_reads() {
+    let group = attempt(vec![run("org", "acme", "spend"); 3].into(), |_| true).unwrap();
+    assert!(matches!(group.verdict, Verdict::Rejected(_)) && group.refuser == Some("org"));
+    assert!(matches!(&group.relatives[..], [Relative { accepted: None, .. }]));
+}
+
+#[test]
+fn a_missing_relative_is_named() {
+    let halt = attempt(json!([{ "read": ["org.seat", "acme/bob"] }]), |key| key.kind() == "org").unwrap_err();
+    assert!(matches!(halt, Halt::Missing(key) if key.as_str() == "org.seat/acme/bob"));
+}
+
+#[test]
+fn foreign_ids_read_as_absent() {
+    let steps = json!([{ "read": ["org", "other"] }, { "read": ["org.seat", "bob"] }, { "read": ["org", ""] }]);
+    assert_eq!(outcome(steps), Ok(json!([null, null, null])));
+}
+
+#[test]
+fn mistakes_fail_the_whole_command() {
+    let reads =
+        |count, step| (0..count).map(|it| json!({ "read": ["org.seat", format!("acme/{}", it * step)] })).collect();
+    assert!(outcome(reads(ENTITIES_MAX - 2, 1)).is_ok());
+    for (steps, expected) in [
+        (json!([run("org", "other", "spend")]), "belongs to another family"),
+        (json!([run("counter", "acme", "add")]), "belongs to another family"),
+        (json!([{ "read": ["counter", "acme"] }]), "belongs to another family"),
+        (json!([run("org.nothing", "acme/1", "go")]), "there is no kind"),
+        (json!([run("org.seat", "ann", "take")]), "has 2 segments"),
+        (json!([run("org", "acme", "spnd")]), "there is no such command"),
+        (json!([run("org.issue", "acme/1", "open")]), "in a cycle"),
+        (json!(["waver"]), "asked for something else"),
+        (json!(["forget"]), "asked for something else"),
+        (json!(["postpone"]), "cannot have answer, tag, at or unchecked"),
+        (json!(["erase"]), "list it in ERASING"),
+        (json!([{ "run": ["org", "acme", "admit", { "user": 1 }] }]), "rejected with invalid-message"),
+        (json!([run("org.issue.comment", "acme/2/1", "write")]), "rejected with not-found"),
+        (json!([run("org.issue.comment", "acme/1/1", "write"), "idle"]), "rejected with not-found"),
+        (json!([run("org", "acme", "close"), run("org", "acme", "spend")]), "rejected with id-retired"),
+        (reads(ENTITIES_MAX - 1, 1), "the entities of a command"),
+        (reads(ASKS_MAX + 1, 0), "the calls of run and read"),
+    ] {
+        let error = outcome(steps.clone()).unwrap_err();
+        assert!(error.contains(expected), "{steps}: {error}");
+    }
+}
+
+#[test]
+fn a_caught_interruption_still_counts() {
+    assert_eq!(outcome(json!(["catch"])), Ok(json!([1])));
+}
+
+#[test]
+fn a_child_needs_its_parent() {
+    World::new(all()).when("org.issue/acme/1", "open", json!({})).then_rejected("not-found");
+}
+
+#[test]
+#[should_panic(expected = "has a slash, so it can have no children")]
+fn a_slash_rules_out_children() {
+    World::new(all()).as_user("ann").when("org/acme/1", "found", json!({}));
+}
+
+#[test]
+fn a_root_with_a_slash_has_no_descendants() {
+    let kinds = all();
+    let below = |kind, id| {
+        let key = EntityKey::new(kind, id).unwrap();
+        kinds.descendant_kinds(&key).map(|kind| kind.name()).collect::<Vec<_>>()
+    };
+    assert_eq!(below("org", "acme"), ["org.issue", "org.issue.comment", "org.seat"]);
+    assert_eq!(below("org.issue", "acme/1"), ["org.issue.comment"]);
+    assert!(below("org", "acme/1").is_empty());
+}
+
+#[test]
+fn children_go_with_their_parent() {
+    let mut world = founded();
+    for issue in ["acme/1", "acme/10"] {
+        world = world.when(&format!("org.issue/{issue}"), "open", json!({}));
+        world = world.when(&format!("org.issue.comment/{issue}/1"), "write", json!({}));
+    }
+    let world = world.principal("").when_deleted("org.issue/acme/1");
+    assert_eq!(ids(&world, "org.issue.comment"), ["acme/10/1"]);
+    let world = world.when("org.issue/acme/1", "open", json!({})).then_rejected("id-retired");
+    let world = world.when("org/acme", "close", json!({}));
+    assert!(["org", "org.seat", "org.issue", "org.issue.comment"].iter().all(|kind| ids(&world, kind).is_empty()));
+    // The erasure has also freed the id of the issue that was only deleted.
+    world.when("org/acme", "found", json!({})).when("org.issue/acme/1", "open", json!({}));
+}
+
+#[test]
+fn a_scenario_has_given_relatives() {
+    let org = |credits| json!({ "members": ["jwt:ann"], "credits": credits });
+    Scenario::new(Issue)
+        .relatives(&all())
+        .when("open", json!({}))
+        .then_rejected("no-credit")
+        .given_relative("org/test", org(1))
+        .as_user("ann")
+        .when("open", json!({}))
+        .then_relative("org/test", org(0))
+        .when("assign", json!({ "to": "test/bob" }))
+        .then_rejected("no-seat")
+        .given_relative("org.seat/test/bob", json!({ "email": "" }))
+        .when("assign", json!({ "to": "test/bob" }))
+        .then_sees(json!({ "assignee": "test/bob" }))
+        .as_user("eve")
+        .then_sees_nothing()
+        .when_erased()
+        .then_deleted();
+}
+
+#[test]
+fn a_search_reaches_every_command_of_a_family() {
+    let search = || Explore::kinds(all()).without("try").without("counter/*").user("ann").sequences(48).steps(40);
+    let issues =
+        |entities: &crate::testing::Entities| entities.all::<Issue>().filter(|(id, _)| id.starts_with("ann/")).count();
+    search().invariant("credits limit the issues", move |entities| issues(entities) <= 2).run();
+    let failure =
+        search().invariant("one issue is enough", move |entities| issues(entities) <= 1).try_run().unwrap_err();
+    assert_eq!(failure.steps(), 3, "{failure}");
+}
+
+#[test]
+fn broken_families_are_refused() {
+    let refusal = |kinds: Registry| kinds.check_complete().unwrap_err().to_string();
+    let orphan = refusal(Registry::new().add(Org).unwrap().add(Comment).unwrap());
+    assert!(orphan.contains("a child of the kind org.issue, but there is no such kind"), "{orphan}");
+    let dangling = refusal(Registry::new().add(Org).unwrap().add(Issue).unwrap());
+    assert!(dangling.contains("a reference to \"org.seat\""), "{dangling}");
+    let replicated = refusal(Registry::new().add_replicated(CrdtSet).unwrap().add(kinds::BelowSet).unwrap());
+    assert!(replicated.contains("a replicated kind has no children"), "{replicated}");
+    assert!(Registry::new().add(Seat).unwrap().add(Counter).unwrap().add(Org).unwrap().check_complete().is_ok());
+}
