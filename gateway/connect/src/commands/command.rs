@@ -54,6 +54,15 @@ impl Command {
         (self.key.kind(), self.key.id())
     }
 
+    /// The kind and id of its family's root. A family's commands keep their order, because a child needs its parent.
+    pub(crate) fn family(&self) -> (&str, &str) {
+        self.key.root()
+    }
+
+    pub(super) fn is_for_child(&self) -> bool {
+        self.key.has_parent()
+    }
+
     /// Its kind, id, name and body. The body is JSON, or empty.
     pub(crate) fn parts(&self) -> [&str; 4] {
         [self.key.kind(), self.key.id(), &self.name, self.body.as_deref().map_or("", RawValue::get)]

@@ -1,6 +1,6 @@
 //! Sends records of the form `{kind, id, command, body}` to Berth as commands, each with one effect.
 //!
-//! An entity gets one command at a time, and many entities are served in parallel. That order is what makes sequence numbers safe:
+//! A family gets one command at a time, and many families are served in parallel. That order is what makes sequence numbers safe:
 //! Berth tells only the outcome of a sender's highest number, so a rejection must be recorded before the next number is sent.
 //!
 //! `command` parses a record, `order` sends one command until its outcome is known, `sink` is the sink of flows, and [`send`]
@@ -40,7 +40,7 @@ pub(crate) enum Sent {
     Passed,
     /// Berth refuses this command, now or when it first arrived.
     Failed(String),
-    /// An earlier order of its entity has failed or stopped.
+    /// An earlier order of its family has failed or stopped.
     NotSent,
     /// No command like this one can succeed until somebody acts, for example because the credential lacks a role.
     Stopped {
@@ -50,7 +50,7 @@ pub(crate) enum Sent {
     },
 }
 
-/// Sends the orders, and returns what became of each. An entity's orders end at its first failure, which the caller must record
+/// Sends the orders, and returns what became of each. A family's orders end at its first failure, which the caller must record
 /// before it sends the others. Outages are retried for ever; the future may be dropped at any time.
 pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
     let logged = AtomicU32::new(0);
@@ -90,11 +90,11 @@ pub(crate) async fn send(client: &Client, orders: &[Order]) -> Vec<Sent> {
     }
 }
 
-/// The places of each entity's orders. The longest queues come first, because they decide when the last order is done.
+/// The places of each family's orders. The longest queues come first, because they decide when the last order is done.
 fn queues(orders: &[Order]) -> Vec<Vec<usize>> {
     let (mut queues, mut numbers) = (Vec::<Vec<usize>>::new(), HashMap::with_capacity(orders.len()));
     for (place, order) in orders.iter().enumerate() {
-        let number = *numbers.entry(order.command.entity()).or_insert_with(|| {
+        let number = *numbers.entry(order.command.family()).or_insert_with(|| {
             queues.push(Vec::new());
             queues.len() - 1
         });

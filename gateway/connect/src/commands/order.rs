@@ -108,6 +108,12 @@ impl Order {
             {
                 Outcome::Unused
             }
+            // A wrong address gives the same code, and is no fault of the record.
+            Some(Problem { code: Code::NotFound, detail, .. })
+                if self.command.is_for_child() && detail.contains("parent") =>
+            {
+                Outcome::Failed(cause)
+            }
             Some(problem) if is_fault_of_record(problem) => Outcome::Failed(cause),
             problem => {
                 let is_about_credential = problem.is_some_and(|problem| matches!(problem.status, 401 | 403));

@@ -85,7 +85,7 @@ impl Commands {
         }
     }
 
-    /// Sends the orders of one entity, which are at the places in `queue`.
+    /// Sends the orders of one family, which are at the places in `queue`.
     async fn write_queue(
         &self,
         queue: Vec<usize>,

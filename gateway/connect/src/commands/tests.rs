@@ -96,6 +96,16 @@ async fn entities_go_in_parallel_and_each_in_order() {
     assert_eq!(lines[3..], ["a/add f/s;n=2-0", "b/add f/s;n=6-0", "c/add f/s;n=5-0"]);
 }
 
+#[test]
+fn a_child_waits_for_the_earlier_commands_of_its_family() {
+    let order = |(kind, id): (&str, &str)| Order {
+        command: Command::parse(&json!({ "kind": kind, "id": id, "command": "open" }).to_string()).unwrap(),
+        once: Once::Key(String::new()),
+    };
+    let keys = [("org", "a"), ("org", "b"), ("org.issue", "a/1"), ("org.issue.comment", "a/1/1"), ("org.issue", "b/1")];
+    assert_eq!(queues(&keys.map(order)), [vec![0, 2, 3], vec![1, 4]]);
+}
+
 #[tokio::test]
 async fn a_command_continues_the_trace_of_its_record() {
     let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";

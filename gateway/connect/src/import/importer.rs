@@ -17,7 +17,7 @@ use crate::files::Place;
 /// Limits on a window. The first has one line and each next one four times as many, so that a wrong program stops early.
 const WINDOW_COMMANDS: usize = 8192;
 const WINDOW_BYTES: usize = 16 << 20;
-/// A window that takes longer ends the run. An entity's commands are sent one by one, so the longest queue adds to the time.
+/// A window that takes longer ends the run. A family's commands are sent one by one, so the longest queue adds to the time.
 const DEADLINE: Duration = Duration::from_secs(120);
 const DEADLINE_PER_QUEUED: Duration = Duration::from_secs(1);
 /// The ledger lists every failure, so `--keep-going` stops after this many.
@@ -261,14 +261,14 @@ impl<T: Target> Importer<'_, T> {
     fn hold_back(&mut self, keys: &[(Key, Place)], orders: &[Order], sent: &[Sent], attempt: Attempt) {
         let (mut failed, mut unknown) = (HashSet::new(), Vec::new());
         for ((&(key, _), order), sent) in keys.iter().zip(orders).zip(sent) {
-            let entity = order.command.entity();
+            let family = order.command.family();
             match sent {
                 Sent::Applied | Sent::Repeated | Sent::Passed => {}
-                Sent::Failed(_) => drop(failed.insert(entity)),
+                Sent::Failed(_) => drop(failed.insert(family)),
                 // It stays in doubt, and may have taken effect long ago.
                 _ if self.is_doubted(key) => {}
                 // No run gets past a failure without storing it.
-                Sent::NotSent if failed.contains(&entity) => self.ledger.release(key, None),
+                Sent::NotSent if failed.contains(&family) => self.ledger.release(key, None),
                 Sent::NotSent | Sent::Stopped { may_have_applied: false, .. } if attempt == Attempt::First => {
                     self.ledger.release(key, None);
                 }
@@ -295,7 +295,7 @@ impl<T: Target> Importer<'_, T> {
 
 fn deadline(orders: &[Order]) -> Duration {
     let mut queued = HashMap::new();
-    orders.iter().for_each(|order| *queued.entry(order.command.entity()).or_insert(0) += 1);
+    orders.iter().for_each(|order| *queued.entry(order.command.family()).or_insert(0) += 1);
     DEADLINE + DEADLINE_PER_QUEUED * queued.into_values().max().unwrap_or(0)
 }
 
