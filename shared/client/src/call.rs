@@ -58,6 +58,8 @@ pub(crate) struct Call {
     pub(crate) wants_state: bool,
     /// Hears how each attempt has ended.
     pub(crate) observer: Option<Observer>,
+    /// Why the call must not be sent.
+    mistake: Option<String>,
 }
 
 /// A whole answer that is no refusal.
@@ -90,12 +92,30 @@ impl Call {
             wait: Duration::ZERO,
             wants_state: true,
             observer: None,
+            mistake: None,
         }
+    }
+
+    /// A call to an entity, or to `last` below it. A child's id keeps its slashes, because some proxies refuse encoded ones.
+    pub(crate) fn to_entity(method: Method, kind: &str, id: &str, last: Option<&str>) -> Self {
+        let count = kind.split('.').count();
+        let segments: Vec<&str> = ["entities", kind].into_iter().chain(id.splitn(count, '/')).chain(last).collect();
+        let is_segment = |segment| !matches!(segment, "" | "." | "..");
+        // The path would name something else.
+        let is_wrong = count > 1 && (id.split('/').count() != count || !id.split('/').all(is_segment));
+        let mistake = is_wrong.then(|| {
+            let form = kind.to_ascii_uppercase().replace('.', "/");
+            format!(
+                "{id:?} is not an id of {kind}; that has {count} segments, as in {form}, and none is empty, '.' or '..'"
+            )
+        });
+        Self { mistake, ..Self::new(method, &segments) }
     }
 
     /// The part of the path that names an entity: `/v1/entities/KIND/ID`.
     pub(crate) fn entity(&self) -> String {
-        self.path.split('/').take(5).collect::<Vec<_>>().join("/")
+        let segments = self.path.split('/').nth(3).map_or(1, |kind| kind.split('.').count());
+        self.path.split('/').take(4 + segments).collect::<Vec<_>>().join("/")
     }
 
     /// Tells the observer that an attempt has worked, or how it has failed.
@@ -113,6 +133,14 @@ impl Call {
         self.query.push_str(name);
         self.query.push('=');
         self.query.extend(utf8_percent_encode(value, RESERVED));
+    }
+
+    /// Adds a value to a parameter that may be repeated, unless it is there.
+    pub(crate) fn distinct_parameter(&mut self, name: &str, value: &str) {
+        let pair = format!("{name}={}", utf8_percent_encode(value, RESERVED));
+        if self.query.split('&').all(|other| other != pair) {
+            self.parameter(name, value);
+        }
     }
 
     /// Sets a parameter that may occur only once.
@@ -144,6 +172,9 @@ impl Call {
         carried: &Carried,
         attempt: Option<Duration>,
     ) -> Result<Request<Bytes>, Error> {
+        if let Some(mistake) = &self.mistake {
+            return Err(Error::Invalid(mistake.clone()));
+        }
         let consistency = match self.consistency {
             // An owner knows all that this session has seen, and is asked unless something else is said.
             Consistency::Session if !carried.is_whole => Consistency::Linearizable,

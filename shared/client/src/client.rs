@@ -53,7 +53,7 @@ impl Client {
         Builder::new(address.into())
     }
 
-    /// One entity. Whether there is one is seen when it is asked.
+    /// One entity. Whether there is one is seen when it is asked. A child has its whole id, as in `entity("org.issue", "acme/17")`.
     pub fn entity(&self, kind: impl Into<String>, id: impl Into<String>) -> Entity {
         Entity { client: self.clone(), kind: kind.into(), id: id.into() }
     }
@@ -157,8 +157,6 @@ impl Entity {
     }
 
     fn call(&self, method: Method, last: Option<&str>) -> Call {
-        let mut segments = vec!["entities", &self.kind, &self.id];
-        segments.extend(last);
-        Call::new(method, &segments)
+        Call::to_entity(method, &self.kind, &self.id, last)
     }
 }

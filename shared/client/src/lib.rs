@@ -80,7 +80,7 @@ pub use live::Live;
 #[doc(hidden)]
 pub use network::Network;
 pub use problem::{Code, HistoryChanged, Problem, Violation};
-pub use query::{Match, Matches, Operator, Query, ReadTotals, Total, Totals};
+pub use query::{Included, Match, Matches, Operator, Query, ReadTotals, Total, Totals};
 pub use read::{Consistency, Get, List, ReadHistory};
 pub use status::Status;
 pub use watch::Watch;

@@ -68,6 +68,8 @@ pub enum Operator {
     Prefix,
     /// The field equals one of the values of an array, which has 1 to 16.
     In,
+    /// The field is text that contains each word of the value, ignoring case.
+    Has,
 }
 
 /// A page of a query. It may be short or empty although more follows, so read until `next` is `None`.
@@ -75,6 +77,9 @@ pub enum Operator {
 #[non_exhaustive]
 pub struct Matches {
     pub entities: Vec<Match>,
+    /// The entities that the fields of [`include`](Query::include) name, each once.
+    #[serde(default)]
+    pub included: Vec<Included>,
     /// The cursor of the next page.
     pub next: Option<String>,
     /// Not 0 if entities may be left out, because their states cannot be read or their indexed arrays are too large.
@@ -95,6 +100,19 @@ pub struct Match {
     pub fields: Map<String, Value>,
     /// The state at `version`, if [`with_states`](Query::with_states) was called.
     pub state: Option<Value>,
+}
+
+/// An entity that a [`Match`] refers to.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Included {
+    pub kind: String,
+    /// The value of the field that refers to it.
+    pub id: String,
+    pub version: u64,
+    /// As in [`State::history`](crate::State::history).
+    pub history: Option<String>,
+    pub state: Value,
 }
 
 /// The result of [`ReadTotals`].
@@ -157,8 +175,14 @@ impl Query {
     }
 
     /// Includes each entity's state.
-    pub fn with_states(mut self) -> Self {
-        self.call.replace_parameter("include", "state");
+    pub fn with_states(self) -> Self {
+        self.include("state")
+    }
+
+    /// Adds the entities that a field of the index refers to, as [`Matches::included`]. Those that are absent, or that the caller
+    /// may not read, are left out.
+    pub fn include(mut self, field: &str) -> Self {
+        self.call.distinct_parameter("include", field);
         self
     }
 }
@@ -198,7 +222,8 @@ impl ReadTotals {
 macro_rules! requests {
     ($($request:ident -> $output:ident),*) => { $(
         impl $request {
-            /// Adds a condition; all must hold. A field is a dotted path in the state, `@updated` or `@tenant`.
+            /// Adds a condition; all must hold. A field is a dotted path in the state, `@updated`, `@tenant` or `@parent`.
+            /// On an array such as `labels[]`, the condition is about its elements.
             pub fn filter(mut self, field: &str, operator: Operator, value: impl Into<Value>) -> Self {
                 self.call.parameter("where", &operator.condition(field, &value.into()));
                 self
@@ -249,7 +274,15 @@ impl Operator {
             Self::Ge => "ge",
             Self::Prefix => "prefix",
             Self::In => "in",
+            Self::Has => "has",
         }
+    }
+}
+
+impl Included {
+    /// The state as a type of your own.
+    pub fn state_as<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        T::deserialize(&self.state)
     }
 }
 

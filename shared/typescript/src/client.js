@@ -69,7 +69,7 @@ function withShortcuts(target, method) {
   const shortcuts = new Map();
   return new Proxy(target, {
     get(_, name) {
-      const isShortcut = typeof name === "string" && /^[a-z][a-zA-Z0-9-]*$/.test(name) && !RESERVED.includes(name);
+      const isShortcut = typeof name === "string" && /^[a-z][a-zA-Z0-9.-]*$/.test(name) && !RESERVED.includes(name);
       if (!isShortcut || name in target) return Reflect.get(target, name);
       if (!shortcuts.has(name)) shortcuts.set(name, method.bind(undefined, name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)));
       return shortcuts.get(name);

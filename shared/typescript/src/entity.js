@@ -27,7 +27,7 @@ const ID_BYTES_MAX = 512;
  * @returns {EntityMethods & { [CREDENTIALS]: unknown }}
  */
 export function entityOf(transport, watches, kind, id) {
-  const path = ["entities", checkName("kind", kind), checkId(id)];
+  const path = entityPath(kind, id);
   return {
     kind,
     id,
@@ -120,7 +120,7 @@ async function showWrite(transport, watches, { kind, id, state, ...written }, op
   let found = { ...own, state };
   try {
     const limits = { signal, attemptMs, deadlineMs: attemptMs };
-    if (state === undefined) found = await read(transport, { method: "GET", path: ["entities", kind, id] }, limits, "version");
+    if (state === undefined) found = await read(transport, { method: "GET", path: entityPath(kind, id) }, limits, "version");
   } catch {
     // The command has succeeded all the same, and the stream will bring its state.
     return;
@@ -284,6 +284,22 @@ function pendingOf({ status }) {
 /** @param {import("./call.js").Answer} answer */
 function isReplayed({ headers }) {
   return headers.get("idempotency-replayed") === "true";
+}
+
+/**
+ * A child's id has one segment per name of its kind, with plain slashes between them, because some proxies refuse encoded ones.
+ * With another number of segments, the path would name something else.
+ * @param {string} kind
+ * @param {string} id
+ */
+function entityPath(kind, id) {
+  const [names, segments] = [checkName("kind", kind).split("."), checkId(id).split("/")];
+  if (names.length === 1) return ["entities", kind, id];
+  if (segments.length !== names.length || segments.some((segment) => ["", ".", ".."].includes(segment))) {
+    const form = `${names.length} segments, as in ${names.join("/").toUpperCase()}`;
+    throw new TypeError(`"${id}" is not an id of ${kind}; that has ${form}, and none is empty, "." or ".."`);
+  }
+  return ["entities", kind, ...segments];
 }
 
 /**

@@ -93,11 +93,13 @@ export function checkOptions(options, known) {
 }
 
 /**
- * Returns the name of a kind or a command if it is valid.
- * @param {string} what
+ * Returns the name of a kind or a command if it is valid. That of a child kind has dots.
+ * @param {"kind" | "command"} what
  * @param {unknown} name
  */
 export function checkName(what, name) {
-  if (typeof name === "string" && /^[a-z][a-z0-9-]{0,63}$/.test(name)) return name;
-  throw new TypeError(`"${name}" is not the name of a ${what}; use up to 64 lowercase letters, digits and hyphens`);
+  const form = what === "kind" ? /^[a-z][a-z0-9-]*(\.[a-z][a-z0-9-]*)*$/ : /^[a-z][a-z0-9-]*$/;
+  if (typeof name === "string" && name.length <= 64 && form.test(name)) return name;
+  const dots = what === "kind" ? ", and a dot after a parent's kind" : "";
+  throw new TypeError(`"${name}" is not the name of a ${what}; use up to 64 lowercase letters, digits and hyphens${dots}`);
 }

@@ -47,6 +47,8 @@ export interface KindShape {
   rejections?: string;
   /** If true, conditions, orders and totals take only the fields of `state`. `berth types` sets it. */
   strictFields?: boolean;
+  /** The kinds that fields of `state` refer to, each with its state. `berth types` sets it. */
+  referenced?: { kind: string; state: unknown };
   /** The body of each command. */
   commands: object;
   /** The data of each type of event. */
@@ -79,7 +81,7 @@ export interface KindDescription {
 
 // The client
 
-/** A client, with a shortcut for each kind: `berth.seat("a12")` is `berth.entity("seat", "a12")`. */
+/** A client, with a shortcut for each kind: `berth.seat("a12")` is `berth.entity("seat", "a12")`, and a child is `berth["org.issue"]("acme/17")`. */
 export type Berth<Kinds extends KindsShape<Kinds> = AnyKinds> = Client<Kinds> & {
   [Name in keyof Kinds & string as Shortcut<Name, keyof Client<Kinds>>]: (id: string) => Entity<Kinds[Name]>;
 };
@@ -213,7 +215,7 @@ export interface UntilOptions<Name extends string = string> {
 export interface CommandOptions<Name extends string = string> extends WriteOptions, UntilOptions<Name> {}
 
 export interface CreateOptions<Name extends string = string> extends CallOptions, UntilOptions<Name>, Pick<WriteOptions, "idempotencyKey"> {
-  /** The beginning of the generated id. */
+  /** The beginning of the generated id. A child needs the id of its parent and a slash, such as "acme/". */
   prefix?: string;
 }
 
@@ -322,11 +324,12 @@ export type Condition<Name extends string = string> = readonly [
   field: Name,
   operator: "eq" | "ne" | "lt" | "le" | "gt" | "ge" | "prefix",
   value: Value | Date,
-] | readonly [field: Name, operator: "in", values: readonly (Value | Date)[]];
+] | readonly [field: Name, operator: "in", values: readonly (Value | Date)[]]
+  | readonly [field: Name, operator: "has", words: string];
 
 /** The fields of a kind in conditions, orders and totals, such as "address.city", "tags[]" and "@updated". */
 export type Field<Kind extends KindShape = AnyKind> =
-  | (Kind extends { strictFields: true } ? "@updated" | "@tenant" | Paths<Kind["state"], ""> : string)
+  | (Kind extends { strictFields: true } ? "@updated" | "@tenant" | "@parent" | Paths<Kind["state"], ""> : string)
   | AnyIfOpen<keyof Kind & string>;
 
 /** The fields of the kind `Name`. If the program computes the field that is `Given`, that passes too, and the gateway checks it. */
@@ -347,6 +350,8 @@ export interface LiveQuery<Name extends string = string, Order extends string = 
   limit?: number;
   /** Adds each entity's state. */
   states?: boolean;
+  /** Fields of the index that are references. The page gets the entities that they name, as `included`. */
+  include?: readonly Name[];
 }
 
 export interface Query<Name extends string = string, Order extends string = string> extends LiveQuery<Name, Order> {
@@ -360,13 +365,25 @@ export interface Listed<Kind extends KindShape = AnyKind> {
   version: number;
   /** Set after a restore or a recovery. See `Version`. */
   history?: string;
-  /** In a query, the fields of the index that was used. */
-  fields?: Record<string, Value>;
+  /** In a query, the fields of the index that was used. An array in its `with`, such as "labels[]", has a list of values. */
+  fields?: Record<string, Value> & Record<`${string}[]${string}`, any>;
   state?: Kind["state"];
 }
 
+/** An entity that a field of `include` names. Its `id` equals the field's value. */
+export type Included<Kind extends KindShape = AnyKind> = {
+  kind: string;
+  id: string;
+  version: number;
+  /** Set after a restore or a recovery. See `Version`. */
+  history?: string;
+  state: unknown;
+} & Kind["referenced"];
+
 export interface Page<Kind extends KindShape = AnyKind> {
   entities: Listed<Kind>[];
+  /** Present if the query has `include`. It has each entity once, except those that are absent or that the caller may not read. */
+  included?: Included<Kind>[];
   /** The `cursor` of the next page, or null on the last one. */
   next: string | null;
   /** Present if entities may be left out, because their states cannot be read or their indexed arrays are too large. */

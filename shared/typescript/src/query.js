@@ -17,9 +17,11 @@ const AGGREGATES = /** @type {const} */ (["group", "sum", "min", "max"]);
  * @returns {Call}
  */
 export function queryCall(kind, query) {
-  checkOptions(query, ["where", "order", "prefix", "limit", "cursor", "states", ...READ_OPTIONS]);
-  const { where, order, prefix, limit, cursor, states, consistency } = query;
+  checkOptions(query, ["where", "order", "prefix", "limit", "cursor", "states", "include", ...READ_OPTIONS]);
+  const { where, order, prefix, limit, cursor, states, include = [], consistency } = query;
+  /** @type {Parameter[]} */
   const others = Object.entries({ order, prefix, limit, cursor, include: states ? "state" : undefined });
+  for (const field of [include].flat()) others.push(["include", field]);
   return { method: "GET", path: ["entities", checkName("kind", kind)], query: [...conditions(where), ...others], consistency };
 }
 
@@ -46,6 +48,7 @@ export function totalsCall(kind, query) {
 export async function* queryAll(transport, kind, options) {
   const warn = () => console.warn(`berth: a query of ${kind} may lack entities that its index cannot hold; see onUnreadable`);
   const { onUnreadable = warn, ...query } = options;
+  if ("include" in query) throw new TypeError("queryAll yields no pages, so it cannot have include; use query() with cursor");
   let { cursor } = query;
   let isTold = false;
   const guard = transport.credentials.guard();

@@ -188,3 +188,18 @@ test("a stale state is reported, and a gateway that can read nothing is left", a
   assert.deepEqual(heard, { a: [true, "old", false, true], b: [true, "old", false, true, "restored"] });
   berth.close();
 });
+
+test("a child's id has plain slashes, and is checked before it is sent", async () => {
+  const { berth, sent } = scripted([done(), () => Response.json({ entities: [], included: [], next: null })]);
+  await berth["org.issueType"]("a b/17").edit();
+  for (const id of ["acme", "acme/17/events", "acme/", "../17"]) {
+    assert.throws(() => berth.entity("org.issue", id), /2 segments, as in ORG\/ISSUE/);
+  }
+  assert.throws(() => berth.entity("org..issue", "a/b/c"), /not the name of a kind/);
+  await berth.query("org.issue", { where: [["title", "has", "a b"]], states: true, include: ["assignee", "watchers[]"] });
+  await assert.rejects(berth.queryAll("org.issue", { include: ["assignee"] }).next(), /cannot have include/);
+  assert.deepEqual(sent.map(({ url }) => decodeURIComponent(url.replaceAll("%2F", "?"))), [
+    "http://a.invalid/v1/entities/org.issue-type/a b/17/edit",
+    "http://a.invalid/v1/entities/org.issue?where=title:has:a b&include=state&include=assignee&include=watchers[]",
+  ]);
+});

@@ -211,3 +211,17 @@ async fn what_cannot_be_asked_is_not_sent() {
         assert!(matches!(builder.build(), Err(Error::Invalid(_))));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_child_has_plain_slashes_and_a_checked_id() {
+    let script = Scripted::new(|_, _| answer(200, &[], DONE));
+    script.client().entity("org.issue", "a b/17").execute("edit", ()).await.unwrap();
+    assert_eq!(script.target(1), "POST http://a:1/v1/entities/org.issue/a%20b/17/edit");
+    for id in ["acme", "acme/17/3", "acme/", "../17"] {
+        let error = script.client().entity("org.issue", id).execute("edit", ()).await.unwrap_err();
+        assert!(matches!(&error, Error::Invalid(why) if why.contains("ORG/ISSUE")), "{id}: {error}");
+    }
+    assert_eq!(script.count(), 1);
+    let call = crate::call::Call::to_entity(http::Method::POST, "org.issue", "acme/17", Some("edit"));
+    assert_eq!(call.entity(), "/v1/entities/org.issue/acme/17", "siblings do not wait for each other");
+}

@@ -4,7 +4,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::json;
 
 use super::{Scripted, Stream, answer, problem};
-use crate::Operator::{Eq, Gt, Prefix};
+use crate::Operator::{Eq, Gt, Has, Prefix};
 use crate::{Code, Consistency, Error};
 
 fn decoded(script: &Scripted, n: usize) -> String {
@@ -31,6 +31,18 @@ async fn a_query_sends_typed_values_and_reads_its_page() {
     let listed = script.client().list("cart").with_states().await.unwrap();
     assert_eq!(script.target(2), "GET http://a:1/v1/entities/cart?include=state");
     assert_eq!(listed.entities[0].state, Some(json!({ "n": 1 })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_includes_references_beside_states() {
+    let page =
+        r#"{"entities":[],"included":[{"kind":"org.member","id":"acme/ann","version":3,"state":7}],"next":null}"#;
+    let script = Scripted::new(move |_, _| answer(200, &[], page));
+    let query = script.client().query("org.issue").filter("title", Has, "a b").include("assignee");
+    let found = query.with_states().with_states().await.unwrap();
+    let target = r#"GET http://a:1/v1/entities/org.issue?where=title:has:"a b"&include=assignee&include=state"#;
+    assert_eq!(decoded(&script, 1), target);
+    assert_eq!((&*found.included[0].id, found.included[0].state_as::<u8>().unwrap()), ("acme/ann", 7));
 }
 
 #[tokio::test(start_paused = true)]

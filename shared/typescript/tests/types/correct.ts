@@ -61,3 +61,12 @@ const result = await berth.cart("a").checkout();
 export const general: Types.Result = result;
 export const known = [result.rejected === "empty-cart", result.rejected === "id-retired", result.rejected === text];
 export const unlisted = (await berth.seat("a").hold({ guest: "" })).rejected === "anything";
+
+const issues = await berth.query("org.issue", {
+  where: [["@parent", "eq", "acme"], ["title", "has", "login"], ["labels[]", "eq", "bug"]],
+  include: ["assignee"],
+});
+export const names: string[] | undefined = issues.included?.map(({ state }) => state.name);
+export const labels: string[] | undefined = issues.entities[0].fields?.["labels[]"];
+export const anyPage: Types.Page = issues;
+berth["org.issue"]("acme/17").edit({ title: "" });

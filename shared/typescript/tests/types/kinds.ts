@@ -24,6 +24,15 @@ export interface Kinds {
     commands: { hold: { guest: string } };
     events: {};
   };
+  "org.member": { state: { name: string }; reply: null; strictFields: true; commands: {}; events: {} };
+  "org.issue": {
+    state: { title: string; assignee: string | null; labels: string[] };
+    reply: null;
+    strictFields: true;
+    referenced: { kind: "org.member"; state: Kinds["org.member"]["state"] };
+    commands: { edit: { title: string } };
+    events: {};
+  };
   tree: { state: Tree; reply: null; strictFields: true; commands: {}; events: {} };
   document: { state: unknown; reply: null; strictFields: true; commands: {}; events: {} };
 }

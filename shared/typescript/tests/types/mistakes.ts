@@ -72,3 +72,9 @@ add.run({ sku: 1 });
 void (add.rejected === "ful");
 // @ts-expect-error
 create.run({}, { until: [["state", "eq", "paid"]] });
+// @ts-expect-error
+berth.query("org.issue", { order: "title", include: ["asignee"] });
+// @ts-expect-error
+berth.query("org.issue", { where: [["title", "has", 1]] });
+// @ts-expect-error
+void useQuery(berth, "org.issue", { order: "title", include: ["assignee"] }).data?.included?.[0].state.title;
