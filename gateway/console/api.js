@@ -10,6 +10,7 @@ import { RefusedError, UnavailableError, connect, parseJson } from "./client/ind
  * @property {Verdict} entities
  * @property {string | null} adminPrincipal
  * @property {string | null} principal
+ * @property {boolean} mayViewAs
  * @property {number | null} publicPort
  * @property {boolean} publicTls
  * @property {string} version
@@ -88,6 +89,6 @@ function clientOf({ admin, api }) {
  * @param {Credentials} offered
  * @returns {Record<string, string>}
  */
-function headersOf({ admin, api }) {
+export function headersOf({ admin, api }) {
   return { ...(admin && { authorization: `Bearer ${admin}` }), ...(api && { "berth-authorization": `Bearer ${api}` }) };
 }

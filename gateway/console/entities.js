@@ -1,15 +1,17 @@
 // The search for entities of one kind, by the beginning of their ids and through an index. The URL has the API's parameters.
 
-import { berth, call } from "./api.js";
+import { berth, call, currentCredentials, headersOf } from "./api.js";
 import { commandCard } from "./command.js";
 import { h, render, submitting, withValue } from "./dom.js";
+import { entityTable } from "./entity-table.js";
+import { parentKind } from "./family.js";
 import { count, plural } from "./format.js";
 import { conditionOf, filterable, sortable } from "./indexes.js";
-import { preview } from "./json.js";
 import { sortedKinds } from "./kinds.js";
-import { card, empty, failure, heading, loading, step, table, verbatim } from "./notices.js";
+import { card, empty, failure, heading, loading, step, verbatim } from "./notices.js";
 import { attempt, coalesce } from "./poll.js";
 import { current, link, linkHere, queryOf } from "./routes.js";
+import { viewer, viewerForm, viewerHeader, viewerRefusal } from "./view-as.js";
 
 /**
  * @import { KindDescription, Page } from "./client/index.js"
@@ -23,10 +25,20 @@ const PAGE_SIZE = 50;
 const PAGES_MAX = 8;
 /** Most results of a query may lack the prefix, so its pages are larger then. */
 const SIEVED_PAGE_SIZE = 250;
-const OPERATORS = { eq: "=", ne: "≠", lt: "<", le: "≤", gt: ">", ge: "≥", prefix: "begins with", in: "is one of" };
+const OPERATORS = {
+  eq: "=",
+  ne: "≠",
+  lt: "<",
+  le: "≤",
+  gt: ">",
+  ge: "≥",
+  prefix: "begins with",
+  in: "is one of",
+  has: "has the words",
+};
 
 /** @type {import("./main.js").View} */
-export function entitiesView({ root, signal, path }) {
+export function entitiesView({ root, signal, path, access }) {
   /** @type {Loaded<KindDescription[]>} */
   let kinds = {};
   /** @type {Loaded<Page>} */
@@ -34,12 +46,15 @@ export function entitiesView({ root, signal, path }) {
   /** @type {Index[]} */
   let indexes = [];
   let isSearching = false;
+  let shownTo = "";
   /** @type {import("./entity.js").Card | undefined} */
   let creation;
   const kindOf = () => path[0] ?? kinds.data?.[0]?.kind;
 
   const load = coalesce(signal, 0, async () => {
     isSearching = true;
+    // One user's entities must not stand under the name of another.
+    if (shownTo !== queryOf(viewer())) [page, shownTo] = [{}, queryOf(viewer())];
     if (!kinds.data) kinds = await attempt(sortedKinds(signal));
     draw();
     const kind = kindOf();
@@ -66,18 +81,24 @@ export function entitiesView({ root, signal, path }) {
       return render(root, heading("Entities"), h("div.card", null, empty("No kinds", advice)));
     }
     const links = kinds.data.map((each) =>
-      h("a", { href: link(["entities", each.kind]), "aria-current": each.kind === kind && "page" }, each.kind),
+      h(
+        "a",
+        { href: link(["entities", each.kind], viewer()), "aria-current": each.kind === kind && "page" },
+        each.kind,
+      ),
     );
     const refresh = h("button.quiet", { type: "button", onclick: load }, "Refresh");
-    const found = page.error ? failure(page.error, load) : page.data ? results(kind, page.data) : loading("entities");
-    const create = h("a.button", { href: link(["entities", kind], { create: "1" }) }, "New");
-    const creating = current().params.has("create") && creation?.view();
+    const refused = page.error ? viewerRefusal(page.error, access) || failure(page.error, load) : false;
+    const found = refused || (page.data ? results(kind, page.data) : loading("entities"));
+    const prefix = parentPrefix(kind);
+    const create = !viewer().as && h("a.button", { href: link(["entities", kind], { create: "1", prefix }) }, "New");
+    const creating = current().params.has("create") && (prefix === null ? parentless(kind) : creation?.view());
     const content =
       creating ||
       card(
         kind,
         h("div.row", null, create, refresh),
-        h("div.filters", null, idForm(kind), queryForm(kind, indexes)),
+        h("div.filters", null, idForm(kind), queryForm(kind, indexes), access.mayViewAs && viewerForm()),
         h("div.found", { "aria-busy": String(isSearching) }, found),
       );
     render(root, heading("Entities"), h("div.sided", null, h("nav.side", { "aria-label": "Kinds" }, links), content));
@@ -86,6 +107,23 @@ export function entitiesView({ root, signal, path }) {
   draw();
   void load();
   return load;
+}
+
+/**
+ * The beginning of a new entity's id. A child takes its parent's id from the search, and the result is null if that has none.
+ * @param {string} kind
+ */
+function parentPrefix(kind) {
+  const [segments, depth] = [(current().params.get("prefix") ?? "").split("/"), kind.split(".").length - 1];
+  return segments.length > depth ? [...segments.slice(0, depth), ""].join("/") : null;
+}
+
+/** @param {string} kind */
+function parentless(kind) {
+  const parent = parentKind(kind);
+  const advice = `Open its ${parent}, follow the link ${kind} under Family, and choose New there.`;
+  const parents = h("a", { href: link(["entities", parent]) }, `Show every ${parent}`);
+  return h("div.card", null, empty(`A new ${kind} needs a parent`, advice, parents));
 }
 
 /**
@@ -98,7 +136,10 @@ function creator(kind, signal) {
   return {
     kind,
     async execute(command, body, options) {
-      const result = await berth.createEntity(kind, command, body, options);
+      const result = await berth.createEntity(kind, command, body, {
+        ...options,
+        prefix: parentPrefix(kind) || undefined,
+      });
       if (result.ok && result.version > 0 && !signal.aborted) location.hash = link(["entities", kind, result.id]);
       return result;
     },
@@ -125,6 +166,7 @@ async function search(kind, signal) {
   const { params } = current();
   const [prefix, where, order] = [params.get("prefix") ?? "", params.getAll("where"), params.get("order")];
   const filter = where.length || order ? { where, order } : { prefix };
+  const headers = { ...headersOf(currentCredentials()), ...viewerHeader() };
   const isSieved = prefix !== "" && !("prefix" in filter);
   /** @type {Page} */
   let found = { entities: [], next: params.get("cursor") };
@@ -132,7 +174,7 @@ async function search(kind, signal) {
     const limit = isSieved ? SIEVED_PAGE_SIZE : PAGE_SIZE;
     const query = queryOf({ ...filter, cursor: found.next, limit, include: "state" });
     /** @type {Page} */
-    const page = await call(`v1/entities/${encodeURIComponent(kind)}?${query}`, { signal });
+    const page = await call(`v1/entities/${encodeURIComponent(kind)}?${query}`, { signal, headers });
     found = { ...page, entities: [...found.entities, ...page.entities.filter(({ id }) => id.startsWith(prefix))] };
     if (found.entities.length >= (isSieved ? PAGE_SIZE : 1) || !found.next) break;
   }
@@ -147,7 +189,7 @@ async function search(kind, signal) {
 function searchLink(kind, changes) {
   const { params } = current();
   const kept = { prefix: params.get("prefix"), where: params.getAll("where"), order: params.get("order") };
-  return link(["entities", kind], { ...kept, ...changes });
+  return link(["entities", kind], { ...kept, ...viewer(), ...changes });
 }
 
 /** @param {string} kind */
@@ -171,7 +213,8 @@ function idForm(kind) {
       spellcheck: "false",
     }),
     h("button.primary", null, "Search"),
-    h("button", { name: "open", title: "Opens this id, even if the entity does not exist yet" }, "Open"),
+    !viewer().as &&
+      h("button", { name: "open", title: "Opens this id, even if the entity does not exist yet" }, "Open"),
   );
 }
 
@@ -242,21 +285,12 @@ function results(kind, { entities, next, unreadable }) {
   const { params } = current();
   if (!entities.length && !next && !unreadable) {
     return params.size
-      ? empty("Nothing matches", h("a", { href: link(["entities", kind]) }, `Show every ${kind}`))
+      ? empty("Nothing matches", h("a", { href: link(["entities", kind], viewer()) }, `Show every ${kind}`))
       : empty(
           `No ${kind} exists yet`,
           "An entity begins with its first command. Type an id above and choose Open to run one.",
         );
   }
-  const rows = entities.map(({ id, version, state }) =>
-    h(
-      "tr",
-      { key: id },
-      h("th.id", { scope: "row" }, h("a", { href: link(["entities", kind, id]) }, verbatim(id))),
-      h("td.number", null, count(version)),
-      h("td.wide", null, state === undefined ? h("span.muted", null, "The state cannot be read.") : preview(state)),
-    ),
-  );
   const summary = [
     plural(entities.length, "entity", "entities"),
     next && " on this page",
@@ -267,8 +301,8 @@ function results(kind, { entities, next, unreadable }) {
     step("Next", next !== null && linkHere({ cursor: next })),
   ];
   return [
-    rows.length
-      ? table("Entities", ["Id", ">Version", "State"], rows)
+    entities.length
+      ? entityTable(kind, entities, !viewer().as)
       : empty("No match so far", next && "Next searches further."),
     h("div.card-foot", null, h("span.muted", { role: "status" }, summary), steps),
   ];

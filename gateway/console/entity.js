@@ -4,6 +4,7 @@ import { berth } from "./api.js";
 import { chainCard } from "./chain.js";
 import { commandCard } from "./command.js";
 import { h, render } from "./dom.js";
+import { familyCard } from "./family.js";
 import { count } from "./format.js";
 import { badge, empty, explain, failure, loading, verbatim } from "./notices.js";
 import { stateCard } from "./past.js";
@@ -62,10 +63,11 @@ function follow({ root, signal, access }, entity, title) {
   const subject = { entity, head: null, signal, draw, refresh };
   const [state, timeline] = [stateCard(subject), timelineCard(subject, access)];
   const [command, chain] = [commandCard(subject), chainCard(subject, access)];
+  const family = familyCard(subject);
 
   function cards() {
     if (numberParam("chain") !== null) return chain.view();
-    const left = h("div.stack", null, state.view(), pendingCard(agenda, key), command.view());
+    const left = h("div.stack", null, family.view(), state.view(), pendingCard(agenda, key), command.view());
     return h("div.columns.even", null, left, timeline.view());
   }
 
@@ -73,7 +75,10 @@ function follow({ root, signal, access }, entity, title) {
     frame ||= requestAnimationFrame(() => {
       frame = 0;
       const { head } = subject;
-      const removals = head && numberParam("chain") === null && removalButtons(entity, head, agenda.data?.may);
+      const removals =
+        head &&
+        numberParam("chain") === null &&
+        removalButtons(entity, head, agenda.data?.may, family.mayHaveChildren());
       const status = head && !error && [badges(head, isConnected), removals];
       const waiting = isConnected
         ? loading("the entity")

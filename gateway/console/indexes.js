@@ -39,7 +39,8 @@ export function sortable(indexes, where) {
 }
 
 /**
- * An index fits if it is built and has all fields of the conditions. One of an array serves only conditions on that array.
+ * An index fits if it is built and has all fields of the conditions. One that is sorted by an array serves only conditions
+ * on that array.
  * @param {Index[]} indexes
  * @param {string[]} where
  */
@@ -48,7 +49,7 @@ function fitting(indexes, where) {
   return indexes.filter((index) => {
     const fields = fieldsOf(index);
     const hasAll = named.every((field) => fields.includes(field));
-    return index.ready && hasAll && fields.every((field) => !isArray(field) || named.includes(field));
+    return index.ready && hasAll && index.fields.every((field) => !isArray(field) || named.includes(field));
   });
 }
 

@@ -82,7 +82,7 @@ function gap(text) {
 }
 
 /** @param {string} key */
-function keyText(key) {
+export function keyText(key) {
   return /^[\w-]+$/.test(key) ? key : JSON.stringify(key);
 }
 

@@ -36,8 +36,10 @@ const SETTLED_MS = 2000;
  * @returns {Promise<Agenda>}
  */
 export async function fetchPending(key, signal) {
+  const [kind, id] = splitKey(key);
+  const path = [kind, ...(kind.includes(".") ? id.split("/") : [id])];
   /** @type {Agenda} */
-  const agenda = await call(`pending/${splitKey(key).map(encodeURIComponent).join("/")}`, { signal });
+  const agenda = await call(`pending/${path.map(encodeURIComponent).join("/")}`, { signal });
   const isLate = (/** @type {Pending} */ { since }) => gatewayNow() - Date.parse(since ?? "") > SETTLED_MS;
   return { ...agenda, pending: agenda.pending.filter((each) => each.state !== "sent" || isLate(each)) };
 }

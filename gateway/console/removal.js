@@ -32,13 +32,14 @@ const TEXTS = {
  * @param {Entity} entity
  * @param {Update} head
  * @param {May | undefined} may Without it, the gateway's refusal tells the user.
+ * @param {boolean} mayHaveChildren
  */
-export function removalButtons(entity, { exists, version }, may) {
+export function removalButtons(entity, { exists, version }, may, mayHaveChildren) {
   /** @type {(action: Action) => Child} */
   const button = (action) =>
     h(
       "button.risky",
-      { key: action, type: "button", onclick: () => remove(entity, action, may) },
+      { key: action, type: "button", onclick: () => remove(entity, action, may, mayHaveChildren) },
       `${TEXTS[action].verb}…`,
     );
   return version > 0 && h("div.tools", null, exists && button("delete"), button("erase"));
@@ -48,8 +49,9 @@ export function removalButtons(entity, { exists, version }, may) {
  * @param {Entity} entity
  * @param {Action} action
  * @param {May | undefined} may
+ * @param {boolean} mayHaveChildren
  */
-async function remove(entity, action, may) {
+async function remove(entity, action, may, mayHaveChildren) {
   const { verb, done, role } = TEXTS[action];
   if (may?.[action] === false) {
     await dialog(`You may not ${action} this entity`, (draw, close) => {
@@ -58,7 +60,8 @@ async function remove(entity, action, may) {
     });
     return;
   }
-  const outcome = await dialog(`${verb} this entity?`, (draw, close) => confirm(entity, action, may, draw, close));
+  const title = mayHaveChildren ? `${verb} this entity and all its children?` : `${verb} this entity?`;
+  const outcome = await dialog(title, (draw, close) => confirm(entity, action, may, draw, close));
   if (!outcome) return;
   announce(`${done} ${entity.kind}/${entity.id}.`);
   // The button may have left the page.

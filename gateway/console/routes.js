@@ -14,7 +14,10 @@ export function current() {
   const [, path = "", query = ""] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
   const params = new URLSearchParams(query);
   try {
-    return { path: path.split("/").filter(Boolean).map(decodeURIComponent), params };
+    const parts = path.split("/").filter(Boolean).map(decodeURIComponent);
+    // The id of a child may have plain slashes, as in the API.
+    const isChild = parts[0] === "entities" && parts.length > 3 && parts[1]?.includes(".");
+    return { path: isChild ? [...parts.slice(0, 2), parts.slice(2).join("/")] : parts, params };
   } catch {
     return { path: ["?"], params };
   }

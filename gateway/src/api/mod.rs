@@ -76,6 +76,10 @@ pub(crate) struct Api<N> {
     pub(crate) cloud_events: CloudEventsConfig,
 }
 
+/// An extension of a request, which only the console sets: the end user who takes the place of the authorized caller.
+#[derive(Clone, Debug)]
+pub(crate) struct ViewAs(pub(crate) Principal);
+
 impl<N: Nodes> Api<N> {
     pub(crate) async fn answer<B>(&self, request: Request<B>) -> Response<Body>
     where
@@ -176,7 +180,7 @@ impl<N: Nodes> Api<N> {
             if parts.method == Method::OPTIONS { (caller, None) } else { self.operations.spend(caller, now) };
         let caller = caller.and_then(|principal| {
             guard::authorize_request(&self.operations.guard, &principal, parts, resource)?;
-            Ok(principal)
+            Ok(parts.extensions.get::<ViewAs>().map_or(principal, |ViewAs(user)| user.clone()))
         });
         (caller, quota)
     }

@@ -36,9 +36,11 @@ const PAGES: &[(&str, &str)] = embed!(
         "diff.js",
         "dom.js",
         "entities.js",
+        "entity-table.js",
         "entity.css",
         "entity.js",
         "export.js",
+        "family.js",
         "feed.js",
         "fields.js",
         "format.js",
@@ -60,7 +62,8 @@ const PAGES: &[(&str, &str)] = embed!(
         "scripts.js",
         "sign-in.js",
         "style.css",
-        "timeline.js"
+        "timeline.js",
+        "view-as.js"
     ]
 );
 

@@ -9,6 +9,7 @@ mod files;
 mod messages;
 mod overview;
 mod pending;
+mod view_as;
 
 use std::sync::Arc;
 
@@ -163,6 +164,11 @@ impl Console {
         let credential = Credential::of(&self.access.admin, &parts, &operator);
         parts.extensions.insert(credential);
         parts.uri = uri;
+        if parts.headers.contains_key(view_as::HEADER) {
+            let user = view_as::apply(&self.access.client(&parts).await?, &mut parts)?;
+            let About { path, from, .. } = guard::about(&parts);
+            tracing::info!(target: AUDIT, principal = &*operator.name, user, path, from, "viewed as an end user");
+        }
         access::use_second_credential(&mut parts.headers);
         let mut response = Box::pin(self.api.answer(Request::from_parts(parts, body))).await;
         // It would lead to a path of the public port.

@@ -191,6 +191,32 @@ async fn entities_keep_the_roles_of_the_public_port() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_an_admin_views_as_a_user_and_changes_nothing() {
+    const LIST: &str = "/console/api/v1/entities/counter";
+    let seams = Seams::simulated(1);
+    let auth = keys(vec![key("shop", COUNTER, "write"), key("ops", WRITER, "admin")]);
+    let (node, _gateway) = node_and_gateway(&seams, Config { auth, ..guarded() }).await;
+    let admin = ("berth-authorization", "Bearer writer-key");
+    let user = |json| ("berth-view-as", json);
+    let ann = user(r#"{"name":"jwt:ann"}"#);
+    for (method, path, headers, status, part) in [
+        ("GET", LIST, [OPERATOR, SECOND, ann], 403, "role admin"),
+        ("GET", LIST, [MONITOR, admin, ann], 403, "role admin"),
+        ("POST", COMMAND, [OPERATOR, admin, ann], 403, "only listings"),
+        ("POST", "/console/api/v1/entities/counter?command=add", [OPERATOR, admin, ann], 403, "only listings"),
+        ("DELETE", STATE, [OPERATOR, admin, ann], 403, "only listings"),
+        ("GET", LIST, [OPERATOR, admin, user("jwt:ann")], 400, "percent-encoded JSON"),
+        ("GET", LIST, [OPERATOR, admin, user(r#"{"name":""}"#)], 400, "1 to 512 bytes"),
+    ] {
+        let answer = ask(&seams, method, ADMIN, path, &headers, "").await;
+        assert!(answer.status == status && answer.text().contains(part), "{method} {path}: {}", answer.text());
+    }
+    // The public port does not know the header.
+    assert_eq!(ask(&seams, "POST", PUBLIC, ADD, &[OPERATOR, ann], "{}").await.status, 200);
+    assert_eq!(*node.handler.principals.lock(), ["key:ops"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_open_port_answers_only_under_a_loopback_name() {
     let seams = Seams::simulated(1);
     let (node, _gateway) = local(&seams, Config::default()).await;
