@@ -1,6 +1,7 @@
 //! The command `types`: prints types in TypeScript, Python or Go for the kinds of a folder, or of a running cluster, whose public
 //! port it asks.
 
+mod family;
 mod go;
 mod python;
 mod shape;
@@ -98,6 +99,7 @@ pub(crate) fn run(
         let names: Vec<&str> = kinds.iter().map(|kind| kind.name.as_str()).collect();
         bail!("{source} shows no kind {missing:?}; correct --kind to one of {names:?}");
     }
+    family::share_rejections(&mut kinds);
     kinds.retain(|kind| if wanted.is_empty() { !kind.name.starts_with("berth-") } else { wanted.contains(&kind.name) });
     ensure!(!kinds.is_empty(), "{source} shows no kinds; pass a credential that may read them with --token-file");
     // The output is meant to be committed, so it must not depend on the order of registration.
@@ -130,5 +132,6 @@ async fn served(address: &Address, access: &Access) -> anyhow::Result<Vec<Kind>>
 pub(crate) fn with_bigint(descriptions: &[u8]) -> anyhow::Result<String> {
     let mut kinds: Vec<Kind> = serde_json::from_slice(descriptions)?;
     kinds.retain(|kind| !kind.name.starts_with("berth-"));
+    family::share_rejections(&mut kinds);
     Ok(typescript::module(&kinds, true))
 }
