@@ -19,7 +19,7 @@ use crate::payer::Payer;
 use crate::plan::Configure;
 use crate::plan::stretch::Site;
 use crate::relay::Relay;
-use crate::{lifecycle, provider, ticket};
+use crate::{family, lifecycle, provider, ticket};
 
 /// Number of seed nodes, unless the cluster has more founders. Further nodes are numbered after them.
 pub const NODES: usize = 3;
@@ -34,6 +34,33 @@ const ADMIN_KEY_HASH: &str = "69a5265506c94c77b787a7d7377b7685a0eff82e33920a71e7
 /// The credential of an end user in a cluster that takes deployments, and its SHA-256.
 pub const USER_KEY: &str = "user-key";
 const USER_KEY_HASH: &str = "0845e3658edc1c91bfc9d172eeae3e60417056b1b7fe9909c00e05023adb7f1d";
+
+/// The end users of families.
+pub const ANN: EndUser = EndUser {
+    principal: "key:ann",
+    authorization: "Bearer ann-key",
+    hash: "21fdbeecb49c56644f6cc4444328f5da14132c8a38fd86aad19b4da9e521a79c",
+};
+pub const BOB: EndUser = EndUser {
+    principal: "key:bob",
+    authorization: "Bearer bob-key",
+    hash: "9b94dc1a51a38769f135edf04033ad7f2f487b6c25929be7a861cfc1ab10cf98",
+};
+
+/// A caller with an API key that has the role `use`.
+#[derive(Clone, Copy, Debug)]
+pub struct EndUser {
+    pub principal: &'static str,
+    authorization: &'static str,
+    /// The SHA-256 of its key.
+    hash: &'static str,
+}
+
+impl EndUser {
+    pub fn header(self) -> (&'static str, &'static str) {
+        ("authorization", self.authorization)
+    }
+}
 
 /// Host name of a node. `number` starts at 0.
 pub fn node_name(number: usize) -> String {
@@ -81,6 +108,8 @@ pub struct Settings {
     pub has_lifecycle: bool,
     /// True if it has payers, and the endpoint that they call.
     pub has_calls: bool,
+    /// True if it has the kinds of [`family`].
+    pub has_families: bool,
     /// True if it runs scripts.
     pub has_scripts: bool,
     /// True if it shifts shards at the slightest load, and within a second.
@@ -169,6 +198,9 @@ pub async fn start_node(
     if settings.has_calls {
         kinds = kinds.add(Payer)?;
     }
+    if settings.has_families {
+        kinds = family::add(kinds)?;
+    }
     if settings.pace.is_some() {
         kinds = kinds.add(ticket::Kind::<false>)?.add(ticket::Kind::<true>)?;
     }
@@ -181,14 +213,9 @@ pub async fn start_gateway(
     number: usize,
     region: Option<&str>,
     takes_deployments: bool,
+    has_families: bool,
     seams: Seams,
 ) -> anyhow::Result<berth_gateway::Handle> {
-    let key = |name: &str, hash: &str, role: &str| ApiKey {
-        name: name.to_owned(),
-        hash: format!("sha256:{hash}"),
-        roles: vec![role.to_owned()],
-        ..ApiKey::default()
-    };
     let mut config = berth_gateway::Config {
         listen: gateway_address(number),
         admin_listen: gateway_admin_address(number),
@@ -198,10 +225,22 @@ pub async fn start_gateway(
     };
     if takes_deployments {
         config.admin_auth.keys.push(key("operator", ADMIN_KEY_HASH, "admin"));
-        config.auth.keys.push(key("stranger", USER_KEY_HASH, "use"));
-        // All other clients are servers, and send no credential.
-        config.auth.anonymous_roles = ["write", "erase", "audit"].map(str::to_owned).into();
+    }
+    if takes_deployments || has_families {
+        admit_end_users(&mut config);
     }
     let metrics = Metrics::new(&[("role", "gateway")])?;
     Ok(berth_gateway::start(config, seams, Tracing::OFF, metrics).await?)
+}
+
+/// Gives a gateway the keys of all end users. All other clients are servers, and send no credential.
+pub(crate) fn admit_end_users(config: &mut berth_gateway::Config) {
+    let of_family = [ANN, BOB].map(|user| (user.principal.trim_start_matches("key:"), user.hash));
+    let users = of_family.into_iter().chain([("stranger", USER_KEY_HASH)]);
+    config.auth.keys.extend(users.map(|(name, hash)| key(name, hash, "use")));
+    config.auth.anonymous_roles = ["write", "erase", "audit", "replicate"].map(str::to_owned).into();
+}
+
+fn key(name: &str, hash: &str, role: &str) -> ApiKey {
+    ApiKey { name: name.to_owned(), hash: format!("sha256:{hash}"), roles: vec![role.to_owned()], ..ApiKey::default() }
 }

@@ -7,6 +7,7 @@ use berth_node::entity::CallResult;
 use crate::history::History;
 use crate::history::calls::{Calls, End};
 use crate::history::deployments::Way;
+use crate::history::families::{Families, Outcome};
 
 /// Returns the counts that are not zero.
 pub fn of(history: &History) -> Vec<(&'static str, usize)> {
@@ -46,6 +47,7 @@ pub fn of(history: &History) -> Vec<(&'static str, usize)> {
         ("entities migrated", history.deployments.tallies.values().map(|tally| tally.migration_events).sum()),
     ];
     counts.extend(of_calls(&history.calls));
+    counts.extend(of_families(&history.families));
     counts.retain(|(_, count)| *count > 0);
     counts
 }
@@ -79,5 +81,26 @@ fn of_calls(Calls { attempts, lives, .. }: &Calls) -> [(&'static str, usize); 8]
         ("calls sent by several nodes", senders.values().filter(|hosts| hosts.len() > 1).count()),
         ("attempts of calls", attempts.len()),
         ("attempts checked against their deadline", attempts.iter().filter(|it| it.sender_time.is_some()).count()),
+    ]
+}
+
+fn of_families(seen: &Families) -> [(&'static str, usize); 8] {
+    let with = |outcome| seen.commands.iter().filter(move |command| command.outcome == outcome);
+    let is_lost = |key: &String, number| seen.logs.get(key).is_some_and(|log| log.iter().all(|it| it.number != number));
+    [
+        ("commands of families accepted", with(Outcome::Accepted).count()),
+        (
+            "commands that changed several entities",
+            with(Outcome::Accepted).filter(|it| !it.job.runs.is_empty()).count(),
+        ),
+        ("commands of families rejected", with(Outcome::Rejected).count()),
+        ("commands of removed members refused", with(Outcome::Refused).count()),
+        (
+            "commands of families lost whole",
+            with(Outcome::Accepted).filter(|it| is_lost(&it.key, it.job.number)).count(),
+        ),
+        ("writes shown to a member", seen.sightings.len()),
+        ("families erased", seen.closings.len()),
+        ("events of families in the feed", seen.partitions.iter().map(|partition| partition.items.len()).sum()),
     ]
 }

@@ -4,6 +4,7 @@
 pub mod calls;
 pub mod deployments;
 pub mod derived;
+pub mod families;
 pub mod lifecycle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,6 +172,7 @@ pub struct History {
     pub lifecycle: lifecycle::Lifecycle,
     pub calls: calls::Calls,
     pub deployments: deployments::Deployments,
+    pub families: families::Families,
     /// Spans after steps of wall clocks, since the start.
     pub resumed: Vec<Resumed>,
     /// Timers that were set one after the other, in runs with such spans.

@@ -43,6 +43,10 @@
 //! on code that a finished deployment has replaced, no query mixes state versions, and all replicas end with one deployment.
 //! End users follow an entity meanwhile, and get no data that stricter rules have written.
 //!
+//! **Families.** In some plans, members work in the [`family`] of an organization while one of them is removed and admitted again.
+//! Their commands are atomic and serializable, the feed has each of their events once, a removed member changes and reads nothing,
+//! and an erased organization takes its children along ([`check::families`]).
+//!
 //! **Feeds and indexes.** Most plans switch them on, from the start or by restarts ([`plan::derived`]). Users write and query
 //! [`ticket`]s, readers follow the feed with stored cursors, and members share it in a consumer group. All of them must see
 //! exactly what was written, and at the end every replica's indexes equal the states.
@@ -73,6 +77,7 @@ pub mod client;
 pub mod cluster;
 pub mod coverage;
 pub mod echo;
+pub mod family;
 pub mod frames;
 pub mod growth;
 pub mod history;

@@ -54,6 +54,8 @@ const RESERVE_BYTES: u64 = 512 << 20;
 const SETTLING: Duration = Duration::from_secs(5);
 const QUIET: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// A turn has three commands and a few reads, which is about the load of one other client.
+const FAMILY_PAUSE: Duration = Duration::from_millis(300);
 /// Makes the random numbers for splits independent of those for the rest of a plan.
 const SPLITS_STREAM: u64 = 0x5711_75ed_0000_0000;
 /// The same for regions.
@@ -77,6 +79,8 @@ pub struct Plan {
     pub call_pause: Option<Duration>,
     /// Mean pause between two deployments; `None` for a cluster without scripts.
     pub deployment_pause: Option<Duration>,
+    /// Time between two turns of the users of families; `None` for a cluster without families.
+    pub family_pause: Option<Duration>,
     /// True if work costs processor time, so that shards shift.
     pub balances: bool,
     /// True if the machines then take turns at being slow, so that shards shift about once a second.
@@ -107,7 +111,8 @@ pub struct Plan {
     pub large: Option<large::Large>,
     /// Set if the cluster spans regions.
     pub stretch: Option<stretch::Stretch>,
-    /// Set if several clusters replicate to each other. Of the other fields, only `seed`, `latency_max` and `bug` apply then.
+    /// Set if several clusters replicate to each other. Of the other fields, only `seed`, `latency_max`, `family_pause` and `bug`
+    /// apply then.
     pub replication: Option<replicated::Replication>,
     /// Spans after steps of wall clocks, since the clients began.
     pub resumed: Vec<Resumed>,
@@ -199,6 +204,15 @@ impl Plan {
         Self { deployment_pause: Some(Duration::from_millis(700)), replication: None, ..self }
     }
 
+    /// Adds families. Clusters that replicate keep them apart, and the first one also gets a restore.
+    #[must_use]
+    pub fn with_families(mut self) -> Self {
+        if let Some(replication) = &mut self.replication {
+            replication.begin_with_restore(Duration::from_millis(self.seed / 10 % 900));
+        }
+        Self { family_pause: Some(FAMILY_PAUSE), ..self }
+    }
+
     /// Lets shards shift because of load, also in one cluster.
     #[must_use]
     pub fn with_shifts(self) -> Self {
@@ -210,6 +224,8 @@ impl Plan {
         let mut plan = Self::without_splits(seed);
         // Seven has no factor in common with ten or three, so shifts meet all clients and faults. Small disks fit only few shards.
         plan.balances = matches!(seed % 7, 2..=4) && seed % 10 != 9;
+        // These seeds have no unique values and no calls, so all cost about the same.
+        plan.family_pause = (seed % 3 == 1).then_some(FAMILY_PAUSE);
         // After steps of clocks, service must resume in a limited time, which other faults would use up.
         splits::draw(&mut Draw(SeededRandom::new(seed ^ SPLITS_STREAM)), &mut plan, seed % 10 != 4);
         plan.actions.sort_by_key(|scheduled| scheduled.at);
@@ -270,6 +286,7 @@ impl Plan {
             lifecycle_pause: None,
             call_pause: None,
             deployment_pause: None,
+            family_pause: None,
             balances: false,
             are_slow_in_turn: false,
             derived: None,

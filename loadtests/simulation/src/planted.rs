@@ -3,6 +3,7 @@
 
 mod calls;
 mod deployments;
+mod families;
 mod lifecycle;
 mod plans;
 mod replicated;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 
 use crate::check::calls::{COMMITTED, UNSENT};
 use crate::check::deployments::RULES;
+use crate::check::families::{MEMBERS_READ, SERIAL, WHOLE};
 use crate::check::lifecycle::{NO_LEAK, ONE_HOLDER, STARTS_ONCE};
 use crate::check::regions::NO_MAJORITY;
 use crate::check::replicated::{DELETED, ECHOES, EQUAL, ERASED, IDLE, KEPT, LOST_TAGS, MERGED};
@@ -89,7 +91,8 @@ pub fn cases() -> Vec<Case> {
 pub fn directed_plans() -> BTreeMap<&'static str, Directed> {
     let of_load = [plan!(shifts::skewed_load), plan!(shifts::even_load), plan!(shifts::old_plans_are_removed)];
     let plans = cases().into_iter().map(|case| case.plan).chain(splits::plain()).chain(of_load);
-    plans.chain([plan!(replicated::tags_meet_restores)]).map(|plan| (plan.name, plan)).collect()
+    let of_families = [plan!(families::families_fail_over_and_split), plan!(families::families_are_restored)];
+    plans.chain(of_families).chain([plan!(replicated::tags_meet_restores)]).map(|plan| (plan.name, plan)).collect()
 }
 
 /// Has no wildcard, so that a bug without a plan does not compile.
@@ -130,7 +133,9 @@ fn of_bug(bug: Bug) -> Case {
         Bug::QueryCombinesLayersWithNewerFile => (plan!(queries_during_flushes), queried::ONCE),
         Bug::StaleSyncMovesCursor => (plan!(frozen_member), consumed::FENCED),
         Bug::StreamKeepsOldRules => (plan!(deployments::rules_tighten_under_streams), RULES),
-        Bug::HalfAGroup | Bug::OmitReadRecord | Bug::RuleBeforeRead => (plan!(contention), "linearizable"),
+        Bug::HalfAGroup => (plan!(families::members_come_and_go), WHOLE),
+        Bug::OmitReadRecord => (plan!(families::members_come_and_go), SERIAL),
+        Bug::RuleBeforeRead => (plan!(families::members_come_and_go), MEMBERS_READ),
         Bug::EveryTagSurvives => (plan!(replicated::tags_meet_recoveries), LOST_TAGS),
         Bug::RejectionLeavesNoSequence => (plan!(replayed_sequences), sequences::ONCE),
         Bug::EraseInOneTransaction => (plan!(erasure_on_small_disks), "processes run"),

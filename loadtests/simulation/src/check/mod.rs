@@ -10,6 +10,7 @@ mod departed;
 pub(crate) mod deployments;
 mod durable;
 mod exactly_once;
+pub mod families;
 pub(crate) mod feed;
 pub(crate) mod lifecycle;
 mod linearizable;
@@ -64,6 +65,7 @@ pub fn all(history: &History) -> Vec<Violation> {
         lifecycle::check,
         calls::check,
         deployments::check,
+        families::check,
         money::check,
         answered::check,
         feed::check,

@@ -73,6 +73,6 @@ impl Client {
 }
 
 /// The numbers that follow `label` anywhere in `text`, so that no shape of a response hides one.
-fn numbers_after<'a>(label: &'a str, text: &'a str) -> impl Iterator<Item = u64> {
+pub(super) fn numbers_after<'a>(label: &'a str, text: &'a str) -> impl Iterator<Item = u64> {
     text.split(label).skip(1).filter_map(|rest| rest.split(|next: char| !next.is_ascii_digit()).next()?.parse().ok())
 }

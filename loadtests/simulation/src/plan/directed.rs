@@ -37,6 +37,7 @@ impl Plan {
             lifecycle_pause: None,
             call_pause: None,
             deployment_pause: None,
+            family_pause: None,
             balances: false,
             are_slow_in_turn: false,
             derived: None,

@@ -162,6 +162,12 @@ impl Replication {
         }
     }
 
+    /// Lets the first region archive, work on for `tail`, and then be restored, before all other steps.
+    pub fn begin_with_restore(&mut self, tail: Duration) {
+        let (region, with) = (0, Beginning::Latest);
+        self.steps.splice(..0, [Step::AwaitArchive { region }, Step::Pause(tail), Step::Refound { region, with }]);
+    }
+
     /// Every source with every target.
     pub fn directions(&self) -> Vec<(usize, usize)> {
         let regions = 0..self.regions.len();

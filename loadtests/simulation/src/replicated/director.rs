@@ -14,9 +14,10 @@ use super::connector::Connector;
 use super::history::{Ending, Loss};
 use super::holder::Holder;
 use super::mirror::Mirror;
-use super::stage::{Order, Stage, archive_url, gateway_name, node_name, sleep};
+use super::stage::{Order, Stage, archive_url, gateway_address, gateway_name, node_name, sleep};
 use super::user::User;
 use crate::check::replicated::{EQUAL, IDLE};
+use crate::client::Shift;
 use crate::history::Violation;
 use crate::network::ADMIN_PORT;
 use crate::plan::replicated::{Beginning, Condition, Step};
@@ -59,6 +60,7 @@ pub(super) async fn direct(stage: &Arc<Stage>) -> Result<(), Violation> {
     let mut director = Director::begin(stage).await?;
     let users: Vec<_> =
         director.regions.iter().enumerate().map(|(number, it)| work(stage, number, it.is_used.clone())).collect();
+    let families = use_families(stage, director.regions[0].is_used.clone());
     let steps = async {
         for step in &stage.plan.steps {
             director.perform(step).await?;
@@ -66,7 +68,7 @@ pub(super) async fn direct(stage: &Arc<Stage>) -> Result<(), Violation> {
         director.heal().await;
         Ok(())
     };
-    futures_util::future::try_join(steps, try_join_all(users)).await?;
+    futures_util::future::try_join3(steps, try_join_all(users), families).await?;
     director.finish().await
 }
 
@@ -76,6 +78,16 @@ async fn work(stage: &Arc<Stage>, region: usize, is_used: Arc<AtomicBool>) -> Re
     while let Some(pause) = stage.plan.user_pause.filter(|_| is_used.load(Ordering::Relaxed)) {
         user.work().await?;
         sleep(Duration::from_nanos(random.next_u64() % (2 * pause.as_nanos() as u64))).await;
+    }
+    Ok(())
+}
+
+/// Runs the users of families in the first region, if the plan has them and does not lose that region.
+async fn use_families(stage: &Stage, is_used: Arc<AtomicBool>) -> Result<(), Violation> {
+    if let Some(pause) = stage.family_pause.filter(|_| !stage.plan.steps.contains(&Step::Lose { region: 0 })) {
+        let mut client = stage.recording_client(gateway_address(0), stage.families.clone());
+        client.use_families(Shift { pause, has_feed: true, is_over: &|| !is_used.load(Ordering::Relaxed) }).await;
+        client.finish_families(WAIT_MAX).await;
     }
     Ok(())
 }
@@ -231,6 +243,9 @@ impl Director {
             self.stop(node, if number == 0 { first } else { Stop::Wipe }).await;
         }
         self.regions[region].archived = None;
+        if region == 0 {
+            self.stage.families.lock().families.lost_at = self.stage.now();
+        }
         let mut history = self.stage.history.lock();
         let life = history.life(region);
         history.losses.push(Loss { life, archived });

@@ -17,11 +17,11 @@ use turmoil::Sim;
 
 use super::kinds;
 use super::stage::{Order, Stage, archive_url, gateway_address, gateway_name};
-use crate::check;
-use crate::cluster::PEER_PORT;
+use crate::cluster::{PEER_PORT, admit_end_users};
 use crate::history::Violation;
 use crate::network::ADMIN_PORT;
 use crate::plan::Stop;
+use crate::{check, family};
 
 /// Interval at which the histories of drafts are trimmed.
 const TRIM_INTERVAL: Duration = Duration::from_millis(400);
@@ -116,7 +116,8 @@ impl Hosts {
                 stage.world.run_here(&name);
                 let (host, disk) = (stage.world.host(&name), Arc::new(node.disk.borrow().clone()));
                 let process = async {
-                    let handle = app::start(config, kinds::all()?, disk, Arc::new(gossip), host.seams(), Tracing::OFF);
+                    let kinds = if stage.family_pause.is_some() { family::add(kinds::all()?)? } else { kinds::all()? };
+                    let handle = app::start(config, kinds, disk, Arc::new(gossip), host.seams(), Tracing::OFF);
                     let handle = Rc::new(handle.await?);
                     node.handle.replace(Some(handle.clone()));
                     handle.ended().await;
@@ -135,12 +136,15 @@ impl Hosts {
         let (stage, name) = (self.stage.clone(), gateway_name(region));
         self.sim.host(name.clone(), move || {
             let (stage, name) = (stage.clone(), name.clone());
-            let config = berth_gateway::Config {
+            let mut config = berth_gateway::Config {
                 listen: gateway_address(region),
                 admin_listen: format!("{name}:{ADMIN_PORT}"),
                 nodes: seeds(&stage, region),
                 ..berth_gateway::Config::default()
             };
+            if stage.family_pause.is_some() {
+                admit_end_users(&mut config);
+            }
             async move {
                 stage.world.run_here(&name);
                 let host = stage.world.host(&name);
@@ -206,6 +210,7 @@ fn node_config(stage: &Stage, region: usize, name: &str, setup: &Setup) -> Confi
     config.store.forced_trim_interval = Some(TRIM_INTERVAL);
     // Otherwise the feed would keep the events of drafts from being trimmed.
     config.feed.keep = HumanDuration(Duration::ZERO);
+    config.feed.kinds.extend(stage.family_pause.iter().flat_map(|_| family::KINDS.map(str::to_owned)));
     config.archive.url = Some(setup.archive.clone());
     config.archive.interval = HumanDuration::from_secs(1);
     config.archive.restore = setup.restore;

@@ -36,7 +36,7 @@ pub(crate) fn run(plan: &Plan, replication: &Replication, keeps_trace: bool) -> 
     let trace = Arc::new(Trace::new(keeps_trace));
     let world = Arc::new(World::new(&stage::host_names(replication), plan.seed, trace.clone()).with(plan.bug));
     let _entered = simulation::enter(Rc::new(Entrance(world.clone())));
-    let stage = Arc::new(Stage::new(replication.clone(), world));
+    let stage = Arc::new(Stage::new(replication.clone(), plan.family_pause, world));
     let mut hosts = Hosts::new(network(plan), stage.clone(), plan.seed);
     let directed = stage.clone();
     hosts.sim.client(DIRECTOR, async move {
@@ -52,6 +52,8 @@ pub(crate) fn run(plan: &Plan, replication: &Replication, keeps_trace: bool) -> 
     drop(hosts);
     let replicated = std::mem::take(&mut *stage.history.lock());
     let mut violations = check::replicated::check(&replicated);
+    let history = History { replicated, ..std::mem::take(&mut *stage.families.lock()) };
+    violations.extend(check::families::check(&history));
     violations.extend(stage.violations.lock().drain(..).chain(ended.err()));
     let faults = std::mem::take(&mut *stage.faults.lock());
     Report {
@@ -61,7 +63,7 @@ pub(crate) fn run(plan: &Plan, replication: &Replication, keeps_trace: bool) -> 
         simulated,
         faults,
         situations: std::collections::BTreeSet::new(),
-        history: History { replicated, ..History::default() },
+        history,
         violations,
         lines: trace.take_lines(),
     }

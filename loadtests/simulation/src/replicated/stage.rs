@@ -27,6 +27,10 @@ pub(super) struct Stage {
     pub(super) plan: Replication,
     pub(super) world: Arc<World>,
     pub(super) history: Mutex<History>,
+    /// Time between two turns of the users of families, which only the first region has.
+    pub(super) family_pause: Option<Duration>,
+    /// What those users record.
+    pub(super) families: Arc<Mutex<crate::history::History>>,
     /// Changes with each loss of data in a region.
     pub(super) losses: Vec<watch::Sender<()>>,
     /// Orders for the hosts, each with the channel for its result.
@@ -50,10 +54,10 @@ pub(super) enum Order {
 }
 
 impl Stage {
-    pub(super) fn new(plan: Replication, world: Arc<World>) -> Self {
+    pub(super) fn new(plan: Replication, family_pause: Option<Duration>, world: Arc<World>) -> Self {
         let losses = plan.regions.iter().map(|_| watch::Sender::new(())).collect();
-        let (history, orders, violations, faults) = Default::default();
-        Self { plan, world, history, losses, orders, violations, faults }
+        let (history, families, orders, violations, faults) = Default::default();
+        Self { plan, world, history, family_pause, families, losses, orders, violations, faults }
     }
 
     /// Returns when the order has been served.
@@ -74,8 +78,12 @@ impl Stage {
 
     /// A client of one address. It records nothing.
     pub(super) fn client(&self, address: String) -> Client {
+        self.recording_client(address, Arc::default())
+    }
+
+    pub(super) fn recording_client(&self, address: String, history: Arc<Mutex<crate::history::History>>) -> Client {
         let style = Style { deadline: DEADLINE, ..Style::default() };
-        Client::new(0, self.host().clone(), self.seams(), vec![address], style, Arc::default())
+        Client::new(0, self.host().clone(), self.seams(), vec![address], style, history)
     }
 
     /// Nanoseconds since the start.

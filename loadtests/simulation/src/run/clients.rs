@@ -21,7 +21,7 @@ impl Run<'_> {
         let host = self.world.host(CLIENTS).clone();
         let (world, history) = (self.world.clone(), self.history.clone());
         let (count, gateways, style) = (self.plan.clients, self.plan.gateways, self.plan.style);
-        let derived = self.plan.derived.clone();
+        let (derived, family_pause) = (self.plan.derived.clone(), self.plan.family_pause);
         self.sim.client(CLIENTS, async move {
             world.run_here(CLIENTS);
             let seams = host.seams();
@@ -57,11 +57,19 @@ impl Run<'_> {
                 let client = client(count + 5);
                 seams.spawner.spawn(async move { client.use_derived_until(&derived, end).await })
             });
+            let sharing = family_pause.map(|pause| {
+                let (mut client, has_feed) = (client(count + 10), derived.is_some());
+                let length = Duration::from_nanos(healed.saturating_sub(host.elapsed_nanos()));
+                seams.spawner.spawn(async move {
+                    client.use_families_for(length, pause, has_feed).await;
+                    client.finish_families(timeout).await;
+                })
+            });
             if probes_timers {
                 let probes = client(count + 4).probe_until(end).await;
                 history.lock().probes = probes;
             }
-            for worker in working.into_iter().chain(using).chain(deploying) {
+            for worker in working.into_iter().chain(using).chain(deploying).chain(sharing) {
                 worker.await?;
             }
             if let Some(transfers) = transfers {

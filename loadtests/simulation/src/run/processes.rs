@@ -111,6 +111,7 @@ impl Run<'_> {
             reserve_bytes,
             has_lifecycle: self.plan.lifecycle_pause.is_some(),
             has_calls: self.plan.call_pause.is_some(),
+            has_families: self.plan.family_pause.is_some(),
             has_scripts: self.plan.deployment_pause.is_some(),
             balances: self.plan.balances,
             pace,
@@ -126,14 +127,16 @@ impl Run<'_> {
         let (world, gateways) = (self.world.clone(), self.gateways.clone());
         let host = self.world.host(&name).clone();
         let region = self.plan.stretch.as_ref().and_then(|stretch| stretch.region_of(&name));
-        let takes_deployments = self.plan.deployment_pause.is_some();
+        let (takes_deployments, has_families) =
+            (self.plan.deployment_pause.is_some(), self.plan.family_pause.is_some());
         self.there.insert(name.clone());
         self.sim.host(name.clone(), move || {
             let (world, name, host, gateways) = (world.clone(), name.clone(), host.clone(), gateways.clone());
             async move {
                 world.run_here(&name);
                 let process = async {
-                    let handle = cluster::start_gateway(number, region, takes_deployments, host.seams()).await?;
+                    let handle =
+                        cluster::start_gateway(number, region, takes_deployments, has_families, host.seams()).await?;
                     gateways.borrow_mut()[number] = Some(handle);
                     std::future::pending().await
                 };

@@ -23,6 +23,8 @@ const CLIENT_MAX: Duration = Duration::from_secs(60);
 const RESTING_MAX: Duration = Duration::from_secs(60);
 /// Time for all nodes to sync what a majority has acknowledged.
 const SYNCING: Duration = Duration::from_millis(200);
+/// Time for which families work before the survivor ends, and again afterwards.
+const FAMILIES: Duration = Duration::from_millis(400);
 /// Time of load before the loss, so that the recovered plan may have shifts.
 const SHIFTING: Duration = Duration::from_secs(4);
 
@@ -33,6 +35,7 @@ impl Run<'_> {
         let derived = self.plan.derived.clone();
         let (has_feed, has_calls) = (derived.is_some(), self.plan.call_pause.is_some());
         let (deploys, balances) = (self.plan.deployment_pause.is_some(), self.plan.balances);
+        let family_pause = self.plan.family_pause.map(|pause| pause / 4);
         self.run_client(opener, gateway.clone(), async move |mut client| {
             client.open_transfer_accounts().await;
             if let Some(derived) = &derived {
@@ -43,6 +46,9 @@ impl Run<'_> {
             }
             if deploys {
                 client.deploy_what_survives().await;
+            }
+            if let Some(pause) = family_pause {
+                client.use_families_for(FAMILIES, pause, has_feed).await;
             }
             if balances {
                 client.read_all_shards(SHIFTING).await;
@@ -75,6 +81,9 @@ impl Run<'_> {
             if deploys {
                 client.deploy_what_is_lost().await;
             }
+            if let Some(pause) = family_pause {
+                client.use_families_for(FAMILIES, pause, has_feed).await;
+            }
             client.send_what_is_lost(transfers).await;
         })?;
         self.step_until(|run| run.scripts.running() == 0)?;
@@ -90,6 +99,7 @@ impl Run<'_> {
             drop(self.gossip.take());
         }
         self.end_lost_history()?;
+        self.history.lock().families.lost_at = self.now();
         self.act(&Action::Strike { host: survivor.clone(), strikes: loss.strikes.clone() })?;
         self.act(&Action::Start { host: survivor })?;
         let admin = cluster::admin_address(loss.survivor);

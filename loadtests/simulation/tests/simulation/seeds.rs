@@ -20,6 +20,10 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
     let (first, second) = (run(1), other.join().unwrap());
     assert_eq!(first.trace_hash, second.trace_hash, "two runs differ\n{}", command(1));
     assert_eq!(first.history.operations, second.history.operations);
+    let covered = coverage::of(&first.history);
+    for what in ["commands that changed several entities", "commands of removed members refused", "families erased"] {
+        assert!(covered.iter().any(|(name, _)| *name == what), "no {what} in {covered:?}");
+    }
     assert!(first.trace_events > 5000, "a trace of {} events says little", first.trace_events);
     let start = |seed| simulate_plan(Plan { only_begins: true, ..Plan::calm(seed, 0) }, false).unwrap().trace_hash;
     assert_ne!(start(1), start(2), "the seed alone changes a run");

@@ -1,0 +1,31 @@
+//! The directed plans of families. Times are in milliseconds since the clients began. Pure.
+
+use crate::plan::directed::{knob, millis};
+use crate::plan::replicated::{Replication, Step};
+use crate::plan::{Action, OWNER, Plan, Stop};
+
+/// Members work at the same moment, and one of them is removed while he waits for events. Nothing breaks.
+pub(super) fn members_come_and_go(seed: u64) -> Plan {
+    let mut plan = Plan { clients: 1, family_pause: Some(millis(40)), ..Plan::calm(seed, knob("lasts", 2000)) };
+    plan.ending.settling = millis(300);
+    plan
+}
+
+/// The same with the feed, while the owner is killed and the shard splits.
+pub(super) fn families_fail_over_and_split(seed: u64) -> Plan {
+    let derived = crate::plan::derived::Derived { users: 0, ..Default::default() };
+    let mut plan =
+        Plan { clients: 1, family_pause: Some(millis(60)), derived: Some(derived), ..Plan::calm(seed, 2500) };
+    plan.at(700, Action::AssignRoles);
+    plan.stop(700..1400, OWNER, Stop::Kill);
+    plan.split(1500, 2);
+    plan
+}
+
+/// A region is restored from its archive while its families work.
+pub(super) fn families_are_restored(seed: u64) -> Plan {
+    let mut replication = Replication::calm(&[1, 1]);
+    replication.steps.push(Step::Pause(millis(1000)));
+    replication.begin_with_restore(millis(600));
+    Plan { replication: Some(replication), family_pause: Some(millis(100)), ..Plan::calm(seed, 0) }
+}
