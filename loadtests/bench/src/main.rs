@@ -1,12 +1,13 @@
 //! Benchmarks Berth against the usual alternative, a stateless axum service on PostgreSQL, and against an axum handler that
 //! returns a constant. `wrk` drives reads and durable writes over many counters, and writes to one hot counter. All run on the
-//! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, and `--race` compares with
-//! Apache Pekko.
+//! same machine, so that the ratios depend little on it. `--cost` counts the work per request instead, `--race` compares with
+//! Apache Pekko, and `--families` measures commands that change several entities.
 #![allow(clippy::disallowed_methods, reason = "a tool that measures the real machine; nothing of it is simulated")]
 
 mod client;
 mod constant;
 mod cost;
+mod families;
 mod hand_offs;
 mod machine;
 mod messages;
@@ -58,6 +59,12 @@ struct Options {
     /// With --race: counters that are created to measure the memory per entity.
     #[arg(long, requires = "race", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=90_000))]
     entities: u32,
+    /// Compare a command that changes three entities with one that changes one, and with the same transaction on PostgreSQL.
+    #[arg(long, conflicts_with_all = ["cost", "race", "counters", "hand_offs", "cases", "profile"])]
+    families: bool,
+    /// With --families: numbers of tenants over which the commands are spread. Every case is measured with each of them.
+    #[arg(long, requires = "families", value_delimiter = ',', default_value = "1,100", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    tenants: Vec<u32>,
     /// Seconds per measurement.
     #[arg(long, default_value_t = 4)]
     seconds: u32,
@@ -110,7 +117,7 @@ struct Options {
 enum Role {
     /// Serves the constant. Started by the benchmark as a process of its own.
     Constant { port: u16 },
-    /// Serves counters from the PostgreSQL at port `database`. Started by the benchmark.
+    /// Serves counters and issues from the PostgreSQL at port `database`. Started by the benchmark.
     Postgres { port: u16, database: u16 },
 }
 
@@ -121,6 +128,7 @@ fn main() -> ExitCode {
         Some(Role::Postgres { port, database }) => postgres::serve(port, database).map(|()| true),
         None if options.cost => cost::measure(&options),
         None if options.race => check(&options).and_then(|()| race::measure(&options)),
+        None if options.families => check(&options).and_then(|()| families::measure(&options)),
         None => measure(&options),
     };
     match result {
@@ -173,7 +181,9 @@ fn measure(options: &Options) -> Result<bool> {
     let constant = Service::start(&["constant", &constant], options.port + 2, "/v1/entities/counter/bench-0")?;
     let postgres = match database_programs {
         Some(programs) if cases.iter().any(|case| case.server() == Server::Postgres) => {
-            Some(Postgres::start(&programs, options, &out)?)
+            let postgres = Postgres::start(&programs, options, &out)?;
+            client::create_counters(options.port + 3, options.counters)?;
+            Some(postgres)
         }
         _ => None,
     };
@@ -263,7 +273,6 @@ impl Postgres {
         let database = Database::start(programs, database_port, out)?;
         let part = ["postgres", &port.to_string(), &database_port.to_string()];
         let service = Service::start(&part, port, "/readyz")?;
-        client::create_counters(port, options.counters)?;
         Ok(Self { service, database })
     }
 

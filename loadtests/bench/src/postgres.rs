@@ -130,6 +130,7 @@ pub(crate) fn serve(port: u16, database: u16) -> Result<()> {
             .route("/readyz", get(|| async {}))
             .route("/v1/entities/counter/{id}", get(read))
             .route("/v1/entities/counter/{id}/add", post(add))
+            .merge(crate::families::postgres::routes())
             .with_state(pool);
         #[expect(clippy::disallowed_methods, reason = "a tool beside the cluster, which no simulation runs")]
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", port)).await?;
@@ -148,6 +149,7 @@ async fn connect(port: u16) -> Result<Pool> {
         match pool.get().await {
             Ok(client) => {
                 client.batch_execute(TABLES).await?;
+                client.batch_execute(crate::families::postgres::TABLES).await?;
                 break;
             }
             Err(error) if begun.elapsed() > START_TIMEOUT => return Err(error).context("PostgreSQL does not answer"),
@@ -174,8 +176,8 @@ async fn read(State(pool): State<Pool>, Captured(id): Captured<String>) -> Answe
     row.map(|row| answer(&id, &row)).ok_or((StatusCode::NOT_FOUND, "there is no such counter".to_owned()))
 }
 
-type Json = ([(HeaderName, &'static str); 1], String);
-type Answer = Result<Json, (StatusCode, String)>;
+pub(crate) type Json = ([(HeaderName, &'static str); 1], String);
+pub(crate) type Answer = Result<Json, (StatusCode, String)>;
 
 fn answer(id: &str, row: &Row) -> Json {
     let (version, value): (i64, i64) = (row.get(0), row.get(1));
@@ -183,6 +185,6 @@ fn answer(id: &str, row: &Row) -> Json {
     ([(CONTENT_TYPE, "application/json")], json.to_string())
 }
 
-fn failed(error: impl Into<PoolError>) -> (StatusCode, String) {
+pub(crate) fn failed(error: impl Into<PoolError>) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, error.into().to_string())
 }

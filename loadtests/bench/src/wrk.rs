@@ -1,7 +1,7 @@
 //! Drives a case with `wrk` and a generated Lua script, and parses the measurements.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
@@ -34,7 +34,11 @@ pub(crate) fn check_installed() -> Result<()> {
 }
 
 pub(crate) fn run(options: &Options, case: Case, connections: u32, server: &[u32], out: &Path) -> Result<Measured> {
-    let mut command = command(options, case, connections, out)?;
+    measure(command(options, case, connections, out)?, server)
+}
+
+/// Runs a command of [`command`] or [`Load::command`]. `server` has the processes whose CPU time counts.
+pub(crate) fn measure(mut command: Command, server: &[u32]) -> Result<Measured> {
     let (output, spent) = CpuTime::during(server, || command.output());
     let output = output.context("cannot run wrk")?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -46,28 +50,42 @@ pub(crate) fn run(options: &Options, case: Case, connections: u32, server: &[u32
 
 /// Writes the script of a case to `out` and returns the `wrk` command that runs it.
 pub(crate) fn command(options: &Options, case: Case, connections: u32, out: &Path) -> Result<Command> {
-    let script = write_script(case, options.counters, out)?;
     let port = match case.server() {
         Server::Berth => options.port,
         Server::Constant => options.port + 2,
         Server::Postgres => options.port + 3,
         Server::Pekko => crate::race::pekko_port(options.port, 0),
     };
-    let mut command = Command::new("wrk");
-    command
-        .arg(format!("-t{}", options.threads.min(connections)))
-        .arg(format!("-c{connections}"))
-        .arg(format!("-d{}s", options.seconds))
-        .args(["--timeout", "10s", "-s"])
-        .arg(script)
-        .arg(format!("http://127.0.0.1:{port}"));
-    Ok(command)
+    load(case, options.counters).command(options, port, connections, out)
 }
 
-fn write_script(case: Case, counters: u32, out: &Path) -> Result<PathBuf> {
-    let path = out.join(format!("{}.lua", case.name()));
-    crate::write(&path, &script(case, counters))?;
-    Ok(path)
+/// The requests that `wrk` chooses from at random.
+pub(crate) struct Load<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) method: &'a str,
+    /// The inside of a Lua string, which may use `number`.
+    pub(crate) path: &'a str,
+    /// `number` runs from 0 to below this.
+    pub(crate) count: u32,
+    /// Lua that replaces the function `request`. May be empty.
+    pub(crate) keys: &'a str,
+}
+
+impl Load<'_> {
+    /// Writes the script to `out` and returns the `wrk` command that runs it.
+    pub(crate) fn command(&self, options: &Options, port: u16, connections: u32, out: &Path) -> Result<Command> {
+        let path = out.join(format!("{}.lua", self.name));
+        crate::write(&path, &script(self))?;
+        let mut command = Command::new("wrk");
+        command
+            .arg(format!("-t{}", options.threads.min(connections)))
+            .arg(format!("-c{connections}"))
+            .arg(format!("-d{}s", options.seconds))
+            .args(["--timeout", "10s", "-s"])
+            .arg(path)
+            .arg(format!("http://127.0.0.1:{port}"));
+        Ok(command)
+    }
 }
 
 /// Adds a new idempotency key after the first line of each request. A key of an earlier run would be replayed instead of written,
@@ -96,8 +114,7 @@ function request()
 end
 "#;
 
-/// Lua script of a case. It formats all requests in advance, so that wrk spends its time on sending and not on Lua.
-fn script(case: Case, counters: u32) -> String {
+fn load(case: Case, counters: u32) -> Load<'static> {
     let (method, path, count) = match case {
         Case::Constant | Case::Reads | Case::PostgresReads | Case::PekkoReads => {
             ("GET", "/v1/entities/counter/bench-\" .. number .. \"", counters)
@@ -108,12 +125,18 @@ fn script(case: Case, counters: u32) -> String {
         Case::Hot | Case::PostgresHot | Case::PekkoHot => ("POST", "/v1/entities/counter/bench-hot/add", 1),
         Case::Messages => unreachable!("messages have a driver of their own"),
     };
-    let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };
     let keys = match case {
         Case::KeyedWrites => WITH_KEYS,
         Case::SequencedWrites => WITH_SEQUENCES,
         _ => "",
     };
+    Load { name: case.name(), method, path, count, keys }
+}
+
+/// The Lua script formats all requests in advance, so that wrk spends its time on sending and not on Lua.
+fn script(load: &Load<'_>) -> String {
+    let Load { name, method, path, count, keys } = *load;
+    let body = if method == "POST" { "'{\"by\":1}'" } else { "nil" };
     format!(
         r#"-- Made by berth-bench for the case "{name}".
 local count = {count}
@@ -144,8 +167,7 @@ function done(summary, latency, requests)
     summary.requests, summary.duration, latency:percentile(50), latency:percentile(99), latency.max,
     errors.connect + errors.read + errors.write + errors.status + errors.timeout))
 end
-"#,
-        name = case.name(),
+"#
     )
 }
 
@@ -198,6 +220,7 @@ mod tests {
 
     #[test]
     fn each_case_asks_for_what_it_is_named_after() {
+        let script = |case, counters| script(&load(case, counters));
         assert!(
             script(Case::Reads, 7)
                 .contains("wrk.format(\"GET\", \"/v1/entities/counter/bench-\" .. number .. \"\", nil, nil)")
