@@ -121,6 +121,12 @@ async fn the_shop_passes_its_tests() {
 }
 
 #[tokio::test]
+async fn the_tracker_passes_its_tests() {
+    let output = printed(&["test", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tracker/kinds")]).await;
+    assert!(output.ends_with("11 passed, 0 failed"), "{output}");
+}
+
+#[tokio::test]
 async fn random_failures_repeat_when_pasted() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("seat.ts"), include_str!("../../template/kinds/seat.ts")).unwrap();
