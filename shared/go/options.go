@@ -1,0 +1,227 @@
+package berth
+
+import (
+	"encoding/json"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Tag is an entity's version. After a restore or a recovery, which may give its number to other data, it also has a history.
+type Tag struct {
+	Version uint64 `json:"version"`
+	History string `json:"history,omitzero"`
+}
+
+// Consistency says what a read includes. The default is everything that was acknowledged before.
+type Consistency string
+
+const (
+	// Strict does not rely on clocks, at the price of a round trip between nodes.
+	Strict Consistency = "strict"
+	// Session reads from any replica that has what the client's session has written and read.
+	Session Consistency = "session"
+	// Stale reads from any replica.
+	Stale Consistency = "stale"
+)
+
+// Operator compares a field with a value.
+type Operator string
+
+// The value of In is a slice. Has finds texts that contain each word of its value.
+const (
+	Eq     Operator = "eq"
+	Ne     Operator = "ne"
+	Lt     Operator = "lt"
+	Le     Operator = "le"
+	Gt     Operator = "gt"
+	Ge     Operator = "ge"
+	Prefix Operator = "prefix"
+	In     Operator = "in"
+	Has    Operator = "has"
+)
+
+// Condition is a condition of a query or of [Until].
+type Condition struct {
+	field    string
+	operator Operator
+	value    any
+}
+
+// Where compares a field, such as "address.city" or "@updated", with a value.
+func Where(field string, operator Operator, value any) Condition {
+	return Condition{field, operator, value}
+}
+
+func (c *call) addConditions(parameter string, conditions []Condition) error {
+	for _, condition := range conditions {
+		// As JSON, the text "123" is never taken for a number.
+		value, err := json.Marshal(condition.value)
+		if err != nil {
+			return invalid("the value for %s cannot be written as JSON: %v", condition.field, err)
+		}
+		c.query.Add(parameter, fmt.Sprintf("%s:%s:%s", condition.field, condition.operator, value))
+	}
+	return nil
+}
+
+// Option changes a call of an entity. A call that it does not apply to fails with [ErrInvalid].
+type Option struct {
+	name    string
+	applies use
+	apply   func(*call) error
+}
+
+type use int
+
+const (
+	inCommand use = 1 << iota
+	inDelete
+	inGet
+	inHistory
+	inWrite = inCommand | inDelete
+)
+
+func (c *call) apply(use use, options []Option) error {
+	for _, option := range options {
+		if option.applies&use == 0 {
+			return invalid("the option %s does not apply to this call", option.name)
+		}
+		if err := option.apply(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// IdempotencyKey replaces the random key of a command or deletion. Give one if the command must survive a crash of this process.
+func IdempotencyKey(key string) Option {
+	return Option{"IdempotencyKey", inWrite, func(c *call) error {
+		if c.key = key; !isVisible(key) {
+			return invalid("an idempotency key must be visible ASCII characters without spaces")
+		}
+		return nil
+	}}
+}
+
+// Sequence numbers a command or deletion, so that it takes effect once however late it is repeated. Output counts the commands
+// that are made from one offset. Send an entity's next number only when you know the outcome of the previous one.
+func Sequence(sender string, offset uint64, output uint32) Option {
+	var encoded strings.Builder
+	for _, b := range []byte(sender) {
+		if b < '!' || b > '~' || strings.IndexByte(`",;%`, b) >= 0 {
+			fmt.Fprintf(&encoded, "%%%02X", b)
+		} else {
+			encoded.WriteByte(b)
+		}
+	}
+	numbered := header("Sequence", "Berth-Sequence", fmt.Sprintf("%s;n=%d-%d", &encoded, offset, output))
+	return Option{"Sequence", inWrite, func(c *call) error {
+		c.query.Set("sequenced", "true")
+		return numbered.apply(c)
+	}}
+}
+
+// IfVersion requires this version. Otherwise the call is refused with "version-mismatch".
+func IfVersion(tag Tag) Option {
+	return header("IfVersion", "If-Match", `"`+strings.TrimSuffix(fmt.Sprintf("%d.%s", tag.Version, tag.History), ".")+`"`)
+}
+
+// IfExists requires that the entity exists, and is not deleted.
+func IfExists() Option {
+	return Option{"IfExists", inWrite, func(c *call) error {
+		// IfVersion says more.
+		if c.header.Get("If-Match") == "" {
+			c.header.Set("If-Match", "*")
+		}
+		return nil
+	}}
+}
+
+// IfAbsent requires that the entity does not exist, or is deleted.
+func IfAbsent() Option { return header("IfAbsent", "If-None-Match", "*") }
+
+// Traceparent continues this W3C trace.
+func Traceparent(traceparent string) Option { return header("Traceparent", "Traceparent", traceparent) }
+
+// Until makes a command or a read wait for a state that meets all conditions. If the time passes first, the result is pending.
+func Until(conditions ...Condition) Option {
+	return Option{"Until", inCommand | inGet, func(c *call) error { return c.addConditions("until", conditions) }}
+}
+
+// Wait sets how long [Until] waits, up to 30 seconds. The default is the time of one attempt. The deadline grows by as much.
+func Wait(wait time.Duration) Option {
+	return Option{"Wait", inCommand | inGet, func(c *call) error {
+		if c.attempt = wait; wait <= 0 || wait > 30*time.Second {
+			return invalid("Wait must be more than 0 and at most 30 seconds")
+		}
+		return nil
+	}}
+}
+
+// Erase makes a deletion remove the history too. It needs the role "erase".
+func Erase() Option { return parameter("Erase", inDelete, "erase", "true") }
+
+// Force deletes an entity that its kind does not let go. It needs the role "admin".
+func Force() Option { return parameter("Force", inDelete, "force", "true") }
+
+// AtVersion reads the state at an earlier version.
+func AtVersion(version uint64) Option {
+	return parameter("AtVersion", inGet, "version", strconv.FormatUint(version, 10))
+}
+
+// AtTime reads the state at a time more than a second ago.
+func AtTime(at time.Time) Option { return parameter("AtTime", inGet, "at", timeText(at)) }
+
+// Upcast gives events as their kind writes them today, so that they match the generated types.
+func Upcast() Option { return parameter("Upcast", inHistory, "upcast", "true") }
+
+// After begins a history after this version.
+func After(tag Tag) Option {
+	return Option{"After", inHistory, func(c *call) error {
+		c.setAfter(tag)
+		return nil
+	}}
+}
+
+// WithConsistency sets what a read of a state or history includes.
+func WithConsistency(consistency Consistency) Option {
+	return Option{"WithConsistency", inGet | inHistory, func(c *call) error {
+		c.consistency = consistency
+		return nil
+	}}
+}
+
+func (c *call) setAfter(tag Tag) {
+	c.query.Set("after", strconv.FormatUint(tag.Version, 10))
+	c.query.Del("history")
+	c.set("history", tag.History)
+}
+
+// set adds a parameter, unless it is empty.
+func (c *call) set(name, value string) {
+	if value != "" {
+		c.query.Set(name, value)
+	}
+}
+
+func header(option, name, value string) Option {
+	return Option{option, inWrite, func(c *call) error {
+		if c.header.Set(name, value); !isVisible(value) {
+			return invalid("%s needs visible ASCII characters without spaces", option)
+		}
+		return nil
+	}}
+}
+
+func parameter(option string, applies use, name, value string) Option {
+	return Option{option, applies, func(c *call) error {
+		c.set(name, value)
+		return nil
+	}}
+}
+
+func timeText(at time.Time) string {
+	return at.UTC().Format(time.RFC3339Nano)
+}

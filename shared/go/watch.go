@@ -1,0 +1,173 @@
+package berth
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net/http"
+	"strings"
+	"time"
+)
+
+// silenceMax ends a stream. Gateways send a comment at least every 15 seconds.
+const silenceMax = 45 * time.Second
+
+// briefLinesMax is the length of a stream that fails at once: a comment, a hint and a problem, each with its empty line.
+const briefLinesMax = 7
+
+// stopped ends a stream whose reader wants no more.
+var stopped = &failure{}
+
+// Watch yields the current states of up to 256 entities, and then newer ones. Versions may be skipped. After its first answer, it
+// waits through outages.
+func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Update[S], error] {
+	return sequence(func(yield func(Update[S]) bool) error {
+		// With these, a new stream leaves out the entities that have not changed.
+		versions := map[Key]*uint64{}
+		next := func() *call {
+			named := make([]map[string]any, len(keys))
+			for i, key := range keys {
+				named[i] = map[string]any{"kind": key.Kind, "id": key.ID, "version": versions[key]}
+			}
+			call := newCall(http.MethodPost, "/v1/watch")
+			// Texts and numbers cannot fail.
+			call.body, _ = json.Marshal(map[string]any{"entities": named})
+			return call
+		}
+		return client.listen(ctx, next, func(data []byte) *failure {
+			var message struct {
+				item
+				Stale   bool
+				Problem *Problem
+			}
+			if err := decode(data, &message); err != nil {
+				return malformed(err)
+			}
+			if message.Problem != nil {
+				return refusal(message.Problem)
+			}
+			if message.Stale {
+				// Another gateway may reach the nodes.
+				return &failure{cause: fmt.Errorf("the gateway cannot read %s/%s for now", message.Kind, message.ID), retry: true, isUnknown: true}
+			}
+			versions[Key{message.Kind, message.ID}] = &message.Version
+			update, err := updateOf[S](message.item)
+			return deliver(update, err, yield)
+		})
+	})
+}
+
+// watchResults leaves out the first result of a new stream, if it equals the last one.
+func watchResults[T any](
+	ctx context.Context, c *Client, kind string, build func(string) (*call, error), parse func([]byte) (T, error),
+) iter.Seq2[T, error] {
+	return sequence(func(yield func(T) bool) error {
+		request, err := build(kind)
+		if err != nil {
+			return err
+		}
+		var last []byte
+		return c.listen(ctx, func() *call { return request }, func(data []byte) *failure {
+			if bytes.Equal(data, last) {
+				return nil
+			}
+			last = data
+			result, err := parse(data)
+			return deliver(result, err, yield)
+		})
+	})
+}
+
+func deliver[T any](result T, err error, yield func(T) bool) *failure {
+	if err != nil {
+		return malformed(err)
+	}
+	if !yield(result) {
+		return stopped
+	}
+	return nil
+}
+
+func malformed(err error) *failure {
+	return &failure{cause: fmt.Errorf("a message does not fit; check the client's URL and the types: %w", err)}
+}
+
+// listen opens one event stream after another, and passes on their messages.
+func (c *Client) listen(ctx context.Context, next func() *call, receive func([]byte) *failure) error {
+	retry, deadline, hasWorked := c.newRetry(), time.Now().Add(c.config.Deadline), false
+	for {
+		index := c.current.Load()
+		lines, failed := c.readStream(ctx, next(), index, receive)
+		if failed == stopped {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		hasWorked = hasWorked || lines > 0
+		if lines > briefLinesMax {
+			retry = c.newRetry()
+		}
+		pause, ok := retry.judge(failed)
+		if !ok || (!hasWorked && pause > time.Until(deadline)) {
+			return failed.err()
+		}
+		// Gateways end healthy streams too, for example after 5 minutes.
+		if failed.cause != io.EOF {
+			c.config.Logger.Warn("berth: opening a stream again", "error", failed.cause)
+		}
+		if c.avoid(index); !sleep(ctx, pause) {
+			return ctx.Err()
+		}
+	}
+}
+
+// readStream returns the number of lines that a stream has had, and why it has ended.
+func (c *Client) readStream(ctx context.Context, call *call, index int32, receive func([]byte) *failure) (int, *failure) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	silence := time.AfterFunc(silenceMax, cancel)
+	defer silence.Stop()
+	// With the second type, a gateway refuses with a status instead of an empty stream.
+	response, failed := c.open(ctx, call, index, http.Header{"Accept": {"text/event-stream, application/problem+json"}})
+	if failed != nil {
+		return 0, failed
+	}
+	defer response.Body.Close()
+	if !strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
+		return 0, malformed(errors.New("the answer is no event stream"))
+	}
+	scanner := bufio.NewScanner(response.Body)
+	scanner.Buffer(nil, answerBytesMax)
+	var event string
+	var data []byte
+	lines := 0
+	for silence.Reset(silenceMax); failed == nil && len(data) <= answerBytesMax && scanner.Scan(); silence.Reset(silenceMax) {
+		// The time that the reader takes is no silence.
+		silence.Stop()
+		lines++
+		switch name, value, _ := bytes.Cut(scanner.Bytes(), []byte(":")); {
+		case string(name) == "data":
+			data = append(append(data, value...), '\n')
+		case string(name) == "event":
+			event = string(bytes.TrimSpace(value))
+		case len(scanner.Bytes()) == 0:
+			if data != nil && event == "problem" {
+				failed = refusal(problemOf(http.StatusServiceUnavailable, data))
+			} else if data != nil {
+				failed = receive(data)
+			}
+			event, data = "", nil
+		}
+	}
+	if len(data) > answerBytesMax || errors.Is(scanner.Err(), bufio.ErrTooLong) {
+		return lines, malformed(errors.New("it is longer than 64 MiB"))
+	}
+	return lines, cmp.Or(failed, &failure{cause: cmp.Or(scanner.Err(), io.EOF), retry: true, isUnknown: true})
+}
