@@ -17,6 +17,8 @@ WAIT_MAX = 30
 
 
 def execute(session: Session, kind: str, id: str, command: str, body: object, options: o.CommandOptions) -> Operation[Outcome[Any, Any]]:
+    if command == "events":
+        raise ValueError("events is not a command; use history() or follow()")
     return _command(session, Call("POST", f"{o.entity_path(kind, id)}/{o.name('command', command)}"), body, options)
 
 

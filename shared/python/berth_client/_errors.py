@@ -74,7 +74,8 @@ class Refused(Error):
     @property
     def is_absent(self) -> bool:
         """True if the entity does not exist, or is deleted."""
-        return self.code in ("not-found", "deleted")
+        # The code alone also stands for an unknown path.
+        return self.code == "deleted" or (self.code == "not-found" and not self.problem.detail.startswith("nothing is served"))
 
 
 class Unavailable(Error):

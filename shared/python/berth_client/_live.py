@@ -23,6 +23,8 @@ POLL_SECONDS = 20
 SILENCE_MAX = 45.0
 # Keeps a reader that makes no progress from spinning.
 STALL_PAUSE = 0.1
+# Gateways end healthy streams too, for example after 5 minutes.
+ENDED = Failure("the gateway has ended the stream", is_unknown=True)
 
 
 def outage_pause(error: Error) -> float:
@@ -40,7 +42,7 @@ def follow(session: Session, kind: str, id: str, options: o.HistoryOptions) -> S
             page, _ = yield from _calls.events(session, kind, id, options, wait)
         except Error as error:
             page = []
-            if isinstance(error, Refused) and error.code == "not-found" and o.tag_of(options.get("after", 0))[0] == 0:
+            if isinstance(error, Refused) and error.is_absent and o.tag_of(options.get("after", 0))[0] == 0:
                 yield Sleep(STALL_PAUSE)
             elif has_worked:
                 yield Sleep(outage_pause(error))
@@ -85,12 +87,12 @@ def watch(session: Session, entities: Iterable[tuple[str, str]]) -> Stream[Updat
         named = [{"kind": kind, "id": id, **version} for (kind, id), version in versions.items()]
         return Call("POST", "/v1/watch", body=o.to_json({"entities": named}))
 
-    def receive(message: Any) -> Update[Any] | Failure | None:
+    def receive(message: Any) -> Update[Any] | Failure:
         if "problem" in message:
             return _failure(message["problem"])
         if message.get("stale"):
-            LOG.warning("the gateway cannot read %s/%s for now", message["kind"], message["id"])
-            return None
+            # Another gateway may reach the nodes.
+            return Failure(f"the gateway cannot read {message['kind']}/{message['id']} for now", is_unknown=True)
         versions[message["kind"], message["id"]] = {"version": message["version"]}
         return Update(**members(message))
 
@@ -128,7 +130,7 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
         while failure is None:
             piece = yield Read()
             if not piece or isinstance(piece, Failure):
-                failure = piece or Failure("the gateway has ended the stream", is_unknown=True)
+                failure = piece or ENDED
                 break
             deadline, pieces = float("inf"), pieces + 1
             # Even a stream that ends at once has a first piece.
@@ -141,8 +143,8 @@ def _listen(session: Session, call: Callable[[], Call], receive: Callable[[Any],
         pause = retry.judge(failure)
         if pause is None or time.monotonic() + pause > deadline:
             raise failure.error()
-        # Gateways end healthy streams too, for example after 5 minutes.
-        (LOG.warning if retry.attempts > 1 else LOG.debug)("opening a stream again after: %s", failure.message)
+        if failure is not ENDED:
+            LOG.warning("opening a stream again after: %s", failure.message)
         gateways.avoid(index)
         yield Sleep(pause)
 

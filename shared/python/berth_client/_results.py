@@ -65,9 +65,10 @@ class Snapshot(Update[State]):
 
 @dataclass(frozen=True, kw_only=True)
 class Outcome(Snapshot[State], Generic[State, Reply]):
-    """The result of a command. A replay may lack the state, and that of a sequence number has None as its reply."""
+    """The result of a command. It lacks the state if the entity is gone or the caller may not read it, and in some replays."""
 
     reply: Reply
+    """None in the replay of a sequence number."""
     replayed: bool
     idempotency_key: str | None
 
