@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use berth_client::{Client, Code, Consistency, Error, Execute, FeedEvent, Operator};
+use berth_client::{Client, Code, Consistency, Error, Execute, Feed, FeedEvent, Operator, ReadTotals, Totals};
 use serde_json::{Value, json};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -68,12 +68,16 @@ async fn perform(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) 
             Ok(json!({}))
         }
         "query" => query(client, call).await,
-        "totals" => {
-            let totals = list(&call["group"]).fold(client.totals(kind), |totals, field| totals.group(text(field)));
-            Ok(json!({ "counts": totals.await?.groups.iter().map(|group| group.count).collect::<Vec<_>>() }))
+        "totals" => Ok(counts(&totals(client, call).await?)),
+        "watch-totals" => {
+            let mut live = totals(client, call).live();
+            for _ in 0..take {
+                emit(counts(&live.next().await?));
+            }
+            Ok(json!({}))
         }
         "feed" => {
-            let (mut feed, mut count) = (client.feed().kind(kind), 0);
+            let (mut feed, mut count) = (feed(client, call), 0);
             while count < take {
                 count += emit_events(&feed.next().await?.events, emit);
             }
@@ -107,22 +111,41 @@ async fn execute(mut command: Execute, call: &Value) -> Result<Value, Error> {
 }
 
 async fn query(client: &Client, call: &Value) -> Result<Value, Error> {
-    let all = client.query(text(&call["kind"]));
+    let all = list(&call["include"]).fold(client.query(text(&call["kind"])), |query, field| query.include(text(field)));
     let query =
         conditions(&call["where"]).fold(all, |query, (field, operator, value)| query.filter(field, operator, value));
-    let (mut page, mut ids) = (query.clone().await?, Vec::new());
+    let (mut page, mut ids, mut included) = (query.clone().await?, Vec::new(), serde_json::Map::new());
     loop {
         ids.extend(page.entities.into_iter().map(|found| found.id));
-        let Some(next) = page.next else { return Ok(json!({ "ids": ids })) };
+        included.extend(page.included.into_iter().map(|relative| (relative.id, relative.state)));
+        let Some(next) = page.next else { return Ok(json!({ "ids": ids, "included": included })) };
         page = query.clone().cursor(next).await?;
     }
 }
 
+fn totals(client: &Client, call: &Value) -> ReadTotals {
+    let all = list(&call["group"]).fold(client.totals(text(&call["kind"])), |totals, field| totals.group(text(field)));
+    conditions(&call["where"]).fold(all, |totals, (field, operator, value)| totals.filter(field, operator, value))
+}
+
+fn counts(totals: &Totals) -> Value {
+    json!({ "counts": totals.groups.iter().map(|group| group.count).collect::<Vec<_>>() })
+}
+
+fn feed(client: &Client, call: &Value) -> Feed {
+    client.feed().kind(text(&call["kind"])).prefix(text(&call["prefix"]))
+}
+
 async fn consume(client: &Client, call: &Value, emit: &(impl Fn(Value) + Sync)) -> Result<Value, Error> {
-    let mut member = client.feed().kind(text(&call["kind"])).group(text(&call["name"])).join().await?;
+    let mut member = feed(client, call).group(text(&call["name"])).join().await?;
     let (mut count, mut skipped) = (0, 0);
     while Some(count) < call["take"].as_u64() {
-        let Some(page) = member.next().await? else { break };
+        let next = member.next().await;
+        if call["resumes"] == true && next.as_ref().is_err_and(|error| error.history_changed().is_some()) {
+            member.resume();
+            continue;
+        }
+        let Some(page) = next? else { break };
         tokio::time::sleep(millis(&call["workMs"])).await;
         count += emit_events(page.events(), emit);
         if Some(skipped) < call["uncommitted"].as_u64() {
@@ -160,6 +183,7 @@ fn conditions(all: &Value) -> impl Iterator<Item = (&str, Operator, Value)> {
         let operator = match text(&condition[1]) {
             "eq" => Operator::Eq,
             "ge" => Operator::Ge,
+            "has" => Operator::Has,
             "in" => Operator::In,
             other => panic!("the driver has no operator {other}"),
         };

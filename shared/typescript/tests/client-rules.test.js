@@ -1,10 +1,11 @@
-// The rules of the TypeScript client, against scripted answers: retries, credentials, sessions, JSON and shared watches.
+// The rules of the TypeScript client, against scripted answers: retries, credentials, sessions, JSON and shared watches. The rules
+// that all clients share are in shared/conformance.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { RefusedError, UnavailableError, UnknownOutcomeError, connect, parseJson, stringifyJson } from "../src/index.js";
+import { RefusedError, UnknownOutcomeError, connect, parseJson, stringifyJson } from "../src/index.js";
 import { eventParser } from "../src/stream.js";
-import { done, lost, problem, proxy, scripted, silent, streaming, unreached } from "./client-scripts.js";
+import { done, lost, problem, scripted, silent, streaming } from "./client-scripts.js";
 import { seeded } from "./client-servers.js";
 import { until } from "../../../gateway/console/tests/harness.js";
 
@@ -16,31 +17,6 @@ test("attempts share a key and move on to the next gateway", async () => {
   assert.deepEqual(sent.map((request) => request.url), [url[0] + path, `http://b.invalid/api${path}`, `http://b.invalid/api${path}`]);
   assert.deepEqual(headers("idempotency-key"), Array(3).fill(`"${idempotencyKey}"`));
   assert.notEqual((await berth.counter("x").add()).idempotencyKey, idempotencyKey);
-});
-
-test("the error says whether a command may have been applied", async () => {
-  for (const [answers, expected, attempts] of [
-    [[unreached], UnavailableError, 3],
-    [[problem(503, "unavailable")], RefusedError, 3],
-    [[problem(500, "internal")], RefusedError, 1],
-    [[problem(429, "overloaded", {}, { "retry-after": "60" })], RefusedError, 1],
-    [[proxy(301)], RefusedError, 1],
-    [[lost, problem(412, "version-mismatch")], RefusedError, 2],
-    [[problem(409, "in-progress")], UnknownOutcomeError, 3],
-    [[proxy(503)], UnknownOutcomeError, 3],
-    [[proxy(200)], UnknownOutcomeError, 1],
-    [[lost, unreached], UnknownOutcomeError, 3],
-    [[lost, problem(403, "forbidden")], UnknownOutcomeError, 2],
-    [[problem(504, "unknown-outcome"), problem(503, "unavailable")], UnknownOutcomeError, 3],
-  ]) {
-    const { berth, sent } = scripted(answers);
-    const error = await berth.counter("x").add({}, { idempotencyKey: "k" }).catch((thrown) => thrown);
-    assert.deepEqual([error.constructor, sent.length], [expected, attempts], error.message);
-    assert.equal(error.idempotencyKey, expected === UnknownOutcomeError ? "k" : undefined);
-  }
-  await assert.rejects(scripted([lost]).berth.counter("x").get(), UnavailableError);
-  const rejected = await scripted([lost, problem(422, "rejected", { reason: "taken" })]).berth.seat("x").hold();
-  assert.equal(rejected.rejected, "taken");
 });
 
 test("a refused repetition leaves the outcome unknown", async () => {

@@ -1,0 +1,95 @@
+// The driver of the TypeScript client. It ends with its input.
+
+import { createInterface } from "node:readline";
+import { RefusedError, UnavailableError, UnknownOutcomeError, connect, parseJson, stringifyJson } from "../../typescript/src/index.js";
+
+const defined = (options) => Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined));
+const counts = (totals) => ({ counts: totals.groups.map((group) => group.count) });
+
+function outcome(done, id) {
+  if (!done.ok) return { error: "rejected", reason: done.rejected };
+  return { id, ...done, pending: done.pending === true };
+}
+
+/** Prints the first `take` reports of a watch. */
+function listen(start, take, emit) {
+  return new Promise((resolve, onError) => {
+    const stop = start(
+      (item) => {
+        if (take > 0) emit(item);
+        if ((take -= 1) > 0) return;
+        stop();
+        resolve({});
+      },
+      { onError },
+    );
+  });
+}
+
+const operations = {
+  async execute(berth, { kind, id, command, body, key, ifVersion, history, ifExists, until }) {
+    const version = ifVersion === undefined ? undefined : { version: ifVersion, history };
+    return outcome(await berth.entity(kind, id).execute(command, body, defined({ idempotencyKey: key, ifVersion: version, ifExists, until })), id);
+  },
+  async create(berth, { kind, command, body, key, prefix }) {
+    return outcome(await berth.createEntity(kind, command, body, defined({ idempotencyKey: key, prefix })));
+  },
+  delete: (berth, { kind, id }) => berth.entity(kind, id).delete(),
+  async get(berth, { kind, id, consistency, until }) {
+    const read = await berth.entity(kind, id).get(defined({ consistency, until }));
+    return read === null ? { absent: true } : { ...read, pending: read.pending === true };
+  },
+  async history(berth, { kind, id }) {
+    return { types: (await berth.entity(kind, id).history()).events.map((event) => event.type) };
+  },
+  async query(berth, { kind, where, include }) {
+    const [ids, included] = [[], {}];
+    let cursor;
+    do {
+      const page = await berth.query(kind, defined({ where, include, cursor }));
+      ids.push(...page.entities.map((found) => found.id));
+      for (const relative of page.included ?? []) included[relative.id] = relative.state;
+      cursor = page.next;
+    } while (cursor !== null);
+    return { ids, included };
+  },
+  totals: async (berth, { kind, where, group }) => counts(await berth.totals(kind, defined({ where, group }))),
+  async follow(berth, { kind, id, after, take }, emit) {
+    for await (const event of berth.entity(kind, id).follow(defined({ after }))) {
+      emit(event);
+      if ((take -= 1) === 0) return {};
+    }
+  },
+  watch: (berth, { kind, id, take }, emit) => listen(berth.entity(kind, id).watch, take, emit),
+  "watch-totals": (berth, { kind, where, take }, emit) =>
+    listen((listener, options) => berth.watchTotals(kind, { where }, listener, options), take, (totals) => emit(counts(totals))),
+  async feed(berth, { kind, prefix, take }, emit) {
+    for await (const { events } of berth.followFeed(defined({ kinds: [kind], prefix }))) {
+      events.forEach(emit);
+      if ((take -= events.length) <= 0) return {};
+    }
+  },
+};
+
+function describe(error) {
+  if (error instanceof RefusedError) return { error: "refused", status: error.status, code: error.code, resume: error.problem.resume };
+  if (error instanceof UnknownOutcomeError) return { error: "unknown-outcome", key: error.idempotencyKey };
+  return { error: error instanceof UnavailableError ? "unavailable" : error instanceof TypeError ? "invalid" : "other", detail: String(error) };
+}
+
+async function run({ job, urls, tokens = [], deadlineMs, attemptMs, calls }) {
+  const say = (line) => console.log(stringifyJson({ job, ...line }));
+  const token = tokens.length > 1 ? () => (tokens.length > 1 ? tokens.shift() : tokens[0]) : tokens[0];
+  const berth = connect(defined({ url: urls, token, deadlineMs, attemptMs }));
+  for (const call of calls) {
+    try {
+      say({ result: await operations[call.op](berth, call, (item) => say({ item })) });
+    } catch (error) {
+      say({ result: describe(error) });
+    }
+  }
+  berth.close();
+}
+
+for await (const line of createInterface(process.stdin)) void run(parseJson(line));
+process.exit();

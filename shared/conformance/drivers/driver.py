@@ -1,0 +1,159 @@
+"""The driver of both Python clients. Its argument is `python` or `python-async`.
+
+The operations are written once, with `await`. For the plain client, each job has a thread whose coroutine never really waits.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import json
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+from berth_client import AsyncClient, Client, Refused, Rejected, Unavailable, UnknownOutcome
+
+IS_ASYNC = sys.argv[1] == "python-async"
+PRINTING = threading.Lock()
+
+
+async def settled(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+async def each(items: Any) -> AsyncIterator[Any]:
+    if IS_ASYNC:
+        async with contextlib.aclosing(aiter(items)) as iterator:
+            async for item in iterator:
+                yield item
+    else:
+        with contextlib.closing(iter(items)) as plain:
+            for item in plain:
+                yield item
+
+
+async def take(items: Any, count: int, handle: Callable[[Any], Any]) -> dict[str, Any]:
+    """`handle` prints an item, and returns how much it counts."""
+    async with contextlib.aclosing(each(items)) as iterator:  # type: ignore[type-var]
+        async for item in iterator:
+            count -= await settled(handle(item))
+            if count <= 0:
+                break
+    return {}
+
+
+def options_of(call: Any, *names: str) -> dict[str, Any]:
+    options = {name: call[name] for name in names if name in call}
+    return options | {name: [tuple(one) for one in options[name]] for name in ("where", "until") if name in options}
+
+
+def command_options(call: Any) -> dict[str, Any]:
+    options = options_of(call, "until") | {new: call[old] for old, new in (("key", "idempotency_key"), ("ifExists", "if_exists")) if old in call}
+    if "ifVersion" in call:
+        options["if_version"] = {"version": call["ifVersion"], "history": call.get("history")}
+    return options | ({"sequence": (call["sender"], call["offset"], 0)} if "offset" in call else {})
+
+
+def state_of(result: Any) -> dict[str, Any]:
+    return {"id": result.id, "version": result.version, "history": result.history, "state": result.state if result.has_state else None}
+
+
+async def perform(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
+    kind, operation = call["kind"], call["op"]
+    entity = berth.entity(kind, call.get("id", ""))
+    if operation in ("execute", "create"):
+        send = entity.execute if operation == "execute" else lambda *words, **more: berth.create(kind, *words, prefix=call["prefix"], **more)
+        done = await settled(send(call["command"], call.get("body"), **command_options(call)))
+        return state_of(done) | {"reply": done.reply, "replayed": done.replayed, "pending": done.pending}
+    if operation == "delete":
+        return {"version": (await settled(entity.delete())).version}
+    if operation == "get":
+        read = await settled(entity.get(**options_of(call, "consistency", "until")))
+        return state_of(read) | {"pending": read.pending}
+    if operation == "history":
+        return {"types": [event["type"] async for event in each(entity.history())]}
+    if operation == "query":
+        matches = [match async for match in each(berth.query(kind, **options_of(call, "where", "include")))]
+        included = {relative.id: relative.state for match in matches for relative in match.included.values()}
+        return {"ids": [match.id for match in matches], "included": included}
+    if operation == "totals":
+        return {"counts": [group.count for group in (await settled(berth.totals(kind, **options_of(call, "where", "group")))).groups]}
+    return await follow(berth, entity, call, emit)
+
+
+async def follow(berth: Any, entity: Any, call: Any, emit: Callable[[Any], int]) -> Any:
+    selected, uncommitted = {"kinds": [call["kind"]], **options_of(call, "prefix")}, [call.get("uncommitted", 0)]
+
+    def emit_events(page: Any) -> int:
+        return sum(emit({"id": event["id"], "version": event["version"]}) for event in page.events)
+
+    async def work(page: Any) -> int:
+        await settled((asyncio.sleep if IS_ASYNC else time.sleep)(call.get("workMs", 0) / 1000))
+        count, uncommitted[0] = emit_events(page), uncommitted[0] - 1
+        if uncommitted[0] < 0:
+            page.commit()
+        return count
+
+    match call["op"]:
+        case "follow":
+            return await take(entity.follow(**options_of(call, "after")), call["take"], emit)
+        case "watch":
+            return await take(entity.watch(), call["take"], lambda update: emit(state_of(update)))
+        case "watch-totals":
+            totals = berth.watch_totals(call["kind"], **options_of(call, "where"))
+            return await take(totals, call["take"], lambda all: emit({"counts": [group.count for group in all.groups]}))
+        case "feed":
+            return await take(berth.feed(**selected), call["take"], emit_events)
+        case "group":
+            member = berth.group(call["name"], accept_history_changes=call.get("resumes", False), **selected)
+            return await take(member, call["take"], work)
+    raise NotImplementedError(call["op"])
+
+
+def describe(error: Exception, call: Any) -> dict[str, Any]:
+    match error:
+        case Rejected():
+            return {"error": "rejected", "reason": error.reason}
+        case Refused() if call["op"] == "get" and error.is_absent:
+            return {"absent": True}
+        case Refused():
+            return {"error": "refused", "status": error.problem.status, "code": error.code, "resume": error.problem.resume}
+        case UnknownOutcome():
+            return {"error": "unknown-outcome", "key": error.idempotency_key}
+    name = "unavailable" if isinstance(error, Unavailable) else "invalid" if isinstance(error, ValueError) else "other"
+    return {"error": name, "detail": repr(error)}
+
+
+async def run(job: Any) -> None:
+    def say(name: str, value: Any) -> int:
+        with PRINTING:
+            print(json.dumps({"job": job["job"], name: value}), flush=True)
+        return 1
+
+    tokens = job.get("tokens", [None])
+    token = tokens[0] if len(tokens) == 1 else lambda: tokens.pop(0) if len(tokens) > 1 else tokens[0]
+    berth = (AsyncClient if IS_ASYNC else Client)(job["urls"], token=token, deadline=job["deadlineMs"] / 1000, attempt=job["attemptMs"] / 1000)
+    for call in job["calls"]:
+        try:
+            result = await perform(berth, call, lambda item: say("item", item))
+        except Exception as error:
+            result = describe(error, call)
+        say("result", result)
+    await settled(berth.close())
+
+
+def run_plain(job: Any) -> None:
+    with contextlib.suppress(StopIteration):
+        run(job).send(None)
+
+
+loop = asyncio.new_event_loop()
+threading.Thread(target=loop.run_forever, daemon=True).start()
+running = []
+for line in sys.stdin:
+    if IS_ASYNC:
+        running.append(asyncio.run_coroutine_threadsafe(run(json.loads(line)), loop))
+    else:
+        threading.Thread(target=run_plain, args=(json.loads(line),), daemon=True).start()

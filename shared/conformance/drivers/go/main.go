@@ -1,0 +1,230 @@
+// The driver of the Go client. It ends with its input.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"os"
+	"sync"
+	"time"
+
+	"berth.invalid/berth"
+)
+
+type object = map[string]any
+
+type job struct {
+	Job                   int
+	URLs, Tokens          []string
+	DeadlineMs, AttemptMs int
+	Calls                 []call
+}
+
+type call struct {
+	Op, Kind, ID, Command, Key, History, Prefix, Sender, Name string
+	Body                                                      any
+	IfVersion, Offset                                         *uint64
+	IfExists                                                  *bool
+	Consistency                                               berth.Consistency
+	Where, Until                                              [][3]any
+	Group, Include                                            []string
+	After                                                     uint64
+	Take, Uncommitted                                         int
+	WorkMs                                                    int
+	Resumes                                                   bool
+}
+
+var printing sync.Mutex
+
+func main() {
+	input := json.NewDecoder(os.Stdin)
+	input.UseNumber()
+	for {
+		var next job
+		if input.Decode(&next) != nil {
+			return
+		}
+		go next.run()
+	}
+}
+
+func (j job) say(name string, value any) int {
+	printing.Lock()
+	defer printing.Unlock()
+	if err := json.NewEncoder(os.Stdout).Encode(object{"job": j.Job, name: value}); err != nil {
+		panic(err)
+	}
+	return 1
+}
+
+func (j job) run() {
+	config := berth.Config{URLs: j.URLs, Deadline: millis(j.DeadlineMs), Attempt: millis(j.AttemptMs)}
+	if tokens := j.Tokens; len(tokens) == 1 {
+		config.Token = tokens[0]
+	} else if len(tokens) > 1 {
+		config.TokenFunc = func(context.Context) (string, error) {
+			token := tokens[0]
+			tokens = tokens[min(1, len(tokens)-1):]
+			return token, nil
+		}
+	}
+	client, err := berth.NewClient(config)
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	for _, call := range j.Calls {
+		result, err := call.perform(context.Background(), client, func(item any) int { return j.say("item", item) })
+		if call.Op == "get" && berth.IsAbsent(err) {
+			result = object{"absent": true}
+		} else if err != nil {
+			result = describe(err)
+		}
+		j.say("result", result)
+	}
+}
+
+func (c call) perform(ctx context.Context, client *berth.Client, emit func(any) int) (object, error) {
+	entity := client.Entity(c.Kind, c.ID)
+	switch c.Op {
+	case "create":
+		entity = client.Create(c.Kind, c.Prefix)
+		fallthrough
+	case "execute":
+		done, err := entity.Execute(ctx, c.Command, c.Body, c.options()...)
+		result := stateOf(done.Update)
+		result["reply"], result["replayed"], result["pending"] = done.Reply, done.Replayed, done.Pending
+		return result, err
+	case "delete":
+		tag, err := entity.Delete(ctx)
+		return object{"version": tag.Version}, err
+	case "get":
+		read, err := entity.Get(ctx, berth.WithConsistency(c.Consistency), berth.Until(conditions(c.Until)...))
+		return object{"version": read.Version, "state": read.State, "pending": read.Pending}, err
+	case "history":
+		types := []string{}
+		_, err := take(entity.History(ctx), 1, func(event berth.Event) int { types = append(types, event.Type); return 0 })
+		return object{"types": types}, err
+	case "query":
+		ids, included := []string{}, object{}
+		query := berth.Query{Where: conditions(c.Where), Include: c.Include, WithoutStates: true}
+		_, err := take(berth.Matches[any](ctx, client, c.Kind, query), 1, func(match berth.Match[any]) int {
+			ids = append(ids, match.ID)
+			for key, relative := range match.Included {
+				included[key.ID] = relative.State
+			}
+			return 0
+		})
+		return object{"ids": ids, "included": included}, err
+	case "totals":
+		totals, err := client.Totals(ctx, c.Kind, berth.TotalsQuery{Where: conditions(c.Where), Group: c.Group})
+		return counts(totals), err
+	}
+	return c.follow(ctx, client, emit)
+}
+
+func (c call) follow(ctx context.Context, client *berth.Client, emit func(any) int) (object, error) {
+	entity, filter := client.Entity(c.Kind, c.ID), berth.Filter{Kinds: []string{c.Kind}, Prefix: c.Prefix}
+	emitEvents := func(events []berth.Event) int {
+		for _, event := range events {
+			emit(object{"id": event.ID, "version": event.Version})
+		}
+		return len(events)
+	}
+	switch c.Op {
+	case "follow":
+		return take(entity.Follow(ctx, berth.After(berth.Tag{Version: c.After})), c.Take, func(event berth.Event) int { return emit(event) })
+	case "watch":
+		return take(entity.Watch(ctx), c.Take, func(update berth.Update[json.RawMessage]) int { return emit(stateOf(update)) })
+	case "watch-totals":
+		totals := client.WatchTotals(ctx, c.Kind, berth.TotalsQuery{Where: conditions(c.Where)})
+		return take(totals, c.Take, func(totals berth.Totals) int { return emit(counts(totals)) })
+	case "feed":
+		return take(client.Feed(ctx, filter, berth.Position{}), c.Take, func(page berth.FeedPage) int { return emitEvents(page.Events) })
+	case "group":
+		group := berth.Group{Name: c.Name, Filter: filter, AcceptHistoryChanges: c.Resumes}
+		return take(client.Consume(ctx, group), c.Take, func(page *berth.GroupPage) int {
+			time.Sleep(millis(c.WorkMs))
+			if c.Uncommitted--; c.Uncommitted < 0 {
+				defer page.Commit()
+			}
+			return emitEvents(page.Events)
+		})
+	}
+	return nil, fmt.Errorf("the driver has no operation %s", c.Op)
+}
+
+func (c call) options() []berth.Option {
+	options := []berth.Option{berth.Until(conditions(c.Until)...)}
+	if c.Key != "" {
+		options = append(options, berth.IdempotencyKey(c.Key))
+	}
+	if c.IfVersion != nil {
+		options = append(options, berth.IfVersion(berth.Tag{Version: *c.IfVersion, History: c.History}))
+	}
+	if c.IfExists != nil {
+		options = append(options, map[bool]berth.Option{true: berth.IfExists(), false: berth.IfAbsent()}[*c.IfExists])
+	}
+	if c.Offset != nil {
+		options = append(options, berth.Sequence(c.Sender, *c.Offset, 0))
+	}
+	return options
+}
+
+// take passes items to handle, until its results add up to count.
+func take[T any](items iter.Seq2[T, error], count int, handle func(T) int) (object, error) {
+	for item, err := range items {
+		if err != nil {
+			return nil, err
+		}
+		if count -= handle(item); count <= 0 {
+			break
+		}
+	}
+	return object{}, nil
+}
+
+func conditions(all [][3]any) (written []berth.Condition) {
+	for _, one := range all {
+		written = append(written, berth.Where(one[0].(string), berth.Operator(one[1].(string)), one[2]))
+	}
+	return written
+}
+
+func stateOf(update berth.Update[json.RawMessage]) object {
+	return object{"id": update.ID, "version": update.Version, "history": update.History, "state": update.State}
+}
+
+func counts(totals berth.Totals) object {
+	all := []uint64{}
+	for _, group := range totals.Groups {
+		all = append(all, group.Count)
+	}
+	return object{"counts": all}
+}
+
+func describe(err error) object {
+	var rejected *berth.Rejected
+	var refused *berth.Refused
+	var unknown *berth.UnknownOutcome
+	switch {
+	case errors.As(err, &rejected):
+		return object{"error": "rejected", "reason": rejected.Reason}
+	case errors.As(err, &refused):
+		return object{"error": "refused", "status": refused.Status, "code": refused.Code, "resume": refused.Resume}
+	case errors.As(err, new(*berth.Unavailable)):
+		return object{"error": "unavailable", "detail": err.Error()}
+	case errors.As(err, &unknown):
+		return object{"error": "unknown-outcome", "key": unknown.IdempotencyKey}
+	case errors.Is(err, berth.ErrInvalid):
+		return object{"error": "invalid", "detail": err.Error()}
+	}
+	return object{"error": "other", "detail": err.Error()}
+}
+
+func millis(count int) time.Duration {
+	return time.Duration(count) * time.Millisecond
+}

@@ -1,0 +1,15 @@
+// The root of a family.
+
+import { kind, t } from "berth";
+
+const named = t.object({ name: t.string() });
+
+export default kind({
+  name: "org",
+  state: named,
+  initial: { name: "" },
+  commands: { rename: named },
+  events: { renamed: named },
+  decide: { rename: (_, data) => ({ events: [{ type: "renamed", data }] }) },
+  evolve: { renamed: (_, data) => data },
+});
