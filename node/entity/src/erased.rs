@@ -83,6 +83,11 @@ pub trait Kind: fmt::Debug + Send + Sync {
     /// Parses a command. It needs no state, so it runs before the command is queued. An empty body means `{}`.
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError>;
 
+    /// Like [`Self::decode`], for a client. It may leave checks to [`Self::decide`], which then returns [`Error::Invalid`].
+    fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        self.decode(command, body)
+    }
+
     /// Decides a command. If that produces no events, the returned state is the given one.
     fn decide(&self, state: &State, command: &Command, context: &Context<'_>) -> Result<Verdict, Error>;
 
@@ -252,6 +257,9 @@ pub enum Error {
     /// Not a fault of the kind. The decision has called `run` or `read`, so it needs [`family::decide`](super::family::decide).
     #[error("the decision has called run or read, which cannot be answered here")]
     Asks(Box<Ask>),
+    /// Not a fault of the kind. A library such as zod has refused the command's body.
+    #[error("the body is invalid: {detail}")]
+    Invalid { detail: String, violations: Vec<Violation> },
     /// Its text may quote data.
     #[error("kind {kind} failed: {failure}")]
     Script { kind: &'static str, failure: Box<Failure> },

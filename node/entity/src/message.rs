@@ -38,6 +38,8 @@ pub struct Message {
     #[doc(hidden)]
     pub tag: Option<Value>,
     pub(crate) is_checked: bool,
+    /// Set if the sender's script knows that a library such as zod would refuse the body.
+    pub(crate) refusal: Option<Box<str>>,
     pub(crate) body_json: Written,
     pub(crate) tag_json: Written,
 }
@@ -74,7 +76,20 @@ impl Message {
     pub fn new(kind: impl Into<String>, id: impl Into<String>, command: impl Into<String>, body: Value) -> Self {
         let (kind, id, command) = (kind.into(), id.into(), command.into());
         let (answer, at, tag, body_json, tag_json) = Default::default();
-        Self { kind, id, command, body, answer, at, if_exists: false, tag, is_checked: true, body_json, tag_json }
+        Self {
+            kind,
+            id,
+            command,
+            body,
+            answer,
+            at,
+            if_exists: false,
+            tag,
+            is_checked: true,
+            refusal: None,
+            body_json,
+            tag_json,
+        }
     }
 
     /// The body as it is sent.

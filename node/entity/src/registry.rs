@@ -253,9 +253,13 @@ impl Registry {
     /// pass, because the receiver may run a later release.
     #[doc(hidden)]
     pub fn refuse_invalid<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Option<Rejected> {
-        messages.into_iter().filter(|message| message.is_checked).find_map(|Message { kind, command, body, .. }| {
-            let decoded = self.get(kind)?.decode(command, body.to_string().as_bytes());
-            let Err(CommandError::Invalid { detail, .. }) = decoded else { return None };
+        messages.into_iter().filter(|message| message.is_checked).find_map(|message| {
+            let Message { kind, command, body, refusal, .. } = message;
+            let detail = match (refusal, self.get(kind)?.decode(command, body.to_string().as_bytes())) {
+                (Some(refusal), _) => refusal.to_string(),
+                (None, Err(CommandError::Invalid { detail, .. })) => detail,
+                (None, _) => return None,
+            };
             let detail = format!("the command would send the message {command} to the kind {kind}, but {detail}");
             Some(Rejected { reason: "invalid-message", detail: shorten(detail, DETAIL_BYTES_MAX) })
         })

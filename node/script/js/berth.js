@@ -2,7 +2,7 @@
 
 import { noteRejection } from "berth/advice";
 import { define } from "berth/definition";
-import { Rejection, native } from "berth/shared";
+import { Rejection, isStandard, native } from "berth/shared";
 
 export const kind = (definition) => define(definition, native.placeOfKind(new Error().stack));
 
@@ -48,7 +48,7 @@ const optional = new WeakSet();
 const ofType = (type) => (options) => ({ type, ...options });
 
 function schema(value) {
-  if (typeof value === "object" && value !== null && !Array.isArray(value)) return value;
+  if (isStandard(value) || (typeof value === "object" && value !== null && !Array.isArray(value))) return value;
   const hint = typeof value === "function" ? "; call the function, as in t.string()" : "";
   throw new TypeError(`a schema must be an object${hint}`);
 }
@@ -56,7 +56,10 @@ function schema(value) {
 function nullable(inner) {
   // This form gives better messages, and clients' generators read it.
   const isPlain =
-    typeof schema(inner).type === "string" && inner.type !== "null" && !("enum" in inner || "const" in inner);
+    !isStandard(inner) &&
+    typeof schema(inner).type === "string" &&
+    inner.type !== "null" &&
+    !("enum" in inner || "const" in inner);
   const made = isPlain ? { ...inner, type: [inner.type, "null"] } : { anyOf: [inner, { type: "null" }] };
   if (optional.has(inner)) optional.add(made);
   return made;
@@ -90,7 +93,7 @@ export const t = {
   object,
   nullable,
   optional(inner) {
-    const made = { ...schema(inner) };
+    const made = isStandard(inner) ? { "~standard": inner["~standard"] } : { ...schema(inner) };
     optional.add(made);
     return made;
   },

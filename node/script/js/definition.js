@@ -1,5 +1,6 @@
 // The module "berth/definition": collects the kinds, checks their functions, and describes them as data. Rust checks the data.
 
+import { convertSchemas } from "berth/judging";
 import { Mistake, checkMembers, parse, placeOf, write } from "berth/shared";
 
 const REQUIRED = ["name", "state", "initial", "commands", "events", "decide", "evolve"];
@@ -54,6 +55,7 @@ function add(definition, place) {
     functions: placesOfFunctions(definition),
     place,
   });
+  Object.assign(data, convertSchemas(definition));
   // Rust sorts the keys of the values that it reads.
   data.initialJson = write(definition.initial, `the initial state of the kind ${name}`);
   if (Array.isArray(data.start)) {

@@ -90,6 +90,13 @@ export function writeState(state, value, what, culprit) {
   return [json, stateOf(json)];
 }
 
+/** @type {(value: any) => any} A second draft of the same text, or undefined if the value is no draft or may have changed. */
+export function cloneOfUntouched(value) {
+  const draft = drafts.get(value);
+  if (draft === undefined || draft.isOpen || draft.entries !== null) return undefined;
+  return draftOf(draft.text, draft.start, draft.end, isArray(draft.target));
+}
+
 /** @type {(text: Text, start: number, end: number, isList: boolean) => any} */
 function draftOf(text, start, end, isList) {
   const target = isList ? [] : {};

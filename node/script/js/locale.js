@@ -1,14 +1,15 @@
 // The module "berth/locale": the methods that take a locale. QuickJS ignores their arguments. These give the results of a
 // browser whose own locale is en-US and whose time zone is UTC, or throw.
 
+import { lazily } from "berth/sealing";
 import { native, stringify } from "berth/shared";
 
 const COLLATION = ["sensitivity", "numeric", "caseFirst", "ignorePunctuation"];
-const DIGITS = ["minimumFractionDigits", "maximumFractionDigits", "useGrouping"];
+const DIGITS = ["minimumIntegerDigits", "minimumFractionDigits", "maximumFractionDigits", "useGrouping"];
 /** These languages have their own rules for upper and lower case. */
 const SPECIAL_CASES = /^(az|el|hy|lt|tr)(-|$)/i;
 
-function unsupported(method, what) {
+export function unsupported(method, what) {
   return new RangeError(
     `${method} does not support ${what} in kinds; store the plain value, and format it in the client`,
   );
@@ -28,12 +29,12 @@ function checked(method, options, known) {
   return options ?? {};
 }
 
-function checkEnglish(method, locales) {
+export function checkEnglish(method, locales) {
   const locale = first(locales);
   if (locale !== undefined && !/^en(-US)?$/i.test(locale)) throw unsupported(method, `the locale ${locale}`);
 }
 
-function localeCompare(text, other, locales, options) {
+export function localeCompare(text, other, locales, options) {
   if (locales === undefined && options === undefined) return native.compare(`${text}`, `${other}`, "{}");
   const { usage = "sort", ...rest } = options ?? {};
   if (usage !== "sort") throw unsupported("localeCompare", `the usage ${usage}`);
@@ -48,19 +49,21 @@ const changeCase = (method, plain) => (text, locales) => {
   return plain(`${text}`);
 };
 
-function formatNumber(number, locales, options) {
-  checkEnglish("toLocaleString", locales);
-  const given = checked("toLocaleString", options, DIGITS);
+export function formatNumber(number, locales, options, method = "toLocaleString") {
+  checkEnglish(method, locales);
+  const given = checked(method, options, DIGITS);
   const { minimumFractionDigits: least = 0, maximumFractionDigits: most = Math.max(least, 3) } = given;
   if (!Number.isInteger(least) || !Number.isInteger(most) || least < 0 || most < least || most > 100) {
     throw new RangeError("the numbers of fraction digits must be integers from 0 to 100, the minimum first");
   }
-  const { useGrouping = true } = given;
-  if (typeof useGrouping !== "boolean") throw unsupported("toLocaleString", `useGrouping: ${useGrouping}`);
+  const { useGrouping = true, minimumIntegerDigits: width = 1 } = given;
+  if (!Number.isInteger(width) || width < 1 || width > 21)
+    throw new RangeError("minimumIntegerDigits must be from 1 to 21");
+  if (typeof useGrouping !== "boolean") throw unsupported(method, `useGrouping: ${useGrouping}`);
   if (Number.isNaN(number)) return "NaN";
   const sign = number < 0 || Object.is(number, -0) ? "-" : "";
   if (number === Infinity || number === -Infinity) return `${sign}∞`;
-  const digits = String(scaled(number < 0 ? -number : number, most)).padStart(most + 1, "0");
+  const digits = String(scaled(number < 0 ? -number : number, most)).padStart(most + width, "0");
   const whole = digits.slice(0, digits.length - most);
   const fraction = digits.slice(whole.length).replace(/0+$/, "").padEnd(least, "0");
   return sign + (useGrouping ? grouped(whole) : whole) + (fraction === "" ? "" : `.${fraction}`);
@@ -81,23 +84,15 @@ function grouped(whole) {
   return whole.slice(0, head) + whole.slice(head).replace(/.../g, ",$&");
 }
 
-function day(date) {
-  const year = date.getUTCFullYear();
-  // There is no year 0 in the calendar.
-  return `${date.getUTCMonth() + 1}/${date.getUTCDate()}/${year > 0 ? year : 1 - year}`;
-}
-
-function time(date) {
-  const [minutes, seconds] = [date.getUTCMinutes(), date.getUTCSeconds()].map((part) => String(part).padStart(2, "0"));
-  return `${date.getUTCHours() % 12 || 12}:${minutes}:${seconds} ${date.getUTCHours() < 12 ? "AM" : "PM"}`;
-}
-
-const formatDate = (method, parts) => (date, locales, options) => {
-  checkEnglish(method, locales);
-  const { timeZone = "UTC" } = checked(method, options, ["timeZone"]);
-  if (!/^(Etc\/)?(UTC|GMT)$/i.test(timeZone)) throw unsupported(method, `the time zone ${timeZone}`);
-  return Number.isNaN(date.getTime()) ? "Invalid Date" : parts.map((part) => part(date)).join(", ");
-};
+const formatDate =
+  (method, shown) =>
+  (date, locales, options = {}) => {
+    checkEnglish(method, locales);
+    if (Number.isNaN(date.getTime())) return "Invalid Date";
+    return lazily("berth/dates")
+      .formatter(method, options ?? {}, shown)
+      .format(date);
+  };
 
 const formatList = (list, locales, options) =>
   Array.from(list, (item) => item?.toLocaleString(locales, options) ?? "").join();
@@ -123,8 +118,8 @@ if (native.isStrict) {
   for (const { prototype } of [Number, BigInt]) {
     replace(prototype, "toLocaleString", (number, ...rest) => formatNumber(number.valueOf(), rest[0], rest[1]));
   }
-  const dates = { toLocaleString: [day, time], toLocaleDateString: [day], toLocaleTimeString: [time] };
-  for (const [name, parts] of Object.entries(dates)) replace(Date.prototype, name, formatDate(name, parts));
+  const dates = { toLocaleString: "all", toLocaleDateString: "date", toLocaleTimeString: "time" };
+  for (const [name, shown] of Object.entries(dates)) replace(Date.prototype, name, formatDate(name, shown));
   replace(Array.prototype, "toLocaleString", formatList);
   replace(Object.getPrototypeOf(Uint8Array.prototype), "toLocaleString", formatList);
 }

@@ -6,9 +6,10 @@ import { advise, forgetRejection } from "berth/advice";
 import { describe, kinds } from "berth/definition";
 import { copyOf, stateOf, writeState } from "berth/drafts";
 import { beginAttempt, endAttempt, read, run } from "berth/family";
-import { random, randomId, setTime } from "berth/globals";
+import { endLoading, random, randomId, setTime } from "berth/globals";
 // oxlint-disable-next-line import/no-unassigned-import -- It replaces methods of built-in objects.
 import "berth/locale";
+import { checkResults, judgeBody, refusedMessage } from "berth/judging";
 import { noteGlobals, seal, tidyGlobals } from "berth/sealing";
 import {
   Mistake,
@@ -21,6 +22,8 @@ import {
   write,
   writeDecision,
 } from "berth/shared";
+// oxlint-disable-next-line import/no-unassigned-import -- It adds globals.
+import "berth/web";
 
 const DECISION = ["events", "reply", "messages", "calls", "delete", "erase"];
 const EVENT = ["type", "data"];
@@ -77,11 +80,22 @@ class Context {
 }
 
 function decide(kind, state, input) {
+  setTime(input[2]);
+  try {
+    const judged = judgeBody(kind.name, input[1], input[0]);
+    if (judged?.issues.length) return wellFormed(stringify({ invalid: judged.issues }));
+    if (judged !== undefined) input[0] = judged.value;
+    return decideValid(kind, state, input);
+  } finally {
+    setTime(null);
+  }
+}
+
+function decideValid(kind, state, input) {
   const [decider, copy] = [kind.decide[input[1]], copyOf(state)];
   let decision;
   let hasFailed = false;
   forgetRejection();
-  setTime(input[2]);
   beginAttempt(input[9]);
   try {
     decision = decider(copy, input[0], new Context(kind.name, input));
@@ -119,13 +133,22 @@ function decide(kind, state, input) {
     head.types.push(type);
     lines += `\n${json}\n${after[0]}`;
   }
-  const json = writeDecision(head, decider);
+  let json = writeDecision(head, decider);
+  // A refinement may read the clock.
+  setTime(input[2]);
+  const refused = refusedMessage(messages);
+  if (refused !== undefined) json = writeDecision({ ...head, refused }, decider);
+  if (native.isDevelopment) checkResults(kind, decider, decision, state);
+  setTime(null);
   const isRemoved = decision.delete === true || decision.erase === true;
   if (events.length === 0 || isRemoved || kind.due === undefined) return json + lines;
   return `${json.slice(0, -1)},"due":${due(kind, state)}}${lines}`;
 }
 
-/** Returns the new state's line of the output, and the state. That is text, so that the next event cannot change an object that a module has returned. */
+/**
+ * Returns the new state's line of the output, and the state. That is text, so that the next event cannot change an object that a
+ * module has returned.
+ */
 function evolve(kind, state, type, data) {
   if (!hasOwn(kind.evolve, type)) throw new Mistake(`the history has an event ${type}, but there is no evolve.${type}`);
   const [evolver, before] = [kind.evolve[type], copyOf(state)];
@@ -150,10 +173,15 @@ function invoke(name, number, state, input) {
   return FUNCTIONS[number](kind, stateOf(state), parse(input));
 }
 
+function finishLoading() {
+  endLoading();
+  seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, read, run]);
+}
+
 Object.defineProperties(globalThis, {
   __describe: { value: describe },
   __invoke: { value: invoke },
-  __seal: { value: () => seal([...Object.values(berth), Context, Mistake, Rejection, random, randomId, read, run]) },
+  __seal: { value: finishLoading },
   __tidy: { value: tidyGlobals },
 });
 noteGlobals();

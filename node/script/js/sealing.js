@@ -1,6 +1,8 @@
 // The module "berth/sealing": freezes the built-in objects once the modules have loaded, so that no command can change what
 // other commands see.
 
+import { native } from "berth/shared";
+
 const { defineProperty, freeze, getOwnPropertyDescriptor, getPrototypeOf, isExtensible } = Object;
 const { deleteProperty, ownKeys } = Reflect;
 
@@ -8,6 +10,30 @@ const { deleteProperty, ownKeys } = Reflect;
 let builtInNames = [];
 /** All global names once the modules have loaded. */
 let loadedNames = new Set();
+
+/** @type {Map<string, any>} The built-in modules that were evaluated on demand. */
+const modules = new Map();
+let isSealed = false;
+
+/** @type {(name: string) => any} Returns the exports of a built-in module, which is evaluated at the first call. */
+export function lazily(name) {
+  if (!modules.has(name)) {
+    const exports = native.evaluate(name);
+    if (isSealed) freezeAll(new Set(Object.values(exports)));
+    modules.set(name, exports);
+  }
+  return modules.get(name);
+}
+
+/** @type {(name: string, module: string) => void} Defines a global that is an export of such a module. */
+export function defineLazily(name, module) {
+  const accessors = {
+    get: () => lazily(module)[name],
+    /** @param {unknown} value Such as a polyfill. This throws once the global is sealed. */
+    set: (value) => defineProperty(globalThis, name, { value, writable: true }),
+  };
+  defineProperty(globalThis, name, { ...accessors, configurable: true });
+}
 
 export function noteGlobals() {
   builtInNames = ownKeys(globalThis);
@@ -22,19 +48,31 @@ export function seal(shared) {
     const value = Error[name];
     defineProperty(Error, name, { get: freeze(() => value), set: ignore });
   }
-  const objects = new Set([...shared, ...unnamedPrototypes(), ignore]);
+  const objects = new Set([...shared, ...unnamedPrototypes(), ignore, ...[...modules.values()].flatMap(Object.values)]);
   for (const name of builtInNames) {
     if (!(name in globalThis)) continue;
+    const { get, set } = getOwnPropertyDescriptor(globalThis, name) ?? {};
+    if (get !== undefined && set !== undefined) {
+      defineProperty(globalThis, name, { configurable: false });
+      objects.add(get).add(set);
+      continue;
+    }
     const value = globalThis[name];
     defineProperty(globalThis, name, { value, writable: false, configurable: false });
     if (value !== globalThis && Object(value) === value) objects.add(value);
   }
+  freezeAll(objects);
+  isSealed = true;
+  loadedNames = new Set(ownKeys(globalThis));
+}
+
+/** @param {Set<any>} objects */
+function freezeAll(objects) {
   const prototypes = addParts(objects);
   // Nobody assigns to a member of a string or a number.
   for (const primitive of [String, Number, Boolean, BigInt, Symbol]) prototypes.delete(primitive.prototype);
   for (const prototype of prototypes) allowOverriding(prototype);
   for (const object of objects) freeze(object);
-  loadedNames = new Set(ownKeys(globalThis));
 }
 
 /** Removes the globals that a command has added. Returns false if the global object is still not as it was. */
@@ -66,6 +104,7 @@ function unnamedPrototypes() {
 function addParts(objects) {
   const prototypes = new Set();
   for (const object of objects) {
+    if (isSealed && Object.isFrozen(object)) continue;
     const parent = getPrototypeOf(object);
     if (parent !== null) objects.add(parent);
     if (parent !== null && (typeof parent !== "function" || parent === Function.prototype)) prototypes.add(parent);

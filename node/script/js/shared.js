@@ -107,6 +107,21 @@ function within(step, problem) {
   return problem;
 }
 
+/**
+ * True for the schema of a library such as zod. Not for the JSON Schema that zod writes, which has the same member, but hidden.
+ * @type {(value: any) => boolean}
+ */
+export const isStandard = (value) =>
+  typeof value?.["~standard"]?.validate === "function" &&
+  (getPrototypeOf(value) !== plainObject || Object.keys(value).includes("~standard"));
+
+/** @type {(value: any, seen?: Set<object>) => boolean} True if a value is or contains the schema of a library. */
+export function hasLibrary(value, seen = new Set()) {
+  if (Object(value) !== value || seen.has(value)) return false;
+  seen.add(value);
+  return isStandard(value) || Object.values(value).some((inner) => hasLibrary(inner, seen));
+}
+
 /** Refuses anything but an object with some of these members, because a misspelt one would be ignored. */
 export function checkMembers(value, known, what, culprit) {
   if (typeof value !== "object" || value === null || isArray(value)) {

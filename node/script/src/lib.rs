@@ -18,6 +18,7 @@ mod simulated;
 #[cfg(test)]
 mod tests;
 mod texts;
+mod web;
 mod worker;
 
 use std::sync::Arc;

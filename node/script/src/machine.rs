@@ -17,7 +17,6 @@ use crate::natives::{self, Outside, Setting, Shared, now, processor_time};
 use crate::texts;
 
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
-const STACK_BYTES_MAX: usize = 512 * 1024;
 
 /// All of standard JavaScript but `performance` and `WeakRef`, which show the clock and the garbage collector.
 type Intrinsics = (Date, Eval, RegExpCompiler, RegExp, Json, Proxy, MapSet, TypedArrays, Promise);
@@ -45,7 +44,7 @@ impl Machine {
         let failed = |error| Failure::new(Cause::Busy, format!("cannot create a runtime: {error}"));
         let (runtime, shared) = (Runtime::new().map_err(failed)?, Shared::default());
         runtime.set_memory_limit(MEMORY_BYTES_MAX);
-        runtime.set_max_stack_size(STACK_BYTES_MAX);
+        runtime.set_max_stack_size(outside.stack_bytes_max());
         runtime.set_loader(sources.clone(), sources.clone());
         let own = shared.clone();
         runtime.set_interrupt_handler(Some(Box::new(move || own.is_late())));

@@ -3,24 +3,32 @@
 use std::sync::Arc;
 
 use rquickjs::loader::{ImportAttributes, Loader, Resolver};
-use rquickjs::{Ctx, Error, Exception, Module};
+use rquickjs::{Ctx, Error, Exception, Module, Object};
 
 use berth_node_entity::script::{Modules, Origins, Place};
 
 use crate::bundle::Bundle;
 use crate::failures::place_in;
 
-const BUILT_IN: [(&str, &str); 10] = [
+const BUILT_IN: [(&str, &str); 18] = [
     ("berth", include_str!("../js/berth.js")),
     ("berth/advice", include_str!("../js/advice.js")),
+    ("berth/cloning", include_str!("../js/cloning.js")),
+    ("berth/dates", include_str!("../js/dates.js")),
     ("berth/definition", include_str!("../js/definition.js")),
     ("berth/drafts", include_str!("../js/drafts.js")),
+    ("berth/encoding", include_str!("../js/encoding.js")),
     ("berth/family", include_str!("../js/family.js")),
     ("berth/globals", include_str!("../js/globals.js")),
+    ("berth/intl", include_str!("../js/intl.js")),
+    ("berth/judging", include_str!("../js/judging.js")),
     ("berth/locale", include_str!("../js/locale.js")),
     ("berth/runtime", include_str!("../js/runtime.js")),
     ("berth/sealing", include_str!("../js/sealing.js")),
     ("berth/shared", include_str!("../js/shared.js")),
+    ("berth/standard", include_str!("../js/standard.js")),
+    ("berth/url", include_str!("../js/url.js")),
+    ("berth/web", include_str!("../js/web.js")),
 ];
 
 /// The name of the module that imports all others.
@@ -148,6 +156,15 @@ impl Loader for Sources {
     ) -> rquickjs::Result<Module<'js>> {
         Module::declare(ctx.clone(), name, self.0.get(name).ok_or_else(|| Error::new_loading(name))?.as_str())
     }
+}
+
+/// Evaluates a built-in module that few scripts need, and returns its exports.
+pub(crate) fn evaluate(ctx: Ctx<'_>, name: String) -> rquickjs::Result<Object<'_>> {
+    let (_, source) = BUILT_IN.iter().find(|(known, _)| *known == name).ok_or_else(|| Error::new_loading(&name))?;
+    let (module, evaluated) = Module::declare(ctx, name, *source)?.eval()?;
+    // None of them awaits anything.
+    evaluated.result::<()>().unwrap_or(Err(Error::WouldBlock))?;
+    module.namespace()
 }
 
 /// Files of users have an ending, so they are not taken for built-in even in a folder named `berth`.

@@ -22,6 +22,11 @@ pub(crate) trait Outside: Send + Sync {
 
     /// Announces a script with this limit on its processor time, or its end.
     fn watch(&self, time_max: Option<Duration>);
+
+    /// Limit on the stack of scripts. This default suits a thread that was not made for them.
+    fn stack_bytes_max(&self) -> usize {
+        512 * 1024
+    }
 }
 
 /// The call that a runtime is running.
@@ -92,6 +97,8 @@ pub(crate) fn install(ctx: &Ctx<'_>, shared: &Shared, setting: Setting) -> rquic
     native.set("isStrict", is_strict)?;
     native.set("nextTime", Function::new(ctx.clone(), next_time)?)?;
     native.set("state", Function::new(ctx.clone(), state)?)?;
+    native.set("evaluate", Function::new(ctx.clone(), crate::modules::evaluate)?)?;
+    crate::web::install(ctx, &native)?;
     let own = sources.clone();
     let place = move |stack: String| serde_json::json!(place_in(&own.unbundled(&stack))).to_string();
     native.set("placeIn", Function::new(ctx.clone(), place)?)?;

@@ -298,7 +298,7 @@ fn decode(write: Option<Write>, name: &str, body: &[u8], kind: &dyn Kind) -> Res
             "the command is internal, so only messages and timers may run it; GET /v1/kinds lists the public ones"
                 .into(),
         )),
-        Write::Execute => kind.decode(name, body).map(Action::Run),
+        Write::Execute => kind.decode_request(name, body).map(Action::Run),
         Write::Delete => Ok(Action::Delete),
         Write::Erase => Ok(Action::Erase),
     }

@@ -23,7 +23,7 @@ declare module "berth" {
       },
   ): Kind<{
     state: Infer<State>;
-    commands: InferEach<Commands>;
+    commands: InputEach<Commands>;
     events: InferEach<Events>;
     reply: Infer<Reply>;
     code: Code;
@@ -55,7 +55,10 @@ declare module "berth" {
       options?: Notes & { minProperties?: number; maxProperties?: number; propertyNames?: AnySchema },
     ): Schema<Record<string, Infer<Value>>>;
     /** An object with exactly these fields. */
-    object<Fields extends Schemas>(fields: Fields, options?: Notes): Schema<ObjectOf<Fields>>;
+    object<Fields extends Schemas>(
+      fields: Fields,
+      options?: Notes,
+    ): Schema<ObjectOf<Fields, InferEach<Fields>>, ObjectOf<Fields, InputEach<Fields>>>;
     /** A field of `t.object` that may be missing. */
     optional<Value extends AnySchema>(value: Value): Optional<Infer<Value>>;
     nullable<Value extends AnySchema>(value: Value): Schema<Infer<Value> | null>;
@@ -328,8 +331,16 @@ declare module "berth" {
     code: string;
   }
 
-  export interface Schema<Value> {
-    readonly [brand]: { value: Value };
+  export interface Schema<Value, Sent = unknown> {
+    readonly [brand]: { value: Value; sent?: [Sent] };
+  }
+
+  /** A schema of a library such as zod or ArkType. For valibot, it is the result of `toStandardJsonSchema`. */
+  export interface StandardSchema<Sent = unknown, Value = Sent> {
+    readonly "~standard": {
+      readonly jsonSchema: unknown;
+      readonly types?: { readonly input: Sent; readonly output: Value } | undefined;
+    };
   }
 
   export interface Optional<Value> {
@@ -337,7 +348,21 @@ declare module "berth" {
   }
 
   /** The type that a schema describes, as in `type State = Infer<typeof state>`. Plain JSON Schema gives any JSON. */
-  export type Infer<Described> = Described extends Schema<infer Value> ? Value : Json;
+  export type Infer<Described> =
+    Described extends StandardSchema<unknown, infer Output>
+      ? Output
+      : Described extends Schema<infer Value>
+        ? Value
+        : Json;
+  /** The type that a client sends. With a library's defaults and transformations, it differs from what `decide` gets. */
+  export type Input<Described> =
+    Described extends StandardSchema<infer Sent, unknown>
+      ? Sent
+      : Described extends Schema<infer Value, infer Sent>
+        ? unknown extends Sent
+          ? Value
+          : Sent
+        : Json;
   /** The same for each member, as in `type Events = InferEach<typeof events>`. */
   export type InferEach<Described> = { [Key in keyof Described]: Infer<Described[Key]> };
 
@@ -345,7 +370,8 @@ declare module "berth" {
   export type JsonObject = { readonly [key: string]: Json | undefined };
 
   const brand: unique symbol;
-  type AnySchema = Schema<unknown> | JsonObject;
+  type AnySchema = Schema<unknown> | StandardSchema | JsonObject;
+  type InputEach<Described> = { [Key in keyof Described]: Input<Described[Key]> };
   type Schemas = Record<string, AnySchema>;
   type Notes = { description?: string; title?: string; format?: string; examples?: readonly Json[] };
   type NumberOptions = Notes & {
@@ -355,22 +381,24 @@ declare module "berth" {
     exclusiveMaximum?: number;
     multipleOf?: number;
   };
-  type ObjectOf<Fields> = keyof Fields extends never
+  type ObjectOf<Fields, Types extends Record<keyof Fields, unknown>> = keyof Fields extends never
     ? Record<string, never>
     : Flat<
-        { [Key in keyof Fields as Fields[Key] extends Optional<unknown> ? never : Key]: Infer<Fields[Key]> } & {
-          [Key in keyof Fields as Fields[Key] extends Optional<unknown> ? Key : never]?: Infer<Fields[Key]>;
+        { [Key in keyof Fields as MayLack<Fields[Key], Types[Key]> extends true ? never : Key]: Types[Key] } & {
+          [Key in keyof Fields as MayLack<Fields[Key], Types[Key]> extends true ? Key : never]?: Types[Key];
         }
       >;
+  type MayLack<Field, Value> =
+    Field extends Optional<unknown> ? true : [Field, undefined] extends [StandardSchema, Value] ? true : false;
   type Flat<Value> = { [Key in keyof Value]: Value[Key] } & {};
   /** It is `Result`. While `State` is being inferred it includes `Literals`, or else a returned "held" would widen to `string`. */
   type Returned<Result, State> = [Result, State] extends [infer Known extends Literals, AnySchema] ? Known : Literals;
   type Literals = "" | 0 | true | {} | null | void | readonly Literals[] | { [key: string]: Literals };
   type Name<Members> = NoInfer<keyof Members & string>;
   type Invocation<Commands> = {
-    [Command in keyof Commands]: {} extends Infer<Commands[Command]>
-      ? { command: Command; body?: Infer<Commands[Command]> }
-      : { command: Command; body: Infer<Commands[Command]> };
+    [Command in keyof Commands]: {} extends Input<Commands[Command]>
+      ? { command: Command; body?: Input<Commands[Command]> }
+      : { command: Command; body: Input<Commands[Command]> };
   }[keyof Commands];
   type Bodies<Commands> = {
     [Command in keyof Commands]: {} extends Commands[Command]
@@ -714,3 +742,80 @@ interface Console {
 // oxlint-disable-next-line no-var
 declare var console: Console;
 declare function structuredClone<Value>(value: Value): Value;
+declare function atob(base64: string): string;
+declare function btoa(bytes: string): string;
+
+// These give way to the declarations of a browser or of Node.js. The marked imports resolve only with the latter.
+declare namespace BerthGlobals {
+  /** It works only in `decide`. */
+  interface Crypto {
+    getRandomValues<Values extends ArrayBufferView>(array: Values): Values;
+    randomUUID(): `${string}-${string}-${string}-${string}-${string}`;
+  }
+  interface TextEncoder {
+    encode(text?: string): ReturnType<typeof Uint8Array.of>;
+    encodeInto(text: string, target: Uint8Array): { read: number; written: number };
+  }
+  interface TextDecoder {
+    decode(bytes?: ArrayBuffer | ArrayBufferView, options?: { stream?: boolean }): string;
+  }
+  interface URL {
+    href: string;
+    readonly origin: string;
+    protocol: string;
+    username: string;
+    password: string;
+    host: string;
+    hostname: string;
+    port: string;
+    pathname: string;
+    search: string;
+    readonly searchParams: URLSearchParams;
+    hash: string;
+    toJSON(): string;
+  }
+  interface URLSearchParams extends Iterable<[string, string]> {
+    readonly size: number;
+    append(name: string, value: string): void;
+    delete(name: string, value?: string): void;
+    get(name: string): string | null;
+    getAll(name: string): string[];
+    has(name: string, value?: string): boolean;
+    set(name: string, value: string): void;
+    sort(): void;
+    forEach(visit: (value: string, name: string, params: URLSearchParams) => void): void;
+    entries(): IterableIterator<[string, string]>;
+    keys(): IterableIterator<string>;
+    values(): IterableIterator<string>;
+  }
+  interface Values {
+    crypto: Crypto;
+    TextEncoder: new () => TextEncoder;
+    TextDecoder: new (label?: "utf-8" | "utf8", options?: { fatal?: boolean; ignoreBOM?: boolean }) => TextDecoder;
+    URL: {
+      new (url: string | URL, base?: string | URL): URL;
+      canParse(url: string | URL, base?: string | URL): boolean;
+      parse(url: string | URL, base?: string | URL): URL | null;
+    };
+    URLSearchParams: new (given?: string | Iterable<readonly string[]> | Record<string, string>) => URLSearchParams;
+  }
+  type Value<Name extends keyof Values, OfNode> = typeof globalThis extends { onmessage: any }
+    ? (typeof globalThis)[Name]
+    : typeof globalThis extends { process: any }
+      ? OfNode
+      : Values[Name];
+  type IfAlone<Own> = typeof globalThis extends { onmessage: any } | { process: any } ? {} : Own;
+}
+/* oxlint-disable no-var */
+// @ts-ignore
+declare var crypto: BerthGlobals.Value<"crypto", import("node:crypto").webcrypto.Crypto>;
+// @ts-ignore
+declare var TextEncoder: BerthGlobals.Value<"TextEncoder", typeof import("node:util").TextEncoder>;
+// @ts-ignore
+declare var TextDecoder: BerthGlobals.Value<"TextDecoder", typeof import("node:util").TextDecoder>;
+// @ts-ignore
+declare var URL: BerthGlobals.Value<"URL", typeof import("node:url").URL>;
+// @ts-ignore
+declare var URLSearchParams: BerthGlobals.Value<"URLSearchParams", typeof import("node:url").URLSearchParams>;
+interface URL extends BerthGlobals.IfAlone<BerthGlobals.URL> {}
+interface URLSearchParams extends BerthGlobals.IfAlone<BerthGlobals.URLSearchParams> {}

@@ -176,12 +176,15 @@ impl Driver<'_> {
             let message = format!("the command {name:?} would run on a {receiver} that is still deciding, in a cycle");
             return Err(mistake(sender, message));
         }
-        let command = kind.decode(name, body.as_bytes()).map_err(|error| match error {
-            CommandError::Unknown(detail) => mistake(sender, format!("it runs {name:?}, but {detail}")),
-            CommandError::Invalid { detail, .. } => End::rejected(
+        let invalid = |detail: String| {
+            End::rejected(
                 "invalid-message",
                 format!("the command would run {name} on the kind {receiver}, but {detail}"),
-            ),
+            )
+        };
+        let command = kind.decode(name, body.as_bytes()).map_err(|error| match error {
+            CommandError::Unknown(detail) => mistake(sender, format!("it runs {name:?}, but {detail}")),
+            CommandError::Invalid { detail, .. } => invalid(detail),
             CommandError::Failed(error) => error.into(),
         })?;
         self.check_ancestors(place)?;
@@ -201,7 +204,10 @@ impl Driver<'_> {
         let mut attempts = self.begin(place, &key, (&command, &principal), ambient);
         self.check_script(&*kind)?;
         attempts.run_ahead_with(asker, ask);
-        let accepted = self.repeat(place, attempts)?;
+        let accepted = match self.repeat(place, attempts) {
+            Err(End::Halt(Halt::Failed(Error::Invalid { detail, .. }))) => return Err(invalid(detail)),
+            decided => decided?,
+        };
         let reply = accepted.reply.clone();
         self.entries[place].add(accepted);
         Ok(reply)

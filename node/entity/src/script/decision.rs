@@ -21,6 +21,10 @@ pub(super) struct Head<'a> {
     /// The code of a rejection.
     pub(super) rejected: Option<String>,
     pub(super) detail: String,
+    /// The places in the command's body that a library refuses, each with its reason.
+    pub(super) invalid: Vec<(String, String)>,
+    /// The same for one of the messages, after its index.
+    pub(super) refused: Option<(usize, String, String)>,
     /// The types of the events, whose data is in the following lines.
     pub(super) types: Vec<String>,
     #[serde(borrow)]
@@ -164,6 +168,7 @@ impl Sent {
             tag_json: written(tag.as_deref()),
             tag: tag.map(|tag| serde_json::from_str(tag.get())).transpose()?,
             is_checked: !unchecked,
+            refusal: None,
         })
     }
 }

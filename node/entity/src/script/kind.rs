@@ -16,7 +16,7 @@ use super::{Code, Definition, Failure, Host, Place, delta, interned};
 use crate::access::{Access, Declared};
 use crate::erased::{Command, CommandError, Error, Kind, State, Verdict};
 use crate::extract::{Fields, Paths};
-use crate::violations::Violation;
+use crate::violations::{BodySchema, Violation};
 use crate::{Context, Retention, Start, Timestamp, Unique, describe, event, json};
 
 /// One kind of one deployment.
@@ -152,6 +152,25 @@ impl ScriptKind {
         state.downcast().ok_or(Error::Foreign(self.name))
     }
 
+    fn decode_with(&self, name: &'static str, schema: &BodySchema, body: &[u8]) -> Result<Command, CommandError> {
+        let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
+        let text = json::arguments(body).map_err(unreadable)?;
+        let value: Value =
+            serde_json::from_str(text).map_err(|error| CommandError::invalid(&error.to_string(), vec![]))?;
+        let mut violations = schema.check(&value, text);
+        // The result of a call must arrive. So must the answer to a message, whose reply a kind in Rust may have written.
+        if violations.is_empty() && !self.is_internal(name) {
+            let detail = "JavaScript rounds numbers beyond 2^53; send it as a string if the schema allows one, or else change the field";
+            violations.extend(schemas::unsafe_number(&value).map(|pointer| Violation::new(&pointer, detail.into())));
+        }
+        match violations.first() {
+            Some(first) => Err(CommandError::invalid(&format!("{} at '{}'", first.detail, first.pointer), violations)),
+            // Of two members with one name, the script sees the last one, which is the one that was checked.
+            None if self.code.is_strict() => Ok(ScriptCommand { name, body: text.into() }.erased()),
+            None => Ok(ScriptCommand { name, body: value.to_string().into() }.erased()),
+        }
+    }
+
     fn unknown_command(&self) -> CommandError {
         let name = self.name;
         if self.definition.is_removed {
@@ -235,21 +254,13 @@ impl Kind for ScriptKind {
 
     fn decode(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
         let (name, schema) = self.schemas.commands.get_key_value(command).ok_or_else(|| self.unknown_command())?;
-        let unreadable = |error: json::Error| CommandError::Invalid { detail: error.to_string(), violations: vec![] };
-        let text = json::arguments(body).map_err(unreadable)?;
-        let value: Value =
-            serde_json::from_str(text).map_err(|error| CommandError::invalid(&error.to_string(), vec![]))?;
-        let mut violations = schema.check(&value, text);
-        // The result of a call must arrive. So must the answer to a message, whose reply a kind in Rust may have written.
-        if violations.is_empty() && !self.is_internal(name) {
-            let detail = "JavaScript rounds numbers beyond 2^53; send it as a string if the schema allows one, or else change the field";
-            violations.extend(schemas::unsafe_number(&value).map(|pointer| Violation::new(&pointer, detail.into())));
-        }
-        match violations.first() {
-            Some(first) => Err(CommandError::invalid(&format!("{} at '{}'", first.detail, first.pointer), violations)),
-            // Of two members with one name, the script sees the last one, which is the one that was checked.
-            None if self.code.is_strict() => Ok(ScriptCommand { name, body: text.into() }.erased()),
-            None => Ok(ScriptCommand { name, body: value.to_string().into() }.erased()),
+        self.decode_with(name, schema, body)
+    }
+
+    fn decode_request(&self, command: &str, body: &[u8]) -> Result<Command, CommandError> {
+        match self.schemas.requests.get_key_value(command) {
+            Some((name, schema)) => self.decode_with(name, schema, body),
+            None => self.decode(command, body),
         }
     }
 

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::evolution::{self, Lineage};
-use super::{Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, short_hash};
+use super::{
+    Change, Code, Deployment, Failure, Host, Modules, Place, RUNTIME, Terms, changes, interned, libraries, short_hash,
+};
 use crate::access::Names;
 use crate::{Allow, Registry, Retention, Start, Unique, Who, violations};
 
@@ -23,7 +25,8 @@ pub struct Manifest {
     #[serde(default)]
     pub examples: BTreeSet<String>,
     /// The rules under which the code runs. Release 0.2.0 wrote none, which is 0. With 2, keys keep their order, commands are
-    /// checked for `format`, and the arguments of methods such as `toLocaleString` work or throw.
+    /// checked for `format`, and the arguments of methods such as `toLocaleString` work or throw. Scripts then also have the
+    /// globals of browsers, and may use the schemas of libraries.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub runtime: u32,
 }
@@ -176,6 +179,11 @@ impl Manifest {
         }
         if terms.has_older_nodes {
             manifest.refuse_families()?;
+            // Otherwise no node could load the modules.
+            host.engine.describe(&Code::new(modules.clone(), 0)).map_err(|mut failure| {
+                failure.message += "; that needs release 0.3.0, so finish the upgrade of the cluster first";
+                failure
+            })?;
             manifest = manifest.with_first_runtime();
         }
         if manifest.kinds.len() > KINDS_MAX {
@@ -279,7 +287,7 @@ impl Manifest {
 impl Definition {
     /// The formats that its commands name, but that have no effect.
     pub fn unchecked_formats(&self) -> BTreeSet<String> {
-        self.commands.values().flat_map(violations::unchecked_formats).collect()
+        self.commands.values().flat_map(|schema| violations::unchecked_formats(&libraries::loosened(schema))).collect()
     }
 
     /// The optional fields of its commands and its state that have a `default`, which is not filled in.
@@ -292,6 +300,7 @@ impl Definition {
                 |name: &str| object["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
             let fields = object["properties"].as_object().into_iter().flatten();
             let unfilled = fields.filter(|(name, field)| field.get("default").is_some() && !is_required(name));
+            let unfilled = unfilled.filter(|(_, field)| !libraries::is_marked(object) && !libraries::is_marked(field));
             found.extend(unfilled.map(|(name, _)| format!("{owner}.{name}")));
         }
         found

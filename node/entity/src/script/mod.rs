@@ -16,6 +16,7 @@ mod history;
 mod host;
 mod interned;
 mod kind;
+mod libraries;
 mod manifest;
 mod origins;
 pub mod outline;

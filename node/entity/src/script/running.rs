@@ -28,6 +28,7 @@ use crate::erased::{
     Verdict, check_messages, check_size,
 };
 use crate::json::shorten;
+use crate::violations::Violation;
 use crate::{Context, Timestamp, family};
 
 /// From this size, the state may be the reason why a script is slow.
@@ -209,6 +210,11 @@ impl ScriptKind {
         if let Some(written) = head.asks.map(RawValue::get) {
             return Err(Error::Asks(Box::new(self.read::<Asks>(function, written)?.into_ask(written))));
         }
+        if let Some((pointer, detail)) = head.invalid.first() {
+            let violations = head.invalid.iter().map(|(pointer, detail)| Violation::new(pointer, detail.clone()));
+            let detail = shorten(format!("{detail} at '{pointer}'"), DETAIL_BYTES_MAX);
+            return Err(Error::Invalid { detail, violations: violations.collect() });
+        }
         if let Some(code) = &head.rejected {
             let reason = self.rejection_code(code).map_err(|message| self.mistake(function, message))?;
             return Ok(Verdict::Rejected(Rejected { reason, detail: shorten(head.detail, DETAIL_BYTES_MAX) }));
@@ -243,7 +249,13 @@ impl ScriptKind {
         };
         let reply = Bytes::copy_from_slice(reply.as_bytes());
         let accepted = Accepted { events, reply, state, messages: Vec::new(), calls: Vec::new() };
-        self.with_effects(function, accepted, head.messages, head.calls).map(Verdict::Accepted)
+        let mut accepted = self.with_effects(function, accepted, head.messages, head.calls)?;
+        if let Some((index, pointer, detail)) = head.refused
+            && let Some(message) = accepted.messages.get_mut(index)
+        {
+            message.refusal = Some(format!("{detail} at '{pointer}'").into());
+        }
+        Ok(Verdict::Accepted(accepted))
     }
 
     pub(super) fn run_due(&self, state: &State) -> Result<Option<(Timestamp, Command)>, Error> {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use berth_types::key;
 
-use super::{Definition, MIGRATED, Migrate, defaults, interned};
+use super::{Definition, MIGRATED, Migrate, defaults, interned, libraries};
 use crate::json::{self, push_segment};
 use crate::violations::{BodySchema, Violation};
 use crate::{STORED_DEPTH_MAX, describe, event, family};
@@ -17,6 +17,8 @@ pub(super) const SAFE_MAX: f64 = 9_007_199_254_740_991.0;
 
 pub(super) struct Schemas {
     pub(super) commands: BTreeMap<&'static str, BodySchema>,
+    /// For clients, of the commands in whose schemas a library has a say.
+    pub(super) requests: BTreeMap<&'static str, BodySchema>,
     pub(super) events: BTreeMap<&'static str, BodySchema>,
     pub(super) state: BodySchema,
     /// Those for states with values of a deployment that was rolled back.
@@ -29,6 +31,7 @@ impl Schemas {
     pub(super) fn new(definition: &Definition, checks_formats: bool) -> Result<Self, describe::Error> {
         check_names(definition)?;
         let compile = |what: &str, schema: &Value, checks_formats: bool| {
+            let schema = &libraries::loosened(schema);
             let compiled =
                 if checks_formats { BodySchema::with_formats(schema) } else { BodySchema::new(schema, &|_| None) };
             compiled.map_err(|cause| describe::Error::Script(format!("the schema of its {what} is invalid: {cause}")))
@@ -39,7 +42,9 @@ impl Schemas {
             };
             schemas.iter().map(each).collect::<Result<_, describe::Error>>()
         };
+        let opened = definition.commands.iter().filter_map(|(name, it)| Some((name.clone(), libraries::opened(it)?)));
         let schemas = Self {
+            requests: compile_all("command", &opened.collect(), checks_formats)?,
             commands: compile_all("command", &definition.commands, checks_formats)?,
             events: compile_all("event", &definition.events, false)?,
             state: compile("state", &definition.state, false)?,
@@ -86,6 +91,7 @@ fn check_names(definition: &Definition) -> Result<(), describe::Error> {
 pub(super) fn description(name: &str, definition: &Definition) -> Value {
     let (mut commands, mut events) = (definition.commands.clone(), definition.events.clone());
     commands.retain(|name, _| !definition.internal.contains(name));
+    commands.values_mut().chain(events.values_mut()).for_each(|schema| *schema = libraries::unmarked(schema));
     if definition.state_version > 0 {
         let migrated = json!({
             "description": "The state was converted to a higher stateVersion.",
@@ -97,6 +103,7 @@ pub(super) fn description(name: &str, definition: &Definition) -> Value {
     }
     let Definition { state, reply, rejections, .. } = definition;
     let state = defaults::optional(state, &definition.defaults(definition.state_version));
+    let (state, reply) = (libraries::unmarked(&state), libraries::unmarked(reply));
     let mut description = json!({ "kind": name, "language": "typescript", "commands": commands, "events": events, "state": state, "reply": reply });
     if let Some(rejections) = rejections {
         description["rejections"] = json!(rejections);

@@ -167,7 +167,7 @@ impl Runner {
     ) -> Result<(), Error> {
         self.assume_ancestors()?;
         let body = body.to_string();
-        let refusal = match self.kind.decode(name, body.as_bytes()) {
+        let refusal = match self.kind.decode_request(name, body.as_bytes()) {
             _ if body.len() > BODY_BYTES_MAX => {
                 Refusal::Rejected { code: "too-large", detail: "the body is larger than 1 MiB".to_owned() }
             }
@@ -177,7 +177,12 @@ impl Runner {
             Ok(_) if !self.admit(caller, Some(name), effects)? => return Ok(()),
             Ok(command) => {
                 self.client = Some(caller.clone());
-                return self.execute(&command, &caller.principal, true, effects).map(drop);
+                match self.execute(&command, &caller.principal, true, effects) {
+                    Err(Error::Kind(erased::Error::Invalid { detail, violations })) => {
+                        Refusal::Invalid { detail, violations }
+                    }
+                    outcome => return outcome.map(drop),
+                }
             }
             Err(CommandError::Unknown(detail)) => Refusal::Unknown(detail),
             Err(CommandError::Invalid { detail, violations }) => Refusal::Invalid { detail, violations },

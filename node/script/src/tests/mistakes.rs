@@ -24,7 +24,7 @@ fn a_bad_definition_is_refused_with_its_place() {
         ("\nimport '../a.ts';", 2, "for files outside the folder of kinds, run `npm"),
         ("import {\n  kind,\n  rejct } from 'berth';", 3, "rejct"),
         ("\nimport { Infer } from 'berth';", 2, "if it is a type, use `import type`"),
-        ("\nDate.now();", 2, "Date.now() works only in decide"),
+        ("\ncrypto.randomUUID();", 2, "crypto.randomUUID() works only in decide"),
         ("\nsetTimeout(() => {});", 2, "setTimeout is not defined"),
     ];
     assert_eq!(misses(&modules, fail), [""; 0]);

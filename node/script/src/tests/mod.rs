@@ -3,6 +3,8 @@
 mod drafts;
 mod families;
 mod features;
+mod globals;
+mod libraries;
 mod limits;
 mod mistakes;
 mod releases;

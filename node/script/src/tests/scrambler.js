@@ -28,6 +28,7 @@ const KEYS = [
 ];
 
 const isContainer = (value) => typeof value === "object" && value !== null;
+const rank = (value) => (typeof value?.id === "number" ? value.id : +isContainer(value));
 const brief = (value) => (isContainer(value) ? Array.isArray(value) : (value ?? null));
 
 /** Each gets an array or object, a key that it may have, a new value, and the source of random numbers. */
@@ -55,7 +56,7 @@ const ON_ARRAYS = [
   (it) => [brief(it.pop()), it.length],
   (it) => brief(it.shift()),
   (it, _, value, random) => it.splice(random(it.length), random(3), value).length,
-  (it) => void it.sort((a, b) => (a?.id ?? +!isContainer(a)) - (b?.id ?? +!isContainer(b))),
+  (it) => void it.sort((a, b) => rank(a) - rank(b)),
   (it) => void it.reverse(),
   (it, _, __, random) => [it.indexOf(it[random(it.length)]), it.findIndex((one) => one?.id === 50)],
   (it) => void (it.length = Math.max(0, it.length - 2)),
@@ -112,6 +113,6 @@ export default kind({
     },
   },
   evolve: { scrambled: scramble },
-  due: (state) => (scramble(state, 7), { at: state.seen, command: "go", body: { seeds: [1] } }),
+  due: (state) => (scramble(state, 7), { at: 4e12 + state.seen, command: "go", body: { seeds: [1] } }),
   deletable: (state) => (scramble(state, 8), state.seen % 2 === 0),
 });

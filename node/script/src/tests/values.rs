@@ -9,14 +9,14 @@ use crate::log::Line;
 use crate::natives::Outside;
 use crate::runner::Runner;
 
-const EVALUATE: &str = "(_, { n }) => ({ reply: eval(n) })";
+pub(super) const EVALUATE: &str = "(_, { n }) => ({ reply: eval(n) })";
 
-fn evaluate(session: &mut Session, program: &str) -> Result<Value, String> {
+pub(super) fn evaluate(session: &mut Session, program: &str) -> Result<Value, String> {
     go(session, json!({ "n": program })).map(|mut seen| seen["reply"].take())
 }
 
 /// The kind as release 0.2.0 has deployed it.
-fn earlier_session(source: &str) -> Session {
+pub(super) fn earlier_session(source: &str) -> Session {
     let (host, modules) = (crate::host(PATIENT), modules(source));
     let manifest = Manifest::compute(&host, &modules, &Registry::new(), None, &[]).unwrap().with_first_runtime();
     let stored = Deployment { number: 1, time_micros: 1, modules, manifest }.encode();
@@ -107,10 +107,7 @@ fn locales_work_as_in_node_or_throw() {
         assert_eq!(evaluate(&mut session, program).unwrap(), expected, "{program}");
     }
     for (program, named) in [
-        (
-            "new Date(0).toLocaleDateString('en-US', { timeZone: 'America/Los_Angeles' })",
-            "time zone America/Los_Angeles",
-        ),
+        ("new Date(0).toLocaleDateString('en-US', { timeZone: 'America/Atlantis' })", "America/Atlantis"),
         ("new Date(0).toLocaleDateString('en-CA')", "locale en-CA"),
         ("[1].toLocaleString('en-US', { style: 'currency', currency: 'USD' })", "option style"),
         ("'I'.toLocaleLowerCase('tr')", "locale tr"),

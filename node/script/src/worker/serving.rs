@@ -19,8 +19,8 @@ use super::{NAME, VARIABLE};
 use crate::machine::{Machine, Purpose};
 use crate::runner::Runner;
 
-/// Several times the limit of scripts, because not all of QuickJS's own functions check that one.
-const STACK_BYTES: usize = 8 << 20;
+/// Twice the limit of scripts, because not all of QuickJS's own functions check that one.
+pub(super) const STACK_BYTES: usize = 16 << 20;
 
 ctor::declarative::ctor! {
     // This relies only on what the C library has set up before constructors run: the environment, files and threads.

@@ -11,6 +11,7 @@ use rustix::time::ClockId;
 
 use berth_node_entity::script::Ran;
 
+use super::serving::STACK_BYTES;
 use super::wire::{self, Reply};
 use crate::failures::too_long;
 use crate::log::{Line, Log};
@@ -92,6 +93,10 @@ impl Outside for Watchdog {
             // At once, because the line may explain a crash. A closed socket is noticed with the next reply.
             let _ = state.send(&Reply::Log(line));
         }
+    }
+
+    fn stack_bytes_max(&self) -> usize {
+        STACK_BYTES / 2
     }
 
     fn watch(&self, time_max: Option<Duration>) {

@@ -2,6 +2,7 @@
 //! an earlier attempt may have been applied: by a release of the kind that accepted the body, or with another body. A client
 //! would take a 400 for proof that it was not, and send the command again under a new key.
 
+use berth_node_entity::erased;
 use berth_shared::ids::Term;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Refusal, Response, Violation};
@@ -12,7 +13,14 @@ use crate::executor::command::{Action, Command};
 impl Executor {
     /// Answers an admitted command whose body is invalid, and stores nothing for it. Returns any other.
     pub(super) fn check_body(&self, term: Term, command: Command) -> Option<Command> {
-        let Action::Invalid { detail, violations } = &command.action else { return Some(command) };
+        // A library such as zod judges the body only when the script runs.
+        let own = command.ahead.0.as_ref().and_then(|prepared| prepared.own.as_ref());
+        let scripted = own.filter(|_| command.internal.is_none()).and_then(|own| own.result.as_ref().err());
+        let ((Action::Invalid { detail, violations }, _) | (_, Some(erased::Error::Invalid { detail, violations }))) =
+            (&command.action, scripted)
+        else {
+            return Some(command);
+        };
         // A former owner may not know of the earlier attempt.
         if !self.group.holds_lease(term) {
             command.answer.send(Response::WrongOwner { owner: None });

@@ -247,10 +247,14 @@ impl Command {
             return self.kind.script().is_none() && current.script().is_none();
         }
         let own = if let Action::Run(own) = &self.action { ScriptCommand::of(own).cloned() } else { None };
+        let is_internal = self.internal.is_some();
         match &own {
             _ if self.is_timer() => self.action = Action::Wake,
             Some(own) if self.internal.is_none() && current.is_internal(own.name) => return false,
-            Some(own) => match spawner.in_place(own.body.len(), || current.decode(own.name, own.body.as_bytes())) {
+            Some(own) => match spawner.in_place(own.body.len(), || match is_internal {
+                true => current.decode(own.name, own.body.as_bytes()),
+                false => current.decode_request(own.name, own.body.as_bytes()),
+            }) {
                 Ok(decoded) => self.action = Action::Run(decoded),
                 Err(_) => return false,
             },

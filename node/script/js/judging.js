@@ -1,0 +1,59 @@
+// The module "berth/judging": finds the kinds that have schemas of a library, and runs those around a decision. "berth/standard"
+// does the work, and is evaluated only if there are any.
+
+import { copyOf } from "berth/drafts";
+import { lazily } from "berth/sealing";
+import { Mistake, hasLibrary, native, parse, stringify } from "berth/shared";
+
+/** @type {Map<string, any>} Those kinds, by name. */
+const judged = new Map();
+/** @type {() => typeof import("berth/standard")} */
+const standard = () => lazily("berth/standard");
+
+/**
+ * The members of a kind that must be replaced by their JSON Schema.
+ * @type {(kind: any) => object}
+ */
+export function convertSchemas(kind) {
+  if (!hasLibrary([kind.state, kind.commands, kind.events, kind.reply])) return {};
+  if (!native.isStrict) throw new Mistake(`the kind ${kind.name} has schemas of a library`);
+  judged.set(kind.name, kind);
+  return standard().converted(kind);
+}
+
+/**
+ * Returns the body with its defaults, and the reasons why it is invalid. Undefined if no library has a say.
+ * @type {(kind: string, command: string, body: unknown) => ReturnType<typeof import("berth/standard").judge> | undefined}
+ */
+export function judgeBody(kind, command, body) {
+  const commands = judged.get(kind)?.commands;
+  return commands && Object.hasOwn(commands, command) ? standard().judge(commands[command], body) : undefined;
+}
+
+/**
+ * The index of the first message whose receiver would refuse its body, the place in that body, and the reason.
+ * @type {(messages: unknown) => [number, string, string] | undefined}
+ */
+export function refusedMessage(messages) {
+  if (judged.size === 0 || !Array.isArray(messages)) return undefined;
+  for (const [index, message] of messages.entries()) {
+    if (!judged.has(message?.kind) || message.unchecked === true) continue;
+    const issue = judgeBody(message.kind, message.command, parse(stringify(message.body ?? {})))?.issues[0];
+    if (issue !== undefined) return [index, ...issue];
+  }
+  return undefined;
+}
+
+/**
+ * Has the libraries check all that a decision has made. Only development has the time for that.
+ * @type {(kind: any, decider: Function, decision: any, state: import("berth/drafts").State) => void}
+ */
+export function checkResults(kind, decider, { events = [], reply = null }, state) {
+  if (!judged.has(kind.name)) return;
+  const { check } = standard();
+  check(kind.reply, parse(stringify(reply)), "the reply", decider);
+  for (const { type, data = {} } of events)
+    check(kind.events[type], parse(stringify(data)), `the event ${type}`, decider);
+  const last = events.at(-1)?.type;
+  if (last !== undefined) check(kind.state, copyOf(state), `the state after ${last}`, kind.evolve[last]);
+}

@@ -1,0 +1,52 @@
+//! The globals of browsers give the results of Node.js, and no command can change them.
+
+use super::values::{EVALUATE, earlier_session, evaluate};
+use super::*;
+
+/// The file has programs, each with its result in Node.js 20 with TZ=UTC.
+#[test]
+fn globals_work_as_in_node() {
+    let mut session = session(PATIENT, &kind_with(EVALUATE, ""));
+    for (program, expected) in serde_json::from_str::<Vec<(String, Value)>>(include_str!("globals.json")).unwrap() {
+        let caught = format!("try {{ {program} }} catch (error) {{ ({{ thrown: error.name }}) }}");
+        assert_eq!(evaluate(&mut session, &caught).unwrap(), expected, "{program}");
+    }
+}
+
+#[test]
+fn globals_are_frozen_whenever_they_are_loaded() {
+    let source = kind_with(EVALUATE, "") + "new URL('a:'); globalThis.atob = () => 'own';";
+    let mut session = session(PATIENT, &source);
+    for change in [
+        "URL.prototype.a = 1",
+        "URLSearchParams.prototype.get = null",
+        "TextEncoder.prototype.encode.a = 1",
+        "Intl.DateTimeFormat = null",
+        "globalThis.Intl = null",
+        "globalThis.atob = null",
+        "crypto.randomUUID = null",
+    ] {
+        assert!(evaluate(&mut session, change).unwrap_err().contains("TypeError"), "{change}");
+    }
+    assert_eq!(evaluate(&mut session, "[atob(), btoa('a')]").unwrap(), json!(["own", "YQ=="]));
+}
+
+#[test]
+fn modules_load_with_a_fixed_clock_and_fixed_numbers() {
+    let source = kind_with(EVALUATE, "") + "const loaded = [Date.now(), Math.random(), Math.random()];";
+    let [one, other] = [(); 2].map(|()| evaluate(&mut session(PATIENT, &source), "loaded").unwrap());
+    assert!(one == other && one[0] == 0 && one[1] != one[2], "{one} {other}");
+    let secret = kind_with("() => set(1)", "evolve: { set: () => ({ n: crypto.randomUUID() }) }");
+    assert!(go(&mut session(PATIENT, &secret), json!({})).unwrap_err().contains("works only in decide"));
+}
+
+#[test]
+fn earlier_deployments_get_no_new_globals() {
+    let mut session = earlier_session(&kind_with(EVALUATE, ""));
+    let types = evaluate(&mut session, "[typeof crypto, typeof URL, typeof Intl, typeof atob]").unwrap();
+    assert_eq!(types, json!(["undefined", "undefined", "undefined", "undefined"]));
+    let terms = berth_node_entity::script::Terms { has_older_nodes: true, ..Default::default() };
+    let source = modules(&(kind_with(EVALUATE, "") + "new URL('a:');"));
+    let refused = Manifest::follow(&crate::host(PATIENT), &source, &Registry::new(), None, &terms).unwrap_err();
+    assert!(refused.message.contains("finish the upgrade"), "{refused}");
+}

@@ -1,0 +1,90 @@
+//! Schemas of libraries such as zod. A small one stands in for them here, and loadtests/packages runs the real ones.
+
+use super::*;
+
+/// `word` trims a text of letters, is "none" by default, and refuses "no". Its pattern lacks the flag `i`, as zod's would.
+const LIBRARY: &str = r##"
+function library(json, judge) {
+  const validate = (given) => { const value = judge(given); return value instanceof Error ? { issues: [value] } : { value }; };
+  return { "~standard": { vendor: "small", validate, jsonSchema: { input: json, output: json } } };
+}
+function word() {
+  const json = () => ({ $ref: "#/$defs/word", $defs: { word: { type: "string", pattern: "^[a-z]+$", default: "none" } } });
+  return library(json, (text = "none") => (/^(?!no$)[a-z]+$/i.test(text.trim?.() ?? "") ? text.trim() : new Error("say a word")));
+}"##;
+const WORDS: &str = "commands: { go: t.object({ n: word(), m: t.optional(t.array(t.nullable(word()), { maxItems: 2 })) }) }, \
+                     state: t.object({ n: word() }), initial: { n: 'A' }";
+
+fn source(decide: &str, more: &str) -> String {
+    kind_with(decide, &format!("{WORDS}, {more}")) + LIBRARY
+}
+
+#[test]
+fn the_library_judges_a_clients_body() {
+    let mut session = session(PATIENT, &source("(_, { n, m = [] }) => ({ ...set(n), reply: m })", ""));
+    assert_eq!(go(&mut session, json!({})).unwrap()["state"]["n"], "none");
+    let seen = go(&mut session, json!({ "n": " Hi ", "m": [null, "a "] })).unwrap();
+    assert_eq!((&seen["state"]["n"], &seen["reply"]), (&json!("Hi"), &json!([null, "a"])));
+    for (body, pointer, detail) in [
+        (json!({ "n": "no" }), "/n", "say a word"),
+        (json!({ "n": 1 }), "/n", "say a word"),
+        (json!({ "m": ["a", "no"] }), "/m/1", "say a word"),
+        (json!({ "m": ["a", "b", "c"] }), "/m", "2"),
+    ] {
+        let seen = go(&mut session, body).unwrap();
+        let violation = &seen["refusals"][0]["violations"][0];
+        assert!(violation["pointer"] == pointer && violation["detail"].as_str().unwrap().contains(detail), "{seen}");
+        assert_eq!(seen["version"], 2);
+    }
+}
+
+#[test]
+fn a_refused_message_rejects_its_sender() {
+    let send =
+        "(_, { n }) => ({ ...set(n), messages: [{ kind: 'a', id: 'y', command: 'go', body: { n: n.slice(1) } }] })";
+    let mut session = session(PATIENT, &source(send, ""));
+    assert_eq!(go(&mut session, json!({ "n": "xYes" })).unwrap()["version"], 1);
+    let refusal = go(&mut session, json!({ "n": "xno" })).unwrap()["refusals"][0].take();
+    assert!(refusal["code"] == "invalid-message" && refusal.to_string().contains("say a word at '/n'"), "{refusal}");
+}
+
+#[test]
+fn development_also_runs_the_refinements_of_results() {
+    let development = Options { is_development: true, ..PATIENT };
+    for (decide, more, named) in [
+        ("() => set('no')", "", "the state after set"),
+        ("() => set('no')", "events: { set: t.object({ n: word() }) }", "the event set"),
+        ("() => ({ reply: 'no' })", "reply: word()", "the reply"),
+    ] {
+        let error = go(&mut session(development, &source(decide, more)), json!({})).unwrap_err();
+        assert!(error.contains(named) && error.contains("say a word"), "{error}");
+    }
+    let error = go(&mut session(PATIENT, &source("() => set(1)", "")), json!({})).unwrap_err();
+    assert!(error.contains("does not fit its schema at '/n'"), "{error}");
+}
+
+#[test]
+fn clients_get_plain_json_schema() {
+    let clock = "events: { set: library(() => ({ default: Date.now() }), (it) => it) }";
+    let kinds = load(&crate::host(PATIENT), modules(&source("() => set('a')", clock))).unwrap();
+    let described: Value = serde_json::from_slice(kinds.get("a").unwrap().description()).unwrap();
+    let (body, state) = (&described["commands"]["go"], &described["state"]);
+    assert_eq!(body["properties"]["n"], json!({ "type": "string", "pattern": "^[a-z]+$", "default": "none" }));
+    assert_eq!(state["properties"]["n"], json!({ "type": "string", "default": "none" }));
+    assert_eq!(
+        [&body["required"], &state["required"], &described["events"]["set"]],
+        [&json!([]), &json!(["n"]), &json!({})]
+    );
+}
+
+#[test]
+fn unusable_schemas_are_refused() {
+    for (more, cause) in [
+        ("initial: { n: 'no' }", "the initial state of the kind a does not fit its schema at '/n'"),
+        ("reply: t.union([word(), t.integer()])", "use the library's own union"),
+        ("reply: { '~standard': { vendor: 'valibot', validate() {} } }", "toStandardJsonSchema"),
+    ] {
+        let failure = load(&crate::host(PATIENT), modules(&source("() => ({})", more))).unwrap_err().to_string();
+        assert!(failure.starts_with("a.ts:") && failure.contains(cause), "{failure}");
+    }
+}
