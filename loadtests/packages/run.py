@@ -1,0 +1,101 @@
+#!/usr/bin/env python3
+"""Runs real npm packages in kinds. Run `npm ci` in this folder first.
+
+Passes if each package gives the results of Node.js in UTC, and if the schemas of zod, valibot and ArkType fill in defaults, refuse
+bodies, reach the OpenAPI document and MCP, and take a new field without a migration.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from harness import Local, Shape, add_programs_option
+
+HERE = Path(__file__).resolve().parent
+LIBRARIES = ["zod", "valibot", "arktype"]
+IN_NODE = """
+import { initial, uses } from "./uses.js";
+console.log(JSON.stringify(Object.entries(uses).map(([name, use]) => [name, use(structuredClone(initial))])));
+"""
+# The state of each kind, and the same with a new field.
+ADDITIONS = {
+    "z.array(zodItem) }": 'z.array(zodItem), note: z.string().default("none") }',
+    "v.array(valibotItem) }": 'v.array(valibotItem), note: v.optional(v.string(), "none") }',
+    "arkItem.array() }": "arkItem.array(), note: \"string = 'none'\" }",
+    "initial: { items: [] }": 'initial: { items: [], note: "none" }',
+}
+
+
+def run(folder: Path, *words: str) -> str:
+    ran = subprocess.run(words, cwd=folder, env=os.environ | {"TZ": "UTC", "LC_ALL": "en_US.UTF-8"}, capture_output=True, text=True)
+    if ran.returncode != 0:
+        sys.exit(f"{' '.join(words)} fails:\n{ran.stdout}{ran.stderr}")
+    return ran.stdout
+
+
+def compare_uses(cluster: Local) -> list[str]:
+    """Returns the packages whose results differ."""
+    different = []
+    # Some versions of Node.js put a narrow space before AM and PM.
+    for name, expected in json.loads(run(HERE, "node", "--input-type=module", "--eval", IN_NODE).replace("\u202f", " ")):
+        status, answer = cluster.call("POST", f"/v1/entities/use/a/{name}", {})
+        found = json.loads(answer["reply"]) if status == 200 else cluster.view("/v1/deployment")["errors"][:1]
+        print(f"{name:12} " + ("as in Node.js" if found == expected else f"differs\n  Node.js: {expected}\n  Berth:   {found}"))
+        different += [name] * (found != expected)
+    return different
+
+
+def check_schemas(cluster: Local) -> None:
+    document = cluster.get("/openapi.json")["components"]["schemas"]
+    request = {"jsonrpc": "2.0", "id": 1, "method": "tools/list"}
+    listed = cluster.call("POST", "/mcp", request, {"accept": "application/json, text/event-stream"})[1]
+    tools = {tool["name"]: tool for tool in listed["result"]["tools"]}
+    for kind in LIBRARIES:
+        assert cluster.command(kind, "a", "add", {"name": " Tea "})["state"] == {"items": [{"name": "Tea", "count": 1}]}, kind
+        status, problem = cluster.call("POST", f"/v1/entities/{kind}/a/add", {"name": "ivory"})
+        assert status == 400 and [error["pointer"] for error in problem["errors"]] == ["/name"], problem
+        body = document[f"{kind}.add"]
+        assert body["required"] == ["name"] and body["properties"]["count"]["default"] == 1, body
+        assert "count" in json.dumps(tools[f"{kind}_add"]["inputSchema"]), tools
+    planted = [cluster.command("zod", "a", "plant", {"tree": {"kids": [{"kids": []}]}})["reply"] for _ in range(2)]
+    assert planted[0][0] == 1 and planted[0][1] != planted[1][1], planted
+    status, problem = cluster.call("POST", "/v1/entities/zod/a/forward", {"name": "ivory"})
+    assert (status, problem["reason"]) == (422, "invalid-message"), problem
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add_programs_option(parser)
+    programs = parser.parse_args().programs
+    berth = os.path.join(programs, "berth")
+
+    shape = Shape(programs, nodes=1, shards=1, gateway_settings={"BERTH_MCP__KINDS": json.dumps(LIBRARIES)})
+    run(HERE, "npx", "--no", "tsc")
+    with tempfile.TemporaryDirectory() as place, Local(shape, "berth", "--scripts") as cluster:
+        project = Path(shutil.copytree(HERE, Path(place, "project"), ignore=shutil.ignore_patterns("node_modules", "tsconfig.json")))
+        (project / "node_modules").symlink_to(HERE / "node_modules")
+        deploy = [berth, "deploy", "kinds", "--url", "http://{}:{}".format(*cluster.gateway.admin)]
+        run(project, *deploy)
+        different = compare_uses(cluster)
+        check_schemas(cluster)
+        run(project, berth, "test", "kinds")
+
+        orders = project / "kinds/orders.ts"
+        for old, new in ADDITIONS.items():
+            orders.write_text(orders.read_text().replace(old, new))
+        run(project, *deploy)
+        for kind in LIBRARIES:
+            assert cluster.command(kind, "a", "add", {"name": "milk"})["state"]["note"] == "none", kind
+    print("the schemas of zod, valibot and ArkType work")
+    if different:
+        sys.exit(f"these packages differ from Node.js: {', '.join(different)}")
+
+
+if __name__ == "__main__":
+    main()
