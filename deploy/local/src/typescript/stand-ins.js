@@ -2,6 +2,7 @@
 // argument, so that a test can call its functions.
 
 export const define = (definition) => definition;
+export const isStandard = (value) => value?.["~standard"] !== undefined;
 export const noteRejection = () => {};
 
 export class Rejection {

@@ -58,7 +58,7 @@ declare module "berth" {
     object<Fields extends Schemas>(
       fields: Fields,
       options?: Notes,
-    ): Schema<ObjectOf<Fields, InferEach<Fields>>, ObjectOf<Fields, InputEach<Fields>>>;
+    ): Schema<ObjectOf<Fields>, ObjectOf<Fields, "input">>;
     /** A field of `t.object` that may be missing. */
     optional<Value extends AnySchema>(value: Value): Optional<Infer<Value>>;
     nullable<Value extends AnySchema>(value: Value): Schema<Infer<Value> | null>;
@@ -381,15 +381,21 @@ declare module "berth" {
     exclusiveMaximum?: number;
     multipleOf?: number;
   };
-  type ObjectOf<Fields, Types extends Record<keyof Fields, unknown>> = keyof Fields extends never
+  type ObjectOf<Fields, Which extends Form = "output"> = keyof Fields extends never
     ? Record<string, never>
     : Flat<
-        { [Key in keyof Fields as MayLack<Fields[Key], Types[Key]> extends true ? never : Key]: Types[Key] } & {
-          [Key in keyof Fields as MayLack<Fields[Key], Types[Key]> extends true ? Key : never]?: Types[Key];
+        { [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? never : Key]: In<Fields[Key], Which> } & {
+          [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? Key : never]?: In<Fields[Key], Which>;
         }
       >;
-  type MayLack<Field, Value> =
-    Field extends Optional<unknown> ? true : [Field, undefined] extends [StandardSchema, Value] ? true : false;
+  type Form = "input" | "output";
+  type In<Field, Which> = Which extends "input" ? Input<Field> : Infer<Field>;
+  /** A field extends this if it may be missing. */
+  type MayLack<Field, Which> = Field extends StandardSchema
+    ? undefined extends In<Field, Which>
+      ? Field
+      : never
+    : Optional<unknown>;
   type Flat<Value> = { [Key in keyof Value]: Value[Key] } & {};
   /** It is `Result`. While `State` is being inferred it includes `Literals`, or else a returned "held" would widen to `string`. */
   type Returned<Result, State> = [Result, State] extends [infer Known extends Literals, AnySchema] ? Known : Literals;

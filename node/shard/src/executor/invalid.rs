@@ -8,6 +8,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Refusal, Response, Violation};
 
 use super::Executor;
+use super::kin::Stop;
 use crate::executor::command::{Action, Command};
 
 impl Executor {
@@ -16,8 +17,8 @@ impl Executor {
         // A library such as zod judges the body only when the script runs.
         let own = command.ahead.0.as_ref().and_then(|prepared| prepared.own.as_ref());
         let scripted = own.filter(|_| command.internal.is_none()).and_then(|own| own.result.as_ref().err());
-        let ((Action::Invalid { detail, violations }, _) | (_, Some(erased::Error::Invalid { detail, violations }))) =
-            (&command.action, scripted)
+        let ((Action::Invalid { detail, violations }, _)
+        | (_, Some(Stop::Failed(erased::Error::Invalid { detail, violations })))) = (&command.action, scripted)
         else {
             return Some(command);
         };
