@@ -66,6 +66,11 @@ impl Paths {
         state.serialize(Picker::Value(self, fields))
     }
 
+    /// The members of an object into which paths lead.
+    pub(super) fn children(&self) -> impl Iterator<Item = (&str, &Self)> {
+        self.children.iter().map(|(name, child)| (name.as_str(), child))
+    }
+
     fn child(&self, name: &str) -> Option<&Self> {
         self.children.iter().find(|(known, _)| known == name).map(|(_, child)| child)
     }

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,6 +13,7 @@ use serde_json::Value;
 use berth_types::event::EventBody;
 
 use super::defaults::{self, Filled};
+use super::outline::{LARGE_BYTES, Outline};
 use super::schemas::{self, Schemas};
 use super::{Code, Definition, Failure, Host, Place, delta, interned};
 use crate::access::{Access, Declared};
@@ -53,15 +56,15 @@ pub(crate) struct Stored {
     pub(crate) version: u32,
     /// True for the state before the first event, to which no delta refers.
     pub(super) is_initial: bool,
-    /// True for a result of a script that has passed the schema.
-    pub(super) is_checked: bool,
+    /// Set for a result of a script that has passed the schema: the [mark](ScriptKind::mark) of its deployment.
+    pub(super) checked_by: Option<NonZeroU64>,
     /// The time of the timer, and the [code](Code::id) that has computed it.
     pub(super) due: OnceLock<Box<(u128, Option<Timestamp>)>>,
 }
 
 impl Stored {
     pub(super) fn new(json: Bytes, version: u32) -> Self {
-        Self { json, version, is_initial: false, is_checked: false, due: OnceLock::new() }
+        Self { json, version, is_initial: false, checked_by: None, due: OnceLock::new() }
     }
 
     /// The state to which the next delta refers.
@@ -146,6 +149,11 @@ impl ScriptKind {
     /// True if the state must be migrated before a script may see it.
     pub fn is_outdated(&self, state: &State) -> bool {
         self.stored(state).is_ok_and(|stored| !stored.is_initial && stored.version != self.definition.state_version)
+    }
+
+    /// Tells deployments apart in less memory than the id of their code, because every entity has one.
+    pub(super) fn mark(&self) -> NonZeroU64 {
+        NonZeroU64::MIN | self.code.id as u64
     }
 
     pub(super) fn stored<'a>(&self, state: &'a State) -> Result<&'a Stored, Error> {
@@ -291,6 +299,8 @@ impl Kind for ScriptKind {
 
     fn extract(&self, state: &State, paths: &Paths, fields: &mut Fields) -> Result<(), Error> {
         let Stored { json, version, .. } = self.stored(state)?;
+        let needed = Outline::new(json.clone()).map(|outline| needed_part(&outline, 0..json.len(), paths));
+        let json = needed.as_deref().unwrap_or(&json[..]);
         let value = match self.defaults.get(version) {
             Some(added) => serde_json::from_str::<Value>(&defaults::fill(added, &String::from_utf8_lossy(json))),
             None => serde_json::from_slice(json),
@@ -307,6 +317,18 @@ impl Kind for ScriptKind {
     fn upcast_state(&self, version: u32, json: &[u8]) -> Result<State, Error> {
         Ok(State::new(Stored::new(Bytes::copy_from_slice(json), version)))
     }
+}
+
+/// The value at `place`, without those members of its large objects to which no path leads.
+fn needed_part(outline: &Outline, place: Range<usize>, paths: &Paths) -> Vec<u8> {
+    let members = (place.len() >= LARGE_BYTES).then(|| outline.members(place.clone())).flatten();
+    let Some(members) = members.filter(|members| !members.is_array()) else { return outline.json()[place].to_vec() };
+    let needed = paths.children().filter_map(|(name, inner)| {
+        let name = Value::from(name).to_string();
+        let member = members.named(name.as_bytes())?;
+        Some([name.as_bytes(), b":", &needed_part(outline, member.place(), inner)].concat())
+    });
+    [&b"{"[..], &needed.collect::<Vec<_>>().join(&b','), b"}"].concat()
 }
 
 impl fmt::Debug for ScriptKind {

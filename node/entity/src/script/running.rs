@@ -308,7 +308,7 @@ impl ScriptKind {
             let evolve = format!("evolve.{name}");
             let json = Bytes::from(self.patched(&evolve, &base, line, STATE_BYTES_MAX)?);
             let after = if self.changes_fit(&base, &json, &mut outline) {
-                Stored { is_checked: true, ..Stored::new(json, self.definition.state_version) }
+                Stored { checked_by: Some(self.mark()), ..Stored::new(json, self.definition.state_version) }
             } else {
                 self.checked_state(&evolve, &String::from_utf8_lossy(&json), Some(last.as_ref().unwrap_or(before)))?
             };
@@ -334,8 +334,7 @@ impl ScriptKind {
     /// is that of `before` if it is known, and becomes that of `after`.
     fn changes_fit(&self, before: &Bytes, after: &Bytes, outline: &mut Option<Outline>) -> bool {
         let known = outline.take();
-        // Deployments in development may have left states that do not fit.
-        if after.len() < LARGE_BYTES || self.definition.lineage.may_misfit {
+        if after.len() < LARGE_BYTES {
             return false;
         }
         *outline = Outline::new(after.clone());
@@ -410,19 +409,21 @@ impl ScriptKind {
             return Err(self.mistake(function, format!("the state {cause}")));
         }
         let stored = Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version);
-        Ok(Stored { is_checked: true, ..stored })
+        Ok(Stored { checked_by: Some(self.mark()), ..stored })
     }
 
     /// The state as a script gets it: with the defaults of fields that are newer than it.
     fn prepared<'a>(&self, stored: &'a Stored) -> Result<Cow<'a, str>, Error> {
         let json = self.text_of(stored)?;
+        if stored.checked_by == Some(self.mark()) && self.definition.lineage.wider.is_empty() {
+            return Ok(Cow::Borrowed(json));
+        }
         let json = match self.defaults.get(&stored.version) {
             Some(fields) => defaults::fill(fields, json),
             None => Cow::Borrowed(json),
         };
         let is_doubtful = self.definition.lineage.may_misfit && stored.version == self.definition.state_version;
         if is_doubtful
-            && !stored.is_checked
             && let Err(cause) = schemas::check(&self.schemas.state, &json)
             && !self.schemas.fits_wider(&json)
         {

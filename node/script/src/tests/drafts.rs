@@ -102,3 +102,14 @@ fn a_kept_draft_stays_usable() {
     let state: Value = serde_json::from_slice(&kind.state_json(&second.state).unwrap()).unwrap();
     assert_eq!((&second.reply[..], &state["n"][0]["id"], &state["n"][1]["id"]), (&b"300"[..], &json!(0), &json!(1)));
 }
+
+#[test]
+fn unique_fields_are_found_in_a_large_state() {
+    let more = "state: t.object({ n: t.object({ wanted: t.nullable(t.string()), name: t.nullable(t.string()), rest: t.string() }) }), \
+        initial: { n: { rest: 'a'.repeat(5000), wanted: null, name: null } }, \
+        commands: { go: t.object({ n: t.string() }), told: t.object({ outcome: t.outcome() }) }, internal: ['told'], \
+        decide: { go: (_, { n }) => set(n), told: () => ({}) }, evolve: { set: (state, { n }) => void (state.n.wanted = n) }, \
+        unique: [{ field: 'n.name', claimedFrom: 'n.wanted', answer: 'told' }]";
+    let mut session = session(PATIENT, &kind_with("null", more));
+    assert_eq!(go(&mut session, json!({ "n": "ann" })).unwrap()["claimed"], json!(["ann"]));
+}
