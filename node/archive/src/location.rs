@@ -150,15 +150,17 @@ impl Location {
         Self { layout_version, ..self.clone() }
     }
 
-    /// The same place, for the description of a cluster. Earlier programs would restore its calls and never send them, and would
-    /// show the deltas of its scripted kinds to clients.
-    pub(super) fn for_cluster(&self, count: u16, has_calls: bool, has_scripts: bool) -> Self {
-        if has_scripts {
+    /// The same place, for the description of a cluster. Earlier programs would restore its calls and never send them, would
+    /// show the deltas of its scripted kinds to clients, and would take its groups of records for damage.
+    pub(super) fn for_cluster(&self, cluster: &super::objects::Cluster) -> Self {
+        if cluster.has_families {
+            Self { layout_version: pack::LAYOUT_VERSION_OF_FAMILIES, ..self.clone() }
+        } else if cluster.has_scripts {
             Self { layout_version: pack::LAYOUT_VERSION_OF_SCRIPTS, ..self.clone() }
-        } else if has_calls {
+        } else if cluster.has_calls {
             Self { layout_version: pack::LAYOUT_VERSION_OF_CALLS, ..self.clone() }
         } else {
-            self.for_count(count)
+            self.for_count(cluster.count)
         }
     }
 

@@ -44,6 +44,9 @@ pub(super) struct Cluster {
     /// True once any shard has a deployment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_scripts: bool,
+    /// True once any shard has applied a group of records.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_families: bool,
 }
 
 /// Entries of one shard in a log object, whose body has their rows in the order of these headers.

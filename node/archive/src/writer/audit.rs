@@ -91,7 +91,10 @@ impl Writer {
         let has_calls = stored.has_calls || self.has_described_calls.load(Ordering::Relaxed) || self.has_had_calls();
         let has_scripts =
             stored.has_scripts || self.has_described_scripts.load(Ordering::Relaxed) || self.has_deployment();
+        let has_families =
+            stored.has_families || self.has_described_families.load(Ordering::Relaxed) || self.has_had_groups();
         let mut cluster = Cluster {
+            has_families,
             has_calls,
             has_scripts,
             shards: shard_table.founded(),
@@ -102,16 +105,21 @@ impl Writer {
         };
         cluster.key_micros.insert(key_lifetime.as_micros() as u64);
         if !is_current || cluster != stored {
-            self.location.for_cluster(count, has_calls, has_scripts).put(names::CLUSTER, cluster, Vec::new()).await?;
+            self.location.for_cluster(&cluster).put(names::CLUSTER, cluster, Vec::new()).await?;
         }
         self.described_count.fetch_max(count, Ordering::Relaxed);
         self.has_described_calls.fetch_or(has_calls, Ordering::Relaxed);
         self.has_described_scripts.fetch_or(has_scripts, Ordering::Relaxed);
+        self.has_described_families.fetch_or(has_families, Ordering::Relaxed);
         Ok(())
     }
 
     pub(super) fn has_had_calls(&self) -> bool {
         self.parts.shard_table.all().iter().any(|hosted| hosted.shard.machine().agenda.calls.has_had_calls())
+    }
+
+    pub(super) fn has_had_groups(&self) -> bool {
+        self.parts.shard_table.all().iter().any(|hosted| hosted.shard.machine().has_had_groups)
     }
 
     pub(super) fn has_deployment(&self) -> bool {

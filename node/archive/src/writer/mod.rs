@@ -73,6 +73,7 @@ pub struct Writer {
     described_count: AtomicU16,
     has_described_calls: AtomicBool,
     has_described_scripts: AtomicBool,
+    has_described_families: AtomicBool,
 }
 
 /// The last round has failed.
@@ -107,6 +108,7 @@ impl Writer {
             described_count: AtomicU16::new(0),
             has_described_calls: AtomicBool::new(false),
             has_described_scripts: AtomicBool::new(false),
+            has_described_families: AtomicBool::new(false),
         }
     }
 

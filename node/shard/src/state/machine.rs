@@ -82,6 +82,8 @@ pub struct Machine {
     pub window: Window,
     pub entities: Entities,
     pub agenda: Agenda,
+    /// True once this replica has been given a group since it was opened.
+    pub has_had_groups: bool,
     /// Not replicated: each node has its own definitions.
     pub(crate) derived: Maintained,
     /// States that the owner computed while deciding the batches in flight, in order, which saves folding their events again.
@@ -120,6 +122,7 @@ impl Machine {
             window,
             entities,
             agenda,
+            has_had_groups: false,
             derived: Maintained::default(),
             expected,
         }
@@ -215,7 +218,9 @@ impl Machine {
         let mut time = self.head.shard_time_micros;
         let mut verdict = Verdict::Applied;
         for (position, record) in batch.records().iter().enumerate() {
-            if !record.is_joined {
+            if record.is_joined {
+                self.has_had_groups = true;
+            } else {
                 verdict = self.check_group(log_id, batch, position, &on_disk);
             }
             verdicts.push(verdict);
