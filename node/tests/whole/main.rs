@@ -12,6 +12,7 @@ mod deployments;
 mod derived;
 mod durability;
 mod elasticity;
+mod families;
 mod footprint;
 mod full_disks;
 mod growth;

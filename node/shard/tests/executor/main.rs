@@ -7,11 +7,13 @@ mod mailing;
 mod members;
 #[expect(dead_code, reason = "the tests of replication use the rest")]
 mod scripted;
+mod teams;
 
 mod calls;
 mod compared;
 mod deleting;
 mod deliveries;
+mod families;
 mod feed;
 mod lifecycle;
 mod lifecycle_scenarios;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_node_entity::testing::parts::{Caller, Step};
 use berth_node_entity::{CallResult, EntityKey, Message, Outcome, Registry, Timestamp};
 use berth_node_shard::executor::command::{Action, Answer, Client, Command};
-use berth_node_shard::messaging::agenda::{self, CallKey, Envelope, Request, Sending};
+use berth_node_shard::messaging::agenda::{self, CallKey, Envelope, Request, Sending, Sweep};
 use berth_node_shard::messaging::internal::InternalCommand;
 use berth_node_shard::messaging::mailbox::Done;
 use berth_node_storage::record::{AgendaChange, CALL_LANE, MessageNumber, Received, Record, is_tombstone};
@@ -30,6 +30,7 @@ pub(super) struct Driver {
     /// The keys and rows of the calls of existing entities.
     calls: Vec<(Bytes, Bytes)>,
     received: u128,
+    sweeps: Vec<(Bytes, Sweep)>,
     /// True once a command has failed, a message was parked, or a timer was put off.
     pub(super) has_failed: bool,
 }
@@ -42,7 +43,18 @@ impl Driver {
         let starts = starts.collect();
         let stage = Stage::leading_with(Options { registry, ..Options::default() }).await;
         let (entities, timers) = Default::default();
-        Self { stage, alone, entities, starts, sent: vec![], timers, calls: vec![], received: 0, has_failed: false }
+        Self {
+            stage,
+            alone,
+            entities,
+            starts,
+            sent: vec![],
+            timers,
+            calls: vec![],
+            received: 0,
+            sweeps: vec![],
+            has_failed: false,
+        }
     }
 
     /// Moves to the next whole millisecond, so that the shard's time is that of the clock again.
@@ -57,7 +69,7 @@ impl Driver {
         match step {
             Step::Command { to, caller, name, body, .. } => return self.request(to, caller, name, body).await,
             Step::Delete { to, caller } => return self.request(to, caller, "", &Value::Null).await,
-            Step::Erase(_) => unreachable!("no erasures are generated"),
+            Step::Erase(key) => return self.request(key, &Caller::trusted(""), "?erase", &Value::Null).await,
             Step::Start(key) => self.start(key).await,
             Step::Wait(time) if self.alone.is_some() => self.pass(self.now() + time.as_micros() as u64).await,
             Step::Wait(time) => self.reach(self.now() + time.as_micros() as u64).await,
@@ -131,7 +143,7 @@ impl Driver {
         command.principal.clone_from(&caller.principal);
         self.stage.mailbox().try_send(command).unwrap();
         Some(match self.finish(answered).await {
-            Answered::Executed { .. } if name.is_empty() => Ok(Value::Null),
+            Answered::Executed { .. } if matches!(name, "" | "?erase") => Ok(Value::Null),
             Answered::Executed { reply, .. } => Ok(serde_json::from_str(&reply).unwrap()),
             Answered::Refused { code, reason, .. } => {
                 self.has_failed |= code == Code::Internal;
@@ -274,11 +286,28 @@ impl Driver {
         assert!(self.finish(done.unwrap()).await, "the executor has refused an internal command");
     }
 
+    /// Waits for the answer, and then sweeps, which the runner does in the same step.
+    async fn finish<T>(&mut self, answer: oneshot::Receiver<T>) -> T {
+        let answer = self.apply_until(answer).await;
+        for (row, sweep) in std::mem::take(&mut self.sweeps) {
+            let is_below = |key: &&EntityKey| key.ancestors().any(|ancestor| ancestor == sweep.ancestor);
+            for key in self.entities.iter().filter(is_below).cloned().collect::<Vec<_>>() {
+                let (mut command, answered) = self.command(&key, if sweep.erases { "?erase" } else { "" }, "");
+                command.internal = Some(Box::new(InternalCommand::Sweep(sweep.clone())));
+                self.stage.mailbox().try_send(command).unwrap();
+                self.apply_until(answered).await;
+            }
+            let done = self.stage.internal().change(vec![AgendaChange { key: row, row: None }], 0);
+            assert!(self.apply_until(done.unwrap()).await);
+        }
+        answer
+    }
+
     /// Applies proposals until the answer comes. It never sleeps, because the clock would move.
-    async fn finish<T>(&mut self, mut answer: oneshot::Receiver<T>) -> T {
+    async fn apply_until<T>(&mut self, mut answer: oneshot::Receiver<T>) -> T {
         for _ in 0..10_000 {
             if let Some(held) = self.stage.group.take() {
-                held.batch.records().iter().for_each(|record| self.note(record));
+                held.batch.groups().for_each(|group| self.note_group(group));
                 let applied = self.stage.apply_in(held.term, &held.batch).await;
                 held.finish(applied);
             }
@@ -290,6 +319,15 @@ impl Driver {
         panic!("the executor does not answer");
     }
 
+    /// The messages of different senders have no order. The runner has the answer first, and those of the command's own entity last.
+    fn note_group(&mut self, group: &[Record]) {
+        let sent = self.sent.len();
+        group.iter().for_each(|record| self.note(record));
+        let own = group.iter().find(|record| record.outcome.reply != "null").map(|record| record.key.as_str());
+        let rank = |sent: &Envelope| (!sent.answers, own == Some(sent.from.as_str()), sent.sender());
+        self.sent[sent..].sort_by_key(|(_, sent)| rank(sent));
+    }
+
     fn note(&mut self, record: &Record) {
         if !record.events.is_empty() {
             self.entities.insert(record.key.clone());
@@ -299,6 +337,7 @@ impl Driver {
         for AgendaChange { key, row } in record.agenda.iter().flat_map(|agenda| &agenda.rows) {
             let Some(row) = row else { continue };
             self.has_failed |= agenda::is_parked(key);
+            self.sweeps.extend(Sweep::read(key, row).map(|sweep| (key.clone(), sweep)));
             if agenda::read_sent(key).is_some() {
                 self.sent.push((record.time_micros, Envelope::read(row).unwrap()));
             } else if agenda::read_due(key).is_some() {

@@ -9,7 +9,7 @@ use berth_node_entity::testing::parts::{Caller, Generator, Plan, Step, Stop, Sub
 use berth_node_entity::{EntityKey, Registry, Timestamp};
 use serde_json::{Value, json};
 
-use crate::members;
+use crate::{members, teams};
 use driver::{Driver, whole_millis};
 
 const STEPS: usize = 60;
@@ -105,6 +105,14 @@ async fn worlds_agree_with_the_executor() {
         plan.without("counter/*").unwrap();
         compare(plan, None, sequences).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn families_agree_with_the_executor() {
+    let mut plan = Plan::new(teams::kinds(), None).unwrap();
+    plan.set_ids("team", ["a", "b", "c"].map(str::to_owned).into()).unwrap();
+    plan.add_user("a").unwrap();
+    compare(plan, None, 24).await;
 }
 
 #[tokio::test(start_paused = true)]
