@@ -92,7 +92,8 @@ function decide(kind, state, input) {
 }
 
 function decideValid(kind, state, input) {
-  const [decider, copy] = [kind.decide[input[1]], copyOf(state)];
+  const decider = kind.decide[input[1]];
+  const copy = copyOf(state);
   let decision;
   let hasFailed = false;
   forgetRejection();
@@ -151,7 +152,8 @@ function decideValid(kind, state, input) {
  */
 function evolve(kind, state, type, data) {
   if (!hasOwn(kind.evolve, type)) throw new Mistake(`the history has an event ${type}, but there is no evolve.${type}`);
-  const [evolver, before] = [kind.evolve[type], copyOf(state)];
+  const evolver = kind.evolve[type];
+  const before = copyOf(state);
   const after = evolver(before, data);
   return writeState(state, after === undefined ? before : after, `the state after ${type}`, evolver);
 }

@@ -24,6 +24,7 @@ pub mod patch;
 mod penalties;
 mod running;
 mod schemas;
+mod states;
 #[cfg(test)]
 mod tests;
 mod usage;

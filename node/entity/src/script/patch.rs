@@ -9,6 +9,7 @@ pub fn pieces<'a>(before: &'a [u8], patch: &'a str) -> Option<Vec<&'a [u8]>> {
         let (start, end) = place.split_once('-')?;
         before.get(start.parse::<usize>().ok()?..end.parse().ok()?)
     };
-    let piece = |(index, part): (usize, &'a str)| if index.is_multiple_of(2) { Some(part.as_bytes()) } else { copied(part) };
+    let piece =
+        |(index, part): (usize, &'a str)| if index.is_multiple_of(2) { Some(part.as_bytes()) } else { copied(part) };
     patch.split(BAR).enumerate().map(piece).collect()
 }

@@ -16,10 +16,9 @@ use berth_types::key;
 use super::decision::{Asks, Called, Head, Sent, Timer};
 use super::kind::Stored;
 use super::manifest::in_script_terms;
-use super::outline::{LARGE_BYTES, Outline};
 use super::{
     Cause, Failure, Function, Host, Invocation, MIGRATED, Migrate, Pace, Ran, ScriptCommand, ScriptKind, defaults,
-    delta, excerpt, interned, patch, schemas,
+    delta, interned, schemas,
 };
 use crate::ambient::{self, Ambient};
 use crate::call::check_calls;
@@ -322,29 +321,6 @@ impl ScriptKind {
         Ok((events, last))
     }
 
-    /// The state that a line of the engine's output describes.
-    fn patched(&self, function: &str, before: &[u8], line: &str, bytes_max: usize) -> Result<String, Error> {
-        let damaged = || self.mistake(function, "the engine has returned a damaged state".to_owned());
-        let pieces = patch::pieces(before, line).ok_or_else(damaged)?;
-        check_size(self.name, "the state", pieces.iter().map(|piece| piece.len()).sum(), bytes_max)?;
-        String::from_utf8(pieces.concat()).map_err(|_| damaged())
-    }
-
-    /// True if a large state fits the schema, judged by what has changed. False means that all of it must be checked. `outline`
-    /// is that of `before` if it is known, and becomes that of `after`.
-    fn changes_fit(&self, before: &Bytes, after: &Bytes, outline: &mut Option<Outline>) -> bool {
-        let known = outline.take();
-        if after.len() < LARGE_BYTES {
-            return false;
-        }
-        *outline = Outline::new(after.clone());
-        let Some((before, after)) = known.or_else(|| Outline::new(before.clone())).zip(outline.as_ref()) else {
-            return false;
-        };
-        let excerpt = String::from_utf8(excerpt::of(&self.definition.state, &before, after));
-        excerpt.is_ok_and(|excerpt| schemas::check(&self.schemas.state, &excerpt).is_ok())
-    }
-
     fn event(&self, event_type: &'static str, json: &str, before: &Stored, after: &Stored) -> Result<EventBody, Error> {
         let data = delta::encode(json.as_bytes(), before.reference(), &after.json, after.version);
         let data = data.map_err(|error| Error::Unwritable { kind: self.name, message: error.to_string() })?;
@@ -398,59 +374,8 @@ impl ScriptKind {
         }
     }
 
-    /// `before` is the state from which it was made. If that has values of a deployment that was rolled back, so may this one.
-    fn checked_state(&self, function: &str, json: &str, before: Option<&Stored>) -> Result<Stored, Error> {
-        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
-        let has_leftovers =
-            |before: &Stored| schemas::check(&self.schemas.state, &String::from_utf8_lossy(&before.json)).is_err();
-        if let Err(cause) = schemas::check(&self.schemas.state, json)
-            && !(self.schemas.fits_wider(json) && before.is_some_and(has_leftovers))
-        {
-            return Err(self.mistake(function, format!("the state {cause}")));
-        }
-        let stored = Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version);
-        Ok(Stored { checked_by: Some(self.mark()), ..stored })
-    }
-
-    /// The state as a script gets it: with the defaults of fields that are newer than it.
-    fn prepared<'a>(&self, stored: &'a Stored) -> Result<Cow<'a, str>, Error> {
-        let json = self.text_of(stored)?;
-        if stored.checked_by == Some(self.mark()) && self.definition.lineage.wider.is_empty() {
-            return Ok(Cow::Borrowed(json));
-        }
-        let json = match self.defaults.get(&stored.version) {
-            Some(fields) => defaults::fill(fields, json),
-            None => Cow::Borrowed(json),
-        };
-        let is_doubtful = self.definition.lineage.may_misfit && stored.version == self.definition.state_version;
-        if is_doubtful
-            && let Err(cause) = schemas::check(&self.schemas.state, &json)
-            && !self.schemas.fits_wider(&json)
-        {
-            let advice = format!("Send DELETE /v1/entities/{}/ID, or raise stateVersion and add `migrate`", self.name);
-            return Err(self.mistake("state", format!("it was stored under another schema, and {cause}. {advice}")));
-        }
-        Ok(json)
-    }
-
-    /// The state, unless it is of another version than the script expects.
-    fn current<'a>(&self, function: &str, state: &'a State) -> Result<&'a Stored, Error> {
-        let stored = self.stored(state)?;
-        if self.is_outdated(state) {
-            return Err(
-                self.mistake(function, format!("the state has the version {}, and is not migrated", stored.version))
-            );
-        }
-        Ok(stored)
-    }
-
     pub(super) fn running_host(&self) -> Result<&Arc<Host>, Failure> {
         self.host.as_ref().ok_or_else(|| Failure::new(Cause::Disabled, "this node runs no scripts"))
-    }
-
-    fn text_of<'a>(&self, state: &'a Stored) -> Result<&'a str, Error> {
-        let text = std::str::from_utf8(&state.json);
-        text.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })
     }
 
     /// `name` is that of the script's function, for failures without a place.
@@ -483,7 +408,7 @@ impl ScriptKind {
         })
     }
 
-    fn mistake(&self, function: &str, message: String) -> Error {
+    pub(super) fn mistake(&self, function: &str, message: String) -> Error {
         self.failed(function, Failure::invalid(format!("{function}: {message}")))
     }
 

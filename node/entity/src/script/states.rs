@@ -1,0 +1,87 @@
+//! The states of a script kind on their way to and from the engine: defaults are filled in before, and patches are applied and
+//! checked afterwards. It runs no script.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::kind::Stored;
+use super::outline::{LARGE_BYTES, Outline};
+use super::{ScriptKind, defaults, excerpt, patch, schemas};
+use crate::erased::{Error, STATE_BYTES_MAX, State, check_size};
+
+impl ScriptKind {
+    /// The state that a line of the engine's output describes.
+    pub(super) fn patched(&self, function: &str, before: &[u8], line: &str, bytes_max: usize) -> Result<String, Error> {
+        let damaged = || self.mistake(function, "the engine has returned a damaged state".to_owned());
+        let pieces = patch::pieces(before, line).ok_or_else(damaged)?;
+        check_size(self.name, "the state", pieces.iter().map(|piece| piece.len()).sum(), bytes_max)?;
+        String::from_utf8(pieces.concat()).map_err(|_| damaged())
+    }
+
+    /// True if a large state fits the schema, judged by what has changed. False means that all of it must be checked. `outline`
+    /// is that of `before` if it is known, and becomes that of `after`.
+    pub(super) fn changes_fit(&self, before: &Bytes, after: &Bytes, outline: &mut Option<Outline>) -> bool {
+        let known = outline.take();
+        if after.len() < LARGE_BYTES {
+            return false;
+        }
+        *outline = Outline::new(after.clone());
+        let Some((before, after)) = known.or_else(|| Outline::new(before.clone())).zip(outline.as_ref()) else {
+            return false;
+        };
+        let excerpt = String::from_utf8(excerpt::of(&self.definition.state, &before, after));
+        excerpt.is_ok_and(|excerpt| schemas::check(&self.schemas.state, &excerpt).is_ok())
+    }
+
+    /// `before` is the state from which it was made. If that has values of a deployment that was rolled back, so may this one.
+    pub(super) fn checked_state(&self, function: &str, json: &str, before: Option<&Stored>) -> Result<Stored, Error> {
+        check_size(self.name, "the state", json.len(), STATE_BYTES_MAX)?;
+        let has_leftovers =
+            |before: &Stored| schemas::check(&self.schemas.state, &String::from_utf8_lossy(&before.json)).is_err();
+        if let Err(cause) = schemas::check(&self.schemas.state, json)
+            && !(self.schemas.fits_wider(json) && before.is_some_and(has_leftovers))
+        {
+            return Err(self.mistake(function, format!("the state {cause}")));
+        }
+        let stored = Stored::new(Bytes::copy_from_slice(json.as_bytes()), self.definition.state_version);
+        Ok(Stored { checked_by: Some(self.mark()), ..stored })
+    }
+
+    /// The state as a script gets it: with the defaults of fields that are newer than it.
+    pub(super) fn prepared<'a>(&self, stored: &'a Stored) -> Result<Cow<'a, str>, Error> {
+        let json = self.text_of(stored)?;
+        if stored.checked_by == Some(self.mark()) && self.definition.lineage.wider.is_empty() {
+            return Ok(Cow::Borrowed(json));
+        }
+        let json = match self.defaults.get(&stored.version) {
+            Some(fields) => defaults::fill(fields, json),
+            None => Cow::Borrowed(json),
+        };
+        let is_doubtful = self.definition.lineage.may_misfit && stored.version == self.definition.state_version;
+        if is_doubtful
+            && let Err(cause) = schemas::check(&self.schemas.state, &json)
+            && !self.schemas.fits_wider(&json)
+        {
+            let advice = format!("Send DELETE /v1/entities/{}/ID, or raise stateVersion and add `migrate`", self.name);
+            return Err(self.mistake("state", format!("it was stored under another schema, and {cause}. {advice}")));
+        }
+        Ok(json)
+    }
+
+    /// The state, unless it is of another version than the script expects.
+    pub(super) fn current<'a>(&self, function: &str, state: &'a State) -> Result<&'a Stored, Error> {
+        let stored = self.stored(state)?;
+        if self.is_outdated(state) {
+            return Err(
+                self.mistake(function, format!("the state has the version {}, and is not migrated", stored.version))
+            );
+        }
+        Ok(stored)
+    }
+
+    pub(super) fn text_of<'a>(&self, state: &'a Stored) -> Result<&'a str, Error> {
+        let text = std::str::from_utf8(&state.json);
+        text.map_err(|error| Error::StateUnreadable { kind: self.name, message: error.to_string() })
+    }
+}
