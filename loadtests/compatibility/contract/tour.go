@@ -129,10 +129,9 @@ func main() {
 			return first(client.EntitiesAPI.ListEntities(ctx, "account").Prefix("b").Limit(10).Execute())
 		},
 		func() (any, error) { return first(client.AccountAPI.AccountOpen(ctx, "carol").Execute()) },
-		// The generated type of a transfer's phase, a choice among constants, cannot be parsed. So this call is untyped.
 		func() (any, error) {
-			start := map[string]any{"from": "bob", "to": "carol", "amountCents": 300}
-			return first(client.EntitiesAPI.RunCommand(ctx, "transfer", "17", "start").Body(start).Execute())
+			start := berth.TransferStart{From: "bob", To: "carol", AmountCents: 300}
+			return first(client.TransferAPI.TransferStart(ctx, "17").TransferStart(start).Execute())
 		},
 		func() (any, error) {
 			return first(client.EntitiesAPI.GetHistory(ctx, "transfer", "17").After(2).Wait(10).Execute())

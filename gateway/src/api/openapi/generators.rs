@@ -60,6 +60,7 @@ fn adapt_schema(schema: &mut Value, anything: &BTreeSet<String>, is_answer: bool
     if keywords.get("anyOf").and_then(Value::as_array).is_some_and(|forms| forms.iter().any(is_anything)) {
         keywords.remove("anyOf");
     }
+    merge_texts(keywords);
     set_format(keywords);
     if is_answer {
         open(keywords);
@@ -73,6 +74,21 @@ fn adapt_schema(schema: &mut Value, anything: &BTreeSet<String>, is_answer: bool
             ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(all)) => all.iter_mut().for_each(adapt),
             ("items" | "additionalProperties" | "not", inner) => adapt(inner),
             _ => {}
+        }
+    }
+}
+
+/// An enum of Rust with comments is a choice among texts, which clients generated for Go cannot read. It becomes one list.
+fn merge_texts(keywords: &mut Keywords) {
+    let texts = |form: &Value| {
+        let values = form.get("const").map(std::slice::from_ref).or(form["enum"].as_array().map(Vec::as_slice))?;
+        values.iter().all(Value::is_string).then(|| values.to_vec())
+    };
+    for keyword in ["oneOf", "anyOf"] {
+        let forms = keywords.get(keyword).and_then(Value::as_array);
+        if let Some(lists) = forms.and_then(|forms| forms.iter().map(texts).collect::<Option<Vec<_>>>()) {
+            keywords.remove(keyword);
+            keywords.extend([("type".to_owned(), json!("string")), ("enum".to_owned(), json!(lists.concat()))]);
         }
     }
 }
@@ -183,6 +199,14 @@ mod tests {
         assert_eq!(members["tagged"]["oneOf"][1]["additionalProperties"], true);
         assert_eq!((&members["untagged"]["oneOf"], &members["data"]), (&json!(untagged), &data));
         assert_eq!(all["FeedRequest"]["additionalProperties"], false);
+    }
+
+    #[test]
+    fn a_choice_among_texts_is_one_list() {
+        let all = schemas(&json!({ "oneOf": [{ "enum": ["a", "b"] }, { "const": "c", "description": "The last." }] }));
+        assert_eq!(all["a.State"], json!({ "type": "string", "enum": ["a", "b", "c"] }));
+        let mixed = json!({ "oneOf": [{ "const": "a" }, { "const": 1 }] });
+        assert_eq!(schemas(&mixed)["a.State"], mixed);
     }
 
     #[test]
