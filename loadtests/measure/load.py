@@ -15,9 +15,13 @@ Command = tuple[str, str]
 
 
 def add(
-    cluster: Cluster, commands: Iterator[Command], connections: int, answered: Callable[[Command, bytes], None] = lambda *_: None
+    cluster: Cluster,
+    commands: Iterator[Command],
+    connections: int,
+    answered: Callable[[Command, bytes], None] = lambda *_: None,
+    kind: str = "counter",
 ) -> None:
-    """Adds 1 to a counter for each command, and ends the program if one is refused."""
+    """Adds 1 to a counter for each command, and ends the program if one is refused. Another `kind` needs the same command."""
     selector = selectors.DefaultSelector()
     running: dict[socket.socket, tuple[Command, bytearray]] = {}
 
@@ -29,7 +33,7 @@ def add(
             return
         running[connection] = (command, bytearray())
         connection.sendall(
-            f"POST /v1/entities/counter/{command[0]}/add HTTP/1.1\r\nhost: berth\r\nidempotency-key: {command[1]}\r\n"
+            f"POST /v1/entities/{kind}/{command[0]}/add HTTP/1.1\r\nhost: berth\r\nidempotency-key: {command[1]}\r\n"
             'content-type: application/json\r\ncontent-length: 8\r\n\r\n{"by":1}'.encode()
         )
 

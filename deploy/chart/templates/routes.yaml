@@ -2,7 +2,7 @@
 {{- $full := include "berth.fullname" . }}
 {{- $port := .Values.gateways.service.port }}
 {{- $tls := not (empty .Values.gateways.tls.existingSecret) }}
-{{- $grpcServices := list "berth.v1.Entities" "berth.v1.Histories" "berth.v1.Feed" "berth.v1.Queries" "berth.v1.Workflows" "grpc.health.v1.Health" "grpc.reflection.v1.ServerReflection" "grpc.reflection.v1alpha.ServerReflection" }}
+{{- $grpcServices := list "berth.v1.Entities" "berth.v1.Histories" "berth.v1.Feed" "berth.v1.Queries" "berth.v1.References" "berth.v1.Workflows" "grpc.health.v1.Health" "grpc.reflection.v1.ServerReflection" "grpc.reflection.v1alpha.ServerReflection" }}
 {{- $grpcIngress := and .Values.ingress.enabled .Values.ingress.grpc.enabled }}
 {{- with .Values.ingress }}
 {{- if .enabled }}
@@ -92,16 +92,20 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- if .grpc }}
+    {{- $timeouts := .timeouts }}
+    {{- /* Earlier versions of the Gateway API allow 8 matches in a rule. */}}
+    {{- range chunk 8 $grpcServices }}
     - matches:
-      {{- range $grpcServices }}
+      {{- range . }}
         - path: {type: PathPrefix, value: /{{ . }}}
       {{- end }}
       backendRefs:
         - {name: {{ $full }}-grpc, port: {{ $port }}}
-      {{- with .timeouts }}
+      {{- with $timeouts }}
       timeouts:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}
@@ -121,12 +125,14 @@ spec:
   hostnames: {{ toJson . }}
   {{- end }}
   rules:
+    {{- range chunk 8 $grpcServices }}
     - matches:
-      {{- range $grpcServices }}
+      {{- range . }}
         - method: {service: {{ . }}}
       {{- end }}
       backendRefs:
         - {name: {{ $full }}-grpc, port: {{ $port }}}
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- if include "berth.hasGrpcService" . }}

@@ -101,9 +101,10 @@ pub(crate) fn events(
     response
 }
 
-/// `{"kind","entities":[{"id","version","history"?,"fields"?,"state"?}],"next","unreadable"?}`
+/// `{"kind","entities":[{"id","version","history"?,"fields"?,"state"?}],"included"?,"next","unreadable"?}`
 pub(crate) fn found(kind: &str, found: &FoundPage) -> Bytes {
-    let json = found.entities.iter().map(|entity| {
+    let included = found.included.iter().flatten().map(|(_, entity)| entity);
+    let json = found.entities.iter().chain(included).map(|entity| {
         let (fields, state) = (entity.fields.as_ref().map(String::len), entity.state.as_ref().map(Bytes::len));
         entity.id.len() + fields.unwrap_or(0) + state.unwrap_or(0) + ENTITY_OVERHEAD_BYTES
     });
@@ -113,13 +114,17 @@ pub(crate) fn found(kind: &str, found: &FoundPage) -> Bytes {
     out.put_slice(kind.as_bytes());
     out.put_slice(b"\",\"entities\":[");
     for (position, entity) in found.entities.iter().enumerate() {
-        out.put_slice(if position == 0 { b"{\"id\":\"" } else { b",{\"id\":\"" });
-        put_text(&mut out, &entity.id);
-        put_number(&mut out, "\",\"version\":", entity.version);
-        put_history(&mut out, entity.history);
-        put_member(&mut out, ",\"fields\":", entity.fields.as_ref().map(String::as_bytes));
-        put_member(&mut out, ",\"state\":", entity.state.as_deref());
-        out.put_u8(b'}');
+        out.put_slice(if position == 0 { b"{" } else { b",{" });
+        put_listed(&mut out, entity);
+    }
+    if let Some(included) = &found.included {
+        out.put_slice(b"],\"included\":[");
+        for (position, (kind, entity)) in included.iter().enumerate() {
+            out.put_slice(if position == 0 { b"{\"kind\":\"" } else { b",{\"kind\":\"" });
+            out.put_slice(kind.as_bytes());
+            out.put_slice(b"\",");
+            put_listed(&mut out, entity);
+        }
     }
     out.put_slice(b"],\"next\":");
     match next {
@@ -131,6 +136,17 @@ pub(crate) fn found(kind: &str, found: &FoundPage) -> Bytes {
         None => out.put_slice(b"null"),
     }
     finish(out, found.unreadable)
+}
+
+/// The members of an entity on a page, and the end of its object.
+fn put_listed(out: &mut BytesMut, entity: &crate::operations::query::Entity) {
+    out.put_slice(b"\"id\":\"");
+    put_text(out, &entity.id);
+    put_number(out, "\",\"version\":", entity.version);
+    put_history(out, entity.history);
+    put_member(out, ",\"fields\":", entity.fields.as_ref().map(String::as_bytes));
+    put_member(out, ",\"state\":", entity.state.as_deref());
+    out.put_u8(b'}');
 }
 
 /// `{"groups":[{"key","count","sum"?,"min"?,"max"?}],"unreadable"?}`

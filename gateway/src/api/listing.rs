@@ -47,18 +47,25 @@ pub(super) fn page(
 }
 
 pub(super) fn parse(kind: &str, query: Option<&str>) -> Result<ListRequest, Problem> {
-    let [prefix, limit, cursor, include] = query_string::parameters(query, ["prefix", "limit", "cursor", "include"])?;
-    let paging = paging(limit.as_deref(), cursor, include.as_deref())?;
+    let ([prefix, limit, cursor], [mut include]) =
+        query_string::with_lists(query, ["prefix", "limit", "cursor"], ["include"])?;
+    let paging = paging(limit.as_deref(), cursor, &mut include)?;
+    if !include.is_empty() {
+        return Err(Problem::invalid(
+            "include must be state; only a query, with where or order, can include references",
+        ));
+    }
     Ok(ListRequest { kind: kind.to_owned(), prefix: prefix.unwrap_or_default(), paging })
 }
 
-/// Parses the parameters that listings and queries share.
-pub(super) fn paging(limit: Option<&str>, cursor: Option<String>, include: Option<&str>) -> Result<Paging, Problem> {
-    let includes_state = match include {
-        None => false,
-        Some("state") => true,
-        Some(_) => return Err(Problem::invalid("include must be state")),
-    };
+/// Parses the parameters that listings and queries share. It takes `state` out of `include`.
+pub(super) fn paging(
+    limit: Option<&str>,
+    cursor: Option<String>,
+    include: &mut Vec<String>,
+) -> Result<Paging, Problem> {
+    let includes_state = include.iter().any(|included| included == "state");
+    include.retain(|included| included != "state");
     // Anything but a small number becomes 0, which is refused.
     let limit = limit.map_or(Some(LIMIT_DEFAULT), |text| query_string::number(text)?.try_into().ok()).unwrap_or(0);
     let paging = Paging { limit, cursor, includes_state };

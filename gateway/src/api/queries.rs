@@ -84,9 +84,9 @@ impl<N: Nodes> Api<N> {
 }
 
 pub(super) fn parse_query(kind: &str, query: Option<&str>) -> Result<QueryRequest, Problem> {
-    let names = ["order", "limit", "cursor", "include", "consistency", "prefix"];
-    let ([order, limit, cursor, include, consistency, prefix], [conditions]) =
-        query_string::with_lists(query, names, ["where"])?;
+    let names = ["order", "limit", "cursor", "consistency", "prefix"];
+    let ([order, limit, cursor, consistency, prefix], [conditions, mut include]) =
+        query_string::with_lists(query, names, ["where", "include"])?;
     if prefix.is_some() {
         return Err(Problem::invalid(
             "prefix cannot be combined with where or order; where=@tenant:eq:NAME selects the ids that begin with NAME/",
@@ -100,7 +100,8 @@ pub(super) fn parse_query(kind: &str, query: Option<&str>) -> Result<QueryReques
         kind: kind.to_owned(),
         conditions: parse_conditions(&conditions)?,
         order,
-        paging: listing::paging(limit.as_deref(), cursor, include.as_deref())?,
+        paging: listing::paging(limit.as_deref(), cursor, &mut include)?,
+        references: include,
         consistency: parse_consistency(consistency.as_deref())?,
     })
 }
@@ -132,5 +133,10 @@ fn parameters(request: &QueryRequest) -> Vec<(&'static str, String)> {
         Consistency::Session { .. } => Some("session"),
         Consistency::Stale => Some("stale"),
     };
-    conditions.chain(order).chain(consistency.map(|level| ("consistency", level.to_owned()))).collect()
+    let references = request.references.iter().map(|field| ("include", field.clone()));
+    conditions
+        .chain(order)
+        .chain(references)
+        .chain(consistency.map(|level| ("consistency", level.to_owned())))
+        .collect()
 }

@@ -92,7 +92,7 @@ impl<N: Nodes> Api<N> {
             }
             Replicas::Kind(kind) => {
                 let [limit, cursor] = query_string::parameters(parts.uri.query(), ["limit", "cursor"])?;
-                let paging = listing::paging(limit.as_deref(), cursor, None)?;
+                let paging = listing::paging(limit.as_deref(), cursor, &mut Vec::new())?;
                 let request = ListRequest { kind: kind.to_string(), prefix: String::new(), paging };
                 let (cluster, (ids, next)) = self.operations.list_replicas(&request, peer).await?;
                 json!({"cluster": cluster.to_string(), "ids": ids, "next": next})

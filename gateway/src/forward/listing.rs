@@ -1,4 +1,4 @@
-//! Merges a listing from the owners of all shards.
+//! Merges a listing from the owners of all shards, or reads it from the shard of one family.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::{ShardId, Version};
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, List, Listed, ReadPosition, Request, Response};
+use berth_shared::protocol::query::ancestor_of_prefix;
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 
@@ -128,8 +129,15 @@ impl<N: Nodes> Forward<N> {
             Some(missing)
         };
         let version = acting.version(version);
-        let request =
-            Scatter { consistency: &|_| Consistency::Linearizable, encode: &encode, version, is_long: false, deadline };
+        let family = ancestor_of_prefix(kind, prefix).map(|ancestor| ancestor.hash64());
+        let request = Scatter {
+            family,
+            consistency: &|_| Consistency::Linearizable,
+            encode: &encode,
+            version,
+            is_long: false,
+            deadline,
+        };
         self.scatter(request, &mut gather).await?;
         Ok(together(pages, limit, state_bytes_max.unwrap_or(usize::MAX)))
     }

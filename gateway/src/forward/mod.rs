@@ -1,7 +1,8 @@
-//! Forwards requests to the owner of their entity, with retries until the deadline. `verdict` decides what may be retried; this
-//! module sends, waits and counts.
+//! Forwards requests to the owner of their entity, with retries until the deadline. `command` and `reads` have the kinds of
+//! requests, `attempts` sends, waits and counts, and `verdict` decides what may be retried.
 
 mod acting;
+mod attempts;
 pub(crate) mod catalog;
 pub(crate) mod changes;
 mod command;
@@ -10,43 +11,35 @@ pub(crate) mod idempotency_key;
 mod latency;
 pub(crate) mod listing;
 pub(crate) mod query;
+mod reads;
 pub(crate) mod replicas;
 pub(crate) mod scatter;
 mod survival;
 mod target;
 mod verdict;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::{ShardId, Version};
+use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
-use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Moment, Request, Response};
+use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::peer;
-use berth_shared::protocol::shard_map::ShardOwner;
 use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 
+use crate::admission::Admission;
 use crate::admission::turnstile::Turnstile;
-use crate::admission::{Admission, NodePermit};
-use crate::metrics::{CallResult, Metrics};
-use crate::nodes::{CallError, Nodes};
-use crate::router::Table;
+use crate::metrics::Metrics;
+use crate::nodes::Nodes;
 pub(crate) use acting::Acting;
+use attempts::{call_result, pause};
 pub(crate) use command::{Action, Command};
-use latency::AttemptTraits;
-use target::{Demand, Target, Time, at_owner_too, busy, is_at_replica};
-use verdict::{Attempt, AttemptHistory, Operation, Verdict};
+pub(crate) use reads::Page;
+use target::Target;
 
-/// Upper bound of the first pause between two attempts. It doubles with each further pause.
-const PAUSE_FIRST: Duration = Duration::from_millis(10);
-/// Maximum pause between two attempts.
-const PAUSE_MAX: Duration = Duration::from_millis(160);
 /// Minimum time left for an attempt. With less, the outcome could only be unknown.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(5);
 /// Round trips of an attempt: one to a distant owner, and one from there to its replicas.
@@ -60,6 +53,8 @@ pub(crate) struct Forward<N> {
     attempt_timeout: Duration,
     /// Limits concurrent listings, queries and totals.
     pub(crate) listings: Turnstile,
+    /// The same for those of one family. They have turns of their own, because the others keep theirs while any shard has no owner.
+    family_listings: Turnstile,
     /// Limits concurrent pages of the feed.
     pub(crate) feed_pages: Turnstile,
     /// Limits concurrent requests with replicas in their bodies.
@@ -76,23 +71,6 @@ pub(crate) struct Forward<N> {
 pub(crate) struct Reply {
     pub(crate) shard: ShardId,
     frame: Bytes,
-}
-
-/// A page of an entity's history, and the consistency of the read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Page {
-    /// Version after which the page starts.
-    pub(crate) after: Version,
-    pub(crate) limit: u32,
-    /// Size in bytes at which the page is cut; at least one event is returned.
-    pub(crate) bytes_max: u32,
-    pub(crate) consistency: Consistency,
-    /// Long-poll wait if there is no event yet.
-    pub(crate) wait: Duration,
-    /// Part of a live history.
-    pub(crate) is_live: bool,
-    /// True for the events as their kind writes them today, false for their stored form.
-    pub(crate) upcasts: bool,
 }
 
 impl Reply {
@@ -125,6 +103,7 @@ impl<N: Nodes> Forward<N> {
             seams,
             attempt_timeout,
             listings,
+            family_listings: Turnstile::new(scatter::LISTINGS_MAX),
             feed_pages,
             replications,
             catalogs,
@@ -138,302 +117,14 @@ impl<N: Nodes> Forward<N> {
         &self.nodes
     }
 
+    /// The turns for a listing, a query or totals.
+    pub(crate) fn turns(&self, is_of_one_family: bool) -> &Turnstile {
+        if is_of_one_family { &self.family_listings } else { &self.listings }
+    }
+
     /// The length of `limit`, at the round trip that the nodes have stated.
     pub(crate) fn time(&self, limit: TimeLimit) -> Duration {
         self.seams.time(limit)
-    }
-
-    /// Reads the state within `time`. Returns [`Response::State`], [`Response::Refused`], or [`Response::Stale`] with one of
-    /// them.
-    pub(crate) async fn read(
-        &self,
-        acting: Acting<'_>,
-        key: &EntityKey,
-        consistency: Consistency,
-        traceparent: &str,
-        time: Duration,
-    ) -> Result<Reply, Code> {
-        let (kind, id) = (key.kind(), key.id());
-        let mut demand = Demand::new(consistency);
-        let encode = |shard, attempt| {
-            let consistency = demand.of_attempt(shard, attempt);
-            peer::encode(&Request::Read { shard, kind, id, consistency, traceparent }).ok()
-        };
-        let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
-        self.attempt(
-            Operation::Read,
-            acting,
-            self.target(key, consistency),
-            Time::until(self.now() + time),
-            encode,
-            fits,
-        )
-        .await
-    }
-
-    /// Reads a past state within `time`. Returns [`Response::State`] or [`Response::Refused`].
-    pub(crate) async fn past(
-        &self,
-        acting: Acting<'_>,
-        key: &EntityKey,
-        moment: Moment,
-        consistency: Consistency,
-        traceparent: &str,
-        time: Duration,
-    ) -> Result<Reply, Code> {
-        let (kind, id) = (key.kind(), key.id());
-        let encode = |shard, _| peer::encode(&Request::Past { shard, kind, id, moment, consistency, traceparent }).ok();
-        let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
-        self.attempt(Operation::LongRead, acting, Target::Owner(key), Time::until(self.now() + time), encode, fits)
-            .await
-    }
-
-    /// Reads a page of the history within `time`, which includes the wait. Returns [`Response::Events`], [`Response::Refused`],
-    /// or [`Response::Stale`] with one of them.
-    pub(crate) async fn events(
-        &self,
-        acting: Acting<'_>,
-        key: &EntityKey,
-        page: Page,
-        traceparent: &str,
-        time: Duration,
-    ) -> Result<Reply, Code> {
-        let (kind, id) = (key.kind(), key.id());
-        let Page { after, limit, bytes_max, consistency, wait, is_live, upcasts } = page;
-        let wait_until = self.now() + wait;
-        let mut demand = Demand::new(consistency);
-        let encode = |shard, attempt| {
-            let consistency = demand.of_attempt(shard, attempt);
-            // All attempts share one wait.
-            let wait_millis = wait_until.since(self.now()).as_millis() as u32;
-            let request =
-                Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent };
-            request.encode_for_events(upcasts)
-        };
-        let fits = |response: &Response<'_>| matches!(response, Response::Events { .. });
-        let waits = !wait.is_zero();
-        let time = Time {
-            deadline: self.now() + time,
-            wait_until: waits.then_some(wait_until),
-            takes_permit: !waits && !is_live,
-        };
-        let operation = if upcasts { Operation::UpcastRead } else { Operation::Read };
-        self.attempt(operation, acting, self.target(key, consistency), time, encode, fits).await
-    }
-
-    /// Reads an entity for the watches of end users. Returns [`Response::Followed`], [`Response::FollowedIn`] or [`Response::Refused`].
-    pub(crate) async fn follow(&self, key: &EntityKey, only: Option<&str>, time: Duration) -> Result<Reply, Code> {
-        let encode = |shard, _| peer::encode(&Request::Follow { shard, kind: key.kind(), id: key.id(), only }).ok();
-        let fits = |response: &Response<'_>| matches!(response, Response::Followed(_) | Response::FollowedIn(..));
-        self.attempt(
-            Operation::Read,
-            Acting::ANY_USER,
-            Target::Owner(key),
-            Time::until(self.now() + time),
-            encode,
-            fits,
-        )
-        .await
-    }
-
-    /// Asks any node for the kinds. Returns [`Response::Kinds`] or [`Response::Refused`].
-    pub(crate) async fn kinds(&self, acting: Acting<'_>, time: Duration) -> Result<Reply, Code> {
-        let encode = |_, _| peer::encode(&Request::Kinds).ok();
-        let fits = |response: &Response<'_>| matches!(response, Response::Kinds { .. });
-        self.attempt(Operation::Read, acting, Target::Anyone, Time::until(self.now() + time), encode, fits).await
-    }
-
-    /// Makes attempts until `verdict` ends the request or its time is over. `fits` accepts the responses that match the request.
-    async fn attempt(
-        &self,
-        operation: Operation,
-        acting: Acting<'_>,
-        target: Target<'_>,
-        time: Time,
-        mut encode: impl FnMut(ShardId, u32) -> Option<Bytes>,
-        fits: impl Fn(&Response<'_>) -> bool,
-    ) -> Result<Reply, Code> {
-        let mut history = AttemptHistory::new(operation);
-        let mut attempts = 0;
-        let mut pauses = 0;
-        let mut permit = None;
-        let mut replacements = self.nodes.replacements();
-        // The owner's refusal of the last attempt of a command. It names the cause, such as an entity that cannot be read.
-        let mut unavailable = None;
-        while time.deadline.since(self.now()) >= ATTEMPT_TIME_MIN {
-            // Rule G2: another cluster cannot tell what became of an earlier attempt, and would run the command again.
-            let before = std::mem::replace(&mut replacements, self.nodes.replacements());
-            if history.is_unsettled() && before != replacements {
-                break;
-            }
-            attempts += 1;
-            let began = self.now();
-            let Call { shard, asked, traits, until, result } =
-                self.call((operation, acting), target, attempts, time, &mut permit, &mut encode).await;
-            let attempt = match &result {
-                // The response may be of either cluster, so it is neither learnt from nor delivered.
-                Ok(_) if replacements != self.nodes.replacements() => Attempt::MaybeExecuted,
-                Ok(frame) => at_owner_too(self.classify(peer::decode(frame).ok(), &fits), target, attempts),
-                Err(attempt) => *attempt,
-            };
-            self.metrics.count_call(call_result(attempt));
-            if let Some(at) = &permit {
-                self.observe(at, traits, attempt, began, until);
-            }
-            let table = self.nodes.table();
-            let owner = owner(&table, target);
-            // After a split, the key's new shard often has the same owner.
-            let moved = owner.is_some_and(|owner| owner.shard != shard || Some(&owner.address) != asked.as_ref());
-            let verdict = history.judge(attempt, moved);
-            // A request that a node may still be working on keeps its permit, also during pauses. So a silent node cannot
-            // accumulate more requests than its limit.
-            permit = permit.filter(|_| attempt == Attempt::MaybeExecuted || history.is_unsettled());
-            let is_explained = matches!(attempt, Attempt::Refused { code: Code::Unavailable, .. })
-                && matches!(operation, Operation::Command | Operation::SequencedCommand | Operation::Creation);
-            unavailable =
-                result.as_ref().ok().filter(|_| is_explained).map(|frame| Reply { shard, frame: frame.clone() });
-            match (verdict, result) {
-                (Verdict::Deliver, Ok(frame)) => return Ok(Reply { shard, frame }),
-                (Verdict::GiveUp(code), _) => return Err(code),
-                (Verdict::RetryAtOnce, _) => {}
-                // Without a response there is nothing to deliver.
-                (Verdict::RetryAfterPause | Verdict::Deliver, _) => {
-                    let pause = pause(pauses, self.seams.random.next_u64());
-                    pauses += 1;
-                    let left = time.deadline.since(self.now());
-                    self.pause(target, attempt, owner, pause.min(left)).await;
-                }
-            }
-        }
-        unavailable.filter(|_| !history.is_unsettled()).ok_or(history.expired())
-    }
-
-    /// Reports the duration of an attempt to the node's adaptive limit, if it says something about load.
-    fn observe(
-        &self,
-        at: &NodePermit,
-        traits: AttemptTraits,
-        attempt: Attempt,
-        began: BootInstant,
-        until: BootInstant,
-    ) {
-        let now = self.now();
-        // Distance is no sign of load, so the latency target applies to the rest.
-        let took = now.since(began).saturating_sub(self.seams.round_trip.get().duration() * ATTEMPT_TRIPS);
-        match latency::classify(traits, attempt) {
-            Some(true) => at.observe(now, took, true),
-            // An attempt that was aborted because the owner has changed is no sign of congestion.
-            Some(false) if now >= until => at.observe(now, took, false),
-            Some(false) | None => {}
-        }
-    }
-
-    /// Selects a node, takes a permit for it, and makes one call.
-    async fn call(
-        &self,
-        (operation, acting): (Operation, Acting<'_>),
-        target: Target<'_>,
-        attempt: u32,
-        time: Time,
-        permit: &mut Option<NodePermit>,
-        encode: &mut impl FnMut(ShardId, u32) -> Option<Bytes>,
-    ) -> Call {
-        let mut target = target;
-        let (shard, asked) = match target {
-            Target::Owner(key) | Target::Replica { key, .. } => match self.nodes.table().place(key) {
-                Some((shard, owner)) => (shard, owner.map(|owner| owner.address.clone())),
-                None => (ShardId(0), None),
-            },
-            Target::Anyone => (ShardId(0), self.nodes.anyone(attempt)),
-        };
-        let replica = match target {
-            Target::Replica { start, .. } if is_at_replica(attempt) => self.nodes.replica(shard, start, attempt / 2),
-            _ => None,
-        };
-        // Without a replica to ask, the owner is asked.
-        if let (None, Target::Replica { key, .. }) = (&replica, target) {
-            target = Target::Owner(key);
-        }
-        let traits = AttemptTraits {
-            operation,
-            is_timed: time.takes_permit && !matches!(target, Target::Replica { may_wait: true, .. }),
-        };
-        let until = time.of_attempt(operation, target, self.now(), self.attempt_time());
-        let asked = replica.or(asked);
-        let result = match &asked {
-            None => Err(Attempt::NoOwner),
-            Some(address) if let Some(attempt) = self.check_version(operation, acting, target, address) => Err(attempt),
-            Some(address) if time.takes_permit && !self.enter(permit, address) => Err(busy(target)),
-            Some(address) => {
-                match encode(shard, attempt).and_then(|request| acting.wrap(request, || self.nodes.version(address))) {
-                    None => Err(Attempt::NotExecuted),
-                    Some(payload) => self.send(target, address, payload, until, time.wait_until.is_some()).await,
-                }
-            }
-        };
-        Call { shard, asked, traits, until, result }
-    }
-
-    /// Ends the attempt unless the node at `address` is known to understand the request. An older node would answer that a command
-    /// with a sequence number is invalid, or that a replicated kind is unknown, and the client would give up.
-    fn check_version(
-        &self,
-        operation: Operation,
-        acting: Acting<'_>,
-        target: Target<'_>,
-        address: &str,
-    ) -> Option<Attempt> {
-        let needed = match (operation, target) {
-            _ if acting.is_checked() => ClusterVersion::END_USERS,
-            (Operation::Creation, _) => ClusterVersion::CREATION,
-            (Operation::UpcastRead, _) => ClusterVersion::UPCAST_READS,
-            (Operation::Survival, _) => ClusterVersion::HISTORIES,
-            (Operation::ReplicaRead | Operation::Merge, _) => ClusterVersion::REPLICATED_KINDS,
-            (_, Target::Owner(key) | Target::Replica { key, .. }) if self.nodes.is_replicated(key.kind()) => {
-                ClusterVersion::REPLICATED_KINDS
-            }
-            (Operation::SequencedCommand, _) => ClusterVersion::SEQUENCES,
-            _ => return None,
-        };
-        let Some(version) = self.nodes.version(address) else { return Some(Attempt::NotExecuted) };
-        (version < needed).then_some(Attempt::Refused { code: Code::NeedsUpdate, decided: false })
-    }
-
-    /// Makes `permit` a permit for the node at `address`, and returns whether there is one.
-    fn enter(&self, permit: &mut Option<NodePermit>, address: &str) -> bool {
-        if permit.as_ref().is_none_or(|permit| permit.address() != address) {
-            // The assignment releases a permit for another node.
-            *permit = self.admission.enter_node(address, self.now());
-        }
-        permit.is_some()
-    }
-
-    /// Sends a request to `address` and waits for the response, no longer than `until`, and only until another node becomes the
-    /// owner, because the old one may stay silent. `waits` marks a long poll.
-    async fn send(
-        &self,
-        target: Target<'_>,
-        address: &str,
-        payload: Bytes,
-        until: BootInstant,
-        waits: bool,
-    ) -> Result<Bytes, Attempt> {
-        let has_moved = |owner: Option<&ShardOwner>| owner.is_some_and(|owner| owner.address != address);
-        let given_up = pin!(async {
-            match target {
-                Target::Owner(key) => self.nodes.until(key, has_moved).await,
-                Target::Replica { .. } | Target::Anyone => std::future::pending().await,
-            }
-        });
-        let sent = match waits {
-            false => self.nodes.call(address, payload, until, given_up).await,
-            true => self.nodes.poll(address, payload, until, given_up).await,
-        };
-        sent.map_err(|error| match error {
-            CallError::Busy => busy(target),
-            CallError::NotExecuted => Attempt::NotExecuted,
-            CallError::MaybeExecuted => Attempt::MaybeExecuted,
-        })
     }
 
     fn target<'a>(&self, key: &'a EntityKey, consistency: Consistency) -> Target<'a> {
@@ -447,101 +138,5 @@ impl<N: Nodes> Forward<N> {
 
     fn now(&self) -> BootInstant {
         self.seams.clock.now()
-    }
-
-    /// Classifies a response, and learns the owner that it may name.
-    fn classify(&self, response: Option<Response<'_>>, fits: &impl Fn(&Response<'_>) -> bool) -> Attempt {
-        match response {
-            Some(Response::Refused(refusal)) => {
-                Attempt::Refused { code: refusal.code, decided: refusal.seen.is_some() || refusal.replayed }
-            }
-            Some(Response::WrongOwner { owner }) => {
-                if let Some(owner) = owner {
-                    self.nodes.learn(owner);
-                }
-                Attempt::WrongOwner
-            }
-            Some(Response::Stale { answer, .. }) => match peer::decode(answer) {
-                Ok(Response::Stale { .. } | Response::WrongOwner { .. }) | Err(_) => Attempt::MaybeExecuted,
-                Ok(inner) => self.classify(Some(inner), fits),
-            },
-            Some(response) if fits(&response) => Attempt::Answered,
-            _ => Attempt::MaybeExecuted,
-        }
-    }
-
-    /// Waits for `pause`, or until the known owner differs from `known`. A change wakes only the requests for this shard, which
-    /// admission control bounds.
-    async fn pause(&self, target: Target<'_>, after: Attempt, known: Option<&ShardOwner>, pause: Duration) {
-        let (Target::Owner(key) | Target::Replica { key, .. }) = target else {
-            return self.seams.spawner.sleep(pause).await;
-        };
-        if suggests_stale_map(after) {
-            self.nodes.report_stale_map();
-        }
-        let news = self.nodes.until(key, |owner| owner != known);
-        self.seams.spawner.timeout(pause, news).await;
-    }
-}
-
-fn owner<'a>(table: &'a Table, target: Target<'_>) -> Option<&'a ShardOwner> {
-    let (Target::Owner(key) | Target::Replica { key, .. }) = target else { return None };
-    table.place(key).and_then(|(_, owner)| owner)
-}
-
-/// Result of one call.
-struct Call {
-    shard: ShardId,
-    /// Address of the node that was asked, if there was one.
-    asked: Option<String>,
-    traits: AttemptTraits,
-    /// Deadline of the attempt.
-    until: BootInstant,
-    /// The frame of the response.
-    result: Result<Bytes, Attempt>,
-}
-
-/// Returns whether a change of owner would explain the end of an attempt. A busy node is still there.
-fn suggests_stale_map(attempt: Attempt) -> bool {
-    match attempt {
-        Attempt::NoOwner | Attempt::WrongOwner | Attempt::NotExecuted | Attempt::MaybeExecuted => true,
-        Attempt::Refused { code, .. } => code == Code::Unavailable,
-        Attempt::Answered | Attempt::NodeBusy => false,
-    }
-}
-
-/// The pause after `earlier` pauses: exponential back-off up to a limit, randomly reduced by up to a half, so that gateways do
-/// not retry in step.
-fn pause(earlier: u32, random: u64) -> Duration {
-    let longest = PAUSE_FIRST.saturating_mul(1 << earlier.min(16)).min(PAUSE_MAX);
-    let half = longest / 2;
-    half + Duration::from_nanos(random % (half.as_nanos() as u64 + 1))
-}
-
-fn call_result(attempt: Attempt) -> CallResult {
-    match attempt {
-        Attempt::Answered => CallResult::Answered,
-        Attempt::Refused { .. } => CallResult::Refused,
-        Attempt::WrongOwner => CallResult::WrongOwner,
-        Attempt::NoOwner => CallResult::NoOwner,
-        Attempt::NodeBusy => CallResult::NodeBusy,
-        Attempt::NotExecuted => CallResult::NotExecuted,
-        Attempt::MaybeExecuted => CallResult::Unknown,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn pauses_grow_to_a_limit_and_vary(earlier: u32, random: u64) {
-            let longest = (10_u64 << earlier.min(4)).min(160);
-            let pause = pause(earlier, random);
-            prop_assert!(pause >= Duration::from_millis(longest) / 2 && pause <= Duration::from_millis(longest), "{pause:?}");
-        }
     }
 }

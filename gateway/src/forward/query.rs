@@ -1,4 +1,4 @@
-//! Reads pages and totals of one index from all shards, and merges them. The index is already chosen.
+//! Reads pages and totals of one index from all shards that may have rows, and merges them. The index is already chosen.
 
 use std::cmp::Ordering;
 use std::collections::btree_map::Entry;
@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
 use berth_shared::part::Part;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{Consistency, ReadPosition, Request, Response};
 use berth_shared::protocol::query::{
-    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Match, PAGE_BYTES_MAX, Paging, Selection,
+    self, Aggregates, Condition, Coverage, Definition, GROUPS_MAX, Group, Included, Includes, Match, PAGE_BYTES_MAX,
+    Paging, Selection,
 };
 use berth_shared::seam::BootInstant;
 use bytes::Bytes;
@@ -29,6 +31,8 @@ pub(crate) struct Rows<'a> {
     pub(crate) kind: &'a str,
     pub(crate) index: &'a Definition,
     pub(crate) conditions: &'a [Condition],
+    /// Set if a page is to have the entities to which it refers.
+    pub(crate) includes: Option<&'a Includes>,
     /// The version that a node needs to understand the index and the conditions.
     pub(crate) version: ClusterVersion,
     pub(crate) consistency: &'a (dyn Fn(Part) -> Consistency + Sync),
@@ -42,6 +46,8 @@ pub(crate) struct Page {
     pub(crate) entities: Vec<Match>,
     /// The key at which the page ends, if there may be more entities. Up to this key none is missing.
     pub(crate) more_after: Option<Vec<u8>>,
+    /// The relatives that nodes have included. Some may belong to rows that are not on the page.
+    pub(crate) included: BTreeMap<EntityKey, Included>,
 }
 
 /// The first page of a live query.
@@ -113,16 +119,26 @@ impl<N: Nodes> Forward<N> {
     /// Reads one page. It may be short or empty, but it always ends beyond `paging.after`.
     pub(crate) async fn query(&self, rows: Rows<'_>, paging: &Paging) -> Result<(Page, Sources), Failure> {
         let encode = |parts: &[PartRead]| {
-            let request = query::Request::Page { selection: rows.selection(parts), paging: paging.clone() };
+            let (selection, paging) = (rows.selection(parts), paging.clone());
+            let request = match rows.includes {
+                None => query::Request::Page { selection, paging },
+                Some(includes) => query::Request::PageWith { selection, paging, includes: includes.clone() },
+            };
             rows.acting.encode(&Request::Query(request))
         };
         let mut pauses = 0;
         loop {
             let (mut pages, mut sources, mut shapes) = (Vec::new(), Sources::new(), Shapes::default());
             let mut gather = |response: Response<'_>, _: &Bytes| {
-                let query::Answer::Page(page) = shapes.note(response)? else { return None };
+                let (page, included) = match shapes.note(response)? {
+                    query::Answer::Page(page) if rows.includes.is_none() => (page, Vec::new()),
+                    query::Answer::PageWith(_, page, included) => (page, included),
+                    _ => return None,
+                };
                 let query::Page { entities, more_after, coverage } = page;
-                let page = Page { entities, more_after };
+                let keyed = |entity: Included| Some((EntityKey::new(&entity.kind, &entity.id).ok()?, entity));
+                let included = included.into_iter().map(keyed).collect::<Option<_>>()?;
+                let page = Page { entities, more_after, included };
                 is_sound(&page, rows.index, paging).then(|| {
                     pages.push(page);
                     sources.add(coverage)
@@ -144,6 +160,7 @@ impl<N: Nodes> Forward<N> {
         let (limit, mut bytes) = (paging.limit as usize, 0);
         paging.limit += 1;
         let (mut entities, mut ids, mut all) = (Vec::new(), BTreeSet::new(), Sources::new());
+        let mut included = BTreeMap::new();
         for _ in 0..READS_MAX {
             let (page, Sources { seen, lag_micros, unreadable }) = self.query(rows, &paging).await?;
             all.add(Coverage { seen, lag_micros, ..Coverage::default() });
@@ -153,6 +170,9 @@ impl<N: Nodes> Forward<N> {
                 bytes += entity.key.len() + entity.state.as_ref().map_or(0, String::len);
                 entities.push(entity);
             }
+            let states = page.included.values().flat_map(|entity| [&entity.whole, &entity.shown]);
+            bytes += states.flatten().map(String::len).sum::<usize>();
+            included.extend(page.included);
             let is_overfull = entities.len() > limit;
             match page.more_after {
                 Some(end) if entities.len() < limit && bytes < PAGE_BYTES_MAX => {
@@ -162,7 +182,7 @@ impl<N: Nodes> Forward<N> {
                     let next_key = entities.pop_if(|_| is_overfull).map(|next| next.key);
                     let more_after =
                         entities.last().filter(|_| end.is_some() || is_overfull).map(|last| last.key.clone());
-                    return Ok((FullPage { page: Page { entities, more_after }, next_key }, all));
+                    return Ok((FullPage { page: Page { entities, more_after, included }, next_key }, all));
                 }
             }
         }
@@ -214,7 +234,8 @@ fn scatter<'a>(
     is_long: bool,
 ) -> Scatter<'a> {
     let version = rows.acting.version(rows.version);
-    Scatter { consistency: rows.consistency, encode, version, is_long, deadline: rows.deadline }
+    let family = query::ancestor_of(rows.kind, rows.conditions).map(|ancestor| ancestor.hash64());
+    Scatter { family, consistency: rows.consistency, encode, version, is_long, deadline: rows.deadline }
 }
 
 /// Compares two keys in the order of the page.
@@ -236,7 +257,8 @@ fn has_shape(group: &Group, aggregates: &Aggregates) -> bool {
 }
 
 /// Merges pages up to the key that all of them cover, and cuts the result at the limits on entities and bytes.
-fn together(pages: Vec<Page>, paging: &Paging) -> Page {
+fn together(mut pages: Vec<Page>, paging: &Paging) -> Page {
+    let included = pages.iter_mut().flat_map(|page| std::mem::take(&mut page.included)).collect();
     let ends = pages.iter().filter_map(|page| page.more_after.as_ref());
     let mut more_after = ends.min_by(|one, other| compare(one, other, paging)).cloned();
     let mut entities: Vec<Match> = pages.into_iter().flat_map(|page| page.entities).collect();
@@ -250,7 +272,7 @@ fn together(pages: Vec<Page>, paging: &Paging) -> Page {
         entities.truncate(count);
         more_after = entities.last().map(|entity| entity.key.clone());
     }
-    Page { entities, more_after }
+    Page { entities, more_after, included }
 }
 
 /// The number of entries of these sizes on a page that ends once it has `bytes_max` bytes.
@@ -273,7 +295,7 @@ mod tests {
     fn a_page_of_states_ends_after_a_mebibyte() {
         let large = |key| Match { state: Some("7".repeat(PAGE_BYTES_MAX / 2)), ..entity(key) };
         let pages = [[b"a", b"c"], [b"b", b"d"]]
-            .map(|keys| Page { entities: keys.map(|key| large(key)).into(), more_after: None });
+            .map(|keys| Page { entities: keys.map(|key| large(key)).into(), ..Page::default() });
         let page = together(pages.into(), &Paging { limit: 100, ..Paging::default() });
         assert_eq!((page.entities.len(), page.more_after), (2, Some(b"b".to_vec())));
     }
@@ -299,7 +321,7 @@ mod tests {
                     let mut left = rows[begin..].iter().filter(|(_, (owner, _))| *owner == node);
                     let taken: Vec<_> = left.by_ref().take(*read.next().unwrap()).collect();
                     let entities = taken.iter().filter(|(_, (_, matches))| *matches).map(|(key, _)| entity(key)).collect();
-                    Page { entities, more_after: left.next().and(taken.last()).map(|(key, _)| key.clone()) }
+                    Page { entities, more_after: left.next().and(taken.last()).map(|(key, _)| key.clone()), ..Page::default() }
                 });
                 let pages: Vec<_> = pages.collect();
                 prop_assert!(pages.iter().all(|page| is_sound(page, &Definition::default(), &paging)));

@@ -114,6 +114,7 @@ impl<N: Nodes> Forward<N> {
             Some(Missing { parts: answer.not_owned, owners: answer.owners })
         };
         let request = Scatter {
+            family: None,
             consistency: &|_| Consistency::Linearizable,
             encode: &encode,
             version: ClusterVersion::REPLICATED_KINDS,

@@ -1,5 +1,6 @@
 //! Sends a request that concerns all shards, as listings, queries and totals do. Each node is asked once for all its shards, and
-//! shards that it did not answer for are requested elsewhere until the deadline. It does not know what is asked.
+//! shards that it did not answer for are requested elsewhere until the deadline. It does not know what is asked. A request
+//! within one family goes only to its shard.
 //!
 //! Shards are named as parts, so an answer covers an exact set of keys. A part that has split is replaced by its halves.
 
@@ -12,6 +13,7 @@ use berth_shared::problem::Code;
 use berth_shared::protocol::access;
 use berth_shared::protocol::message::{Consistency, Response};
 use berth_shared::protocol::peer;
+use berth_shared::protocol::query;
 use berth_shared::protocol::replicas;
 use berth_shared::protocol::shard_map::{ShardMap, ShardOwner};
 use berth_shared::round_trip::TimeLimit;
@@ -41,6 +43,8 @@ pub(crate) enum Failure {
 
 /// A request to all shards.
 pub(super) struct Scatter<'a> {
+    /// The hash of a family, if only that can have what is asked for.
+    pub(super) family: Option<u64>,
     pub(super) consistency: &'a (dyn Fn(Part) -> Consistency + Sync),
     /// Encodes the request for some of the shards.
     pub(super) encode: &'a (dyn Fn(&[PartRead]) -> Option<Bytes> + Sync),
@@ -98,9 +102,10 @@ impl<N: Nodes> Forward<N> {
                 self.rest(&mut pauses, request.deadline).await;
                 continue;
             };
-            let parts = match open.take() {
-                Some(open) => open.into_iter().flat_map(|part| map.parts_within(part)).collect(),
-                None => map.parts(),
+            let parts = match (request.family, open.take()) {
+                (Some(hash), _) => vec![map.part_of(hash)],
+                (None, Some(open)) => open.into_iter().flat_map(|part| map.parts_within(part)).collect(),
+                (None, None) => map.parts(),
             };
             let open = open.insert(parts.into_iter().collect());
             attempt += 1;
@@ -196,6 +201,7 @@ impl<N: Nodes> Forward<N> {
                 failure = Some(match needed {
                     ClusterVersion::END_USERS => no_users_yet(),
                     ClusterVersion::REPLICATED_KINDS => not_yet(),
+                    ClusterVersion::FAMILIES => Failure::Refused(Code::NeedsUpdate, query::FAMILIES_NOT_YET.to_owned()),
                     _ => too_old(),
                 });
                 Attempt::NotExecuted

@@ -2,7 +2,9 @@
 
 use tonic_health::pb::health_server;
 
-use super::protobuf::{entities_server, feed_server, histories_server, queries_server, workflows_server};
+use super::protobuf::{
+    entities_server, feed_server, histories_server, queries_server, references_server, workflows_server,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
@@ -18,6 +20,8 @@ pub(super) enum Method {
     Totals,
     WatchQuery,
     WatchTotals,
+    QueryReferences,
+    WatchReferences,
     Create,
     ExecuteUntil,
     GetUntil,
@@ -27,7 +31,7 @@ pub(super) enum Method {
     Other,
 }
 
-pub(super) const METHODS: [Method; 19] = [
+pub(super) const METHODS: [Method; 21] = [
     Method::Execute,
     Method::Delete,
     Method::Get,
@@ -40,6 +44,8 @@ pub(super) const METHODS: [Method; 19] = [
     Method::Totals,
     Method::WatchQuery,
     Method::WatchTotals,
+    Method::QueryReferences,
+    Method::WatchReferences,
     Method::Create,
     Method::ExecuteUntil,
     Method::GetUntil,
@@ -50,11 +56,12 @@ pub(super) const METHODS: [Method; 19] = [
 ];
 
 /// Names of the services in `gateway/proto`.
-pub(super) const SERVICES: [&str; 5] = [
+pub(super) const SERVICES: [&str; 6] = [
     entities_server::SERVICE_NAME,
     histories_server::SERVICE_NAME,
     feed_server::SERVICE_NAME,
     queries_server::SERVICE_NAME,
+    references_server::SERVICE_NAME,
     workflows_server::SERVICE_NAME,
 ];
 
@@ -78,6 +85,8 @@ impl Method {
             (queries_server::SERVICE_NAME, "Totals") => Self::Totals,
             (queries_server::SERVICE_NAME, "WatchQuery") => Self::WatchQuery,
             (queries_server::SERVICE_NAME, "WatchTotals") => Self::WatchTotals,
+            (references_server::SERVICE_NAME, "Query") => Self::QueryReferences,
+            (references_server::SERVICE_NAME, "Watch") => Self::WatchReferences,
             (workflows_server::SERVICE_NAME, "Create") => Self::Create,
             (workflows_server::SERVICE_NAME, "ExecuteUntil") => Self::ExecuteUntil,
             (workflows_server::SERVICE_NAME, "GetUntil") => Self::GetUntil,
@@ -113,6 +122,8 @@ impl Method {
             Self::Totals => "berth.v1.Queries/Totals",
             Self::WatchQuery => "berth.v1.Queries/WatchQuery",
             Self::WatchTotals => "berth.v1.Queries/WatchTotals",
+            Self::QueryReferences => "berth.v1.References/Query",
+            Self::WatchReferences => "berth.v1.References/Watch",
             Self::Create => "berth.v1.Workflows/Create",
             Self::ExecuteUntil => "berth.v1.Workflows/ExecuteUntil",
             Self::GetUntil => "berth.v1.Workflows/GetUntil",

@@ -42,6 +42,7 @@ use self::protobuf::entities_server::EntitiesServer;
 use self::protobuf::feed_server::FeedServer;
 use self::protobuf::histories_server::HistoriesServer;
 use self::protobuf::queries_server::QueriesServer;
+use self::protobuf::references_server::ReferencesServer;
 use self::protobuf::workflows_server::WorkflowsServer;
 use self::service::Service;
 use crate::admission::rate::Quota;
@@ -101,6 +102,7 @@ impl<N: Nodes> Grpc<N> {
                 .add_service(HistoriesServer::from_arc(service.clone()))
                 .add_service(FeedServer::from_arc(service.clone()))
                 .add_service(WorkflowsServer::from_arc(service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+                .add_service(ReferencesServer::from_arc(service.clone()))
                 .add_service(QueriesServer::from_arc(service))
                 .add_service(health.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
                 .add_service(reflection().build_v1()?.max_decoding_message_size(SMALL_MESSAGE_BYTES_MAX))
@@ -166,7 +168,9 @@ impl<N: Nodes> Grpc<N> {
             Method::Execute | Method::Delete | Method::Erase | Method::Create | Method::ExecuteUntil => {
                 metrics.commands.count(outcome, duration);
             }
-            Method::Get | Method::List | Method::Query | Method::Totals => metrics.reads.count(outcome, duration),
+            Method::Get | Method::List | Method::Query | Method::QueryReferences | Method::Totals => {
+                metrics.reads.count(outcome, duration)
+            }
             _ => {}
         }
     }

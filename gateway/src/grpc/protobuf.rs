@@ -15,5 +15,7 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/berth.v1.bin");
 /// The value of `OPERATOR_IN`, for [`FieldCondition::operator`]. It is no variant of [`Operator`], because programs may match
 /// that enum exhaustively.
 pub const OPERATOR_IN: i32 = 8;
+/// Likewise for `OPERATOR_HAS`.
+pub const OPERATOR_HAS: i32 = 9;
 
 include!("generated/berth.v1.rs");

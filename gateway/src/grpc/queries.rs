@@ -1,4 +1,4 @@
-//! The service `Queries`: converts listings, queries and totals to the operations that REST uses, and their answers to messages.
+//! The services `Queries` and `References`: converts listings, queries and totals to the operations that REST uses, and their answers to messages.
 
 use berth_shared::auth::{Role, Target};
 use futures_util::{StreamExt, TryStreamExt};
@@ -6,9 +6,10 @@ use tonic::{Request, Response, Status};
 
 use super::call::Call;
 use super::protobuf::queries_server::Queries;
+use super::protobuf::references_server::References;
 use super::protobuf::{
-    self, EntityPage, FieldCondition, ListRequest, ListedEntity, QueryRequest, TotalsGroup, TotalsRequest,
-    TotalsResponse,
+    self, EntityPage, FieldCondition, IncludedEntity, ListRequest, ListedEntity, QueryRequest, ReferencesPage,
+    ReferencesRequest, TotalsGroup, TotalsRequest, TotalsResponse,
 };
 use super::service::{self, Service};
 use super::status::Refusal;
@@ -75,7 +76,42 @@ impl<N: Nodes> Queries for Service<N> {
     }
 }
 
+#[tonic::async_trait]
+impl<N: Nodes> References for Service<N> {
+    async fn query(&self, request: Request<ReferencesRequest>) -> Result<Response<ReferencesPage>, Status> {
+        let (call, asked) = (Call::of(&request)?, request.into_inner());
+        let found = async {
+            let (request, session) = self.open_references(asked, &call)?;
+            Ok(references(&request.kind, self.operations.query(&request, self.caller(&session, &call)).await?))
+        };
+        self.finish(found.await.map(Response::new), &call).await
+    }
+
+    type WatchStream = Live<ReferencesPage>;
+
+    async fn watch(&self, request: Request<ReferencesRequest>) -> Result<Response<Live<ReferencesPage>>, Status> {
+        let (call, asked) = (Call::of(&request)?, request.into_inner());
+        let begun = async {
+            let (request, session) = self.open_references(asked, &call)?;
+            let kind = request.kind.clone();
+            let live = self.operations.live_query(request, self.caller(&session, &call)).await?;
+            Ok(self.stream_changes(live, move |answer| references(&kind, answer), &call))
+        };
+        self.finish(begun.await.map(Response::new), &call).await
+    }
+}
+
 impl<N: Nodes> Service<N> {
+    fn open_references(
+        &self,
+        asked: ReferencesRequest,
+        call: &Call,
+    ) -> Result<(query::QueryRequest, Session), Refusal> {
+        let request = asked.query.ok_or_else(|| Refusal::at("query")(Problem::invalid("query is missing")))?;
+        let session = self.open(&request.kind, &request.session, call)?;
+        Ok((query::QueryRequest { references: asked.include, ..query_request(request)? }, session))
+    }
+
     /// Checks that the caller may read some entities of `kind`, and decodes its session. The operations narrow the rest.
     fn open(&self, kind: &str, session: &str, call: &Call) -> Result<Session, Refusal> {
         parse::check_kind(kind).map_err(Refusal::at("kind"))?;
@@ -117,6 +153,7 @@ pub(super) fn query_request(asked: QueryRequest) -> Result<query::QueryRequest, 
         conditions: conditions(asked.conditions)?,
         order: asked.order.map(|order| query::Order { field: order.field, is_descending: order.descending }),
         paging: paging(asked.limit, asked.cursor, asked.include_state),
+        references: Vec::new(),
         consistency: service::consistency(asked.consistency)?,
     })
 }
@@ -143,8 +180,9 @@ fn conditions(asked: Vec<FieldCondition>) -> Result<Vec<query::Condition>, Refus
             Ok(protobuf::Operator::Ge) => Operator::Ge,
             Ok(protobuf::Operator::Prefix) => Operator::Prefix,
             Err(_) if operator == protobuf::OPERATOR_IN => Operator::In,
+            Err(_) if operator == protobuf::OPERATOR_HAS => Operator::Has,
             Ok(protobuf::Operator::Unspecified) | Err(_) => {
-                let detail = "each condition needs one of the operators EQ, NE, LT, LE, GT, GE, PREFIX and IN";
+                let detail = "each condition needs one of the operators EQ, NE, LT, LE, GT, GE, PREFIX, IN and HAS";
                 return Err(Refusal::at("conditions")(Problem::invalid(detail)));
             }
         };
@@ -168,6 +206,17 @@ fn page(kind: &str, answer: Answer<FoundPage>) -> EntityPage {
         session: service::text(answer.session.as_ref()),
         lag: answer.lag.map(service::lag),
     }
+}
+
+fn references(kind: &str, mut answer: Answer<FoundPage>) -> ReferencesPage {
+    let entity = |(kind, query::Entity { id, version, state, .. })| IncludedEntity {
+        kind,
+        id,
+        version,
+        state: state.as_deref().map(service::json).unwrap_or_default(),
+    };
+    let included = answer.content.included.take().into_iter().flatten().map(entity).collect();
+    ReferencesPage { page: Some(page(kind, answer)), included }
 }
 
 fn totals(answer: Answer<Totals>) -> TotalsResponse {

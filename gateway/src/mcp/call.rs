@@ -145,7 +145,7 @@ impl<'a> Tool<'a> {
             }
             Self::Get => &["kind", "id", "pointer", "version", "at", "until", "waitSeconds"],
             Self::History => &["kind", "id", "after", "limit"],
-            Self::Find => &["kind", "where", "order", "idPrefix", "includeState", "limit", "cursor"],
+            Self::Find => &["kind", "where", "order", "idPrefix", "includeState", "include", "limit", "cursor"],
             Self::Totals => &["kind", "where", "group", "sum", "min", "max"],
         }
     }
@@ -255,13 +255,16 @@ impl<'a> Arguments<'a> {
             Some(field) => Order { field: field.to_owned(), is_descending: true },
             None => Order { field: text, is_descending: false },
         });
+        let references = self.texts("include")?;
         match (conditions.is_empty() && order.is_none(), prefix) {
+            (true, _) if !references.is_empty() => Err(Problem::invalid("include needs where or order")),
             (true, prefix) => Ok(Call::List(ListRequest { kind, prefix: prefix.unwrap_or_default(), paging })),
             (false, None) => Ok(Call::Query(QueryRequest {
                 kind,
                 conditions,
                 order,
                 paging,
+                references,
                 consistency: Consistency::Linearizable,
             })),
             (false, Some(_)) => Err(Problem::invalid(

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use crate::operations::parse::format_time;
 use crate::operations::problem::{Problem, Violation};
-use crate::operations::query::{FoundPage, Totals};
+use crate::operations::query::{Entity, FoundPage, Totals};
 
 /// Limit on a state, a reply, the data of an event, and on the states or events of a page together.
 pub(super) const PART_BYTES_MAX: usize = 32 * 1024;
@@ -123,8 +123,8 @@ pub(super) fn events(events: &[Event<'_>], next: Option<Version>) -> Object {
 
 pub(super) fn found(kind: &str, page: &FoundPage) -> Object {
     let mut room = PART_BYTES_MAX;
-    let entities = page.entities.iter().map(|entity| {
-        let object = Object::default().with("id", &entity.id).with("version", entity.version);
+    let mut listed = |object: Object, entity: &Entity| {
+        let object = object.with("id", &entity.id).with("version", entity.version);
         let object = entity.fields.iter().fold(object, |object, fields| object.with_json("fields", fields));
         match &entity.state {
             Some(state) if state.len() <= room => {
@@ -134,8 +134,14 @@ pub(super) fn found(kind: &str, page: &FoundPage) -> Object {
             Some(_) => object.with("stateOmitted", "the page has no room for it; call get"),
             None => object,
         }
-    });
-    let object = Object::default().with("kind", kind).with_array("entities", entities).with("next", &page.next);
+    };
+    let entities = page.entities.iter().map(|entity| listed(Object::default(), entity));
+    let mut object = Object::default().with("kind", kind).with_array("entities", entities);
+    if let Some(included) = &page.included {
+        let included = included.iter().map(|(kind, entity)| listed(Object::default().with("kind", kind), entity));
+        object = object.with_array("included", included);
+    }
+    let object = object.with("next", &page.next);
     object.with_some("unreadable", Some(page.unreadable).filter(|count| *count > 0))
 }
 

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 64;
 const HASH_DIGITS: usize = 10;
 
 const CONDITIONS: &str = "Conditions that must all hold, each FIELD:OPERATOR:VALUE, such as status:eq:open. The operators are eq, \
-    ne, lt, le, gt, ge, prefix, and in with a JSON array.";
+    ne, lt, le, gt, ge, prefix, in with a JSON array, and has with words to search for.";
 
 /// A kind as one caller may use it.
 #[derive(Debug)]
@@ -174,6 +174,7 @@ fn readers(kinds: &[Kind], is_kind_implied: bool, principal: &Principal) -> Vec<
         "order": text("The field to sort by; -FIELD sorts downwards."),
         "idPrefix": text("Without where and order: only ids that begin with this."),
         "includeState": { "type": "boolean" },
+        "include": texts("Indexed fields with ids of related entities to return too."),
         "limit": limit,
         "cursor": text("For the next page: next of the page before."),
     });

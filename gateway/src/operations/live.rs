@@ -128,9 +128,11 @@ impl<N: Nodes> Polls<N> {
     ) -> Result<T, Problem> {
         let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
         let (mut wait, mut answered_at) = (POLL_WAIT, self.seams.clock.now());
+        let mut asks_owner = false;
         loop {
             let acting = Acting::reading(&self.principal, &self.key);
-            let consistency = staleness::of_key(self.forward.nodes(), &self.key, self.page.consistency, &self.session);
+            let level = if std::mem::take(&mut asks_owner) { Consistency::Linearizable } else { self.page.consistency };
+            let consistency = staleness::of_key(self.forward.nodes(), &self.key, level, &self.session);
             let (began, page) = (self.seams.clock.now(), Page { consistency, wait, ..self.page });
             let polled = self
                 .forward
@@ -152,9 +154,11 @@ impl<N: Nodes> Polls<N> {
                 }
                 Ok(Response::Refused(refusal)) => {
                     let problem = Problem::refused(&refusal);
-                    if self.is_final(&problem) {
+                    if self.is_final(&problem, level) {
                         return Err(problem);
                     }
+                    // Only the owner can tell a removal from the family, or its deletion, from a replica's lag.
+                    asks_owner = self.key.has_parent() && refusal.code == Code::NotFound && page.after > 0;
                     (!problem.is_unbegun(page.after)).then_some(refusal.code)
                 }
                 Ok(_) => Some(Code::Unavailable),
@@ -196,11 +200,11 @@ impl<N: Nodes> Polls<N> {
 
     /// Returns whether a retry makes no sense. A history may not have begun yet. If there were events before, a replica that does
     /// not know the entity lags behind, whereas the shard of such an owner was recovered without the entity.
-    fn is_final(&self, problem: &Problem) -> bool {
+    fn is_final(&self, problem: &Problem, consistency: Consistency) -> bool {
         match problem.code() {
             _ if problem.is_unbegun(self.page.after) => false,
             ProblemCode::Shared(Code::NotFound) => {
-                matches!(self.page.consistency, Consistency::Linearizable | Consistency::Strict)
+                matches!(consistency, Consistency::Linearizable | Consistency::Strict)
             }
             // An event cannot be upcast.
             ProblemCode::Shared(Code::Internal) if self.page.upcasts => true,

@@ -454,6 +454,7 @@ fn answer(incoming: Incoming) {
         | Request::As { .. }
         | Request::Follow { .. }
         | Request::Survival { .. }
+        | Request::AwaitChange { .. }
         | Request::Upcast { .. } => {
             panic!("these are tested with real nodes")
         }

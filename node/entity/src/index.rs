@@ -4,8 +4,8 @@ use berth_types::index::Definition;
 
 /// An index of a kind's entities, for queries and totals; see [`Entity::INDEXES`](super::Entity::INDEXES).
 ///
-/// A field is a dotted path in the state's JSON, `@updated` (the time of the last event) or `@tenant` (the id up to its first slash).
-/// An index has at most 8 fields.
+/// A field is a dotted path in the state's JSON, `@updated` (the time of the last event), `@tenant` (the id up to its first slash)
+/// or `@parent` (the id up to its last slash). An index has at most 8 fields.
 ///
 /// One field of [`Index::on`] may lead into an array, as `tags[]` and `items[].sku` do. Queries must fix it with `eq`, and totals
 /// may group by it. An entity with more than [`Index::ELEMENTS_MAX`] distinct elements is left out of that index, and answers
@@ -36,6 +36,7 @@ impl Index {
     }
 
     /// Sets further fields that each row carries. Queries can return, test and total them, but not order by them.
+    /// An array field here is a filter: `tags[]:eq:tea` holds if some element is `tea`.
     #[must_use]
     pub const fn with(self, fields: &'static [&'static str]) -> Self {
         Self { with: fields, ..self }

@@ -1,27 +1,21 @@
 //! Requests on behalf of a caller: decides which of them the access rules apply to, and refuses all that have no rule for end
-//! users. Also serves the view that a gateway's watches share.
+//! users.
 
 use std::sync::Arc;
 
 use berth_shared::caller::{Claims, Roles};
 use berth_shared::cluster_version::ClusterVersion;
-use berth_shared::ids::ShardId;
 use berth_shared::key::EntityKey;
 use berth_shared::problem::Code;
-use berth_shared::protocol::access::{Caller, Content, FORCE, Followed, NO_SEQUENCES, NOT_YET};
+use berth_shared::protocol::access::{Caller, FORCE, NO_SEQUENCES, NOT_YET};
 use berth_shared::protocol::message::{Consistency, Execute, Executed, List, Refusal, Request, Response, Write};
-use berth_shared::protocol::peer::Reply;
-use berth_shared::protocol::query::{self, Operator, Selection, Value};
-use berth_shared::protocol::tags::History;
-use berth_shared::seam::BootInstant;
 use bytes::Bytes;
 
-use super::answering::Answering;
-use super::{Service, refuse};
+use super::Service;
 use crate::entity::access::Access;
 use crate::shard::executor::command::{Answer, Client};
-use crate::shard::reads::end_user::{EndUser, Present};
-use crate::shard::reads::reader::{Error, Reader};
+use crate::shard::reads::end_user::EndUser;
+use crate::shard::reads::reader::Reader;
 
 /// What follows from the caller of a request. The default is for a request that names none, which the gateway has authorized.
 #[derive(Debug, Default)]
@@ -51,19 +45,15 @@ impl Service {
             | Request::Events { kind, .. }
             | Request::Past { kind, .. }
             | Request::Follow { kind, .. } => self.reading_user(caller, kind)?,
-            Request::Query(query::Request::Catalog { kind }) => self.reading_user(caller, kind)?,
-            Request::List(List { kind, .. }) | Request::ListStates(List { kind, .. }) => {
-                let user = self.reading_user(caller, kind)?;
-                if !user.access.readers().covers_kind(user.user()) {
-                    return Err(forbidden(user.access.way_to_own(user.user(), &query::Definition::default())));
-                }
-                user
+            Request::List(List { kind, prefix, .. }) | Request::ListStates(List { kind, prefix, .. }) => {
+                self.reading_user(caller, kind)?.for_listing(kind, prefix).map_err(forbidden)?
             }
-            Request::Query(query::Request::Page { selection, .. } | query::Request::Totals { selection, .. }) => {
-                let user = self.reading_user(caller, &selection.kind)?;
-                let own = fixed_to(selection, caller.principal);
-                user.access.check_query(user.user(), &selection.index, &own).map_err(forbidden)?;
-                user
+            Request::Query(request) => {
+                let user = self.reading_user(caller, request.kind())?;
+                match request.selection() {
+                    Some(selection) => user.for_selection(selection).map_err(forbidden)?,
+                    None => user,
+                }
             }
             _ => return Err(forbidden("the role use does not allow this request")),
         };
@@ -90,7 +80,7 @@ impl Service {
             Write::Delete => access.deleters().clone(),
             Write::Erase => return Err(forbidden("erasing needs the role erase")),
         });
-        let user = EndUser { access, principal: caller.principal.to_owned(), claims: client.claims.clone() };
+        let user = EndUser::new(access, caller.principal, client.claims.clone());
         Ok(Rights { client: Some(client), user: (!roles.contains("read")).then_some(user) })
     }
 
@@ -101,7 +91,7 @@ impl Service {
                 "the kind {kind} has no access rule for reading, so that needs the role read"
             )));
         }
-        Ok(EndUser { access, principal: caller.principal.to_owned(), claims: claims_of(caller)? })
+        Ok(EndUser::new(access, caller.principal, claims_of(caller)?))
     }
 
     fn access(&self, kind: &str) -> Result<Arc<Access>, Refused> {
@@ -125,60 +115,21 @@ impl Service {
         [b"[", &*shown.join(&b','), b"]"].concat()
     }
 
-    /// Reads the shown fields of an entity, and who may see them.
-    pub(super) fn follow(
-        &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        only: Option<&str>,
-        user: Option<EndUser>,
-        deadline: BootInstant,
-        reply: Reply,
-    ) {
-        let Some(mut user) = user else {
-            return refuse(reply, Code::InvalidRequest, "the request names no caller");
-        };
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        self.metrics.reads.increment();
-        let (answering, only) = (Answering::new(&hosted, &key, &self.owners), only.map(str::to_owned));
-        let named_in = self.versions.committed.allows(ClusterVersion::HISTORIES).then_some(self.cluster);
-        self.spawn_until(deadline, async move {
-            let Present { version, state } = match answering.reader.present(&key, Consistency::Linearizable).await {
-                Ok(present) => present,
-                Err(error) => return answering.current(reply, Err(error)),
-            };
-            user.catch_up(&answering.reader.shard, &key);
-            let shown = state.as_ref().map(|read| user.access.shown_at(read.state_version).state(&read.state));
-            let content = match &shown {
-                Ok(shown) => Content::State(shown),
-                Err(Error::NotFound | Error::Deleted) => Content::Nothing,
-                Err(_) => Content::Unreadable,
-            };
-            let readers =
-                user.access.readers().list(&key, state.as_ref().ok().map(|read| &*read.state), &[], only.as_deref());
-            let (followed, incarnation) =
-                (Followed { version, content, readers }, answering.reader.shard.seen().incarnation);
-            let response = match named_in.filter(|_| incarnation > 0) {
-                Some(cluster) => Response::FollowedIn(History::of(cluster, incarnation), followed),
-                None => Response::Followed(followed),
-            };
-            answering.send(reply, &response);
-        });
-    }
-
     /// Makes the answer to a command include only the shown fields, and those only if the user may read the entity now.
     pub(super) fn shown_to(&self, mut user: EndUser, reader: Reader, key: EntityKey, answer: Answer) -> Answer {
         let (trace, spawner) = (answer.trace(), self.seams.spawner);
         let send = move |response: Response<'_>, state_version| match response {
-            Response::Executed(Executed { version, reply, state: Some(state), replayed: true, seen }) => {
-                // The state is that of the first attempt, and the user may have been removed since.
+            Response::Executed(Executed { version, reply, state: Some(state), replayed, seen })
+                if replayed || key.has_parent() =>
+            {
+                // A replayed state is that of the first attempt, and the user may have been removed since. A child's state does
+                // not tell who may read it.
                 user.catch_up(&reader.shard, &key);
                 let (reply, state) = (Bytes::copy_from_slice(reply), user.access.shown_at(state_version).state(state));
                 spawner.spawn(async move {
                     let barred = user.barred_at(&reader, &key, Consistency::Stale, version).await;
                     let state = matches!(barred, Ok(None)).then_some(&*state);
-                    answer.send(Response::Executed(Executed { version, reply: &reply, state, replayed: true, seen }));
+                    answer.send(Response::Executed(Executed { version, reply: &reply, state, replayed, seen }));
                 });
             }
             Response::Executed(executed) => {
@@ -201,17 +152,6 @@ impl Service {
 /// The role with which a write needs no rule.
 fn role_for(write: Write) -> &'static str {
     if write == Write::Erase { "erase" } else { "write" }
-}
-
-/// Of the leading fields that a selection fixes with `eq`, those that it fixes to `principal` and nothing else.
-fn fixed_to<'a>(selection: &'a Selection, principal: &str) -> Vec<&'a str> {
-    let own = Value::text(principal);
-    let values = |field: &'a str| {
-        let is_equality = move |found: &&query::Condition| found.field == field && found.operator == Operator::Eq;
-        selection.conditions.iter().filter(is_equality).map(|condition| &condition.value)
-    };
-    let fixed = selection.index.on.iter().map(String::as_str).take_while(|field| values(field).next().is_some());
-    fixed.filter(|field| values(field).all(|value| *value == own)).collect()
 }
 
 fn claims_of(caller: Caller<'_>) -> Result<Claims, Refused> {

@@ -43,7 +43,9 @@ impl Service {
         for index in registry.indexes(kind).iter().flat_map(|indexes| indexes.iter()) {
             index.hash.hash(&mut hasher);
         }
-        if let Some(access) = registry.get(kind).and_then(|kind| kind.access()) {
+        let referred =
+            registry.indexes(kind).into_iter().flat_map(|indexes| indexes.references()).map(|(_, kind)| kind);
+        for access in referred.chain([kind]).filter_map(|kind| registry.get(kind)?.access()) {
             (access.query_schema(), format!("{:?}", access.readers())).hash(&mut hasher);
         }
         hasher.finish()

@@ -7,7 +7,7 @@ use berth_shared::part::PartId;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::{List, Listed, ListedEntity, Response};
 use berth_shared::protocol::peer::Reply;
-use berth_shared::protocol::query::ListedStates;
+use berth_shared::protocol::query::{ListedStates, NO_READER_BELOW};
 use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
@@ -15,7 +15,8 @@ use super::owners::Owners;
 use super::{OTHER_SHARDS, Service, redirect, refuse, send};
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::listing::{self, ListFilter, ListPage};
-use crate::store::Span;
+use crate::shard::reads::reader::{Error, Reader};
+use crate::store::{self, Span};
 
 /// Limit on entities per response.
 const LIMIT_MAX: u32 = 1000;
@@ -60,6 +61,20 @@ impl Service {
         let until = now + deadline.since(now) / 2;
         let owners = self.owners.clone();
         let read = move |reply: Reply| async move {
+            let (asked, deciding) =
+                (readers.iter().map(|(_, part)| *part).collect(), deciding(user.as_ref(), &readers));
+            let no_states = matches!(content, Content::States).then(Vec::new);
+            let decline = |failure, not_hosted, reply| match failure {
+                None => refuse(reply, Code::Forbidden, NO_READER_BELOW),
+                Some(Error::Store(error)) => refuse_store(&error, reply),
+                Some(_) => {
+                    answer(&owners, ListPage { not_owned: asked, ..ListPage::default() }, no_states, not_hosted, reply)
+                }
+            };
+            // Also checked first, so that a stranger cannot make the node read a family.
+            if let Err(failure) = check(deciding.as_ref()).await {
+                return decline(failure, not_hosted, reply);
+            }
             let listed = match content {
                 Content::States => listing::list_with_states(readers, wanted, user.as_ref(), until)
                     .await
@@ -67,16 +82,34 @@ impl Service {
                 Content::Ids => listing::list(readers, wanted, until).await.map(|part| (part, None)),
                 Content::Replicas => listing::list_with_deleted(readers, wanted, until).await.map(|part| (part, None)),
             };
+            if let Err(failure) = check(deciding.as_ref()).await {
+                return decline(failure, not_hosted, reply);
+            }
             match listed {
                 Ok((part, states)) => answer(&owners, part, states, not_hosted, reply),
-                Err(error) => {
-                    tracing::error!(%error, "cannot read the store");
-                    refuse(reply, Code::Unavailable, "the node cannot read its store");
-                }
+                Err(error) => refuse_store(&error, reply),
             }
         };
         self.spawn_for(reply, |reply| read(reply).in_current_span());
     }
+}
+
+/// The replica whose ancestors decide whether the user may list. Without one, none of the listed ids can be here.
+fn deciding(user: Option<&EndUser>, readers: &[(Reader, PartId)]) -> Option<(EndUser, Reader)> {
+    let ancestor = user?.deciding_ancestor()?;
+    let (reader, _) = readers.iter().find(|(reader, _)| reader.shard.holds(ancestor))?;
+    Some((user?.clone(), reader.clone()))
+}
+
+/// Fails with `None` if the ancestors do not let the user list.
+async fn check(deciding: Option<&(EndUser, Reader)>) -> Result<(), Option<Error>> {
+    let Some((user, reader)) = deciding else { return Ok(()) };
+    if user.may_list(reader).await.map_err(Some)? { Ok(()) } else { Err(None) }
+}
+
+fn refuse_store(error: &store::Error, reply: Reply) {
+    tracing::error!(%error, "cannot read the store");
+    refuse(reply, Code::Unavailable, "the node cannot read its store");
 }
 
 fn answer(

@@ -8,12 +8,14 @@ mod changes;
 mod commands;
 pub mod deliveries;
 mod feed;
+mod following;
 mod from_nodes;
 mod kinds;
 mod listing;
 pub mod owners;
 mod past;
 mod query;
+mod reads;
 mod replicas;
 mod tags;
 mod upcast;
@@ -28,10 +30,9 @@ use berth_shared::ids::{ClusterId, ShardId, Term};
 use berth_shared::key::EntityKey;
 use berth_shared::part::{Part, PartId, SHARDS_MAX};
 use berth_shared::problem::Code;
-use berth_shared::protocol::message::{Consistency, Push, Refusal, Request, Response, Write};
+use berth_shared::protocol::message::{Push, Refusal, Request, Response, Write};
 use berth_shared::protocol::peer::{self, Class, Handler, Identity, Incoming, PushSender, Reply, Role};
 use berth_shared::protocol::shard_map::ShardOwner;
-use berth_shared::round_trip::TimeLimit;
 use berth_shared::seam::{BootInstant, Seams};
 use berth_shared::telemetry::{self, RequestSpan, TraceContext, Tracing};
 use berth_shared::views::agenda_view;
@@ -59,11 +60,9 @@ use crate::record::KeyOrigin;
 use crate::recovery::survey::Holding;
 use crate::report::Reporter;
 use crate::shard::kinds::Program;
-use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::polling::Poll;
 use crate::shard::reads::reader::Reader;
 use crate::shard::table::{Replica, ShardTable};
-use answering::Answering;
 use backlog::Backlog;
 use callers::Rights;
 use listing::Content;
@@ -76,8 +75,6 @@ pub const DECODERS_MAX: usize = 16;
 const EVENTS_MAX: u32 = 1000;
 /// Limit on the wait of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Limit on the time for which a lagging replica may delay a read.
-const TIMEOUT_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
 /// The refusal of a request that names a shard or part which cannot have its keys.
 const OTHER_SHARDS: &str = "the gateway and this node disagree about the number of shards";
 
@@ -219,6 +216,10 @@ impl Service {
             Request::Follow { shard, kind, id, only } => {
                 self.follow((shard, kind, id), only, rights.user, deadline, reply);
             }
+            Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis } => {
+                let wait = Duration::from_millis(wait_millis.into()).min(WAIT_MAX);
+                self.await_change((shard, kind, id), (version, ancestry), wait, deadline, reply);
+            }
             Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent } => {
                 let span = self.span("events", traceparent);
                 let poll = Poll {
@@ -295,111 +296,6 @@ impl Service {
     fn trace(&self, name: &'static str, traceparent: &str) -> RequestSpan {
         let received = TraceContext::parse(traceparent);
         self.tracing.request(name, telemetry::Role::Server, received, &*self.seams.random)
-    }
-
-    fn read(
-        &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        consistency: Consistency,
-        user: Option<EndUser>,
-        deadline: BootInstant,
-        reply: Reply,
-    ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        if self.registry().get(kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "there is no such kind");
-        }
-        self.metrics.reads.increment();
-        let answering = Answering::new(&hosted, &key, &self.owners);
-        let shown = move |answering: &Answering, key: &EntityKey, answer| match user {
-            None => answer,
-            Some(user) => user.current(&answering.reader.shard, key, answer),
-        };
-        if consistency == Consistency::Linearizable
-            && let Some(answer) = hosted.reader.try_read(&key)
-        {
-            let answer = shown(&answering, &key, answer);
-            return answering.current(reply, answer);
-        }
-        let (clock, patience) = (self.seams.clock.clone(), self.patience(deadline));
-        let read = async move {
-            let reader = &answering.reader;
-            let fresh_at = if consistency == Consistency::Stale { reader.fresh_at() } else { None };
-            let answer = match consistency {
-                Consistency::Linearizable => reader.read(&key).await,
-                Consistency::Strict => reader.read_strict(&key).await,
-                Consistency::Session { at_least } => reader.read_here(&key, at_least, patience).await,
-                Consistency::Stale => reader.read_here(&key, None, patience).await,
-            };
-            let answer = shown(&answering, &key, answer);
-            answering.with_lag(consistency, fresh_at, &*clock).current(reply, answer);
-        };
-        self.spawn_until(deadline, read);
-    }
-
-    /// How long a lagging replica may delay a read: at most half of its time, which leaves enough to ask the owner.
-    fn patience(&self, deadline: BootInstant) -> Duration {
-        (deadline.since(self.seams.clock.now()) / 2).min(self.seams.time(TIMEOUT_MAX))
-    }
-
-    fn events(
-        &self,
-        (shard, kind, id): (ShardId, &str, &str),
-        poll: Poll,
-        upcasts: bool,
-        mut user: Option<EndUser>,
-        deadline: BootInstant,
-        reply: Reply,
-    ) {
-        let Some((key, hosted)) = self.locate(shard, kind, id) else {
-            return self.refuse_unlocated(shard, kind, id, reply);
-        };
-        if self.registry().get(kind).is_none() {
-            return refuse(reply, Code::UnknownKind, "there is no such kind");
-        }
-        self.metrics.reads.increment();
-        // Permit of a long poll, released with the answer, or when the caller has given up.
-        let place = match poll.wait.is_zero() {
-            true => None,
-            false => match self.polls.clone().try_acquire_owned() {
-                Ok(place) => Some((place, reply.given_up())),
-                Err(_) => return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls"),
-            },
-        };
-        let answering = Answering::new(&hosted, &key, &self.owners);
-        let clock = self.seams.clock.clone();
-        let read = async move {
-            let begun_at = if poll.consistency == Consistency::Stale { answering.reader.fresh_at() } else { None };
-            let polling = async {
-                match &mut user {
-                    None => answering.reader.poll(&key, &poll).await,
-                    Some(user) => Box::pin(user.poll(&answering.reader, &key, &poll)).await,
-                }
-            };
-            let polled = match place {
-                None => polling.await,
-                Some((_place, given_up)) => match given_up.run_until_cancelled(polling).await {
-                    Some(polled) => polled,
-                    None => return,
-                },
-            };
-            let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
-            let polled = match upcasts {
-                true => polled.and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled)),
-                false if user.is_some() => {
-                    polled.map(|polled| upcast::summary_of(&answering.reader.shard.registry(), &key, polled))
-                }
-                false => polled,
-            };
-            let polled = match user {
-                None => polled,
-                Some(user) => polled.map(|polled| user.shown_events(polled)),
-            };
-            answering.with_lag(poll.consistency, fresh_at, &*clock).page(reply, polled);
-        };
-        self.spawn_until(deadline, read);
     }
 
     /// Runs a read in a task of its own, until `deadline`. Nobody waits for it then, so a read that is still queued does not

@@ -8,48 +8,39 @@ use berth_shared::part::PartId;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Response;
 use berth_shared::protocol::peer::Reply;
-use berth_shared::protocol::query::{Answer, Catalog, Coverage, Request, Selection};
+use berth_shared::protocol::query::{
+    ARRAYS_AND_IN_NOT_YET, Answer, Catalog, Coverage, FAMILIES_NOT_YET, Includes, PARENT, Paging, Request, Selection,
+};
 use berth_shared::seam::BootInstant;
 use tracing::Instrument;
 
 use super::owners::Owners;
 use super::{OTHER_SHARDS, Service, redirect, refuse, send};
+use crate::entity::indexes::Declared;
 use crate::shard::reads::end_user::EndUser;
 use crate::shard::reads::query::{self, Error, Plan, Query};
 
 impl Service {
     pub(super) fn query(&self, request: Request, user: Option<EndUser>, deadline: BootInstant, reply: Reply) {
-        let (Request::Catalog { kind }
-        | Request::Page { selection: Selection { kind, .. }, .. }
-        | Request::Totals { selection: Selection { kind, .. }, .. }) = &request;
         let registry = self.registry();
-        let Some(schema) = registry.get(kind).map(|kind| kind.state_schema()) else {
+        let Some(schema) = registry.get(request.kind()).map(|kind| kind.state_schema()) else {
             return self.refuse_kind(reply);
         };
-        let now = self.seams.clock.now();
-        let (owners, time) = (self.owners.clone(), deadline.since(now));
         match request {
             Request::Catalog { kind } => {
                 let schema =
                     user.as_ref().map_or_else(|| schema.to_string(), |user| user.access.query_schema().to_owned());
                 self.catalog(&kind, schema, user, deadline, reply);
             }
-            Request::Page { selection, paging } => {
-                // Half of the time, so that the states found by then still reach the gateway.
-                let prepared = self.prepare(&selection, &[], now + time / 2, deadline);
-                let read = async move {
-                    let (query, not_hosted) = prepared?;
-                    let state_version = query.plan.deployed_version();
-                    let mut page = query.page_for(user.clone(), paging).await?;
-                    complete(&mut page.coverage, not_hosted, &owners, user.as_ref());
-                    Ok(Answer::Page(page).at(state_version))
-                };
-                let span = self.span("query", &selection.traceparent);
-                self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
+            Request::Page { selection, paging } => self.page(&selection, paging, None, user, deadline, reply),
+            Request::PageWith { selection, paging, includes } => {
+                self.page(&selection, paging, Some(includes), user, deadline, reply);
             }
             Request::Totals { selection, aggregates } => {
                 // Partial totals are of no use, so the scan gets most of the time.
-                let prepared = self.prepare(&selection, &aggregates.group, now + time * 9 / 10, deadline);
+                let (owners, now) = (self.owners.clone(), self.seams.clock.now());
+                let plan = self.plan(&selection, &aggregates.group, None, user.clone());
+                let prepared = self.prepare(&selection, plan, now + deadline.since(now) * 9 / 10, deadline);
                 let read = async move {
                     let (query, not_hosted) = prepared?;
                     let state_version = query.plan.deployed_version();
@@ -65,13 +56,48 @@ impl Service {
         }
     }
 
+    fn page(
+        &self,
+        selection: &Selection,
+        paging: Paging,
+        includes: Option<Includes>,
+        user: Option<EndUser>,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        let (owners, now, has_includes) = (self.owners.clone(), self.seams.clock.now(), includes.is_some());
+        let plan = self.plan(selection, &[], includes, user.clone());
+        // Half of the time, so that the states found by then still reach the gateway.
+        let prepared = self.prepare(selection, plan, now + deadline.since(now) / 2, deadline);
+        let read = async move {
+            let (query, not_hosted) = prepared?;
+            let state_version = query.plan.deployed_version();
+            let (mut page, included) = query.page_with_relatives(paging).await?;
+            complete(&mut page.coverage, not_hosted, &owners, user.as_ref());
+            Ok(if has_includes {
+                Answer::PageWith(state_version, page, included)
+            } else {
+                Answer::Page(page).at(state_version)
+            })
+        };
+        let span = self.span("query", &selection.traceparent);
+        self.spawn_for(reply, |reply| async move { answer(reply, read.await) }.instrument(span));
+    }
+
     fn catalog(&self, kind: &str, schema: String, user: Option<EndUser>, deadline: BootInstant, reply: Reply) {
         let Some(indexes) = self.registry().indexes(kind).cloned() else {
             return answer(reply, Ok(Answer::Catalog(Catalog { schema, indexes: Vec::new() })));
         };
         let readers = self.shard_table.all().iter().map(|hosted| hosted.reader.clone()).collect();
+        // Gateways of release 0.2.0 do not know what these need, and prefer those that are ready.
+        let is_early = !self.versions.committed.allows(ClusterVersion::FAMILIES);
+        let is_new =
+            |index: &&Declared| index.list_fields().next().is_some() || index.definition.position(PARENT).is_some();
+        let held: Vec<_> =
+            indexes.iter().filter(|index| is_early && is_new(index)).map(|index| index.definition.clone()).collect();
         self.spawn_until(deadline, async move {
             let mut indexes = query::catalog(indexes, readers).await.map_err(Error::from);
+            indexes.iter_mut().flatten().for_each(|index| index.is_complete &= !held.contains(&index.definition));
             if let (Ok(indexes), Some(user)) = (&mut indexes, user) {
                 indexes.retain(|index| user.access.offers(&index.definition));
             }
@@ -79,22 +105,40 @@ impl Service {
         });
     }
 
-    /// Checks a selection, whose totals are grouped by `group`. Returns its query, which gives up at `until`, and the parts whose shards have no replica here.
-    fn prepare(
+    /// Checks a selection, whose totals are grouped by `group`.
+    fn plan(
         &self,
         selection: &Selection,
         group: &[String],
+        includes: Option<Includes>,
+        user: Option<EndUser>,
+    ) -> Result<Plan, Error> {
+        key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
+        let registry = self.registry();
+        let mut plan = Plan::new(&registry, selection)?;
+        plan.check_distinct(group)?;
+        plan.user = user;
+        if let Some(includes) = includes {
+            plan.include(&registry, includes)?;
+        }
+        match plan.version {
+            version if self.versions.committed.allows(version) => Ok(plan),
+            ClusterVersion::ARRAYS_AND_IN => Err(Error::NeedsUpdate(ARRAYS_AND_IN_NOT_YET)),
+            _ => Err(Error::NeedsUpdate(FAMILIES_NOT_YET)),
+        }
+    }
+
+    /// Returns the query of a plan, which gives up at `until`, and the parts whose shards have no replica here.
+    fn prepare(
+        &self,
+        selection: &Selection,
+        plan: Result<Plan, Error>,
         until: BootInstant,
         deadline: BootInstant,
     ) -> Result<(Query, Vec<PartId>), Error> {
         let parts = self.parts(selection.parts.iter().map(|(part, _)| *part));
         let parts = parts.ok_or_else(|| Error::Invalid(OTHER_SHARDS.to_owned()))?;
-        key::check_prefix(&selection.prefix).map_err(|error| Error::Invalid(error.to_string()))?;
-        let plan = Plan::new(&self.registry(), selection)?;
-        plan.check_distinct(group)?;
-        if plan.has_array_or_in() && !self.versions.committed.allows(ClusterVersion::ARRAYS_AND_IN) {
-            return Err(Error::NeedsUpdate);
-        }
+        let plan = plan?;
         self.metrics.reads.increment();
         let asked: BTreeMap<_, _> = parts.into_iter().zip(&selection.parts).collect();
         let (mut hosted, mut not_hosted) = (Vec::with_capacity(asked.len()), Vec::new());
@@ -136,9 +180,14 @@ fn answer(reply: Reply, result: Result<Answer, Error>) {
     let code = match &error {
         Error::Invalid(_) => Code::InvalidRequest,
         Error::NoIndex(_) | Error::OpenArray(_) => Code::NoIndex,
-        Error::NeedsUpdate => Code::NeedsUpdate,
+        Error::NeedsUpdate(_) => Code::NeedsUpdate,
+        Error::NoReader => Code::Forbidden,
         Error::Building { .. } | Error::Migrating { .. } => Code::Building,
-        Error::TooManyGroups | Error::TooManyBytes(_) | Error::TooManyRows(_) | Error::TooSlow(_) => Code::TooBroad,
+        Error::TooManyGroups
+        | Error::TooManyBytes(_)
+        | Error::TooManyRows(_)
+        | Error::TooSlow(_)
+        | Error::TooMuchIncluded(_) => Code::TooBroad,
         Error::Late => Code::Overloaded,
         Error::Store(error) => {
             tracing::error!(%error, "cannot read the store");

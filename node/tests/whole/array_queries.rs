@@ -291,3 +291,29 @@ async fn new_queries_wait_for_the_update() {
     cluster.until("the version is committed", async || cluster.get(new[1]).await.status == 200).await;
     assert_eq!(cluster.get(new[0]).await.json()["entities"][0]["id"], "a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn words_and_lists_wait_for_the_update() {
+    let declared =
+        || vec![index(&["status"], &["tags[]"]), index(&["@parent"], &[]), index(&["status", "price"], &["name"])];
+    let mut cluster =
+        TestCluster::nodes(3).shards(3).configure(move |node| node.indexes = declared()).with_gateway().build();
+    cluster.machines[2].config.peer.versions = Versions { newest: 18, ..Versions::default() };
+    cluster.start().await;
+    put(&cluster, "a%2F1", &json!({ "tags": ["tea"], "name": "Green Tea", "status": "new" })).await;
+    let new = ["name:has:green", "tags[]:eq:tea", "@parent:eq:a"].map(|it| format!("/v1/entities/document?where={it}"));
+    for path in &new {
+        let answer = cluster.get(path).await;
+        assert!(answer.status == 503 && answer.text().contains("the operator has"), "{path}: {}", answer.text());
+    }
+    assert_eq!(cluster.get("/v1/entities/document?where=status:eq:new").await.json()["entities"][0]["id"], "a/1");
+
+    cluster.stop(2).await;
+    cluster.machines[2].config.peer.versions = Versions::default();
+    cluster.run(2).await.unwrap();
+    for path in &new {
+        cluster
+            .until("the version is committed", async || cluster.get(path).await.json()["entities"][0]["id"] == "a/1")
+            .await;
+    }
+}

@@ -39,7 +39,7 @@ pub enum Target<'a> {
 }
 
 /// The roles of one credential.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Grants {
     read: Scope,
     audit: Scope,
@@ -51,7 +51,7 @@ pub struct Grants {
 }
 
 /// The entities that one role covers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Scope {
     all: bool,
     /// By kind; [`ANY_KIND`] stands for all.
@@ -59,7 +59,7 @@ struct Scope {
 }
 
 /// The ids of one kind that a role covers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Ids {
     all: bool,
     prefixes: BTreeSet<Box<str>>,

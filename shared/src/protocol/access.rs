@@ -88,4 +88,14 @@ mod tests {
         assert_eq!(peer::encode(&followed).unwrap(), &sample[..]);
         assert_eq!(peer::decode::<Response<'_>>(sample).unwrap(), followed);
     }
+
+    #[test]
+    fn joint_readers_stay_the_same() {
+        let joint =
+            Joint { name: None, principals: Some(vec!["p".into()]), claims: vec![("n".into(), vec!["v".into()])] };
+        let followed = Followed { version: 7, content: Content::Nothing, readers: Readers::default() };
+        let response = Response::FollowedWith { history: None, followed, joint: vec![joint], ancestry: Some(9) };
+        let sample = b"\x00\x07\x00\x00\x00\x00\x00\x01\x00\x01\x01\x01p\x01\x01n\x01\x01v\x01\x09";
+        assert_eq!(peer::encode(&response).unwrap()[1..], sample[..]);
+    }
 }

@@ -15,6 +15,12 @@ pub const WAIT_MILLIS_MAX: u32 = 1000;
 /// Limit on the keys of one answer.
 pub const KEY_BYTES_MAX: usize = 1024 * 1024;
 
+/// In place of an index's fields, marks the keys (`kind/id`) of ancestors that were deleted, or whose members have changed. Like the
+/// next one, it is sent only for the kinds of a family.
+pub const ANCESTORS: &str = "@ancestors";
+/// Likewise for changed entities of a kind to which an indexed field refers.
+pub const REFERRED: &str = "@referred";
+
 /// Asks an owner for the changes to the indexes of a kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
@@ -41,7 +47,8 @@ pub struct Answer {
 /// The rows of one index that were added, changed or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Touched {
-    /// The fields by which the index is sorted. They alone decide its [keys](crate::protocol::query::row).
+    /// The fields by which the index is sorted. They alone decide its [keys](crate::protocol::query::row). Or only
+    /// [`ANCESTORS`] or [`REFERRED`].
     pub on: Vec<String>,
     pub keys: Vec<Vec<u8>>,
 }

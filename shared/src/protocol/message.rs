@@ -132,6 +132,9 @@ pub enum Request<'a> {
     BriefReport,
     /// Asks whether a client's tag means the same data in the present history; answered with [`Response::Survival`]. Since version 19.
     Survival { shard: ShardId, kind: &'a str, id: &'a str, tag: Tag, consistency: Consistency },
+    /// Waits at the owner until a [`Response::FollowedWith`] would have another version or ancestry; answered with
+    /// [`Response::Changed`]. Since version 19.
+    AwaitChange { shard: ShardId, kind: &'a str, id: &'a str, version: Version, ancestry: u64, wait_millis: u32 },
 }
 
 impl Request<'_> {
@@ -321,6 +324,17 @@ pub enum Response<'a> {
     },
     /// Sent in place of [`Response::Followed`] after a restore or a recovery. Since version 19.
     FollowedIn(History, access::Followed<'a>),
+    /// Sent in place of both for a child, and for readers that must meet several conditions. Since version 19, like the next one.
+    FollowedWith {
+        history: Option<History>,
+        followed: access::Followed<'a>,
+        /// The part of the readers that their own encoding leaves out.
+        joint: Vec<access::Joint>,
+        /// For a child, a hash of what its ancestors add to the readers.
+        ancestry: Option<u64>,
+    },
+    /// False if the wait is over without a change.
+    Changed(bool),
 }
 
 /// Response to [`List`].

@@ -794,6 +794,10 @@ spec:
             pathType: ImplementationSpecific
             backend:
               service: {name: berth-grpc, port: {number: 443}}
+          - path: /berth.v1.References/
+            pathType: ImplementationSpecific
+            backend:
+              service: {name: berth-grpc, port: {number: 443}}
           - path: /berth.v1.Workflows/
             pathType: ImplementationSpecific
             backend:
@@ -836,9 +840,13 @@ spec:
         - method: {service: berth.v1.Histories}
         - method: {service: berth.v1.Feed}
         - method: {service: berth.v1.Queries}
+        - method: {service: berth.v1.References}
         - method: {service: berth.v1.Workflows}
         - method: {service: grpc.health.v1.Health}
         - method: {service: grpc.reflection.v1.ServerReflection}
+      backendRefs:
+        - {name: berth-grpc, port: 443}
+    - matches:
         - method: {service: grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
         - {name: berth-grpc, port: 443}
@@ -874,9 +882,15 @@ spec:
         - path: {type: PathPrefix, value: /berth.v1.Histories}
         - path: {type: PathPrefix, value: /berth.v1.Feed}
         - path: {type: PathPrefix, value: /berth.v1.Queries}
+        - path: {type: PathPrefix, value: /berth.v1.References}
         - path: {type: PathPrefix, value: /berth.v1.Workflows}
         - path: {type: PathPrefix, value: /grpc.health.v1.Health}
         - path: {type: PathPrefix, value: /grpc.reflection.v1.ServerReflection}
+      backendRefs:
+        - {name: berth-grpc, port: 443}
+      timeouts:
+        request: 0s
+    - matches:
         - path: {type: PathPrefix, value: /grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
         - {name: berth-grpc, port: 443}

@@ -626,9 +626,13 @@ spec:
         - method: {service: berth.v1.Histories}
         - method: {service: berth.v1.Feed}
         - method: {service: berth.v1.Queries}
+        - method: {service: berth.v1.References}
         - method: {service: berth.v1.Workflows}
         - method: {service: grpc.health.v1.Health}
         - method: {service: grpc.reflection.v1.ServerReflection}
+      backendRefs:
+        - {name: berth-grpc, port: 80}
+    - matches:
         - method: {service: grpc.reflection.v1alpha.ServerReflection}
       backendRefs:
         - {name: berth-grpc, port: 80}

@@ -425,7 +425,7 @@ declare module "berth" {
   >;
   /** The state or the reply of a kind, if the project says what it is. */
   type PartOf<To, Part, Otherwise> = Or<Checkable<At<At<ProjectKinds, To>, Part>>, Otherwise>;
-  type Indexed<State> = Path<State> | "@updated" | "@tenant";
+  type Indexed<State> = Path<State> | "@updated" | "@tenant" | "@parent";
 
   // TypeScript lets a function return more fields than its type has, and explains a wrong one at great length. So `kind` infers
   // what each function returns, and reviews that. A function with a mistake must then be a sentence, which the error quotes.

@@ -134,6 +134,9 @@ struct JsonSchemaDocument(Value);
 struct Listing {
     kind: String,
     entities: Vec<Listed>,
+    /// With `include=FIELD`: the relatives to which the entities refer, if the caller may read them, by kind and id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    included: Option<Vec<Included>>,
     /// The `cursor` of the next page; null on the last one.
     next: Option<String>,
     /// The number of entities that a query left out, because their states cannot be read. Absent if there are none.
@@ -155,6 +158,18 @@ struct Listed {
     /// With `include=state`: the state at `version`, unless it cannot be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Value>,
+}
+
+/// A relative to which an entity of a query refers.
+#[derive(JsonSchema)]
+struct Included {
+    kind: String,
+    id: String,
+    version: u64,
+    /// After a restore or a recovery: what follows the version and a dot in the entity's `ETag`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<String>,
+    state: Value,
 }
 
 /// Counts and aggregates of entities.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use berth_shared::auth::{Role, Target};
 use berth_shared::key;
-use berth_shared::protocol::query::PAGE_BYTES_MAX;
+use berth_shared::protocol::query::{PAGE_BYTES_MAX, ancestor_of_prefix};
 
 use super::Operations;
 use super::parse::check_kind;
@@ -22,7 +22,8 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn list(&self, request: &ListRequest, caller: Caller<'_>) -> Result<Answer<FoundPage>, Problem> {
         let ListRequest { kind, prefix, paging } = request;
         let (after, limit) = (begin(request)?, paging.checked_limit()?);
-        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, caller.time).await?;
+        let turns = self.forward.turns(ancestor_of_prefix(kind, prefix).is_some());
+        let (_turn, _permit, time) = self.admit_in_turn(turns, caller.time).await?;
         let state_bytes_max = paging.includes_state.then_some(PAGE_BYTES_MAX);
         let grants = &caller.principal.grants;
         let (acting, prefixes) = match grants.readable(kind, prefix) {
@@ -50,6 +51,7 @@ impl<N: Nodes> Operations<N> {
         let content = FoundPage {
             entities: page.entities.into_iter().map(entity).collect(),
             next: page.more_after.map(|after| cursor::encode(kind, prefix, &after)),
+            included: None,
             unreadable: 0,
         };
         Ok(Answer { content, session: caller.session.after_all(self.forward.nodes().cluster(), page.seen), lag: None })

@@ -22,6 +22,8 @@ pub(crate) struct Answer<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FoundPage {
     pub(crate) entities: Vec<Entity>,
+    /// The relatives to which the entities refer, each with its kind, ascending. `None` unless they were requested.
+    pub(crate) included: Option<Vec<(String, Entity)>>,
     /// The cursor of the next page, if there may be one.
     pub(crate) next: Option<String>,
     /// The number of entities that could not be considered, because their states cannot be read.

@@ -1,11 +1,11 @@
-//! Checks how a request uses an array field. Its index has a row for each element, so a request must keep the rows of one entity
-//! apart: by selecting a single element, or by grouping. Pure.
+//! Checks how a request uses an array field. With that field in `on`, an index has a row for each element, so a request must keep
+//! the rows of one entity apart: by selecting a single element, or by grouping. In `with`, it takes any conditions. Pure.
 
 use berth_shared::protocol::query::{Condition, Operator};
 
 use crate::operations::problem::Problem;
 
-/// Returns the only one of a request's `arrays`, if it has any. `group` is `None` for a query, and has the fields by which totals
+/// Checks that an index with the request's `arrays` in `on` could answer it, and returns the only one, if there is any. `group` is `None` for a query, and has the fields by which totals
 /// are grouped.
 pub(super) fn check<'a>(
     arrays: &[&'a str],
@@ -17,7 +17,8 @@ pub(super) fn check<'a>(
         [field] => field,
         [one, other, ..] => {
             return Err(Problem::invalid(format!(
-                "the fields {one:?} and {other:?} both lead into arrays, but a request may use only one such field, as an index may"
+                "the fields {one:?} and {other:?} both lead into arrays, but an index has only one such field in `on`; \
+                 declare one that has the other in `with`"
             )));
         }
     };
@@ -28,13 +29,15 @@ pub(super) fn check<'a>(
     match own.iter().find(|condition| condition.operator == Operator::Eq) {
         Some(equal) if own.iter().all(|condition| condition == equal) => Ok(Some(field)),
         Some(_) => Err(Problem::invalid(format!(
-            "the array field {field:?} takes only one condition, because all would apply to the same element; select one element, \
-            and test the others in the states"
+            "the array field {field:?} takes only one condition in `on`, because all would apply to the same element; \
+            declare an index that has it in `with`"
         ))),
         None => {
             let remedy = match group {
                 Some(_) => format!("or add group={field}"),
-                None => "and send one request for each value".to_owned(),
+                None => {
+                    "and send one request for each value, or declare an index that has the field in `with`".to_owned()
+                }
             };
             Err(Problem::invalid(format!(
                 "the array field {field:?} needs eq, because an entity would otherwise count once for each element; use \

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_shared::protocol::query::{Condition, Operator, Scalar, TENANT};
+use berth_shared::protocol::query::{Condition, Operator, Scalar, is_built_in};
 use serde_json::Value;
 
 use super::subschemas;
@@ -18,7 +18,7 @@ pub(super) fn check(schemas: &[Value], condition: &Condition) -> Result<(), Prob
         return Ok(());
     };
     let Scalar::Text(text) = value.scalar() else { return Ok(()) };
-    match of(schemas, field).filter(|_| field != TENANT && !value.is_cut()) {
+    match of(schemas, field).filter(|_| !is_built_in(field) && !value.is_cut()) {
         Some(texts) if !texts.contains(&*text) => {
             let shown: Vec<_> = texts.iter().take(SHOWN_MAX).map(|text| format!("{text:?}")).collect();
             let more = if texts.len() > SHOWN_MAX { " and more" } else { "" };

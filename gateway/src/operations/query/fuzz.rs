@@ -30,6 +30,7 @@ pub(crate) fn cursor(data: &[u8]) {
         conditions: Vec::new(),
         order: None,
         paging: Paging { limit: 1, cursor: None, includes_state: false },
+        references: Vec::new(),
         consistency: Consistency::Linearizable,
     };
     let text = String::from_utf8_lossy(data);
@@ -50,6 +51,7 @@ fn plan(question: &Question<'_>) {
         Definition::new(&[TENANT, "total"], &["status", "@updated"]),
         Definition::new(&["tags[]", "total"], &["status"]),
         Definition::new(&[TENANT, "any[].a"], &["status"]),
+        Definition::new(&[wire::PARENT, "status"], &["tags[]"]),
     ];
     let indexes = indexes.map(|definition| CatalogIndex { definition, is_complete: true }).into();
     let catalog = Catalog::of(&[wire::Catalog { schema: SCHEMA.replace("TIME", wire::schema::TIME_PATTERN), indexes }]);
@@ -58,12 +60,15 @@ fn plan(question: &Question<'_>) {
         assert!(!plan.indexes.is_empty(), "{question:?}");
         for index in plan.indexes {
             let filter = Filter::new(index, &plan.conditions).unwrap_or_else(|error| panic!("{question:?}: {error}"));
-            for array in index.fields().filter(|field| catalog.is_array(field)) {
+            let mut totalled = question.totals.iter().flat_map(|fields| fields.iter());
+            assert!(!totalled.any(|field| index.with.contains(field) && catalog.is_array(field)), "{question:?}");
+            for array in index.on.iter().map(String::as_str).filter(|field| catalog.is_array(field)) {
                 let is_fixed = plan.conditions.iter().any(|c| c.field == array && c.operator == wire::Operator::Eq);
                 assert!(is_fixed || question.totals[0].iter().any(|field| field == array), "{question:?}");
             }
-            let is_confined =
-                [filter.from, filter.to].iter().all(|key| key.starts_with(Value::text("acme").as_bytes()));
+            let (tenant, below) = (Value::text("acme"), Value::text("acme/"));
+            let starts = [tenant.as_bytes(), below.as_prefix().unwrap_or_default()];
+            let is_confined = [filter.from, filter.to].iter().all(|key| starts.iter().any(|it| key.starts_with(it)));
             assert!(scope == Scope::All || is_confined, "{question:?}");
         }
     }

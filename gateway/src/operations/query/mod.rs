@@ -7,6 +7,7 @@ mod choices;
 mod cursor;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod include;
 mod live;
 mod plan;
 mod request;
@@ -16,7 +17,9 @@ mod time;
 mod until;
 mod value;
 
-use berth_shared::auth::{Role, Target};
+use std::collections::BTreeSet;
+
+use berth_shared::auth::{Principal, Role, Target};
 use berth_shared::cluster_version::ClusterVersion;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
@@ -60,6 +63,7 @@ trait Request: Send + Sync + 'static {
         forward: &'a Forward<N>,
         rows: Rows<'a>,
         question: &'a Question<'a>,
+        principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(Self::Content, Sources), Failure>>;
 }
 
@@ -71,7 +75,9 @@ impl Request for QueryRequest {
         let cursor = self.paging.cursor.as_deref().map(|text| Cursor::decode(self, text));
         let cursor = cursor.transpose().map_err(|error| Problem::invalid(error.to_string()))?;
         let order = self.order.as_ref().map(|order| order.field.as_str());
-        Question { order, cursor, ..Question::new(&self.kind, &self.conditions, self.consistency) }.checked()
+        let references = &self.references[..];
+        Question { order, references, cursor, ..Question::new(&self.kind, &self.conditions, self.consistency) }
+            .checked()
     }
 
     fn read<'a, N: Nodes>(
@@ -79,6 +85,7 @@ impl Request for QueryRequest {
         forward: &'a Forward<N>,
         rows: Rows<'a>,
         question: &'a Question<'a>,
+        principal: &'a Principal,
     ) -> BoxFuture<'a, Result<(FoundPage, Sources), Failure>> {
         Box::pin(async move {
             let is_descending = self.order.as_ref().is_some_and(|order| order.is_descending);
@@ -88,7 +95,7 @@ impl Request for QueryRequest {
                 limit: self.paging.limit,
                 wants_state: self.paging.includes_state,
             };
-            let (page, sources) = match question.is_live {
+            let (mut page, sources) = match question.is_live {
                 true => {
                     let (FullPage { page, next_key }, sources) = forward.full_page(rows, paging).await?;
                     if let Some((interest, key)) = question.interest.zip(next_key) {
@@ -98,13 +105,32 @@ impl Request for QueryRequest {
                 }
                 false => forward.query(rows, &paging).await?,
             };
-            let history = |id: &str| super::tags::history_of_row(forward.nodes(), &self.kind, id, &sources.seen);
+            let history = |kind: &str, id: &str| super::tags::history_of_row(forward.nodes(), kind, id, &sources.seen);
+            let included = rows.includes.map(|includes| {
+                let referred = page.entities.iter().flat_map(|row| includes.of_row(rows.kind, rows.index, row));
+                let referred: BTreeSet<_> = referred.map(|(_, key)| key).collect();
+                if let Some(interest) = question.interest {
+                    interest.refer_to(wire::ancestor_of(rows.kind, rows.conditions), &referred);
+                }
+                let mut included = Vec::new();
+                for key in &referred {
+                    let Some(found) = page.included.remove(key) else { continue };
+                    let (id, version, history) = (key.id().to_owned(), found.version, history(key.kind(), key.id()));
+                    if let state @ Some(_) = include::state_for(principal, key, found) {
+                        included.push((key.kind().to_owned(), Entity { id, version, history, fields: None, state }));
+                    }
+                }
+                // A stable sort, because the keys put `org.member/a` before `org/a`.
+                included.sort_by(|(one, _), (other, _)| one.cmp(other));
+                included
+            });
             let found = FoundPage {
                 entities: page
                     .entities
                     .into_iter()
-                    .map(|found| Entity::of(history(&found.id), found, rows.index))
+                    .map(|found| Entity::of(history(&self.kind, &found.id), found, rows.index))
                     .collect(),
+                included,
                 next: page.more_after.map(|key| Cursor::new(rows.index, key).encode(self)),
                 unreadable: sources.unreadable,
             };
@@ -127,6 +153,7 @@ impl Request for TotalsRequest {
         forward: &'a Forward<N>,
         rows: Rows<'a>,
         _: &'a Question<'a>,
+        _: &'a Principal,
     ) -> BoxFuture<'a, Result<(Totals, Sources), Failure>> {
         Box::pin(async move {
             let Self { group, sum, min, max, .. } = self.clone();
@@ -159,7 +186,8 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let (_turn, _permit, time) = self.admit_in_turn(&self.forward.listings, caller.time).await?;
+        let (_turn, _permit, time) =
+            self.admit_in_turn(self.forward.turns(question.names_family()), caller.time).await?;
         self.run(request, question, Caller { time, ..caller }).await
     }
 
@@ -201,7 +229,12 @@ impl<N: Nodes> Operations<N> {
                 Some(catalog) => catalog,
                 None => self.forward.fetch_catalog(kind, asked, deadline).await?,
             };
-            let problem = match question.plan(&catalog, &scope) {
+            let planned = include::plan(question.references, &catalog, caller.principal).and_then(|includes| {
+                let mut plan = question.plan(&catalog, &scope)?;
+                plan.includes = includes;
+                Ok(plan)
+            });
+            let problem = match planned {
                 Err(problem) if asked == Asked::Owners && may_fit_other_nodes(&problem) => {
                     asked = Asked::All;
                     continue;
@@ -219,10 +252,12 @@ impl<N: Nodes> Operations<N> {
                     }
                     Err(Failure::Refused(Code::Building, detail)) => Problem::new(Code::Building, detail),
                     Err(Failure::Refused(Code::Forbidden, why)) if kind.is_for_users => {
-                        let advice = question.advice(&catalog, &scope)?;
-                        if plan.indexes == [&advice.index] {
+                        // No index helps a caller who is no member.
+                        let may_help =
+                            |advice: &Advice| plan.indexes != [&advice.index] && why != wire::NO_READER_BELOW;
+                        let Some(advice) = question.advice(&catalog, &scope).ok().filter(may_help) else {
                             return Err(Problem::new(Code::Forbidden, why));
-                        }
+                        };
                         match self.advise(acting, question, advice, caller, deadline).await {
                             // The cached catalog may lack an index that was declared meanwhile.
                             problem if problem.code() == ProblemCode::Shared(Code::NoIndex) => problem,
@@ -248,12 +283,14 @@ impl<N: Nodes> Operations<N> {
         caller: Caller<'_>,
         deadline: BootInstant,
     ) -> Problem {
+        let is_new = index.position(wire::PARENT).is_some() || conditions.iter().any(|it| it.operator == Operator::Has);
         let rows = Rows {
             acting,
             kind: question.kind,
             index: &index,
             conditions: &conditions,
-            version: ClusterVersion::END_USERS,
+            includes: None,
+            version: if is_new { ClusterVersion::FAMILIES } else { ClusterVersion::END_USERS },
             consistency: &|part| self.consistency_of_part(part, question.consistency, caller.session),
             traceparent: caller.traceparent,
             deadline,
@@ -276,24 +313,24 @@ impl<N: Nodes> Operations<N> {
     ) -> Result<Answer<R::Content>, Failure> {
         let (kind, traceparent) = (question.kind, caller.traceparent);
         let consistency = |part| self.consistency_of_part(part, question.consistency, caller.session);
-        let (mut reason, mut forbidden) = (None, None);
-        let version =
-            if plan.has_array_or_in { ClusterVersion::ARRAYS_AND_IN } else { ClusterVersion::FEED_AND_QUERIES };
+        let (mut reason, mut refused) = (None, None);
         for &index in &plan.indexes {
+            let version = plan.version(index);
             let rows = Rows {
                 acting,
                 kind,
                 index,
                 conditions: &plan.conditions,
+                includes: plan.includes.as_ref(),
                 version,
                 consistency: &consistency,
                 traceparent,
                 deadline,
             };
             if let Some(interest) = question.interest {
-                interest.set_range(index, &plan.conditions);
+                interest.set_range(index, &plan.conditions, wire::ancestor_of(kind, &plan.conditions));
             }
-            match request.read(&self.forward, rows, question).await {
+            match request.read(&self.forward, rows, question, caller.principal).await {
                 Ok((content, sources)) => {
                     let lag = (question.consistency == Consistency::Stale).then(|| Lag::of(sources.lag_micros));
                     let session = caller.session.after_all(self.forward.nodes().cluster(), sources.seen);
@@ -302,11 +339,18 @@ impl<N: Nodes> Operations<N> {
                 Err(Failure::Refused(Code::Building, progress)) => _ = reason.get_or_insert(progress),
                 Err(Failure::Refused(Code::NoIndex, _)) => _ = reason.get_or_insert_with(|| not_everywhere(index)),
                 // Only nodes know the rules. Another index may prove that the caller reads only its own entities.
-                Err(refused @ Failure::Refused(Code::Forbidden, _)) => {
-                    forbidden.get_or_insert(refused);
+                Err(Failure::Refused(Code::Forbidden, why)) => {
+                    if refused.is_none() || why == wire::NO_READER_BELOW {
+                        refused = Some(Failure::Refused(Code::Forbidden, why));
+                    }
                     continue;
                 }
-                Err(Failure::Refused(Code::NeedsUpdate, _)) if plan.has_array_or_in => {
+                // Another index may need nothing new.
+                Err(failure @ Failure::Refused(Code::NeedsUpdate, _)) if version == ClusterVersion::FAMILIES => {
+                    refused = Some(failure);
+                    continue;
+                }
+                Err(Failure::Refused(Code::NeedsUpdate, _)) if version == ClusterVersion::ARRAYS_AND_IN => {
                     return Err(Failure::Refused(Code::NeedsUpdate, wire::ARRAYS_AND_IN_NOT_YET.to_owned()));
                 }
                 Err(failure) => return Err(failure),
@@ -314,7 +358,7 @@ impl<N: Nodes> Operations<N> {
             self.metrics.index_misses.increment();
             self.forward.forget_catalog(Subject { name: kind, is_for_users: acting.is_checked() });
         }
-        Err(forbidden
+        Err(refused
             .filter(|_| reason.is_none())
             .unwrap_or_else(|| Failure::Refused(Code::Building, reason.unwrap_or_default())))
     }

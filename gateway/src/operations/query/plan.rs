@@ -2,9 +2,13 @@
 
 use std::cmp::Reverse;
 
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::key;
 use berth_shared::problem::Code;
 use berth_shared::protocol::message::Consistency;
-use berth_shared::protocol::query::{self as wire, Definition, FIELDS_MAX, INDEXES_MAX, Operator, TENANT, check_field};
+use berth_shared::protocol::query::{
+    self as wire, Definition, FIELDS_MAX, INDEXES_MAX, Includes, Operator, PARENT, TENANT, check_field,
+};
 
 use super::cursor::Cursor;
 use super::live::Interest;
@@ -18,7 +22,7 @@ use crate::operations::problem::Problem;
 /// The parameters of totals that name fields.
 const TOTALS: [&str; 4] = ["group", "sum", "min", "max"];
 const SEPARATOR_HINT: &str =
-    "order takes one field, as -FIELD to sort descending; repeat group, sum, min or max for several fields";
+    "order takes one field, as -FIELD to sort descending; repeat include, group, sum, min or max for several fields";
 
 /// The parts of a query or of totals that decide about the index.
 #[derive(Debug)]
@@ -26,6 +30,8 @@ pub(super) struct Question<'a> {
     pub(super) kind: &'a str,
     pub(super) conditions: &'a [Condition],
     pub(super) order: Option<&'a str>,
+    /// The fields whose relatives are included.
+    pub(super) references: &'a [String],
     /// The fields of each of [`TOTALS`].
     pub(super) totals: [&'a [String]; 4],
     pub(super) is_for_totals: bool,
@@ -43,8 +49,9 @@ pub(super) struct Plan<'a> {
     pub(super) conditions: Vec<wire::Condition>,
     /// The indexes that fit, the best first. Never empty.
     pub(super) indexes: Vec<&'a Definition>,
-    /// True if the request uses an array field or `in`, which older nodes do not know.
-    pub(super) has_array_or_in: bool,
+    /// Depends on the caller's roles, and so is added later.
+    pub(super) includes: Option<Includes>,
+    catalog: &'a Catalog,
 }
 
 /// The index that would serve a request best.
@@ -64,10 +71,14 @@ struct Needs<'a> {
     order: Option<&'a str>,
     /// All fields of the request, each once.
     fields: Vec<&'a str>,
-    /// The one of them that leads into an array.
-    array: Option<&'a str>,
-    /// The index must begin with the tenant.
-    is_for_tenant: bool,
+    /// Those of them that lead into arrays.
+    arrays: Vec<&'a str>,
+    /// As in [`arrays::check`].
+    group: Option<&'a [String]>,
+    /// The fields of totals.
+    totals: [&'a [String]; 4],
+    /// The field with which the index must begin, for a caller that may read only some ids.
+    first: Option<&'static str>,
 }
 
 impl<'a> Question<'a> {
@@ -76,6 +87,7 @@ impl<'a> Question<'a> {
             kind,
             conditions,
             order: None,
+            references: &[],
             totals: [&[]; 4],
             is_for_totals: false,
             cursor: None,
@@ -107,8 +119,18 @@ impl<'a> Question<'a> {
         Ok(self)
     }
 
-    /// The conditions with typed values, narrowed to the caller's tenant, and whether the caller is confined to that.
-    fn typed_conditions(&self, catalog: &Catalog, scope: &Scope) -> Result<(Vec<wire::Condition>, bool), Problem> {
+    /// True if the request is likely to ask only one shard. It takes no catalog to tell.
+    pub(super) fn names_family(&self) -> bool {
+        let fixes_id = |it: &Condition| it.operator == Operator::Eq && (it.field == TENANT || it.field == PARENT);
+        key::parent_kind(self.kind).is_some() && self.conditions.iter().any(fixes_id)
+    }
+
+    /// The conditions with typed values, narrowed to the caller's tenant, and the result of [`Scope::narrow`].
+    fn typed_conditions(
+        &self,
+        catalog: &Catalog,
+        scope: &Scope,
+    ) -> Result<(Vec<wire::Condition>, Option<&'static str>), Problem> {
         let types = |field: &str| catalog.types(field).map_err(|error| Problem::invalid(error.to_string()));
         let mut conditions = Vec::with_capacity(self.conditions.len());
         for condition in self.conditions {
@@ -124,43 +146,45 @@ impl<'a> Question<'a> {
                 return Err(Problem::invalid(format!("sum needs a field with numbers, and {field:?} has none")));
             }
         }
-        let is_for_tenant = scope.narrow(self.kind, &mut conditions)?;
-        Ok((conditions, is_for_tenant))
+        let first = scope.narrow(self.kind, &mut conditions)?;
+        Ok((conditions, first))
     }
 
     fn needs<'b>(
         &'b self,
         catalog: &Catalog,
         conditions: &'b [wire::Condition],
-        is_for_tenant: bool,
+        first: Option<&'static str>,
     ) -> Result<Needs<'b>, Problem> {
-        let fields = distinct(is_for_tenant.then_some(TENANT).into_iter().chain(self.fields()));
+        let confining: Option<&str> = first;
+        let fields = distinct(confining.into_iter().chain(self.fields()));
         check_count(fields.len())?;
         let arrays: Vec<_> = fields.iter().copied().filter(|field| catalog.is_array(field)).collect();
-        let array = arrays::check(&arrays, conditions, self.is_for_totals.then_some(self.totals[0]))?;
-        check_equalities(conditions)?;
-        let mut needs = Needs { conditions, order: None, fields, array, is_for_tenant };
+        check_equalities(conditions, &arrays)?;
+        let group = self.is_for_totals.then_some(self.totals[0]);
+        let mut needs = Needs { conditions, order: None, fields, arrays, group, totals: self.totals, first };
         needs.order = self.order.filter(|field| !needs.is_fixed(field));
         Ok(needs)
     }
 
     /// The index to declare for this request.
     pub(super) fn advice(&self, catalog: &Catalog, scope: &Scope) -> Result<Advice, Problem> {
-        let (conditions, is_for_tenant) = self.typed_conditions(catalog, scope)?;
-        let needs = self.needs(catalog, &conditions, is_for_tenant)?;
-        let (index, no_index) = (needs.ideal(), no_index(self.kind, &needs, catalog));
+        let (conditions, first) = self.typed_conditions(catalog, scope)?;
+        let needs = self.needs(catalog, &conditions, first)?;
+        let index = needs.ideal(self.references)?;
+        let no_index = no_index(self.kind, &index, first, catalog);
         Ok(Advice { index, conditions, no_index })
     }
 
     pub(super) fn plan<'b>(&self, catalog: &'b Catalog, scope: &Scope) -> Result<Plan<'b>, Problem> {
-        let (conditions, is_for_tenant) = self.typed_conditions(catalog, scope)?;
-        let needs = self.needs(catalog, &conditions, is_for_tenant)?;
-        let array = needs.array;
+        let (conditions, first) = self.typed_conditions(catalog, scope)?;
+        let needs = self.needs(catalog, &conditions, first)?;
         let mut fitting: Vec<_> = catalog.indexes.iter().filter(|(index, _)| needs.are_met_by(index)).collect();
         // The index of another array has any number of rows for an entity.
-        fitting.retain(|(index, _)| index.fields().all(|field| Some(field) == array || !catalog.is_array(field)));
+        let may_sort = |field: &String| !catalog.is_array(field) || needs.may_sort_by(field);
+        fitting.retain(|(index, _)| index.on.iter().all(may_sort));
         if fitting.is_empty() {
-            return Err(no_index(self.kind, &needs, catalog));
+            return Err(no_index(self.kind, &needs.ideal(self.references)?, first, catalog));
         }
         // A cursor is a position in one order of rows, which a better index must not change between two pages.
         fitting.retain(|(index, _)| self.cursor.as_ref().is_none_or(|cursor| cursor.is_in(index)));
@@ -171,14 +195,29 @@ impl<'a> Question<'a> {
         }
         // The sort is stable and the catalog is sorted, so all gateways choose alike.
         fitting.sort_by_key(|(index, is_ready)| (!is_ready, Reverse(needs.narrowing(index)), index.fields().count()));
-        let has_array_or_in = array.is_some() || conditions.iter().any(|condition| condition.operator == Operator::In);
-        Ok(Plan { conditions, indexes: fitting.into_iter().map(|(index, _)| index).collect(), has_array_or_in })
+        Ok(Plan { conditions, indexes: fitting.into_iter().map(|(index, _)| index).collect(), includes: None, catalog })
     }
 
     /// The fields of the conditions, followed by all others.
     fn fields(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        let totals = self.totals.into_iter().flatten().map(String::as_str);
-        self.conditions.iter().map(|condition| condition.field.as_str()).chain(self.order).chain(totals)
+        let others = self.totals.into_iter().flatten().chain(self.references).map(String::as_str);
+        self.conditions.iter().map(|condition| condition.field.as_str()).chain(self.order).chain(others)
+    }
+}
+
+impl Plan<'_> {
+    /// The version that a node needs to answer from this index.
+    pub(super) fn version(&self, index: &Definition) -> ClusterVersion {
+        let uses = |operator| self.conditions.iter().any(|condition| condition.operator == operator);
+        let has_array = |fields: &[String]| fields.iter().any(|field| self.catalog.is_array(field));
+        if self.includes.is_some() || uses(Operator::Has) || index.position(PARENT).is_some() || has_array(&index.with)
+        {
+            ClusterVersion::FAMILIES
+        } else if uses(Operator::In) || has_array(&index.on) {
+            ClusterVersion::ARRAYS_AND_IN
+        } else {
+            ClusterVersion::FEED_AND_QUERIES
+        }
     }
 }
 
@@ -189,7 +228,7 @@ impl Needs<'_> {
 
     /// Returns whether a condition other than `eq` confines the field to ranges.
     fn is_ranged(&self, field: &str) -> bool {
-        let is_range = |operator| !matches!(operator, Operator::Eq | Operator::Ne);
+        let is_range = |operator| !matches!(operator, Operator::Eq | Operator::Ne | Operator::Has);
         self.conditions.iter().any(|condition| condition.field == field && is_range(condition.operator))
     }
 
@@ -197,7 +236,17 @@ impl Needs<'_> {
         let sorted_by = index.on.iter().find(|field| !self.is_fixed(field));
         self.fields.iter().all(|field| index.position(field).is_some())
             && self.order.is_none_or(|order| sorted_by.is_some_and(|field| field == order))
-            && (!self.is_for_tenant || index.on.first().is_some_and(|field| field == TENANT))
+            && self.first.is_none_or(|first| index.on.first().is_some_and(|field| field == first))
+            && !index.with.iter().any(|field| self.arrays.contains(&field.as_str()) && self.is_totalled(field))
+    }
+
+    fn is_totalled(&self, field: &str) -> bool {
+        self.totals.iter().any(|fields| fields.iter().any(|totalled| totalled == field))
+    }
+
+    /// Returns whether an index may have this array field in `on`.
+    fn may_sort_by(&self, array: &str) -> bool {
+        self.arrays.contains(&array) && arrays::check(&[array], self.conditions, self.group).is_ok()
     }
 
     /// The number of leading fields that are fixed, and whether the next one is confined. Nodes read only that range.
@@ -206,33 +255,40 @@ impl Needs<'_> {
         (fixed, index.on.get(fixed).is_some_and(|field| self.is_ranged(field)))
     }
 
-    /// The index that serves the request best.
-    fn ideal(&self) -> Definition {
+    /// The index that serves the request best. An array that it only names among the `references` goes into `with`.
+    fn ideal(&self, references: &[String]) -> Result<Definition, Problem> {
+        let is_only_included = |field: &&str| {
+            references.iter().any(|included| included == field)
+                && self.order != Some(*field)
+                && self.conditions.iter().all(|condition| condition.field != *field)
+        };
+        let tested: Vec<_> = self.arrays.iter().copied().filter(|field| !is_only_included(field)).collect();
+        let array = arrays::check(&tested, self.conditions, self.group)?;
         let (mut on, mut with): (Vec<&str>, Vec<&str>) = self.fields.iter().partition(|field| self.is_fixed(field));
         let next = self.order.or_else(|| with.iter().copied().find(|field| self.is_ranged(field)));
         on.extend(next);
-        on.extend(self.array.filter(|array| !on.contains(array)));
+        on.extend(array.filter(|array| !on.contains(array)));
         if on.is_empty() {
             // An index needs a field to sort by. A plain count names none, and the tenant is one that never changes.
-            on.push(with.first().copied().unwrap_or(TENANT));
+            on.push(with.iter().copied().find(|field| !self.arrays.contains(field)).unwrap_or(TENANT));
         }
         with.retain(|field| !on.contains(field));
-        Definition::new(&on, &with)
+        Ok(Definition::new(&on, &with))
     }
 }
 
-fn no_index(kind: &str, needs: &Needs<'_>, catalog: &Catalog) -> Problem {
-    let Definition { on, with } = needs.ideal();
+/// `first` is as in [`Needs`].
+fn no_index(kind: &str, ideal: &Definition, first: Option<&str>, catalog: &Catalog) -> Problem {
+    let Definition { on, with } = ideal;
     let (mut toml, mut rust) = (format!("[[indexes]]\nkind = {kind:?}\non = {on:?}"), format!("Index::on(&{on:?})"));
     let mut script = format!("on: {on:?}");
     if !with.is_empty() {
         (toml, rust) = (format!("{toml}\nwith = {with:?}"), format!("{rust}.with(&{with:?})"));
         script = format!("{script}, with: {with:?}");
     }
-    let why = match needs.is_for_tenant {
-        true => ", and begins with @tenant as it must for a caller that may read only some ids",
-        false => "",
-    };
+    let why =
+        first.map(|first| format!(", and begins with {first} as it must for a caller that may read only some ids"));
+    let why = why.unwrap_or_default();
     let room = match catalog.indexes.len() {
         ..INDEXES_MAX => String::new(),
         _ => format!(" The kind has the maximum of {INDEXES_MAX} indexes, so remove one first."),
@@ -255,9 +311,10 @@ fn distinct<'a>(fields: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     distinct
 }
 
-/// Refuses two `eq` that no entity can meet. Their author means either value.
-fn check_equalities(conditions: &[wire::Condition]) -> Result<(), Problem> {
-    let equalities = || conditions.iter().filter(|condition| condition.operator == Operator::Eq);
+/// Refuses two `eq` that no entity can meet. Their author means either value. One of the `arrays` may have both.
+fn check_equalities(conditions: &[wire::Condition], arrays: &[&str]) -> Result<(), Problem> {
+    let equalities =
+        || conditions.iter().filter(|it| it.operator == Operator::Eq && !arrays.contains(&it.field.as_str()));
     match equalities().find(|one| equalities().any(|other| one.field == other.field && one.value != other.value)) {
         Some(wire::Condition { field, .. }) => Err(Problem::invalid(format!(
             "the field {field:?} has two eq conditions with different values, which nothing can match, because all conditions \

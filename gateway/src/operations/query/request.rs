@@ -34,6 +34,8 @@ pub(crate) struct QueryRequest {
     pub(crate) conditions: Vec<Condition>,
     pub(crate) order: Option<Order>,
     pub(crate) paging: Paging,
+    /// The fields whose relatives are included.
+    pub(crate) references: Vec<String>,
     pub(crate) consistency: Consistency,
 }
 
@@ -91,7 +93,7 @@ impl Condition {
             )));
         };
         let operator = Operator::ALL.into_iter().find(|operator| operator.as_str() == name).ok_or_else(|| {
-            Problem::invalid(format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix or in"))
+            Problem::invalid(format!("the operator {name:?} is unknown; use eq, ne, lt, le, gt, ge, prefix, in or has"))
         })?;
         Ok(Self { field: field.to_owned(), operator, value: value.to_owned() })
     }

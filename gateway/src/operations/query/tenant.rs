@@ -2,7 +2,7 @@
 //! cursors hold the values of rows that were merely read, and response times show how many there are. Pure.
 
 use berth_shared::auth::Principal;
-use berth_shared::protocol::query::{Condition, Operator, TENANT, Value};
+use berth_shared::protocol::query::{Condition, Operator, PARENT, TENANT, Value, id_prefix};
 
 use crate::forward::Acting;
 use crate::operations::problem::Problem;
@@ -23,10 +23,10 @@ impl Scope {
         if prefixes == [""] { Self::All } else { Self::Prefixes(prefixes) }
     }
 
-    /// Checks that the conditions select one tenant that the caller may read entirely. Adds the condition if
-    /// the caller has a single tenant. Returns whether the caller is confined.
-    pub(super) fn narrow(&self, kind: &str, conditions: &mut Vec<Condition>) -> Result<bool, Problem> {
-        let Self::Prefixes(prefixes) = self else { return Ok(false) };
+    /// Checks that the conditions select one tenant or parent below which the caller may read everything. Adds the condition if
+    /// the caller has a single tenant. If the caller is confined, returns the field with which the index must begin.
+    pub(super) fn narrow(&self, kind: &str, conditions: &mut Vec<Condition>) -> Result<Option<&'static str>, Problem> {
+        let Self::Prefixes(prefixes) = self else { return Ok(None) };
         let roles = format!("a role such as read:{kind}:NAME/, or use:{kind}:NAME/ for an end user");
         if prefixes.is_empty() {
             return Err(Problem::out_of_scope(format!(
@@ -35,6 +35,12 @@ impl Scope {
         }
         let is_named = |condition: &Condition| condition.field == TENANT && condition.operator == Operator::Eq;
         if !conditions.iter().any(is_named) {
+            let parents: Vec<_> =
+                conditions.iter().filter(|it| it.field == PARENT && it.operator == Operator::Eq).collect();
+            let is_covered = |start: String| prefixes.iter().any(|prefix| start.starts_with(prefix.as_str()));
+            if !parents.is_empty() && parents.into_iter().all(|parent| id_prefix(parent).is_some_and(is_covered)) {
+                return Ok(Some(PARENT));
+            }
             let Some(tenant) = only_tenant(prefixes) else {
                 return Err(Problem::out_of_scope(format!(
                     "this caller may read only some ids of {kind}, so it must add where=@tenant:eq:NAME, for a tenant whose ids \
@@ -42,12 +48,12 @@ impl Scope {
                 )));
             };
             conditions.push(Condition { field: TENANT.to_owned(), operator: Operator::Eq, value: Value::text(tenant) });
-            return Ok(true);
+            return Ok(Some(TENANT));
         }
         // Every one is checked, because a node reads the range of any of them.
         if conditions.iter().filter(|condition| is_named(condition)).all(|condition| covers(prefixes, &condition.value))
         {
-            return Ok(true);
+            return Ok(Some(TENANT));
         }
         Err(Problem::out_of_scope(format!(
             "this caller may not read all ids of {kind} in that tenant; it needs {roles}"

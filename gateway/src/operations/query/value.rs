@@ -1,6 +1,6 @@
 //! Converts between the values that users read and write, and those of an index. Pure.
 
-use berth_shared::protocol::query::{self as wire, Number, Operator, Scalar, Types, UPDATED, Value};
+use berth_shared::protocol::query::{self as wire, Number, Scalar, Types, UPDATED, Value};
 use serde::Serialize;
 use serde_json::Value as Json;
 
@@ -10,14 +10,15 @@ use crate::operations::parse::format_time;
 use crate::operations::problem::Problem;
 
 /// Reads the value of a condition on a field of these types: as JSON if the field may have that type, and otherwise as text.
-/// If the field `is_timestamp`, that text must be a time, except for a prefix.
+/// If the field `is_timestamp`, that text must be a time, except for `prefix` and `has`.
 pub(super) fn read(condition: &Condition, types: Types, is_timestamp: bool) -> Result<wire::Condition, Problem> {
     let Condition { field, operator, value: text } = condition;
     let types = match operator {
-        Operator::Prefix if types.text => Types { text: true, ..Types::default() },
-        Operator::Prefix => {
+        _ if operator.needs_text() && types.text => Types { text: true, ..Types::default() },
+        _ if operator.needs_text() => {
             return Err(Problem::invalid(format!(
-                "prefix needs a field with text, and {field:?} holds {}",
+                "{} needs a field with text, and {field:?} holds {}",
+                operator.as_str(),
                 name(types)
             )));
         }
@@ -38,13 +39,23 @@ pub(super) fn read(condition: &Condition, types: Types, is_timestamp: bool) -> R
 }
 
 /// The value of a field as users see it.
-pub(super) fn shown(field: &str, value: &Value) -> Scalar<'static> {
-    match value.scalar() {
+#[derive(Debug, PartialEq, Serialize)]
+#[serde(untagged)]
+pub(super) enum Shown {
+    One(Scalar<'static>),
+    List(Json),
+}
+
+pub(super) fn shown(field: &str, value: &Value) -> Shown {
+    if value.is_list() {
+        return Shown::List(value.to_json());
+    }
+    Shown::One(match value.scalar() {
         Scalar::Number(Number::Integer(micros)) if field == UPDATED => {
             Scalar::Text(format_time(u64::try_from(micros).unwrap_or(0)).into())
         }
         scalar => scalar,
-    }
+    })
 }
 
 /// A JSON object with these members, in this order.
@@ -79,6 +90,8 @@ fn name(types: Types) -> String {
 
 #[cfg(test)]
 mod tests {
+    use berth_shared::protocol::query::Operator;
+
     use super::*;
 
     const NONE: Types = Types { null: false, boolean: false, number: false, text: false, time: false };
@@ -126,7 +139,7 @@ mod tests {
     #[test]
     fn a_time_is_read_as_it_is_shown() {
         let noon = Value::integer(1_769_860_800_000_001_u64);
-        assert_eq!(shown(UPDATED, &noon), Scalar::Text("2026-01-31T12:00:00.000001Z".into()));
+        assert_eq!(shown(UPDATED, &noon), Shown::One(Scalar::Text("2026-01-31T12:00:00.000001Z".into())));
         for text in
             ["2026-01-31T12:00:00.000001Z", "2026-01-31T14:00:00.000001+02:00", "2026-01-31T14:00:00.000001 02:00"]
         {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use berth_shared::backoff::Backoff;
-use berth_shared::ids::Version;
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::access::Readers;
 use berth_shared::protocol::peer;
@@ -15,7 +14,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::reader::Reader;
+use super::reader::{Known, Reader};
 use super::{Mark, Snapshot};
 use crate::nodes::Nodes;
 
@@ -137,8 +136,9 @@ impl Board {
     fn publish(&self, round: u64, snapshot: Snapshot, readers: Option<Readers>, waits: &Waits) -> Mark {
         let mut mark = snapshot.mark();
         if let Some(readers) = &readers {
-            // A new release of the kind may change the readers, and leave the version as it is.
-            mark.checksum = crc32c::crc32c_append(mark.checksum, &peer::encode(readers).unwrap_or_default());
+            // An ancestor or a new release of the kind may change the readers, and leave the version as it is.
+            let encoded = peer::encode(&(readers, &readers.joint)).unwrap_or_default();
+            mark.checksum = crc32c::crc32c_append(mark.checksum, &encoded);
         }
         let state_bytes = if let Snapshot::State(_, state) = &snapshot { state.len() } else { 0 };
         let bytes = state_bytes + readers.as_ref().map_or(0, Readers::bytes);
@@ -201,10 +201,12 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
         let (began, round) = (seams.clock.now(), board.begun.fetch_add(1, Ordering::SeqCst) + 1);
         // Boxed, because most followers wait most of the time, and should be small then.
         let read = match board.is_for_users {
-            false => Box::pin(reader.snapshot(key, version)).await.map(|snapshot| (snapshot, None)),
-            true => Box::pin(reader.shown(key, None)).await.map(|(snapshot, readers)| (snapshot, Some(readers))),
+            false => Box::pin(reader.snapshot(key, version)).await.map(|snapshot| (snapshot, None, None)),
+            true => Box::pin(reader.shown(key, None))
+                .await
+                .map(|(snapshot, readers, ancestry)| (snapshot, Some(readers), ancestry)),
         };
-        let Some((snapshot, readers)) = read else {
+        let Some((snapshot, readers, ancestry)) = read else {
             seams.spawner.sleep(backoff.step()).await;
             continue;
         };
@@ -217,7 +219,7 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
             () = board.read_wanted.notified() => {}
             // A deployment may change the shown fields and the readers without an event.
             Ok(()) = deployments.changed(), if board.is_for_users => {}
-            () = await_event(key, version, &mut poll, board, reader, waits, seams), if !is_refused => {}
+            () = await_event(key, Known { version, ancestry }, &mut poll, board, reader, waits, seams), if !is_refused => {}
         }
         paced_until = paced_until.max(began) + READ_INTERVAL_MIN;
         let rest = paced_until.since(seams.clock.now()).saturating_sub(READ_INTERVAL_MIN * (READS_AT_ONCE - 1));
@@ -227,11 +229,11 @@ async fn read_changes<N: Nodes>(key: &EntityKey, board: &Board, reader: &Reader<
     }
 }
 
-/// Returns when the entity has an event after `version`, or should be read again for another reason. A follower keeps its permit
+/// Returns when the entity has changed, or should be read again for another reason. A follower keeps its permit
 /// for long polls in `poll`, or busy entities would lose theirs to idle ones.
 async fn await_event<N: Nodes>(
     key: &EntityKey,
-    version: Version,
+    known: Known,
     poll: &mut Option<OwnedSemaphorePermit>,
     board: &Board,
     reader: &Reader<N>,
@@ -245,13 +247,14 @@ async fn await_event<N: Nodes>(
         }
         if poll.is_some() {
             let left = WAIT_MAX.saturating_sub(seams.clock.now().since(began));
-            if Box::pin(reader.poll(key, version, left)).await || seams.clock.now().since(began) >= WAIT_MAX {
+            if Box::pin(reader.poll(key, known, left)).await == Some(true) || seams.clock.now().since(began) >= WAIT_MAX
+            {
                 return;
             }
             // The node has not waited, for example because it has too many long polls.
         }
         waits.pause(seams).await;
-        match Box::pin(reader.has_event(key, version)).await {
+        match Box::pin(reader.has_changed(key, known)).await {
             Some(true) => return,
             Some(false) => board.confirmed.notify_one(),
             None => {}

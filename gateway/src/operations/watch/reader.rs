@@ -35,6 +35,14 @@ pub(super) struct Reader<N> {
     nodes: Lanes<Option<String>>,
 }
 
+/// What a follower has read last.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Known {
+    pub(super) version: Version,
+    /// Set if end users watch a child: see [`Response::FollowedWith`].
+    pub(super) ancestry: Option<u64>,
+}
+
 impl<N: Nodes> Reader<N> {
     pub(super) fn new(forward: Arc<Forward<N>>) -> Self {
         Self { forward, shards: Lanes::new(READS_PER_SHARD_MAX), nodes: Lanes::new(READS_PER_NODE_MAX) }
@@ -72,22 +80,23 @@ impl<N: Nodes> Reader<N> {
         }
     }
 
-    /// Reads the shown fields of an entity, and who may see them. With `only`, no other principal is listed. `None` if the read
-    /// should be repeated.
-    pub(super) async fn shown(&self, key: &EntityKey, only: Option<&str>) -> Option<(Snapshot, Readers)> {
+    /// Reads the shown fields of an entity, who may see them, and its [ancestry](Known::ancestry). With `only`, no other principal is
+    /// listed. `None` if the read should be repeated.
+    pub(super) async fn shown(&self, key: &EntityKey, only: Option<&str>) -> Option<(Snapshot, Readers, Option<u64>)> {
         let _turn = self.turn(key).await;
         // These refusals depend on the kind alone.
         let refused = |code, detail: &str| {
-            Some((Snapshot::Refused(code, detail.to_owned()), Readers { anyone: true, ..Readers::default() }))
+            Some((Snapshot::Refused(code, detail.to_owned()), Readers { anyone: true, ..Readers::default() }, None))
         };
         let reply = match self.forward.follow(key, only, self.forward.time(READ_TIME)).await {
             Ok(reply) => reply,
             Err(code @ Code::NeedsUpdate) => return refused(code, access::NOT_YET),
             Err(_) => return None,
         };
-        let (history, Followed { version, content, readers }) = match reply.response() {
-            Response::Followed(followed) => (None, followed),
-            Response::FollowedIn(history, followed) => (Some(history), followed),
+        let (history, Followed { version, content, readers }, joint, ancestry) = match reply.response() {
+            Response::Followed(followed) => (None, followed, Vec::new(), None),
+            Response::FollowedIn(history, followed) => (Some(history), followed, Vec::new(), None),
+            Response::FollowedWith { history, followed, joint, ancestry } => (history, followed, joint, ancestry),
             Response::Refused(refusal) if matches!(refusal.code, Code::UnknownKind | Code::Forbidden) => {
                 return refused(refusal.code, refusal.detail);
             }
@@ -99,18 +108,33 @@ impl<N: Nodes> Reader<N> {
             Content::Nothing => Snapshot::Deleted(Tag { version, history }),
             Content::Unreadable => Snapshot::Refused(Code::Internal, "the entity's history cannot be read".to_owned()),
         };
-        Some((snapshot, readers))
+        Some((snapshot, Readers { joint, ..readers }, ancestry))
     }
 
-    /// Returns whether the entity has an event after `version`. `None` if the owner does not answer.
-    pub(super) async fn has_event(&self, key: &EntityKey, version: Version) -> Option<bool> {
+    /// Returns whether the entity has changed. `None` if the owner does not answer.
+    pub(super) async fn has_changed(&self, key: &EntityKey, known: Known) -> Option<bool> {
         let _turn = self.turn(key).await;
-        self.first_event(key, version, Duration::ZERO).await.map(|reply| has_events(&reply))
+        self.poll(key, known, Duration::ZERO).await
     }
 
-    /// Waits for such an event up to `wait`, and returns whether one is known to have come.
-    pub(super) async fn poll(&self, key: &EntityKey, version: Version, wait: Duration) -> bool {
-        self.first_event(key, version, wait).await.is_some_and(|reply| has_events(&reply))
+    /// Like [`Self::has_changed`], and waits for a change up to `wait`.
+    pub(super) async fn poll(
+        &self,
+        key: &EntityKey,
+        Known { version, ancestry }: Known,
+        wait: Duration,
+    ) -> Option<bool> {
+        let reply = match ancestry {
+            None => self.first_event(key, version, wait).await?,
+            Some(ancestry) => self.forward.await_change(key, (version, ancestry), wait, self.time(wait)).await.ok()?,
+        };
+        Some(match reply.response() {
+            Response::Events { events, .. } => !events.is_empty(),
+            Response::Changed(has_changed) => has_changed,
+            // An ancestor was deleted.
+            Response::Refused(refusal) => refusal.code == Code::NotFound && version > 0 && key.has_parent(),
+            _ => false,
+        })
     }
 
     /// Finds the version of a deleted entity, which nodes do not send with their refusal. It searches for the end of the history,
@@ -146,9 +170,13 @@ impl<N: Nodes> Reader<N> {
             is_live: true,
             upcasts: false,
         };
-        let time = if wait.is_zero() { self.forward.time(READ_TIME) } else { wait + self.forward.time(POLL_GRACE) };
         // Only the version of the event is used, so this serves the followers of end users too.
-        self.forward.events(Acting::Trusted, key, page, "", time).await.ok()
+        self.forward.events(Acting::Trusted, key, page, "", self.time(wait)).await.ok()
+    }
+
+    /// The time limit of a request that may wait for so long.
+    fn time(&self, wait: Duration) -> Duration {
+        if wait.is_zero() { self.forward.time(READ_TIME) } else { wait + self.forward.time(POLL_GRACE) }
     }
 
     /// Waits until a read of `key` may begin.
@@ -159,8 +187,4 @@ impl<N: Nodes> Reader<N> {
         let owner = self.forward.nodes().table().place(key).and_then(|(_, owner)| Some(owner?.address.clone()));
         [of_shard, self.nodes.enter(owner).await]
     }
-}
-
-fn has_events(reply: &Reply) -> bool {
-    matches!(reply.response(), Response::Events { events, .. } if !events.is_empty())
 }

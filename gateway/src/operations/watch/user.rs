@@ -38,7 +38,7 @@ impl Subscription {
                 let (reader, key, spawner, time) =
                     (reader.clone(), self.key.clone(), seams.spawner, seams.time(OWN_READ_TIME));
                 let read = async move {
-                    let (snapshot, readers) =
+                    let (snapshot, readers, _) =
                         spawner.timeout(time, reader.shown(&key, Some(&principal.name))).await??;
                     Some(seen_by(&principal, &key, snapshot, &readers))
                 };

@@ -143,6 +143,10 @@ impl Audience {
         })
     }
 
+    pub(super) fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
     pub(super) fn memberships(&self) -> impl Iterator<Item = Membership> {
         self.rules.iter().flat_map(Rule::memberships)
     }

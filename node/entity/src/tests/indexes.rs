@@ -276,7 +276,21 @@ fn an_index_has_one_sorted_array() {
         orders().add_index("order", on, with).unwrap_err().to_string()
     };
     assert!(refusal(&["tags[]", "stops[].city"], &[]).contains("at most one such field"));
-    assert!(refusal(&["ratio"], &["tags[]"]).contains("move it to `on`"));
+}
+
+#[test]
+fn arrays_in_with_are_lists() {
+    let (on, with) = (vec!["@parent".to_owned()], vec!["tags[]".to_owned(), "stops[].city".to_owned()]);
+    let registry = orders().add_index("order", on, with).unwrap();
+    let last = |state| rows(&registry, "order", "a/b/c", &state).pop().unwrap();
+    let tags = Value::list(&[Value::text("a").as_bytes(), Value::text("b").as_bytes()]);
+    let expected =
+        Row::new(&[Value::text("a/b").as_bytes()], &[tags.as_bytes(), Value::list(&[]).as_bytes()], "a/b/c", 7);
+    assert_eq!(last(json!({ "tags": ["b", "a", "b"] })), expected);
+    for (count, length, is_kept) in [(256, 50, true), (257, 3, false), (100, 200, false)] {
+        let tags: Vec<_> = (0..count).map(|tag| format!("{tag:0length$}")).collect();
+        assert_eq!(last(json!({ "tags": tags })) != Row::unreadable("a/b/c", 7), is_kept, "{count} of {length}");
+    }
 }
 
 #[test]

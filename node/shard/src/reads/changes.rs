@@ -1,6 +1,7 @@
-//! Reads the index keys that recent writes have touched in the shards that this node owns, and waits for more. It never reads the
+//! Reads the index keys and relatives that recent writes have touched in the shards that this node owns, and waits for more. It never reads the
 //! store.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +43,12 @@ impl Request {
     pub async fn read(&self, wait: Duration, seams: &Seams) -> Answer {
         let (until, changed) = (seams.clock.now() + wait, Arc::new(Notify::new()));
         let watch = |reader: &Reader| {
-            let kind = self.kind.clone();
-            reader.shard.waiting().watch(Box::new(move |key: &EntityKey| key.kind() == &*kind), changed.clone())
+            let (kind, definitions) = (self.kind.clone(), reader.shard.definitions());
+            let concerns = move |key: &EntityKey| {
+                key.kind() == &*kind
+                    || definitions.relations.of(key.kind()).iter().any(|relation| relation.kind == *kind)
+            };
+            reader.shard.waiting().watch(Box::new(concerns), changed.clone())
         };
         // From here on no change is missed.
         let _watchers: Vec<_> = self.parts.iter().filter_map(|source| source.reader.as_ref()).map(watch).collect();
@@ -81,14 +86,17 @@ impl Request {
     }
 
     /// The keys that a change has touched, each with the fields that its index is sorted by.
-    fn keys(&self, change: &Change) -> Vec<(&[String], Vec<u8>)> {
+    fn keys(&self, change: &Change) -> Vec<(Cow<'_, [String]>, Vec<u8>)> {
+        if let Some((mark, key)) = &change.relative {
+            return vec![(vec![(*mark).to_owned()].into(), key.as_str().into())];
+        }
         let mut keys = Vec::new();
         for index in self.indexes.iter().flat_map(|indexes| indexes.iter()) {
             let of = |all: &Option<IndexKeys>| all.iter().flat_map(|all| all.of_index(index.hash)).collect::<Vec<_>>();
             let (old, new) = (of(&change.old), of(&change.new));
             // Queries only count the unreadable entities, so one that stays unreadable changes no answer.
             if old != new || old.iter().any(|key| key.first() != Some(&UNREADABLE)) {
-                keys.extend(old.iter().chain(&new).map(|key| (&index.definition.on[..], key.to_vec())));
+                keys.extend(old.iter().chain(&new).map(|key| (Cow::Borrowed(&index.definition.on[..]), key.to_vec())));
             }
         }
         keys

@@ -1,7 +1,8 @@
 //! Reads for callers to whom a kind's access rules apply. To one who may not read it, an entity looks absent.
 //!
 //! The present state decides, also for the history and for past states. It is checked after the read and on the same replica, so
-//! even a stale one shows nothing that was written after a member's removal.
+//! even a stale one shows nothing that was written after a member's removal. That holds for the members of ancestors too, because a
+//! family shares one log.
 //!
 //! A script's states and events stay as the code of their time wrote them, so each is reduced by its own state version.
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use berth_node_entity::access::Access;
+use berth_node_entity::access::{Access, Range};
 use berth_node_entity::script::state_version_of;
 use berth_node_storage::record::{EventBody, SUMMARY};
 use berth_shared::caller::Claims;
@@ -19,11 +20,14 @@ use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::access::User;
 use berth_shared::protocol::message::{Consistency, Moment};
+use berth_shared::protocol::query::{Definition, Selection, ancestor_of, ancestor_of_prefix};
 use berth_shared::seam::BootInstant;
 
 use crate::Shard;
+use crate::reads::family::Ancestors;
 use crate::reads::polling::{Poll, Polled};
 use crate::reads::reader::{EntityState, Error, Reader};
+use crate::reads::wakers::Wakers;
 use crate::state::summary;
 
 /// A caller with the role `use`, and the rules of the kind that it asks for.
@@ -32,18 +36,34 @@ pub struct EndUser {
     pub access: Arc<Access>,
     pub principal: String,
     pub claims: Claims,
+    /// Set for a query or a listing that the states of ancestors must still allow.
+    pending: Option<Arc<Pending>>,
+}
+
+/// A range of entities below one ancestor.
+#[derive(Debug)]
+struct Pending {
+    ancestor: EntityKey,
+    index: Definition,
+    /// See [`Range::fixed`].
+    fixed: Vec<(String, String)>,
 }
 
 /// An entity as a replica has it now.
 #[derive(Debug)]
 pub struct Present {
-    /// 0 if the entity has no events.
+    /// 0 if the entity has no events, or is hidden by a deleted ancestor.
     pub version: Version,
     /// The whole state, or why there is none.
     pub state: Result<EntityState, Error>,
+    pub ancestors: Ancestors,
 }
 
 impl EndUser {
+    pub fn new(access: Arc<Access>, principal: &str, claims: Claims) -> Self {
+        Self { access, principal: principal.to_owned(), claims, pending: None }
+    }
+
     pub fn user(&self) -> User<'_> {
         User { principal: &self.principal, claims: &self.claims }
     }
@@ -59,9 +79,66 @@ impl EndUser {
         }
     }
 
-    /// The shown fields of an entity's present state, if the user may read it.
+    /// Applies the rules to a query or totals, as far as they need no state. The error is a sentence for the user.
+    pub fn for_selection(self, selection: &Selection) -> Result<Self, String> {
+        let fixed = selection.fixed();
+        let texts = fixed.iter().filter_map(|it| Some((it.field.clone(), it.value.whole_text()?))).collect();
+        self.for_range(&selection.index, texts, ancestor_of(&selection.kind, fixed))
+    }
+
+    /// Likewise for a listing, which must then pass [`Self::may_list`].
+    pub fn for_listing(self, kind: &str, prefix: &str) -> Result<Self, String> {
+        self.for_range(&Definition::default(), Vec::new(), ancestor_of_prefix(kind, prefix))
+    }
+
+    fn for_range(
+        self,
+        index: &Definition,
+        fixed: Vec<(String, String)>,
+        ancestor: Option<EntityKey>,
+    ) -> Result<Self, String> {
+        match (self.check_range(index, &fixed, &[], None), ancestor) {
+            (Err(_), Some(ancestor)) => {
+                self.check_range(index, &fixed, &[], Some(ancestor.kind()))?;
+                Ok(Self { pending: Some(Arc::new(Pending { ancestor, index: index.clone(), fixed })), ..self })
+            }
+            (checked, _) => checked.map(|()| self),
+        }
+    }
+
+    fn check_range(
+        &self,
+        index: &Definition,
+        fixed: &[(String, String)],
+        ancestors: &[(EntityKey, Bytes)],
+        assumed: Option<&str>,
+    ) -> Result<(), String> {
+        let fixed: Vec<_> = fixed.iter().map(|(field, text)| (field.as_str(), text.as_str())).collect();
+        self.access.check_query(self.user(), index, &Range { fixed: &fixed, ancestors }, assumed)
+    }
+
+    /// The ancestor whose state, or those above it, must allow the query or listing. `None` if it is allowed already.
+    pub fn deciding_ancestor(&self) -> Option<&EntityKey> {
+        self.pending.as_ref().map(|pending| &pending.ancestor)
+    }
+
+    /// `ancestors` are the states of the [deciding ancestor](Self::deciding_ancestor), and of those above it.
+    pub(super) fn may_read_range(&self, ancestors: &[(EntityKey, Bytes)]) -> bool {
+        self.pending.as_ref().is_none_or(|it| self.check_range(&it.index, &it.fixed, ancestors, None).is_ok())
+    }
+
+    /// Checks a listing against the present ancestors, at their owner.
+    pub async fn may_list(&self, reader: &Reader) -> Result<bool, Error> {
+        let Some(key) = self.deciding_ancestor() else { return Ok(true) };
+        let Present { state, ancestors, .. } = reader.present(key, Consistency::Linearizable, Duration::ZERO).await?;
+        let mut states = ancestors.states(reader, self.access.readers());
+        states.extend(state.ok().map(|read| (key.clone(), read.state)));
+        Ok(self.may_read_range(&states))
+    }
+
+    /// The shown fields of the present state of an entity without a parent, if the user may read it.
     pub fn view(&self, key: &EntityKey, state: &[u8], state_version: Option<u32>) -> Option<Bytes> {
-        self.may_read(key, Some(state)).then(|| self.access.shown_at(state_version).state(state))
+        self.may_read(key, Some(state), &[]).then(|| self.access.shown_at(state_version).state(state))
     }
 
     /// The shown fields of a state in a listing or a query, which has proved that the user may read it. That proof does not hold
@@ -70,7 +147,7 @@ impl EndUser {
         (state_version <= self.access.state_version()).then(|| self.access.shown_at(state_version).state(state))
     }
 
-    /// Converts the result of a read of the present state.
+    /// Converts the result of a read of the present state, for an entity without a parent.
     pub fn current(
         mut self,
         shard: &Shard,
@@ -78,12 +155,34 @@ impl EndUser {
         read: Result<EntityState, Error>,
     ) -> Result<EntityState, Error> {
         self.catch_up(shard, key);
+        self.shown(key, read, &[])
+    }
+
+    /// Reads the present state of a child. A replica has `patience` to catch up with a session.
+    pub async fn read_child(
+        mut self,
+        reader: &Reader,
+        key: &EntityKey,
+        consistency: Consistency,
+        patience: Duration,
+    ) -> Result<EntityState, Error> {
+        let Present { state, ancestors, .. } = reader.present(key, consistency, patience).await?;
+        self.catch_up(&reader.shard, key);
+        self.shown(key, state, &ancestors.states(reader, self.access.readers()))
+    }
+
+    fn shown(
+        &self,
+        key: &EntityKey,
+        read: Result<EntityState, Error>,
+        ancestors: &[(EntityKey, Bytes)],
+    ) -> Result<EntityState, Error> {
         match read {
-            Ok(read) => {
-                let state = self.view(key, &read.state, read.state_version).ok_or(Error::NotFound)?;
-                Ok(EntityState { state, ..read })
+            Ok(read) if self.may_read(key, Some(&read.state), ancestors) => {
+                Ok(EntityState { state: self.access.shown_at(read.state_version).state(&read.state), ..read })
             }
-            Err(error) if concerns_entity(&error) && !self.may_read(key, None) => Err(Error::NotFound),
+            Ok(_) => Err(Error::NotFound),
+            Err(error) if concerns_entity(&error) && !self.may_read(key, None, ancestors) => Err(Error::NotFound),
             Err(error) => Err(error),
         }
     }
@@ -112,21 +211,41 @@ impl EndUser {
     /// Like [`Reader::poll`]. The events must then pass [`Self::shown_events`]. A stranger waits as for an entity that does not
     /// exist: through all events, until one lets it in.
     pub async fn poll(&mut self, reader: &Reader, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
+        if planted::is(Bug::RuleBeforeRead)
+            && key.has_parent()
+            && self.barred_at(reader, key, Consistency::Stale, 0).await?.is_none()
+        {
+            return reader.poll(key, poll).await;
+        }
         let clock = &reader.shard.seams().clock;
         let (until, mut after) = (clock.now() + poll.wait, poll.after);
+        let mut wakers = (!poll.wait.is_zero()).then(|| Wakers::new(reader, key, poll.consistency)).transpose()?;
         loop {
-            let polled = reader.poll(key, &Poll { after, wait: until.since(clock.now()), ..*poll }).await;
+            let polled = reader.page(key, &Poll { after, ..*poll }).await;
             self.catch_up(&reader.shard, key);
-            let last = match &polled {
-                Ok(polled) => polled.page.events.last().map_or(0, |event| event.version),
+            let is_late = clock.now() >= until;
+            match &polled {
+                // Without ancestors, only an event can change who may read.
+                Ok(found) if found.page.events.is_empty() && !is_late && !key.has_parent() => {}
+                Ok(found) => {
+                    let last = found.page.events.last().map_or(0, |event| event.version);
+                    match self.barred_at(reader, key, Consistency::Stale, last).await? {
+                        None if after != poll.after => {
+                            after = poll.after;
+                            continue;
+                        }
+                        None if last > 0 || is_late => return polled,
+                        None => {}
+                        Some(_) if poll.after > 0 || is_late => return Err(Error::NotFound),
+                        Some(version) => after = version,
+                    }
+                }
+                Err(Error::NotFound) if poll.after == 0 && !is_late => after = 0,
                 Err(_) => return polled,
-            };
-            after = match self.barred_at(reader, key, Consistency::Stale, last).await? {
-                None if after == poll.after => return polled,
-                None => poll.after,
-                Some(_) if poll.after > 0 || clock.now() >= until => return Err(Error::NotFound),
-                Some(version) => version,
-            };
+            }
+            if let Some(wakers) = &mut wakers {
+                wakers.wait(until).await?;
+            }
         }
     }
 
@@ -151,30 +270,43 @@ impl EndUser {
         consistency: Consistency,
         version_min: Version,
     ) -> Result<Option<Version>, Error> {
-        if self.may_read(key, None) {
+        if self.may_read(key, None, &[]) {
             return Ok(None);
         }
-        let Present { version, state } = reader.present(key, consistency).await?;
+        let Present { version, state, ancestors } = reader.present(key, consistency, Duration::ZERO).await?;
         if version < version_min {
             return Err(Error::Behind);
         }
-        Ok((!self.may_read(key, state.as_ref().ok().map(|read| &*read.state))).then_some(version))
+        let (state, ancestors) =
+            (state.as_ref().ok().map(|read| &*read.state), ancestors.states(reader, self.access.readers()));
+        Ok((!self.may_read(key, state, &ancestors)).then_some(version))
     }
 
-    fn may_read(&self, key: &EntityKey, state: Option<&[u8]>) -> bool {
-        self.access.readers().includes_reader(self.user(), key, state, &[])
+    fn may_read(&self, key: &EntityKey, state: Option<&[u8]>, ancestors: &[(EntityKey, Bytes)]) -> bool {
+        self.access.readers().includes_reader(self.user(), key, state, ancestors)
     }
 }
 
 impl Reader {
-    /// Reads an entity together with its version, which a deleted one has too.
-    pub async fn present(&self, key: &EntityKey, consistency: Consistency) -> Result<Present, Error> {
-        let warrant = self.warrant(consistency, Duration::ZERO).await?;
-        let resident = self.resident_of(key).await;
+    /// Reads an entity together with its ancestors and its version, which a deleted one has too.
+    pub async fn present(
+        &self,
+        key: &EntityKey,
+        consistency: Consistency,
+        patience: Duration,
+    ) -> Result<Present, Error> {
+        let warrant = self.warrant(consistency, patience).await?;
+        let lineage = self.lineage(key).await;
         self.confirm_key(warrant, key).await?;
-        match resident {
-            Ok(resident) => Ok(Present { version: resident.version, state: self.state_of(key, resident) }),
-            Err(Error::NotFound) => Ok(Present { version: 0, state: Err(Error::NotFound) }),
+        match lineage {
+            Ok(lineage) => Ok(Present {
+                version: lineage.version(),
+                state: lineage.state(self, key),
+                ancestors: lineage.ancestors,
+            }),
+            Err(Error::NotFound) => {
+                Ok(Present { version: 0, state: Err(Error::NotFound), ancestors: Ancestors::default() })
+            }
             Err(error) => Err(error),
         }
     }

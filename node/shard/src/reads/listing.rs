@@ -3,18 +3,22 @@
 
 mod merge;
 
+use std::collections::BTreeMap;
+
 use berth_node_storage::store::{self, Span};
 use berth_shared::ids::{ShardId, Term};
-use berth_shared::key::EntityKey;
+use berth_shared::key::{self, EntityKey};
 use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::ReadPosition;
-use berth_shared::protocol::query::PAGE_BYTES_MAX;
+use berth_shared::protocol::query::{PAGE_BYTES_MAX, ancestor_of_prefix};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::end_user::EndUser;
+use crate::reads::in_view::Existing;
 use crate::reads::reader::{Reader, Warrant};
 use crate::reads::states;
+use crate::state::derived::Viewer;
 
 pub use merge::{Entry, Merge};
 
@@ -124,13 +128,21 @@ async fn list_owned(
     let Some((first, ..)) = owned.first() else { return Ok((ListPage { not_owned, ..ListPage::default() }, owned)) };
     let shard = first.shard.clone();
     let clock = &shard.seams.clock;
+    let kind = wanted.span.kind.clone();
+    let ancestor = ancestor_of_prefix(&kind, &wanted.span.prefix);
     let mut state = State::new(owned.iter().map(|(reader, ..)| reader.shard.id).collect(), wanted);
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.listings.acquire()).await;
     while turn.is_some() && !state.is_done() && clock.now() < until {
         let store = shard.store.clone();
         state = shard.scan(move || state.slice(&store, with_deleted)).await?;
     }
-    let (mut entries, more_after) = state.merge.finish();
+    let (mut entries, mut more_after) = state.merge.finish();
+    if key::parent_kind(&kind).is_some() {
+        let viewers = owned.iter().map(|(reader, ..)| reader.shard.viewer()).collect();
+        let has_ancestor;
+        (entries, has_ancestor) = shard.scan(move || with_parents(&kind, ancestor.as_ref(), entries, viewers)).await?;
+        more_after = more_after.filter(|_| has_ancestor);
+    }
     // Taken after the reads, because they may include what was applied meanwhile.
     let seen: Vec<ReadPosition> = owned.iter().map(|(reader, ..)| reader.shard.seen()).collect();
     // As with a read of one entity, the result counts only if no other node can have led meanwhile. After a split,
@@ -143,6 +155,35 @@ async fn list_owned(
     let seen = owned.iter().zip(seen).zip(&still_owned).filter(|(_, owned)| **owned);
     let seen = seen.map(|(((reader, ..), seen), _)| (reader.shard.id, seen)).collect();
     Ok((ListPage { entries, more_after, not_owned, seen }, owned))
+}
+
+/// Leaves out the entities of a child kind that are below a deleted ancestor. Also returns false if the `ancestor` of all is known
+/// to be gone. Blocks.
+fn with_parents(
+    kind: &str,
+    ancestor: Option<&EntityKey>,
+    entries: Vec<Entry>,
+    viewers: Vec<Viewer>,
+) -> Result<(Vec<Entry>, bool), store::Error> {
+    let (mut kept, mut has_ancestor) = (Vec::with_capacity(entries.len()), true);
+    let mut by_source: BTreeMap<usize, Vec<Entry>> = BTreeMap::new();
+    entries.into_iter().for_each(|entry| by_source.entry(entry.source).or_default().push(entry));
+    for (source, viewer) in viewers.into_iter().enumerate() {
+        let Some(entries) = by_source.remove(&source) else { continue };
+        let view = viewer.view()?;
+        let mut existing = Existing::new(&view);
+        // After a split, the view may not have the family. The caller then drops this shard's part of the answer.
+        if let Some(ancestor) = ancestor.filter(|key| view.holds(key.kind(), key.id())) {
+            has_ancestor &= existing.has(ancestor)?;
+        }
+        for entry in entries {
+            if existing.has_parent_of(kind, entry.id.as_bytes())? {
+                kept.push(entry);
+            }
+        }
+    }
+    kept.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+    Ok((kept, has_ancestor))
 }
 
 /// The term in which this node owns the shard, if it holds the lease and the shard is exactly `part`.

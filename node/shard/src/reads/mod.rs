@@ -4,7 +4,9 @@ pub mod breaks;
 pub mod changes;
 pub mod end_user;
 pub mod event_check;
+pub mod family;
 pub mod feed;
+mod in_view;
 pub mod listing;
 pub mod origin;
 pub mod polling;
@@ -14,6 +16,7 @@ pub mod reader;
 mod replicas;
 mod states;
 pub mod survival;
+mod wakers;
 
 use std::sync::Arc;
 
@@ -30,4 +33,6 @@ pub(crate) struct Caches {
     owned_origin: Mutex<Option<(Term, u64)>>,
     /// The shard's breaks, once a tag was judged by them.
     ancestry: Mutex<Option<Arc<survival::Ancestry>>>,
+    /// Spares the many watches below one ancestor from each hashing its members.
+    digests: Mutex<family::Digests>,
 }

@@ -13,11 +13,8 @@ use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::seam::BootInstant;
 
 use crate::reads::reader::{EntityState, Error, Reader, Warrant};
+use crate::reads::wakers::Wakers;
 use crate::state::waiting::Awaited;
-
-/// Interval at which an owner with a waiting poll checks its lease. It is notified when it loses leadership, but not when a
-/// quorum stops answering.
-const LEASE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A read of an entity's history: which part, at which consistency, and how long it may wait.
 #[derive(Clone, Copy, Debug)]
@@ -32,13 +29,6 @@ pub struct Poll {
     pub wait: Duration,
     /// How long a replica may take to catch up with what the client has seen.
     pub patience: Duration,
-}
-
-impl Poll {
-    /// True if only the owner may answer.
-    fn rests_on_leading(&self) -> bool {
-        matches!(self.consistency, Consistency::Linearizable | Consistency::Strict)
-    }
 }
 
 /// The result of a poll.
@@ -73,47 +63,55 @@ impl Reader {
         if poll.wait.is_zero() {
             return self.page(key, poll).await;
         }
-        let seams = self.shard.seams();
-        let until = seams.clock.now() + poll.wait;
-        let mut leading = self.group.leading();
-        // From here on no event is missed.
-        let begun = self.shard.waiting().begin(Awaited::Entity(key.clone()));
-        let mut waiter = begun.ok_or(Error::NotOwner)?;
+        let clock = &self.shard.seams().clock;
+        let (until, mut wakers) = (clock.now() + poll.wait, Wakers::new(self, key, poll.consistency)?);
         loop {
             let polled = self.page(key, poll).await;
             let may_come = match &polled {
                 Ok(polled) => polled.page.events.is_empty(),
                 Err(error) => matches!(error, Error::NotFound) && poll.after == 0,
             };
-            if !may_come || seams.clock.now() >= until {
+            if !may_come || clock.now() >= until {
                 return polled;
             }
-            loop {
-                let left = until.since(seams.clock.now());
-                let woken = async {
-                    tokio::select! {
-                        biased;
-                        () = waiter.woken() => true,
-                        _ = leading.changed(), if poll.rests_on_leading() => false,
-                    }
-                };
-                match seams.spawner.timeout(left.min(LEASE_LOOK_INTERVAL), woken).await {
-                    Some(true) => break,
-                    _ if left <= LEASE_LOOK_INTERVAL && seams.clock.now() >= until => break,
-                    _ => self.check_still(poll)?,
-                }
-            }
+            wakers.wait(until).await?;
         }
     }
 
-    async fn page(&self, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
+    /// Waits at the owner until an entity has another version than `version`, or its ancestors another
+    /// [digest](super::family::Ancestors::digest) than `ancestry`. Returns false if that has not happened within `wait`.
+    pub async fn await_change(
+        &self,
+        key: &EntityKey,
+        version: Version,
+        ancestry: u64,
+        wait: Duration,
+    ) -> Result<bool, Error> {
+        let clock = &self.shard.seams().clock;
+        let (until, mut wakers) = (clock.now() + wait, Wakers::new(self, key, Consistency::Linearizable)?);
+        loop {
+            let warrant = self.warrant(Consistency::Linearizable, Duration::ZERO).await?;
+            let lineage = self.lineage(key).await;
+            self.confirm_key(warrant, key).await?;
+            let has_changed =
+                lineage.map(|it| it.version() != version || it.ancestors.digest(self, key.kind()) != ancestry)?;
+            if has_changed || clock.now() >= until {
+                return Ok(has_changed);
+            }
+            wakers.wait(until).await?;
+        }
+    }
+
+    pub(super) async fn page(&self, key: &EntityKey, poll: &Poll) -> Result<Polled, Error> {
         let fresh_at = if poll.consistency == Consistency::Stale { self.fresh_at() } else { None };
         let warrant = self.warrant(poll.consistency, poll.patience).await?;
         let page = self.shard.events_within(key, poll.after, poll.limit, poll.bytes_max).await;
+        let readable = self.readable(key).await;
         // Taken after the read, so that it covers everything in the page.
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
-        Ok(Polled { page: page?.ok_or(Error::NotFound)?, seen, fresh_at })
+        let (page, readable) = (page?, readable?);
+        Ok(Polled { page: page.filter(|page| readable.allows(&page.events)).ok_or(Error::NotFound)?, seen, fresh_at })
     }
 
     pub(crate) async fn warrant(&self, consistency: Consistency, patience: Duration) -> Result<Warrant, Error> {
@@ -126,17 +124,8 @@ impl Reader {
         }
     }
 
-    /// Checks that a poll may keep waiting. An owner that has lost its lease sends it to the next one.
-    fn check_still(&self, poll: &Poll) -> Result<(), Error> {
-        if poll.rests_on_leading() {
-            self.lease_before_read().map(|_| ())
-        } else {
-            self.check_warrant(Warrant::Replica)
-        }
-    }
-
     /// Like [`Self::lease`], but a proposed split is left to the check after the read, which waits for it.
-    fn lease_before_read(&self) -> Result<Warrant, Error> {
+    pub(super) fn lease_before_read(&self) -> Result<Warrant, Error> {
         let warrant = Warrant::Lease(self.group.term().ok_or(Error::NotOwner)?);
         self.check_warrant(warrant).map(|()| warrant)
     }

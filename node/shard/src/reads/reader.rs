@@ -20,6 +20,7 @@ use berth_shared::seam::BootInstant;
 
 use crate::Shard;
 use crate::group::Group;
+use crate::reads::family::Readable;
 use crate::reads::polling::Poll;
 use crate::state::entities::{JSON_BYTES_MIN, Resident};
 use crate::state::history::{PAGE_BYTES_MAX, Past};
@@ -86,8 +87,11 @@ pub(crate) enum Warrant {
 }
 
 impl Reader {
-    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split.
+    /// Reads the state if the entity is in memory; `None` if it must be loaded, or wait for a split, or has ancestors.
     pub fn try_read(&self, key: &EntityKey) -> Option<Result<EntityState, Error>> {
+        if key.has_parent() {
+            return None;
+        }
         let read = match self.lease() {
             Ok(warrant) => {
                 let state = self.state_of(key, self.shard.resident(key)?);
@@ -141,8 +145,12 @@ impl Reader {
     ) -> Result<EntityState, Error> {
         let warrant = self.warrant(consistency, Duration::ZERO).await?;
         let past = self.shard.past(key, moment, deadline).await;
+        let readable = self.readable(key).await;
         let seen = self.shard.seen();
         self.confirm_key(warrant, key).await?;
+        if readable? != Readable::All {
+            return Err(Error::NotFound);
+        }
         match past? {
             Past::State { version, json, state_version } => {
                 Ok(EntityState { version, state: json, state_version, seen })
@@ -186,7 +194,7 @@ impl Reader {
     }
 
     pub(crate) async fn read_under(&self, warrant: Warrant, key: &EntityKey) -> Result<EntityState, Error> {
-        let state = self.resident_of(key).await.and_then(|resident| self.state_of(key, resident));
+        let state = self.lineage(key).await.and_then(|lineage| lineage.state(self, key));
         self.confirm_key(warrant, key).await.and(state)
     }
 

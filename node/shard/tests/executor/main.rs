@@ -20,6 +20,7 @@ mod lifecycle_scenarios;
 mod limits;
 mod listing;
 mod messages;
+mod orphans;
 mod past;
 mod pauses;
 mod pipelining;

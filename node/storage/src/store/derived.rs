@@ -19,21 +19,14 @@ use berth_types::index::{FIELDS_MAX, Value};
 
 use super::Error;
 use super::file::Bytes;
+use super::lanes::{FEED, INDEX, INDEX_PREFIX_BYTES, KEYS, PURGE};
 use super::layout::{self, GENERATION_BYTES};
 use super::model::Prefix;
 use super::place::split_name;
 use super::tables::Table;
 
-const FEED: u8 = 1;
-const INDEX: u8 = 2;
-const KEYS: u8 = 3;
-const PURGE: u8 = 4;
-
 /// The lanes whose rows belong to entities.
 pub(super) const ENTITY_LANES: RangeInclusive<u8> = FEED..=PURGE;
-
-/// Length of the lane and the hash with which the keys of an index begin.
-const INDEX_BYTES: usize = 9;
 
 /// The kind and the id that a key names.
 pub(super) fn entity_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -71,7 +64,7 @@ impl IndexOwners {
     /// The hash of the entity that has the index row with this key, which is without its prefix. `None` is returned only for
     /// rows that no entity lists, which are left over from an index that is no longer maintained.
     pub(super) fn hash(&mut self, table: &impl ReadableTable<Bytes, Bytes>, key: &[u8]) -> Result<Option<u64>, Error> {
-        let Some((start, rest)) = key.split_at_checked(INDEX_BYTES) else { return Ok(None) };
+        let Some((start, rest)) = key.split_at_checked(INDEX_PREFIX_BYTES) else { return Ok(None) };
         if let Some(index) = self.last.as_ref().filter(|index| index.start == start) {
             let id = rest.strip_prefix(&[UNREADABLE]).or_else(|| after_values(rest).nth(index.values));
             return Ok(id.map(|id| hash_of(&index.kind, id)));

@@ -162,6 +162,7 @@ mod generations;
 mod inheritance;
 mod key_removal;
 pub mod keys;
+pub mod lanes;
 mod layer;
 mod layout;
 mod list;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::row::{ABOVE, Parts, UNREADABLE};
+use super::words::Words;
 use super::{CONDITIONS_MAX, Definition, IN_VALUES_MAX, TEXT_BYTES_MAX, Value};
 
 /// Limit on the ranges of keys that a query reads in each shard. Further fields with `in` only filter the rows.
@@ -19,7 +20,8 @@ pub struct Condition {
 }
 
 /// `Lt`, `Le`, `Gt` and `Ge` match only values of their operand's type. Otherwise "less than 100" would match every entity that lacks
-/// the field, because null sorts first. `Ne` matches whatever `Eq` does not.
+/// the field, because null sorts first. `Ne` matches whatever `Eq` does not. A list matches if one of its elements does, and for
+/// `Ne` if none is equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Operator {
     Eq,
@@ -31,6 +33,8 @@ pub enum Operator {
     Prefix,
     /// Like `Eq`, but all such conditions on one field are alternatives: one of them must hold.
     In,
+    /// The text contains each word of the operand, ignoring case. Since version 19.
+    Has,
 }
 
 /// The conditions of a query, prepared for one index.
@@ -54,10 +58,13 @@ struct Test {
     from: Vec<u8>,
     to: Vec<u8>,
     is_negated: bool,
+    /// The words that the field must have besides.
+    words: Option<Words>,
 }
 
 impl Operator {
-    pub const ALL: [Self; 8] = [Self::Eq, Self::Ne, Self::Lt, Self::Le, Self::Gt, Self::Ge, Self::Prefix, Self::In];
+    pub const ALL: [Self; 9] =
+        [Self::Eq, Self::Ne, Self::Lt, Self::Le, Self::Gt, Self::Ge, Self::Prefix, Self::In, Self::Has];
 
     /// The name in `where`.
     pub fn as_str(self) -> &'static str {
@@ -70,7 +77,13 @@ impl Operator {
             Self::Ge => "ge",
             Self::Prefix => "prefix",
             Self::In => "in",
+            Self::Has => "has",
         }
+    }
+
+    /// True if both the field and the operand must be text.
+    pub fn needs_text(self) -> bool {
+        matches!(self, Self::Prefix | Self::Has)
     }
 }
 
@@ -83,8 +96,11 @@ impl Condition {
                 "the text for '{operator}' on {field:?} is longer than {TEXT_BYTES_MAX} bytes; only 'eq', 'ne' and 'in' take longer text"
             ));
         }
-        if self.operator == Operator::Prefix && self.value.as_prefix().is_none() {
-            return Err(format!("'prefix' on {field:?} needs text"));
+        if self.operator.needs_text() && self.value.as_prefix().is_none() {
+            return Err(format!("'{operator}' on {field:?} needs text"));
+        }
+        if self.value.is_list() {
+            return Err(format!("'{operator}' on {field:?} needs a single value"));
         }
         Ok(())
     }
@@ -111,8 +127,10 @@ impl Condition {
             Operator::Gt => (above(value), vec![last]),
             Operator::Ge => (value.to_vec(), vec![last]),
             Operator::Prefix => self.value.as_prefix().map(|start| (start.to_vec(), above(start))).unwrap_or_default(),
+            Operator::Has => (vec![first], vec![last]),
         };
-        Test { field, from, to, is_negated: self.operator == Operator::Ne }
+        let words = (self.operator == Operator::Has).then(|| Words::new(&self.value.whole_text().unwrap_or_default()));
+        Test { field, from, to, is_negated: self.operator == Operator::Ne, words }
     }
 }
 
@@ -135,6 +153,8 @@ impl Filter {
         if lists.values().any(|values| values.len() > IN_VALUES_MAX) {
             return Err(format!("'in' takes at most {IN_VALUES_MAX} values"));
         }
+        // A search for words costs most, so it comes last.
+        tests.sort_by_key(|test| test.words.is_some());
         let mut filter = Self { from: Vec::new(), to: Vec::new(), ranges: Vec::new(), tests, lists };
         filter.ranges = filter.find_ranges(index, conditions);
         if let (Some((from, _)), Some((_, to))) = (filter.ranges.first(), filter.ranges.last()) {
@@ -145,8 +165,11 @@ impl Filter {
 
     #[inline]
     pub fn matches(&self, row: &Parts<'_>) -> bool {
-        self.tests.iter().all(|test| row.fields.get(test.field).is_some_and(|value| test.holds(value)))
-            && self.lists.iter().all(|(field, list)| row.fields.get(*field).is_some_and(|value| list.contains(*value)))
+        let is_listed = |(field, list): (&usize, &BTreeSet<Vec<u8>>)| {
+            row.fields.get(*field).is_some_and(|value| Value::any(value, |value| list.contains(value)))
+        };
+        self.lists.iter().all(is_listed)
+            && self.tests.iter().all(|test| row.fields.get(test.field).is_some_and(|value| test.holds(value)))
     }
 
     /// The parts of `from..to` that may have matching keys, ascending. `in` leaves gaps between them.
@@ -186,6 +209,11 @@ impl Filter {
 impl Test {
     #[inline]
     fn holds(&self, value: &[u8]) -> bool {
-        (self.from.as_slice() <= value && value < self.to.as_slice()) != self.is_negated
+        let passes = |value: &[u8]| {
+            self.from.as_slice() <= value
+                && value < self.to.as_slice()
+                && self.words.as_ref().is_none_or(|words| words.are_in(value))
+        };
+        Value::any(value, passes) != self.is_negated
     }
 }

@@ -14,6 +14,11 @@ pub fn values(data: &[u8]) {
         rest = after;
     }
     sum.number();
+    let (lists, values): (Vec<_>, Vec<_>) = values.into_iter().partition(Value::is_list);
+    for list in &lists {
+        let elements: Vec<_> = Value::elements(list.as_bytes()).collect();
+        assert_eq!(Value::list(&elements), *list, "a list is its elements");
+    }
     for value in &values {
         assert!(value.is_cut() || Value::from_json(&value.to_json()) == *value, "{value:?} changes in JSON");
         values.iter().for_each(|other| check_conditions(value, other));
@@ -30,7 +35,7 @@ pub fn values(data: &[u8]) {
     if let Some((field, schema)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('\n'))
         && let Ok(schema) = serde_json::from_str(schema)
     {
-        let _ = schema::types(&schema, field);
+        let _ = (schema::types(&schema, field), schema::referred_kind(&schema, field));
     }
 }
 
@@ -40,6 +45,9 @@ fn check_conditions(value: &Value, operand: &Value) {
     assert_eq!((holds(Operator::Eq), holds(Operator::Ne)), (value == operand, value != operand));
     assert_eq!(holds(Operator::Lt), is_comparable && value < operand);
     assert_eq!(holds(Operator::Gt), is_comparable && value > operand);
+    if operand.as_prefix().is_some() {
+        assert!(holds(Operator::Has) || value != operand, "a text has its own words");
+    }
 }
 
 #[cfg(test)]

@@ -9,20 +9,23 @@
 //! [`ClusterVersion::FEED_AND_QUERIES`]: crate::cluster_version::ClusterVersion::FEED_AND_QUERIES
 
 mod condition;
+mod family;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
 mod tests;
 mod totals;
+mod words;
 
 use serde::{Deserialize, Serialize};
 
 pub use berth_types::index::schema::{self, Types};
 pub use berth_types::index::{
-    Definition, ELEMENTS_MAX, FIELDS_MAX, INDEXES_MAX, Number, Scalar, Step, TENANT, TEXT_BYTES_MAX, UPDATED, Value,
-    check_field, row, steps, tenant,
+    Definition, ELEMENTS_MAX, FIELDS_MAX, INDEXES_MAX, Number, PARENT, Scalar, Step, TENANT, TEXT_BYTES_MAX, UPDATED,
+    Value, check_field, is_built_in, parent, row, steps, tenant,
 };
 pub use condition::{Condition, Filter, Operator};
+pub use family::{Included, Includes, NO_READER_BELOW, Reference, ancestor_of, ancestor_of_prefix, id_prefix};
 pub use totals::{Aggregates, Group, Sum};
 
 use crate::ids::{ShardId, Version};
@@ -38,6 +41,11 @@ pub const IN_VALUES_MAX: usize = 16;
 ///
 /// [`ClusterVersion::ARRAYS_AND_IN`]: crate::cluster_version::ClusterVersion::ARRAYS_AND_IN
 pub const ARRAYS_AND_IN_NOT_YET: &str = "the operator in and indexes on arrays work once all nodes and gateways are updated; try again after the rolling update";
+/// Explains why a query that needs [`ClusterVersion::FAMILIES`] is refused.
+///
+/// [`ClusterVersion::FAMILIES`]: crate::cluster_version::ClusterVersion::FAMILIES
+pub const FAMILIES_NOT_YET: &str = "the operator has, include of references, and indexes with @parent or with an array in `with` \
+                                    work once all nodes and gateways are updated; try again after the rolling update";
 /// Limit on the entities of a page.
 pub const LIMIT_MAX: u32 = 1000;
 /// Limit on the groups of totals, on each node and in the whole answer.
@@ -54,6 +62,8 @@ pub enum Request {
     Page { selection: Selection, paging: Paging },
     /// Answered with [`Answer::Totals`], or refused with `TooBroad`.
     Totals { selection: Selection, aggregates: Aggregates },
+    /// Answered with [`Answer::PageWith`]. Since version 19.
+    PageWith { selection: Selection, paging: Paging, includes: Includes },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +74,29 @@ pub enum Answer {
     /// Sent for a deployed kind whose state version is above 0, with that version. Since version 16, like the next one.
     PageAt(u32, Page),
     TotalsAt(u32, Totals),
+    /// A page with the state version as above, and the entities to which it refers. Since version 19.
+    PageWith(u32, Page, Vec<Included>),
+}
+
+impl Request {
+    /// `None` for a catalog.
+    pub fn selection(&self) -> Option<&Selection> {
+        match self {
+            Self::Catalog { .. } => None,
+            Self::Page { selection, .. } | Self::Totals { selection, .. } | Self::PageWith { selection, .. } => {
+                Some(selection)
+            }
+        }
+    }
+
+    pub fn kind(&self) -> &str {
+        match self {
+            Self::Catalog { kind }
+            | Self::Page { selection: Selection { kind, .. }, .. }
+            | Self::Totals { selection: Selection { kind, .. }, .. }
+            | Self::PageWith { selection: Selection { kind, .. }, .. } => kind,
+        }
+    }
 }
 
 impl Answer {
@@ -82,6 +115,7 @@ impl Answer {
         match self {
             Self::PageAt(state_version, page) => (state_version, Self::Page(page)),
             Self::TotalsAt(state_version, totals) => (state_version, Self::Totals(totals)),
+            answer @ Self::PageWith(state_version, ..) => (state_version, answer),
             answer => (0, answer),
         }
     }
@@ -173,7 +207,7 @@ pub struct Coverage {
     /// Bounds the staleness of the shards that were read with [`Consistency::Stale`]: everything acknowledged longer ago than this
     /// is included. `None` if there is no such shard, or a replica cannot tell.
     pub lag_micros: Option<u64>,
-    /// Entities whose state this node cannot read, or whose indexed array is too large, so that it cannot tell whether they match. Only conditions on [`TENANT`] and the
+    /// Entities whose state this node cannot read, or whose indexed array is too large, so that it cannot tell whether they match. Only conditions on [`TENANT`], [`PARENT`] and the
     /// prefix of ids apply to them. At most 1,000 are counted in each shard.
     pub unreadable: u64,
 }

@@ -38,6 +38,7 @@ fn holds(value: &Json, operator: Operator, operand: &Json) -> bool {
         Operator::Gt => order.is_some_and(std::cmp::Ordering::is_gt),
         Operator::Ge => order.is_some_and(std::cmp::Ordering::is_ge),
         Operator::Prefix => value.as_str().zip(operand.as_str()).is_some_and(|(text, start)| text.starts_with(start)),
+        Operator::Has => value.as_str().zip(operand.as_str()).is_some_and(|(text, word)| text.contains(word)),
     }
 }
 
@@ -56,7 +57,8 @@ fn sum(numbers: &[Number]) -> Sum {
 #[test]
 fn one_condition_after_the_fixed_fields_reads_exactly_its_rows() {
     let index = Definition::new(&["a", "b"], &[]);
-    for (operator, operand) in Operator::ALL.into_iter().flat_map(|o| samples().into_iter().map(move |s| (o, s))) {
+    let operators = Operator::ALL.into_iter().filter(|operator| *operator != Operator::Has);
+    for (operator, operand) in operators.flat_map(|o| samples().into_iter().map(move |s| (o, s))) {
         let conditions = [condition("a", Operator::Eq, &json!("a")), condition("b", operator, &operand)];
         let Ok(filter) = Filter::new(&index, &conditions) else { continue };
         for (a, b) in samples().iter().flat_map(|a| samples().into_iter().map(move |b| (a, b))) {
@@ -64,6 +66,100 @@ fn one_condition_after_the_fixed_fields_reads_exactly_its_rows() {
             assert_eq!(is_in_range(&filter, &row(&[a, &b], &[])), expected, "{a} {b} {operator:?} {operand}");
         }
     }
+}
+
+#[test]
+fn has_finds_all_words_in_any_case() {
+    let cut = format!("{}é tail", "x".repeat(TEXT_BYTES_MAX - 1));
+    for (text, words, is_found) in [
+        ("Login fails in Safari", "safari LOGIN", true),
+        ("Login fails in Safari", " saf\tlog ", true),
+        ("Login fails in Safari", "login chrome", false),
+        ("Login fails", "", true),
+        ("", "a", false),
+        ("STRASSE", "straße", true),
+        ("Grüße, ΟΔΌΣ", "GRÜSSE οδός", true),
+        ("登录失败", "失败", true),
+        (&cut, "XX", true),
+        (&cut, "tail", false),
+        (&cut, "é", false),
+    ] {
+        assert_eq!(condition("a", Operator::Has, &json!(words)).holds(&Value::text(text)), is_found, "{text}: {words}");
+    }
+    assert!(!condition("a", Operator::Has, &json!("")).holds(&Value::null()));
+    assert!(condition("a", Operator::Has, &json!(1)).check().unwrap_err().contains("needs text"));
+}
+
+#[test]
+fn each_condition_on_a_list_finds_its_own_element() {
+    use Operator::{Eq, Gt, Has, In, Ne};
+    let index = Definition::new(&["a"], &["b[]", "c"]);
+    let matches = |elements: &[&str], conditions: &[(Operator, &str)]| {
+        let elements: Vec<_> = elements.iter().map(|text| Value::text(text)).collect();
+        let list = Value::list(&elements.iter().map(Value::as_bytes).collect::<Vec<_>>());
+        let row = Row::new(&[Value::null().as_bytes()], &[list.as_bytes(), Value::integer(7).as_bytes()], "id", 1);
+        let mut conditions: Vec<_> = conditions.iter().map(|(is, text)| condition("b[]", *is, &json!(text))).collect();
+        conditions.push(condition("c", Eq, &json!(7)));
+        Filter::new(&index, &conditions).unwrap().matches(&Parts::of(&row.key, &row.value, 1, 2).unwrap())
+    };
+    let both = ["bug", "ui"];
+    assert!(matches(&both, &[(Eq, "ui"), (Eq, "bug"), (Ne, "idea"), (Gt, "c"), (Has, "BU")]));
+    assert!(matches(&both, &[(In, "idea"), (In, "ui")]) && matches(&[], &[(Ne, "bug")]));
+    for conditions in [&[(Eq, "ui"), (Eq, "idea")][..], &[(Ne, "ui")], &[(In, "idea")], &[(Has, "bug ui")]] {
+        assert!(!matches(&both, conditions), "{conditions:?}");
+    }
+    assert!(!matches(&[], &[(Has, "")]));
+}
+
+#[test]
+fn stored_lists_stay_the_same() {
+    let sample = b"\x08\x01\x05\x07cd\x00\x00";
+    let list = Value::list(&[Value::null().as_bytes(), Value::integer(0).as_bytes(), Value::text("ab").as_bytes()]);
+    assert_eq!((list.as_bytes(), list.to_json()), (&sample[..], json!([null, 0, "ab"])));
+    assert_eq!(Value::from_bytes(sample), Some(list));
+    for damaged in [&b"\x08"[..], b"\x08\x01", b"\x08\x08\x00\x00", b"\x08\x09\x00"] {
+        assert_eq!(Value::from_bytes(damaged), None, "{damaged:?}");
+    }
+}
+
+#[test]
+fn sent_includes_stay_the_same() {
+    use crate::protocol::peer::encode;
+    let index = Definition::default();
+    let conditions = vec![condition("t", Operator::Has, &json!(""))];
+    let (kind, prefix, traceparent) = ("k".to_owned(), String::new(), String::new());
+    let selection = Selection { parts: Vec::new(), kind, index, conditions, prefix, traceparent };
+    let reference = Reference { field: "f".into(), kind: "m".into(), wants_whole: false, wants_shown: true };
+    let includes = Includes { references: vec![reference], principal: "p".into(), claims: String::new() };
+    assert_eq!(
+        encode(&Request::PageWith { selection, paging: Paging::default(), includes }).unwrap(),
+        &b"\x03\x00\x01k\x00\x00\x01\x01t\x08\x02\x07\x00\x00\x00\x00\x00\x00\x00\x01\x01f\x01m\x00\x01\x01p\x00"[..]
+    );
+    let included = Included { kind: "m".into(), id: "i".into(), version: 2, whole: None, shown: Some("{}".into()) };
+    assert_eq!(
+        encode(&Answer::PageWith(1, Page::default(), vec![included])).unwrap(),
+        &b"\x05\x01\x00\x00\x00\x00\x00\x00\x00\x01\x01m\x01i\x02\x00\x01\x02{}"[..]
+    );
+}
+
+#[test]
+fn fixed_ids_name_the_nearest_common_ancestor() {
+    let long = format!("acme/{}", "7".repeat(300));
+    let of = |kind, conditions: &[(&str, Operator, &str)]| {
+        let conditions: Vec<_> =
+            conditions.iter().map(|(field, is, text)| condition(field, *is, &json!(text))).collect();
+        ancestor_of(kind, &conditions).map(|key| key.to_string()).unwrap_or_default()
+    };
+    let tenant = (TENANT, Operator::Eq, "acme");
+    assert_eq!(of("org.issue.comment", &[tenant]), "org/acme");
+    assert_eq!(of("org.issue.comment", &[(PARENT, Operator::Eq, "acme/17"), tenant]), "org.issue/acme/17");
+    assert_eq!(of("org.issue.comment", &[(PARENT, Operator::Eq, &long)]), "org/acme");
+    assert_eq!(of("org.issue", &[(PARENT, Operator::Eq, "acme/17")]), "org/acme");
+    assert_eq!(of("org", &[tenant]), "");
+    for other in [(TENANT, Operator::In, "acme"), (TENANT, Operator::Eq, ""), ("title", Operator::Eq, "acme")] {
+        assert_eq!(of("org.issue", &[other]), "", "{other:?}");
+    }
+    assert_eq!(ancestor_of_prefix("org.issue", "acme"), None, "acme2/1 has that prefix too");
 }
 
 #[test]

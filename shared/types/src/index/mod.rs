@@ -19,6 +19,8 @@ pub const UPDATED: &str = "@updated";
 /// The field with an entity's id up to its first slash, which is not included. It is null for an id without a slash, because the
 /// prefix `acme/` gives no right to the id `acme`.
 pub const TENANT: &str = "@tenant";
+/// The field with an entity's id up to its last slash, which for a child is its parent's id. It is null for an id without a slash.
+pub const PARENT: &str = "@parent";
 
 /// Limit on the indexes of a kind.
 pub const INDEXES_MAX: usize = 8;
@@ -29,8 +31,9 @@ pub const ELEMENTS_MAX: usize = 256;
 /// Limit on the length of a field's path.
 pub const PATH_BYTES_MAX: usize = 256;
 
-/// The fields of an index. A field is a dotted path in the state, [`UPDATED`] or [`TENANT`]. One field of `on` may lead into an
-/// array, as `tags[]` and `items[].sku` do. An entity then has a row for each distinct value of that field.
+/// The fields of an index. A field is a dotted path in the state, [`UPDATED`], [`TENANT`] or [`PARENT`]. One field of `on` may lead
+/// into an array, as `tags[]` and `items[].sku` do. An entity then has a row for each distinct value of that field. In `with`, any
+/// field may, and the row has all its values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Definition {
     /// The fields by which rows are sorted. The id decides between rows with equal values.
@@ -57,7 +60,7 @@ pub enum Error {
     TooManyFields(usize),
     #[error("the field {0:?} appears twice; remove one")]
     Repeated(String),
-    #[error("the field {0:?} is unknown; the fields that begin with '@' are {UPDATED} and {TENANT}")]
+    #[error("the field {0:?} is unknown; the fields that begin with '@' are {UPDATED}, {TENANT} and {PARENT}")]
     Reserved(String),
     #[error("a field is longer than {PATH_BYTES_MAX} bytes")]
     TooLong,
@@ -124,7 +127,7 @@ pub fn check_field(field: &str) -> Result<(), Error> {
     if field.len() > PATH_BYTES_MAX {
         return Err(Error::TooLong);
     }
-    if field.starts_with('@') && field != UPDATED && field != TENANT {
+    if field.starts_with('@') && !is_built_in(field) {
         return Err(Error::Reserved(field.to_owned()));
     }
     let has_separator = field.starts_with('-') || field.contains(|c: char| c == ':' || c == ',' || c.is_control());
@@ -132,6 +135,11 @@ pub fn check_field(field: &str) -> Result<(), Error> {
         return Err(Error::Path(field.to_owned()));
     }
     Ok(())
+}
+
+/// True for the fields that every entity has, whatever its state.
+pub fn is_built_in(field: &str) -> bool {
+    matches!(field, UPDATED | TENANT | PARENT)
 }
 
 /// The steps of a field's path, by its spelling alone; see also [`schema::path`].
@@ -145,6 +153,11 @@ pub fn steps(field: &str) -> impl Iterator<Item = Step<'_>> {
 /// The tenant of an id; see [`TENANT`].
 pub fn tenant(id: &str) -> Option<&str> {
     id.split_once('/').map(|(tenant, _)| tenant)
+}
+
+/// The value of [`PARENT`] for an id.
+pub fn parent(id: &str) -> Option<&str> {
+    id.rsplit_once('/').map(|(parent, _)| parent)
 }
 
 /// Prints the fields on one line, as in `on = ["status"], with = ["totalCents"]`.

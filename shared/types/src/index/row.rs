@@ -5,7 +5,8 @@
 //! | of an entity | the [values](super::Value) of `on`, the id | the version (8 bytes, little-endian), the values of `with` |
 //! | of an entity whose state cannot be read | [`UNREADABLE`], the id | the version |
 //!
-//! In an index with an array field, an entity has one row for each distinct element, and none if the array is empty.
+//! With an array field in `on`, an entity has one row for each distinct element, and none if the array is empty. An array field in
+//! `with` is one value: the list of its elements.
 //!
 //! A key names no shard, replica or state version. So it is also a position in the index of the whole cluster, as cursors keep it.
 

@@ -4,10 +4,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Step, TENANT, UPDATED, check_field, steps};
+use super::{PARENT, Step, TENANT, UPDATED, check_field, steps};
 
 /// The `pattern` of a `Timestamp` as kinds write it. Such texts sort like their times, so gateways can compare them as times.
 pub const TIME_PATTERN: &str = "^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}[.][0-9]{6}Z$";
+
+/// The keyword that marks a text as the id of a relative. Its value is that entity's kind.
+const REFERENCE: &str = "x-berth-ref";
 
 /// Limit on the subschemas visited for one field. References may form cycles.
 const VISITS_MAX: usize = 4096;
@@ -61,7 +64,7 @@ pub fn types(schema: &Value, field: &str) -> Result<Types, Error> {
     check_field(field)?;
     match field {
         UPDATED => return Ok(Types { time: true, ..Types::default() }),
-        TENANT => return Ok(Types { null: true, text: true, ..Types::default() }),
+        TENANT | PARENT => return Ok(Types { null: true, text: true, ..Types::default() }),
         _ => {}
     }
     search(schema, field, &path(schema, field))
@@ -80,11 +83,15 @@ pub fn is_array(schema: &Value, field: &str) -> bool {
     field.contains("[]") && path(schema, field).contains(&Step::Elements)
 }
 
+/// The kind whose ids the field holds, if the schema marks it with exactly one.
+pub fn referred_kind(schema: &Value, field: &str) -> Option<String> {
+    let path = path(schema, field);
+    let kinds = Search::run(schema, &path).referred;
+    kinds.first().filter(|first| kinds.iter().all(|kind| kind == *first)).map(|kind| (*kind).to_owned())
+}
+
 fn search(root: &Value, field: &str, path: &[Step<'_>]) -> Result<Types, Error> {
-    let (types, known) = (Types::default(), Vec::new());
-    let mut search = Search { root, path, types, is_found: false, lacks_array: false, known, visits: 0 };
-    search.visit(root, 0, 0);
-    let Search { types, is_found, lacks_array, mut known, .. } = search;
+    let Search { types, is_found, lacks_array, mut known, .. } = Search::run(root, path);
     if !is_found && lacks_array && known.is_empty() {
         return Err(Error::NotArray(field.to_owned()));
     }
@@ -105,10 +112,19 @@ struct Search<'a> {
     /// Set if the path has `[]` where the schema has something else than an array.
     lacks_array: bool,
     known: Vec<String>,
+    /// The values of [`REFERENCE`] at the end of the path.
+    referred: Vec<&'a str>,
     visits: usize,
 }
 
 impl<'a> Search<'a> {
+    fn run(root: &'a Value, path: &'a [Step<'a>]) -> Self {
+        let (types, known, referred) = (Types::default(), Vec::new(), Vec::new());
+        let mut search = Self { root, path, types, is_found: false, lacks_array: false, known, referred, visits: 0 };
+        search.visit(root, 0, 0);
+        search
+    }
+
     /// Visits a schema that describes the value after the first `step` steps of the path.
     fn visit(&mut self, schema: &'a Value, step: usize, depth: usize) {
         self.visits += 1;
@@ -122,6 +138,7 @@ impl<'a> Search<'a> {
         let stated = stated_types(schema);
         let Some(next) = self.path.get(step) else {
             self.is_found = true;
+            self.referred.extend(schema[REFERENCE].as_str());
             match stated {
                 Some(stated) => stated.into_iter().for_each(|name| self.allow(name)),
                 None if alternatives.is_empty() => self.allow_anything(),

@@ -10,6 +10,7 @@
 //! | positive number | 6, then its magnitude |
 //! | text | 7, each byte of its UTF-8 plus 2, then 0 |
 //! | text beyond 256 bytes | 7, each of its first 256 bytes plus 2, then 1 and the first 16 bytes of its BLAKE3 hash |
+//! | list, for an array field in `with` | 8, its distinct elements in ascending order, then 0 |
 //!
 //! A magnitude is 1.f × 2^e. It is written as e + 1074 in two bytes, big-endian so that they sort, and then f in groups of seven
 //! bits without trailing groups of zeros. The lowest bit of each byte says whether another follows. Integers of 64 bits and doubles
@@ -32,7 +33,9 @@ const NEGATIVE: u8 = 4;
 const ZERO: u8 = 5;
 const POSITIVE: u8 = 6;
 const TEXT: u8 = 7;
+const LIST: u8 = 8;
 
+const LIST_END: u8 = 0;
 const TEXT_END: u8 = 0;
 const TEXT_CUT: u8 = 1;
 const TEXT_SHIFT: u8 = 2;
@@ -93,6 +96,11 @@ impl Value {
         Self::new(&Scalar::Text(text.into()))
     }
 
+    /// Joins encoded values, none of which is a list.
+    pub fn list(elements: &[&[u8]]) -> Self {
+        Self([&[LIST][..], &elements.concat(), &[LIST_END]].concat())
+    }
+
     /// Arrays and objects count as null.
     pub fn from_json(json: &serde_json::Value) -> Self {
         match json {
@@ -112,6 +120,7 @@ impl Value {
         let value = Self(bytes.to_vec());
         let is_valid = match value.is_cut() {
             true => value.text_bytes().is_some_and(|start| is_cut_text(&start)),
+            false if value.is_list() => Self::elements(bytes).all(|element| Self::from_bytes(element).is_some()),
             false => Self::new(&value.scalar()) == value,
         };
         is_valid.then_some(value)
@@ -130,15 +139,50 @@ impl Value {
                 let end = bytes.iter().position(|byte| *byte < TEXT_SHIFT)?;
                 end + 1 + if bytes[end] == TEXT_CUT { HASH_BYTES } else { 0 }
             }
+            LIST => list_length(bytes)?,
             _ => return None,
         };
         bytes.split_at_checked(length)
+    }
+
+    /// The elements of an encoded list. Any other value is its own only element.
+    #[inline]
+    pub fn elements(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let mut rest = bytes.strip_prefix(&[LIST]).unwrap_or(bytes);
+        std::iter::from_fn(move || {
+            let element;
+            (element, rest) = Self::split(rest)?;
+            Some(element)
+        })
+    }
+
+    /// True if the encoded value passes `test`, or for a list, if one of its elements does.
+    #[inline]
+    pub fn any(bytes: &[u8], mut test: impl FnMut(&[u8]) -> bool) -> bool {
+        if bytes.first() == Some(&LIST) { Self::elements(bytes).any(test) } else { test(bytes) }
+    }
+
+    /// Decodes an encoded text into `buffer`, as far as the index keeps it. `None` for other types.
+    #[inline]
+    pub fn text_into<'a>(bytes: &[u8], buffer: &'a mut [u8; TEXT_BYTES_MAX]) -> Option<&'a mut str> {
+        let [TEXT, shifted @ .., _] = bytes else { return None };
+        let text = &mut buffer[..shifted.len().min(TEXT_BYTES_MAX)];
+        text.iter_mut().zip(shifted).for_each(|(byte, shifted)| *byte = shifted.wrapping_sub(TEXT_SHIFT));
+        // The cut may have divided a character.
+        let length = std::str::from_utf8(text).map_or_else(|error| error.valid_up_to(), str::len);
+        std::str::from_utf8_mut(&mut text[..length]).ok()
+    }
+
+    /// `None` for other types, and for text that was cut.
+    pub fn whole_text(&self) -> Option<String> {
+        String::from_utf8(self.text_bytes().filter(|_| !self.is_cut())?).ok()
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
+    /// A list counts as null.
     pub fn scalar(&self) -> Scalar<'static> {
         match self.0.first() {
             Some(&FALSE) => Scalar::Boolean(false),
@@ -154,6 +198,9 @@ impl Value {
     }
 
     pub fn to_json(&self) -> serde_json::Value {
+        if self.is_list() {
+            return Self::elements(&self.0).map(|element| Self(element.to_vec()).to_json()).collect();
+        }
         match self.scalar() {
             Scalar::Null => serde_json::Value::Null,
             Scalar::Boolean(boolean) => boolean.into(),
@@ -169,9 +216,13 @@ impl Value {
         self.0 == [NULL]
     }
 
+    pub fn is_list(&self) -> bool {
+        self.0.first() == Some(&LIST)
+    }
+
     /// True for text that was longer than [`TEXT_BYTES_MAX`].
     pub fn is_cut(&self) -> bool {
-        self.0.len() > TEXT_BYTES_MAX + 2
+        self.0.len() > TEXT_BYTES_MAX + 2 && !self.is_list()
     }
 
     /// The first byte of all values of this one's type, and the byte after their last.
@@ -192,6 +243,18 @@ impl Value {
     fn text_bytes(&self) -> Option<Vec<u8>> {
         let shifted = self.0.strip_prefix(&[TEXT])?;
         Some(shifted.iter().map_while(|byte| byte.checked_sub(TEXT_SHIFT)).collect())
+    }
+}
+
+/// The length of the list with which `bytes` begin. Lists do not nest.
+fn list_length(bytes: &[u8]) -> Option<usize> {
+    let mut rest = bytes.get(1..)?;
+    loop {
+        match *rest.first()? {
+            LIST_END => return Some(bytes.len() - rest.len() + 1),
+            LIST => return None,
+            _ => rest = Value::split(rest)?.1,
+        }
     }
 }
 

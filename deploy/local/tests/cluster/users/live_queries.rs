@@ -21,7 +21,7 @@ async fn metric(cluster: &TestCluster, name: &str) -> u64 {
     line.rsplit_once(' ').unwrap().1.parse().unwrap()
 }
 
-async fn runs(cluster: &TestCluster) -> u64 {
+pub(super) async fn runs(cluster: &TestCluster) -> u64 {
     metric(cluster, "live_query_runs_total").await
 }
 

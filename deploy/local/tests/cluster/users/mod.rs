@@ -1,6 +1,7 @@
 //! The role `use`, on real nodes and a gateway in this process.
 
 mod advice;
+mod families;
 mod kinds;
 mod live_queries;
 mod mcp;
@@ -34,12 +35,16 @@ fn key(name: &str, roles: &[&str]) -> ApiKey {
 /// A cluster with the users `alice`, `bob`, `eve` and `moderator`, the callers `server` and `admin`, and `others`. Anonymous
 /// callers have `use` too.
 fn cluster(others: impl IntoIterator<Item = ApiKey>) -> Builder {
+    with_callers(TestCluster::nodes(3).kinds(kinds::all()), others)
+}
+
+fn with_callers(nodes: Builder, others: impl IntoIterator<Item = ApiKey>) -> Builder {
     let mut config = berth_gateway::Config::default();
     config.auth.keys = ["alice", "bob", "eve", "moderator"].map(|name| key(name, &["use"])).into();
     config.auth.keys.extend([key("server", &["write"]), key("admin", &["admin"])].into_iter().chain(others));
     config.auth.anonymous_roles = vec!["use".to_owned()];
     (config.mcp.kinds, config.mcp.busy_kinds) = (vec!["*".to_owned()], vec!["counter".to_owned()]);
-    let nodes = TestCluster::nodes(3).kinds(kinds::all()).configure(|config| config.feed.kinds = vec!["*".to_owned()]);
+    let nodes = nodes.configure(|config| config.feed.kinds = vec!["*".to_owned()]);
     nodes.with_gateway_config(config)
 }
 

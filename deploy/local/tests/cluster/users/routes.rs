@@ -119,6 +119,10 @@ pub(super) fn methods(kind: &str, id: &str) -> Vec<(&'static str, Rule, Vec<Vec<
     let totals = ["topic", "doorCode"].map(|field| {
         pb::TotalsRequest { kind: kind(), group: vec![field.into()], ..Default::default() }.encode_to_vec()
     });
+    let references = [vec![], vec!["owner".to_owned()]].map(|include| {
+        let query = pb::QueryRequest::decode(&*queries[0]).ok();
+        pb::ReferencesRequest { query, include }.encode_to_vec()
+    });
     let create = pb::CreateRequest { kind: kind(), command: "open".into(), until: until(), ..Default::default() };
     let execute_until = pb::ExecuteUntilRequest { execute: Some(say.clone()), until: until() };
     let get_until = pb::GetUntilRequest { kind: kind(), id: id(), until: until(), ..Default::default() };
@@ -133,6 +137,8 @@ pub(super) fn methods(kind: &str, id: &str) -> Vec<(&'static str, Rule, Vec<Vec<
         ("berth.v1.Queries/WatchQuery", Filtered, queries.to_vec()),
         ("berth.v1.Queries/Totals", Filtered, totals.to_vec()),
         ("berth.v1.Queries/WatchTotals", Filtered, totals.to_vec()),
+        ("berth.v1.References/Query", Filtered, references.to_vec()),
+        ("berth.v1.References/Watch", Filtered, references.to_vec()),
         ("berth.v1.Workflows/Create", Filtered, vec![create.encode_to_vec()]),
         ("berth.v1.Workflows/ExecuteUntil", Filtered, vec![execute_until.encode_to_vec()]),
         ("berth.v1.Workflows/GetUntil", Filtered, vec![get_until.encode_to_vec()]),

@@ -25,7 +25,7 @@ const PRIVATE: &str = "private-c24e08";
 const ENTITIES: [(&str, &str); 5] =
     [("room", "a"), ("board", "a"), ("board", "b"), ("profile", "bob"), ("document", "a")];
 /// Time for which a stream is read.
-const LISTENING: Duration = Duration::from_millis(300);
+pub(super) const LISTENING: Duration = Duration::from_millis(300);
 
 /// All that one caller has got from one route or method.
 struct Findings {
@@ -46,7 +46,7 @@ impl Findings {
 }
 
 /// True if the text has the secret in Base64: as it is, or as a value of an index, which is its form in cursors.
-fn has_encoded(text: &str, secret: &str) -> bool {
+pub(super) fn has_encoded(text: &str, secret: &str) -> bool {
     let (text, value) = (text.replace('+', "-").replace('/', "_"), query::Value::text(secret));
     let is_found = |bytes: &[u8], shift: usize| {
         let encoded = URL_SAFE_NO_PAD.encode([&[0; 2][..shift], bytes].concat());

@@ -4,12 +4,15 @@ use berth_shared::key::ID_BYTES_MAX;
 use utoipa::openapi::ContentBuilder;
 use utoipa::openapi::path::OperationBuilder;
 use utoipa::openapi::response::ResponseBuilder;
-use utoipa::openapi::schema::SchemaFormat;
+use utoipa::openapi::schema::{ArrayBuilder, SchemaFormat};
 
 use super::super::document::{ENTITIES, Paths};
 use super::super::parameter::{self, PREFIX_PATTERN, in_query, text};
 use super::super::response;
 use super::get;
+
+const INCLUDE: &str = "`state` adds each entity's state. In a query, any other value names a field of the index that refers to \
+                       relatives, and adds those that the caller may read to `included`.";
 
 pub(super) fn add(paths: Paths) -> Paths {
     let page =
@@ -31,7 +34,7 @@ pub(super) fn add(paths: Paths) -> Paths {
         .parameter(in_query("prefix", "Only ids with this prefix. Not for queries.", prefix))
         .parameter_ref(parameter::conditions())
         .parameter(in_query("order", "The field to sort by, with a leading `-` to sort descending.", text().build()))
-        .parameter(in_query("include", "`state` adds each entity's state.", text().enum_values(Some(["state"])).build()))
+        .parameter(in_query("include", INCLUDE, ArrayBuilder::new().items(text()).build()))
         .parameter(in_query("consistency", "As for single reads; only for queries.", parameter::levels().build()))
         .parameter_ref(parameter::limit())
         .parameter(in_query(

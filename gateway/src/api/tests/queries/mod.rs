@@ -268,3 +268,44 @@ async fn a_caller_with_prefixes_queries_one_whole_tenant_of_its_own() {
     assert_refused(&answer, 400, "no-index", r#"on = ["@tenant", "status"]"#);
     assert!(world.lock().asked.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_needs_only_its_own_shard() {
+    use berth_shared::protocol::message::Listed;
+    use berth_shared::protocol::query as wire;
+
+    let shard = EntityKey::new("org", "acme").unwrap().shard(64);
+    let script = move |_: &str, question: &Question<'_>, _| {
+        let (parts, answer) = match question {
+            Question::Query(wire::Request::Catalog { .. }) => {
+                let indexes = vec![index(&["@tenant"], &[]), index(&["@parent"], &[])];
+                return reply(&Reply::Query(wire::Answer::Catalog(wire::Catalog { schema: "{}".into(), indexes })));
+            }
+            Question::Query(wire::Request::Page { selection, .. }) => {
+                (selection.parts.len(), Reply::Query(wire::Answer::Page(wire::Page::default())))
+            }
+            Question::Query(wire::Request::Totals { selection, .. }) => {
+                (selection.parts.len(), Reply::Query(wire::Answer::Totals(wire::Totals::default())))
+            }
+            Question::List(list) => {
+                let (entities, not_owned, owners, seen) = Default::default();
+                (list.parts.len(), Reply::Listed(Listed { entities, more_after: None, not_owned, owners, seen }))
+            }
+            _ => return Err(CallError::NotExecuted),
+        };
+        assert_eq!(parts, 1);
+        reply(&answer)
+    };
+    // No other shard has an owner.
+    let api = api_of(16, vec![owner(shard.0, 1, 1)], Box::new(script));
+    for (path, status) in [
+        ("/v1/entities/org.issue?where=@tenant:eq:acme", 200),
+        ("/v1/totals/org.issue.comment?where=@parent:eq:acme/17", 200),
+        ("/v1/entities/org.issue?prefix=acme/1", 200),
+        ("/v1/entities/org.issue?prefix=acme", 503),
+        ("/v1/entities/org.issue?where=@tenant:prefix:acme", 503),
+        ("/v1/entities/cart?where=@tenant:eq:acme", 503),
+    ] {
+        assert_eq!(get(&api, path).await.status, status, "{path}");
+    }
+}

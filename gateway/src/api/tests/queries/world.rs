@@ -97,7 +97,7 @@ impl World {
             (_, wire::Request::Totals { aggregates, .. }) => {
                 wire::Answer::Totals(self.totals(node, selection, aggregates))
             }
-            (_, wire::Request::Catalog { .. }) => unreachable!(),
+            (_, wire::Request::Catalog { .. } | wire::Request::PageWith { .. }) => unreachable!(),
         };
         reply(&Reply::Query(answer))
     }

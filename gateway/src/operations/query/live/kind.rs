@@ -2,11 +2,13 @@
 //!
 //! A query sets its range before it reads. So a change that the read has missed arrives afterwards, and finds the range.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use berth_shared::key::EntityKey;
 use berth_shared::planted::{self, Bug};
+use berth_shared::protocol::changes::{ANCESTORS, REFERRED};
 use berth_shared::protocol::query::{Condition, Definition};
 use berth_shared::seam::Seams;
 use parking_lot::Mutex;
@@ -15,6 +17,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::due::{Due, Urgency};
 use super::ranges::{End, Ranges};
+use super::relatives::{Relative, Relatives};
 use crate::forward::Forward;
 use crate::forward::changes::{Changes, News};
 use crate::nodes::Nodes;
@@ -46,6 +49,7 @@ struct Kind {
 struct Queries {
     due: BTreeMap<u64, Arc<Due>>,
     ranges: Ranges,
+    relatives: Relatives,
     made: u64,
 }
 
@@ -73,10 +77,29 @@ impl Kinds {
 }
 
 impl Interest {
-    /// To be called before the query reads these rows.
-    pub(in crate::operations::query) fn set_range(&self, index: &Definition, conditions: &[Condition]) {
-        self.kind.queries.lock().ranges.set(self.number, index, conditions);
+    /// To be called before the query reads these rows, which all have this `ancestor`.
+    pub(in crate::operations::query) fn set_range(
+        &self,
+        index: &Definition,
+        conditions: &[Condition],
+        ancestor: Option<EntityKey>,
+    ) {
+        let mut queries = self.kind.queries.lock();
+        queries.ranges.set(self.number, index, conditions);
+        queries.relatives.add(self.number, Relative::all(ancestor, &BTreeSet::new()));
         self.kind.has_range.notify_one();
+    }
+
+    /// To be called once the read has shown to which entities the page refers. A change of a new one may already have been
+    /// reported, so the query then runs again.
+    pub(in crate::operations::query) fn refer_to(&self, ancestor: Option<EntityKey>, referred: &BTreeSet<EntityKey>) {
+        let relatives = Relative::all(ancestor, referred);
+        let mut queries = self.kind.queries.lock();
+        if queries.relatives.replace(self.number, relatives)
+            && let Some(due) = queries.due.get(&self.number)
+        {
+            due.raise(Urgency::High);
+        }
     }
 
     /// To be called once the read has shown where the page ends.
@@ -90,6 +113,7 @@ impl Drop for Interest {
         let mut queries = self.kind.queries.lock();
         queries.due.remove(&self.number);
         queries.ranges.remove(self.number);
+        queries.relatives.replace(self.number, BTreeSet::new());
     }
 }
 
@@ -122,8 +146,12 @@ impl Queries {
         let mut concerns_all = matches!(news, News::Gap(_));
         for index in indexes {
             for key in &index.keys {
+                let numbers = match index.on.first().map(String::as_str) {
+                    Some(ANCESTORS) => Some(self.relatives.having(Relative::Ancestor(key.clone()))),
+                    Some(REFERRED) => Some(self.relatives.having(Relative::Referred(key.clone()))),
+                    _ => self.ranges.having(&index.on, key),
+                };
                 // Every answer counts the unreadable entities.
-                let numbers = self.ranges.having(&index.on, key);
                 concerns_all |= numbers.is_none();
                 numbers.iter().flatten().filter_map(|it| self.due.get(it)).for_each(|due| due.raise(Urgency::High));
             }

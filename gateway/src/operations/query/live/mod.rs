@@ -1,13 +1,14 @@
 //! Live queries: a query or totals that run again whenever a change may affect them.
 //!
 //! A client's `subscription` joins the `shared` query of all clients that have the same request and `viewer`. Owners report the
-//! index keys that writes have touched to the task of each `kind`, which finds the queries with those keys in their `ranges` and
-//! makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
+//! index keys that writes have touched to the task of each `kind`, which finds the queries with those keys in their `ranges` or
+//! `relatives`, and makes them `due`. Each run is planned and routed anew, so a live query survives failovers and changes of indexes.
 //! While owners do not answer, a subscription reads `replicas` instead, if its consistency allows that.
 
 mod due;
 mod kind;
 mod ranges;
+mod relatives;
 mod replicas;
 mod shared;
 mod subscription;
@@ -85,6 +86,11 @@ trait Shareable: Request + Clone + Eq + Hash {
     fn kind(&self) -> &str;
     fn conditions(&self) -> &[Condition];
     fn consistency(&mut self) -> &mut Consistency;
+
+    /// True if the answer has entities of other kinds.
+    fn has_references(&self) -> bool {
+        false
+    }
 }
 
 impl<T> Report<T> {
@@ -186,6 +192,10 @@ impl fmt::Debug for LiveQueries {
 impl Shareable for QueryRequest {
     fn table(all: &LiveQueries) -> &Table<Self> {
         &all.pages
+    }
+
+    fn has_references(&self) -> bool {
+        !self.references.is_empty()
     }
 
     fn kind(&self) -> &str {

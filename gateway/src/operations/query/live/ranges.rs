@@ -138,7 +138,7 @@ mod tests {
     proptest! {
         #[test]
         fn exactly_the_queries_that_a_key_may_match_are_found(
-            queries in prop::collection::vec(prop::collection::vec((0_usize..3, 0_usize..8, 0_usize..5), 0..4), 0..12),
+            queries in prop::collection::vec(prop::collection::vec((0_usize..3, 0..Operator::ALL.len(), 0_usize..5), 0..4), 0..12),
             row in [0_usize..5, 0_usize..5],
         ) {
             let (mut ranges, mut expected) = (Ranges::default(), Vec::new());

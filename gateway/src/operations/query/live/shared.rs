@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::due::{Due, Round, Urgency};
 use super::kind::Interest;
-use super::viewer::Viewer;
+use super::viewer::{Rights, Viewer};
 use super::{PAUSE_FACTOR, RETRY_PAUSE, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
@@ -38,6 +38,8 @@ pub(super) struct Key<R> {
     pub(super) request: Arc<R>,
     pub(super) viewer: Viewer,
     pub(super) scope: Scope,
+    /// Set if the request includes relatives.
+    pub(super) rights: Option<Box<Rights>>,
     /// The time limit of a run.
     pub(super) time: Duration,
 }

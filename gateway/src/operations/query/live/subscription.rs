@@ -12,7 +12,7 @@ use futures_util::stream::{self, BoxStream};
 
 use super::replicas::{Need, Replicas};
 use super::shared::{Key, Membership};
-use super::viewer::Viewer;
+use super::viewer::{Rights, Viewer};
 use super::{RETRY_PAUSE, Report, Shareable, is_temporary};
 use crate::nodes::Nodes;
 use crate::operations::Operations;
@@ -193,7 +193,8 @@ impl<N: Nodes, R: Shareable> Subscription<N, R> {
     fn join(&self) -> Membership<R> {
         let (viewer, principal) = (self.viewers[0].clone(), &self.principal);
         let scope = Scope::of_caller(principal, self.request.kind(), viewer.acting(principal));
-        let key = Key { request: self.request.clone(), viewer, scope, time: self.time };
+        let rights = self.request.has_references().then(|| Box::new(Rights::of(principal)));
+        let key = Key { request: self.request.clone(), viewer, scope, rights, time: self.time };
         Membership::new(&self.operations, key, principal, &self.traceparent)
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Nodes allow or refuse a user's query as a whole, and show the same fields to all users of a kind. So users can share a query
 //! that nodes answer for an anonymous caller. Any other query of a user is shared only by that user's own streams.
+//! Included relatives are shown one by one, so a query with them is shared only by callers with the same [`Rights`].
 
 use std::sync::Arc;
 
-use berth_shared::auth::{Principal, Role, Target};
+use berth_shared::auth::{Grants, Principal, Role, Target};
 
 use crate::forward::Acting;
 use crate::operations::problem::Problem;
@@ -21,6 +22,22 @@ pub(super) enum Viewer {
         name: Arc<str>,
         claims: String,
     },
+}
+
+/// All that decides what a caller gets of the entities of any kind.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Rights {
+    grants: Grants,
+    /// The name and the claims, if rules may apply to the caller.
+    user: Option<(Arc<str>, String)>,
+}
+
+impl Rights {
+    pub(super) fn of(principal: &Principal) -> Self {
+        let is_user = principal.grants.allow(Role::Use, Target::Anything);
+        let user = is_user.then(|| (principal.name.clone(), principal.claims.as_json().to_owned()));
+        Self { grants: Grants::clone(&principal.grants), user }
+    }
 }
 
 impl Viewer {

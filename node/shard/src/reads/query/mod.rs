@@ -4,6 +4,7 @@
 //! one entity, the right to answer is checked before and after (rules R1 and R4). There is no common view of several shards.
 //! A shard answers only while it is exactly the part that was asked for, so that a split neither hides nor repeats an entity.
 
+mod include;
 mod page;
 mod scan;
 mod totals;
@@ -20,12 +21,12 @@ use berth_shared::part::PartId;
 use berth_shared::planted::{self, Bug};
 use berth_shared::protocol::message::{Consistency, ReadPosition};
 use berth_shared::protocol::query::{
-    ARRAYS_AND_IN_NOT_YET, Aggregates, CatalogIndex, Coverage, ELEMENTS_MAX, GROUPS_MAX, Page, Paging, Totals,
+    Aggregates, CatalogIndex, Coverage, ELEMENTS_MAX, GROUPS_MAX, Included, NO_READER_BELOW, Page, Paging, Totals,
 };
 use berth_shared::seam::{BootInstant, Clock};
 
 use crate::Shard;
-use crate::reads::end_user::EndUser;
+use crate::reads::in_view::States;
 use crate::reads::reader::{Reader, Warrant};
 use crate::state::agenda::MigrationMark;
 use crate::state::derived::{Progress, View};
@@ -57,8 +58,14 @@ pub enum Error {
     NoIndex(String),
     #[error("this index answers only queries that fix its array field {0:?} with eq, and totals that group by it")]
     OpenArray(String),
-    #[error("{ARRAYS_AND_IN_NOT_YET}")]
-    NeedsUpdate,
+    #[error("{0}")]
+    NeedsUpdate(&'static str),
+    #[error("{NO_READER_BELOW}")]
+    NoReader,
+    #[error(
+        "one entity refers to more than {0} bytes of states; include fewer fields, or read those entities by their ids"
+    )]
+    TooMuchIncluded(usize),
     #[error("the index is being built, and has {entities_done} entities of shard {shard} so far; try again later")]
     Building { shard: u16, entities_done: u64 },
     #[error("the kind's entities are being migrated, and {migrated} of shard {shard} are done; try again later")]
@@ -85,12 +92,13 @@ pub enum Error {
 impl Query {
     /// Returns the first matching entities of the shards for which this node may answer.
     pub fn page(self, paging: Paging) -> BoxFuture<'static, Result<Page, Error>> {
-        self.page_for(None, paging)
+        let read = self.page_with_relatives(paging);
+        Box::pin(async move { Ok(read.await?.0) })
     }
 
-    /// Like [`Self::page`]. A `user`, whose query has passed the kind's rules, gets only the shown fields of states.
-    pub fn page_for(self, user: Option<EndUser>, paging: Paging) -> BoxFuture<'static, Result<Page, Error>> {
-        Box::pin(page::read(self, paging, user))
+    /// Like [`Self::page`], with the relatives that the plan [includes](Plan::include).
+    pub fn page_with_relatives(self, paging: Paging) -> BoxFuture<'static, Result<(Page, Vec<Included>), Error>> {
+        Box::pin(page::read(self, paging))
     }
 
     /// Returns the totals of the shards for which this node may answer, from at most `rows_max` rows.
@@ -114,6 +122,10 @@ impl Query {
                     reader.shard.seams.spawner.timeout(self.patience, warrant).await?.ok()
                 }
             };
+            if let Some(ancestor) = self.plan.user.as_ref().and_then(|user| user.deciding_ancestor()) {
+                // Keeps the members in memory, so that the next query need not fold them. The view decides.
+                let _ = Box::pin(reader.lineage(ancestor)).await;
+            }
             let freshness = fresh_at.map_or(Freshness::NotAsked, Freshness::from);
             // Before any view is taken, so that the view has all that the pass has done.
             let pass = self.plan.migrated_to.map(|to| reader.shard.machine().agenda.migration(&self.plan.kind, to));
@@ -202,13 +214,14 @@ impl Covered {
         plan: &'p Plan,
         source: &Source,
         view: &View,
+        until: BootInstant,
         read: impl FnOnce(&View, &'p Scan) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let shard = source.reader.shard.id;
-        let scan = match source.migrating {
+        let scan = check_user(plan, &source.reader, view, until).and_then(|()| match source.migrating {
             Some(migrated) => Err(Error::Migrating { shard: shard.0, migrated }),
             None => complete_scan(plan, view, shard.0),
-        };
+        });
         let found = scan.and_then(|scan| Ok((read(view, scan)?, plan.count_unreadable(view, scan)?)));
         // A replica that is still building leaves the shard to its owner.
         let is_left_to_owner = matches!(
@@ -236,6 +249,15 @@ impl Covered {
         }
         self.coverage
     }
+}
+
+/// Applies the rules on ancestors, in the view that is scanned. Blocks.
+fn check_user(plan: &Plan, reader: &Reader, view: &View, until: BootInstant) -> Result<(), Error> {
+    let Some((user, ancestor)) = plan.user.as_ref().and_then(|user| Some((user, user.deciding_ancestor()?))) else {
+        return Ok(());
+    };
+    let states = States::new(reader, view, until).of_ancestors(Some(ancestor.clone()), user.access.readers())?;
+    if user.may_read_range(&states.ok_or(Error::Late)?) { Ok(()) } else { Err(Error::NoReader) }
 }
 
 /// Tells operators of an entity that an answer lacks. The caller gets only a count, and may be an end user.

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use berth_node_storage::store::{self, Direction};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::Row;
-use berth_shared::protocol::query::{LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Paging};
+use berth_shared::protocol::query::{Included, LIMIT_MAX, Match, PAGE_BYTES_MAX, Page, Paging};
+use berth_shared::seam::BootInstant;
 
 use super::scan::{self, Plan, Scan, Visited};
-use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source};
-use crate::reads::end_user::EndUser;
+use super::{Covered, Error, Query, SHARDS_AT_ONCE, Source, include};
 use crate::reads::states::{self, PageEntity, SharedView};
 use crate::state::derived::{View, Viewer};
 
@@ -25,16 +25,19 @@ const FOREIGN_ROWS_PER_ROW: usize = 16;
 /// Each shard may read this many rows, so that a page makes progress however many shards there are.
 const SHARD_ROWS_MIN: usize = 16;
 
-pub(super) async fn read(query: Query, paging: Paging, user: Option<EndUser>) -> Result<Page, Error> {
+pub(super) async fn read(query: Query, paging: Paging) -> Result<(Page, Vec<Included>), Error> {
     let mut covered = Covered::default();
     let sources = query.admit(&mut covered).await;
-    let Some(first) = sources.first() else { return Ok(Page { coverage: covered.coverage, ..Page::default() }) };
+    let Some(first) = sources.first() else {
+        return Ok((Page { coverage: covered.coverage, ..Page::default() }, Vec::new()));
+    };
     let (shard, until, plan) = (first.reader.shard.clone(), query.until, Arc::new(query.plan));
     let clock = &*shard.seams.clock;
     let turn = shard.seams.spawner.timeout(until.since(clock.now()), shard.state.residency.listings.acquire()).await;
     let turn = turn.ok_or(Error::Late)?;
     let sources: Arc<[Source]> = sources.into();
-    let mut search = Search::new(&paging, sources.len(), covered);
+    let mut search = Search::new(&paging, sources.len(), covered, until);
+    search.keeps_views |= plan.includes.is_some();
     for first in (0..sources.len()).step_by(SHARDS_AT_ONCE) {
         if first > 0 && clock.now() >= until {
             return Err(Error::Late);
@@ -49,7 +52,7 @@ pub(super) async fn read(query: Query, paging: Paging, user: Option<EndUser>) ->
     found.truncate(limit);
     let (mut entities, origins, bytes) = decode(&plan, found)?;
     if paging.wants_state {
-        let wanted = entities.iter().zip(origins).map(|(entity, origin)| {
+        let wanted = entities.iter().zip(&origins).map(|(entity, &origin)| {
             let key = EntityKey::new(&plan.kind, &entity.id).map_err(|_| scan::damaged(&entity.key))?;
             let Source { reader, warrant, .. } = &sources[origin];
             Ok(PageEntity {
@@ -61,13 +64,19 @@ pub(super) async fn read(query: Query, paging: Paging, user: Option<EndUser>) ->
             })
         });
         let wanted = wanted.collect::<Result<Vec<_>, store::Error>>()?;
-        let states = states::read(&wanted, user.as_ref(), PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
+        let states = states::read(&wanted, plan.user.as_ref(), PAGE_BYTES_MAX.saturating_sub(bytes), until).await?;
         entities.truncate(states.len());
         entities.iter_mut().zip(states).for_each(|(entity, (_, state))| entity.state = state);
     }
+    let mut included = Vec::new();
+    if plan.includes.is_some() {
+        let (plan, sources) = (plan.clone(), sources.clone());
+        let read = move || include::read(&plan, entities, &origins, &sources, &views, until);
+        (entities, included) = shard.scan(read).await?;
+    }
     let is_cut = entities.len() < count;
     let more_after = if is_cut { Some(entities.last().map_or(paging.after, |last| last.key.clone())) } else { end };
-    Ok(Page { entities, more_after, coverage: covered.finish(clock) })
+    Ok((Page { entities, more_after, coverage: covered.finish(clock) }, included))
 }
 
 /// Decodes rows until they fill half of a page, which leaves room for states. Also returns their sources and their size.
@@ -99,8 +108,10 @@ struct Search {
     end: Option<Vec<u8>>,
     rows_left: usize,
     shards_left: usize,
-    wants_state: bool,
-    /// If states are wanted, the views of the sources that have rows in `found`.
+    until: BootInstant,
+    /// True if states or relatives are wanted.
+    keeps_views: bool,
+    /// If they are kept, the views of the sources that have rows in `found`.
     views: BTreeMap<usize, SharedView>,
     covered: Covered,
 }
@@ -117,7 +128,7 @@ struct MatchingRow {
 type ShardMatches = (Vec<MatchingRow>, Option<Vec<u8>>);
 
 impl Search {
-    fn new(paging: &Paging, shards: usize, covered: Covered) -> Self {
+    fn new(paging: &Paging, shards: usize, covered: Covered, until: BootInstant) -> Self {
         Self {
             direction: if paging.descending { Direction::Descending } else { Direction::Ascending },
             after: paging.after.clone(),
@@ -126,7 +137,8 @@ impl Search {
             end: None,
             rows_left: ROWS_MAX,
             shards_left: shards,
-            wants_state: paging.wants_state,
+            until,
+            keeps_views: paging.wants_state,
             views: BTreeMap::new(),
             covered,
         }
@@ -140,13 +152,13 @@ impl Search {
         first: usize,
         viewers: Vec<Viewer>,
     ) -> Result<Self, Error> {
-        let mut covered = std::mem::take(&mut self.covered);
+        let (mut covered, until) = (std::mem::take(&mut self.covered), self.until);
         for (source, viewer) in (first..).zip(viewers) {
             let read = |view: &View, scan: &Scan| Ok(self.read_shard(view, scan, source)?);
             let view = viewer.view()?;
-            if let Some(part) = covered.read(plan, &sources[source], &view, read)? {
+            if let Some(part) = covered.read(plan, &sources[source], &view, until, read)? {
                 self.add(part);
-                if self.wants_state {
+                if self.keeps_views {
                     self.views.insert(source, SharedView::new(view.into()));
                     self.views.retain(|source, _| self.found.iter().any(|found| found.source == *source));
                 }

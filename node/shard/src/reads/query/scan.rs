@@ -6,10 +6,16 @@ use std::ops::ControlFlow;
 use berth_node_entity::Registry;
 use berth_node_entity::indexes::Declared;
 use berth_node_storage::store::{self, Direction, RowError, Table};
+use berth_shared::cluster_version::ClusterVersion;
+use berth_shared::key::{self, EntityKey};
 use berth_shared::protocol::query::row::{ABOVE, Parts, Row, UNREADABLE};
-use berth_shared::protocol::query::{self, Condition, Definition, Filter, Operator, Scalar, Selection, TENANT, Value};
+use berth_shared::protocol::query::{
+    self, Condition, Definition, Filter, Includes, Operator, PARENT, Selection, TENANT, Value,
+};
 
 use super::Error;
+use crate::reads::end_user::EndUser;
+use crate::reads::in_view::Existing;
 use crate::state::derived::{IndexRange, View};
 
 /// Limit on the unreadable entities that are counted in one shard.
@@ -25,12 +31,18 @@ pub struct Plan {
     pub(super) scans: Vec<Scan>,
     /// The index's array field, unless `eq` fixes it. An entity may then have several matching rows.
     open_array: Option<String>,
-    has_array_or_in: bool,
+    /// The index's array fields in `with`.
+    lists: Vec<String>,
+    /// The cluster version that it needs.
+    pub version: ClusterVersion,
+    /// Set if the kind's rules apply. The user gets only the shown fields of states.
+    pub user: Option<EndUser>,
+    pub(super) includes: Option<Includes>,
     /// The state version of a deployed kind, to which a shard must have migrated its entities.
     pub(super) migrated_to: Option<u32>,
     prefix: String,
     /// The conditions that an id alone decides.
-    tenant_conditions: Vec<Condition>,
+    id_conditions: Vec<Condition>,
 }
 
 /// A selection, prepared for one stored index.
@@ -44,6 +56,8 @@ pub(super) struct Scan {
     with: usize,
     kind: String,
     prefix: String,
+    /// The nearest ancestor that all selected entities share.
+    ancestor: Option<EntityKey>,
 }
 
 /// The entities that an index lacks in one shard, because their states cannot be read or their arrays are too large.
@@ -76,7 +90,17 @@ impl Plan {
         if scans.is_empty() {
             return Err(Error::NoIndex(index.to_string()));
         }
-        let tenant_conditions = conditions.iter().filter(|condition| condition.field == TENANT).cloned().collect();
+        let id_conditions = conditions.iter().filter(|it| it.field == TENANT || it.field == PARENT).cloned().collect();
+        let lists = covering.iter().take(1).flat_map(|declared| declared.list_fields());
+        let lists: Vec<_> = lists.filter(|field| index.position(field).is_some()).map(str::to_owned).collect();
+        let uses = |operator| conditions.iter().any(|condition| condition.operator == operator);
+        let version = if uses(Operator::Has) || !lists.is_empty() || index.position(PARENT).is_some() {
+            ClusterVersion::FAMILIES
+        } else if array.is_some() || uses(Operator::In) {
+            ClusterVersion::ARRAYS_AND_IN
+        } else {
+            ClusterVersion::FIRST
+        };
         let is_fixed = |field: &str| conditions.iter().any(|c| c.field == field && c.operator == Operator::Eq);
         let script = registry.get(kind).and_then(|kind| Some(kind.script()?.definition()));
         Ok(Self {
@@ -84,10 +108,13 @@ impl Plan {
             index: index.clone(),
             scans,
             open_array: array.filter(|field| !is_fixed(field)).map(str::to_owned),
-            has_array_or_in: array.is_some() || conditions.iter().any(|condition| condition.operator == Operator::In),
+            lists,
+            version,
+            user: None,
+            includes: None,
             migrated_to: script.filter(|kind| !kind.is_removed).map(|kind| kind.state_version),
             prefix: prefix.clone(),
-            tenant_conditions,
+            id_conditions,
         })
     }
 
@@ -96,9 +123,21 @@ impl Plan {
         self.migrated_to.unwrap_or(0)
     }
 
-    /// True if the selection uses an array field or `in`.
-    pub fn has_array_or_in(&self) -> bool {
-        self.has_array_or_in
+    /// Makes pages have the relatives to which they refer.
+    pub fn include(&mut self, registry: &Registry, includes: Includes) -> Result<(), Error> {
+        for query::Reference { field, kind, .. } in &includes.references {
+            let mut declared = registry.indexes(&self.kind).into_iter().flat_map(|indexes| indexes.references());
+            if self.index.position(field).is_none() || !declared.any(|it| it == (field.as_str(), kind.as_str())) {
+                return Err(Error::NoIndex(self.index.to_string()));
+            }
+        }
+        (self.includes, self.version) = (Some(includes), ClusterVersion::FAMILIES);
+        Ok(())
+    }
+
+    /// True if a row has all elements of this array field.
+    pub(super) fn is_list(&self, field: &str) -> bool {
+        self.lists.iter().any(|list| list == field)
     }
 
     /// Checks that no entity counts twice in a page, or in a group of totals by the fields `group`. A gateway that knows no arrays
@@ -112,10 +151,11 @@ impl Plan {
 
     /// Counts the unreadable entities that the selection might include. A tenant learns nothing of the others'. Blocks.
     pub(super) fn count_unreadable(&self, view: &View, scan: &Scan) -> Result<Unreadable, store::Error> {
-        let fixed = self.tenant_conditions.iter().find(|c| c.operator == Operator::Eq && !c.value.is_cut());
-        let start = match fixed.map(|condition| condition.value.scalar()) {
-            Some(Scalar::Text(tenant)) if tenant.len() >= self.prefix.len() => format!("{tenant}/"),
-            _ => self.prefix.clone(),
+        let starts = self.id_conditions.iter().filter_map(query::id_prefix).chain([self.prefix.clone()]);
+        let start = starts.max_by_key(String::len).unwrap_or_default();
+        let holds = |field: &str, part: Option<&str>| {
+            let conditions: Vec<_> = self.id_conditions.iter().filter(|it| it.field == field).cloned().collect();
+            Condition::all_hold(&conditions, &part.map_or_else(Value::null, Value::text))
         };
         let from = [&[UNREADABLE], start.as_bytes()].concat();
         let (mut visited, mut found) = (0, Unreadable::default());
@@ -123,8 +163,9 @@ impl Plan {
         for range in view.index_ranges(scan.hash) {
             view.scan_index(range, &from, Some(&to), Direction::Ascending, &mut |key, _| {
                 let id = String::from_utf8_lossy(&key[1..]);
-                let tenant = query::tenant(&id).map_or_else(Value::null, Value::text);
-                let is_selected = id.starts_with(&self.prefix) && Condition::all_hold(&self.tenant_conditions, &tenant);
+                let is_selected = id.starts_with(&self.prefix)
+                    && holds(TENANT, query::tenant(&id))
+                    && holds(PARENT, query::parent(&id));
                 if is_selected && view.store().holds(self.kind.as_bytes(), &key[1..]) {
                     found.count += 1;
                     found.first_id.get_or_insert_with(|| id.into_owned());
@@ -150,10 +191,12 @@ impl Scan {
             with: stored.with.len(),
             kind: selection.kind.clone(),
             prefix: selection.prefix.clone(),
+            ancestor: query::ancestor_of(&selection.kind, &selection.conditions),
         })
     }
 
-    /// Visits the rows of one range with keys in `from..to`, until `visit` breaks. It gets each row's key and value. Blocks.
+    /// Visits the rows of one range with keys in `from..to`, until `visit` breaks. It gets each row's key and value. A row
+    /// below a deleted ancestor does not match. Blocks.
     pub(super) fn visit(
         &self,
         view: &View,
@@ -162,7 +205,12 @@ impl Scan {
         direction: Direction,
         mut visit: impl FnMut(&[u8], &[u8], Visited<'_>) -> ControlFlow<()>,
     ) -> Result<(), store::Error> {
-        let mut damage = None;
+        let (mut damage, mut existing) = (None, Existing::new(view));
+        if !self.ancestor.as_ref().map_or(Ok(true), |ancestor| existing.has(ancestor))? {
+            return Ok(());
+        }
+        let parent = key::parent_kind(&self.kind);
+        let has_many_parents = parent.is_some() && parent != self.ancestor.as_ref().map(EntityKey::kind);
         let mut visit_row = |key: &[u8], value: &[u8]| {
             let Some(parts) = Parts::of(key, value, self.on, self.with) else {
                 damage = Some(damaged(key));
@@ -171,7 +219,16 @@ impl Scan {
             if range.is_shared && !view.store().holds(self.kind.as_bytes(), parts.id) {
                 return visit(key, value, Visited::Foreign);
             }
-            let matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);
+            let mut matches = parts.id.starts_with(self.prefix.as_bytes()) && self.filter.matches(&parts);
+            if matches && has_many_parents {
+                match existing.has_parent_of(&self.kind, parts.id) {
+                    Ok(exists) => matches = exists,
+                    Err(error) => {
+                        damage = Some(error);
+                        return ControlFlow::Break(());
+                    }
+                }
+            }
             visit(key, value, if matches { Visited::Match(&parts) } else { Visited::Mismatch })
         };
         let (mut keys, mut flow) = (self.filter.ranges_within(from, to), ControlFlow::Continue(()));

@@ -51,6 +51,9 @@ fn check(plan: &Plan, aggregates: &Aggregates) -> Result<(), Error> {
     if [group, sum, min, max].iter().any(|fields| fields.len() > FIELDS_MAX) {
         return Err(Error::Invalid(format!("group, sum, min and max take at most {FIELDS_MAX} fields each")));
     }
+    if let Some(field) = aggregates.fields().find(|field| plan.is_list(field)) {
+        return Err(Error::Invalid(format!("the array field {field:?} is in `with`, where it takes only conditions")));
+    }
     match aggregates.fields().find(|field| plan.index.position(field).is_none()) {
         Some(field) => Err(Error::Invalid(format!("the index has no field {field:?}"))),
         None => Ok(()),
@@ -82,6 +85,7 @@ struct Budget {
 impl Tally {
     /// Blocks.
     fn read_shards(mut self, plan: &Plan, sources: Vec<(Source, Viewer)>) -> Result<Self, Error> {
+        let until = self.budget.until;
         for (source, viewer) in sources {
             self.budget.check_time()?;
             // A shard's totals are kept apart at first, because they are dropped if its lease ends during the scan.
@@ -92,7 +96,7 @@ impl Tally {
                 }
                 Ok(shard)
             };
-            if let Some(shard) = self.covered.read(plan, &source, &viewer.view()?, read)? {
+            if let Some(shard) = self.covered.read(plan, &source, &viewer.view()?, until, read)? {
                 self.add(shard)?;
             }
         }

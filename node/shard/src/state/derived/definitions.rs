@@ -11,6 +11,8 @@ use berth_node_entity::Registry;
 use berth_node_entity::indexes::Indexes;
 use berth_shared::protocol::replicas::POSITION_KIND;
 
+use super::relations::Relations;
+
 /// The kind of consumer groups. It is never in the feed, where its commits would wake its own readers.
 const CONSUMER_KIND: &str = "berth-consumer";
 /// The kind of the ledgers of imports, which are no data of the application either.
@@ -55,6 +57,7 @@ pub struct Definitions {
     replicated_kinds: BTreeSet<String>,
     /// Only kinds with at least one index.
     indexes: BTreeMap<String, Arc<Indexes>>,
+    pub(crate) relations: Relations,
     /// Shared with the definitions of deployments, like `activity`.
     separates_halves: Arc<AtomicBool>,
     pub activity: Arc<Activity>,
@@ -126,6 +129,7 @@ impl Definitions {
                 .map(|kind| kind.name().to_owned())
                 .collect(),
             indexes: indexes.collect(),
+            relations: Relations::new(registry),
             separates_halves: Arc::default(),
             activity: Arc::default(),
         }

@@ -16,20 +16,16 @@
 
 use bytes::{BufMut, Bytes};
 
+use berth_node_storage::store::lanes::FEED;
 use berth_node_storage::store::{RowChange, RowError, Table};
 use berth_shared::ids::{LogId, Version};
 use berth_shared::key::EntityKey;
 use berth_shared::protocol::query::row::UNREADABLE;
 
-const FEED: u8 = 1;
-pub(crate) const INDEX: u8 = 2;
-pub(crate) const KEYS: u8 = 3;
-pub(crate) const PURGE: u8 = 4;
+pub(crate) use berth_node_storage::store::lanes::{INDEX, INDEX_PREFIX_BYTES, KEYS, PURGE};
+
 pub(crate) const STATUS: u8 = 5;
 pub(crate) const MARK_KEY: &[u8] = &[6];
-
-/// Length of [`index_prefix`].
-pub(crate) const INDEX_PREFIX_BYTES: usize = 9;
 
 /// The events that one command gave an entity. They all have the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -233,6 +233,11 @@ impl Maintained {
                 *since = (*since).max(if erasure.is_some() { Since::Erased } else { Since::Changed });
             }
             self.begin_on_demand(key.kind());
+            for relation in self.definitions.relations.of(key.kind()) {
+                if let Some(resident) = entities.peek(key).filter(|resident| resident.version == change.version) {
+                    self.recent.note_relative(relation, key, resident, index, first.time_micros);
+                }
+            }
             let status = self.kinds.get(key.kind());
             // An entity's index rows are written once per batch, at its last change.
             if let Some(indexes) = status.and_then(|status| status.indexes.as_ref())
@@ -250,6 +255,7 @@ impl Maintained {
                     time_micros: first.time_micros,
                     old: resident.index_keys.clone().filter(|_| !planted::is(Bug::ChangesLackOldKeys)),
                     new: keys.clone(),
+                    relative: None,
                 });
                 entities.set_index_keys(key, keys);
             }

@@ -27,6 +27,7 @@ pub(crate) mod history;
 pub(crate) mod layout;
 pub(crate) mod maintained;
 pub(crate) mod recent;
+mod relations;
 pub(crate) mod separation;
 pub(crate) mod view;
 

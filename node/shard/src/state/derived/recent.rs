@@ -1,16 +1,22 @@
-//! The index keys that the latest writes have touched, for gateways with live queries. They are kept only in memory, and only for
+//! The index keys and relatives that the latest writes have touched, for gateways with live queries. They are kept only in memory, and only for
 //! kinds that somebody asks about. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use berth_shared::ids::LogIndex;
+use berth_shared::key::EntityKey;
+use berth_shared::protocol::changes::{ANCESTORS, REFERRED};
 
 use super::layout::IndexKeys;
+use super::relations::{Relation, Role};
+use crate::state::entities::Resident;
 
 /// Limit on the changes that are kept, per kind and shard.
 const BYTES_MAX: usize = 256 * 1024;
 /// Changes are dropped once the newest is this much later. Gateways ask at least once a second.
 const AGE_MICROS_MAX: u64 = 5_000_000;
+/// Limit on the ancestors whose members a log remembers.
+const DIGESTS_MAX: usize = 1024;
 
 /// The logs of one replica, by kind.
 #[derive(Debug, Default)]
@@ -24,6 +30,8 @@ pub(crate) struct Change {
     /// The keys of the entity's rows before and after it.
     pub(crate) old: Option<IndexKeys>,
     pub(crate) new: Option<IndexKeys>,
+    /// Set in their place for another kind's entity, with [`ANCESTORS`] or [`REFERRED`].
+    pub(crate) relative: Option<(&'static str, EntityKey)>,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +42,8 @@ struct Log {
     read_at: LogIndex,
     changes: VecDeque<Change>,
     bytes: usize,
+    /// The members of ancestors at their last change. Most changes leave them as they are.
+    digests: BTreeMap<EntityKey, u64>,
 }
 
 impl Recent {
@@ -50,6 +60,38 @@ impl Recent {
         if log.complete_after > log.read_at {
             self.forget(kind);
         }
+    }
+
+    /// Adds the change of an entity that has become `resident`, if it may affect queries of the relation's kind.
+    pub(super) fn note_relative(
+        &mut self,
+        relation: &Relation,
+        key: &EntityKey,
+        resident: &Resident,
+        index: LogIndex,
+        time_micros: u64,
+    ) {
+        let Some(log) = self.0.get_mut(&relation.kind) else { return };
+        let mark = match &relation.role {
+            Role::Referred => REFERRED,
+            Role::Ancestor(members) => {
+                let Some(digest) = members.digest(resident) else { return };
+                if log.digests.len() == DIGESTS_MAX {
+                    log.digests.clear();
+                }
+                if log.digests.insert(key.clone(), digest) == Some(digest) {
+                    return;
+                }
+                ANCESTORS
+            }
+        };
+        self.note(&relation.kind, || Change {
+            index,
+            time_micros,
+            old: None,
+            new: None,
+            relative: Some((mark, key.clone())),
+        });
     }
 
     /// Ends the log of a kind whose rows have changed without an entry, so that its readers find a gap.
@@ -72,7 +114,8 @@ impl Recent {
 
 impl Change {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.old.iter().chain(&self.new).map(IndexKeys::bytes).sum::<usize>()
+        let relative = self.relative.as_ref().map_or(0, |(_, key)| key.as_str().len());
+        size_of::<Self>() + relative + self.old.iter().chain(&self.new).map(IndexKeys::bytes).sum::<usize>()
     }
 }
 
@@ -81,7 +124,13 @@ mod tests {
     use super::*;
 
     fn note(recent: &mut Recent, index: LogIndex, seconds: u64) {
-        recent.note("cart", || Change { index, time_micros: seconds * 1_000_000, old: None, new: None });
+        recent.note("cart", || Change {
+            index,
+            time_micros: seconds * 1_000_000,
+            old: None,
+            new: None,
+            relative: None,
+        });
     }
 
     fn read(recent: &mut Recent, after: LogIndex, applied: LogIndex) -> Option<Vec<LogIndex>> {

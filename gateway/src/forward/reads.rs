@@ -1,0 +1,158 @@
+//! The reads of one entity, and of the kinds. Each encodes its request, and leaves the retries to `attempts`.
+
+use std::time::Duration;
+
+use berth_shared::ids::Version;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::{Consistency, Moment, Request, Response};
+use berth_shared::protocol::peer;
+
+use super::target::{Demand, Target, Time};
+use super::verdict::Operation;
+use super::{Acting, Forward, Reply};
+use crate::nodes::Nodes;
+
+/// A page of an entity's history, and the consistency of the read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Page {
+    /// Version after which the page starts.
+    pub(crate) after: Version,
+    pub(crate) limit: u32,
+    /// Size in bytes at which the page is cut; at least one event is returned.
+    pub(crate) bytes_max: u32,
+    pub(crate) consistency: Consistency,
+    /// Long-poll wait if there is no event yet.
+    pub(crate) wait: Duration,
+    /// Part of a live history.
+    pub(crate) is_live: bool,
+    /// True for the events as their kind writes them today, false for their stored form.
+    pub(crate) upcasts: bool,
+}
+
+impl<N: Nodes> Forward<N> {
+    /// Reads the state within `time`. Returns [`Response::State`], [`Response::Refused`], or [`Response::Stale`] with one of
+    /// them.
+    pub(crate) async fn read(
+        &self,
+        acting: Acting<'_>,
+        key: &EntityKey,
+        consistency: Consistency,
+        traceparent: &str,
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id) = (key.kind(), key.id());
+        let mut demand = Demand::new(consistency);
+        let encode = |shard, attempt| {
+            let consistency = demand.of_attempt(shard, attempt);
+            peer::encode(&Request::Read { shard, kind, id, consistency, traceparent }).ok()
+        };
+        let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
+        self.attempt(
+            Operation::Read,
+            acting,
+            self.target(key, consistency),
+            Time::until(self.now() + time),
+            encode,
+            fits,
+        )
+        .await
+    }
+
+    /// Reads a past state within `time`. Returns [`Response::State`] or [`Response::Refused`].
+    pub(crate) async fn past(
+        &self,
+        acting: Acting<'_>,
+        key: &EntityKey,
+        moment: Moment,
+        consistency: Consistency,
+        traceparent: &str,
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id) = (key.kind(), key.id());
+        let encode = |shard, _| peer::encode(&Request::Past { shard, kind, id, moment, consistency, traceparent }).ok();
+        let fits = |response: &Response<'_>| matches!(response, Response::State { .. });
+        self.attempt(Operation::LongRead, acting, Target::Owner(key), Time::until(self.now() + time), encode, fits)
+            .await
+    }
+
+    /// Reads a page of the history within `time`, which includes the wait. Returns [`Response::Events`], [`Response::Refused`],
+    /// or [`Response::Stale`] with one of them.
+    pub(crate) async fn events(
+        &self,
+        acting: Acting<'_>,
+        key: &EntityKey,
+        page: Page,
+        traceparent: &str,
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id) = (key.kind(), key.id());
+        let Page { after, limit, bytes_max, consistency, wait, is_live, upcasts } = page;
+        let wait_until = self.now() + wait;
+        let mut demand = Demand::new(consistency);
+        let encode = |shard, attempt| {
+            let consistency = demand.of_attempt(shard, attempt);
+            // All attempts share one wait.
+            let wait_millis = wait_until.since(self.now()).as_millis() as u32;
+            let request =
+                Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent };
+            request.encode_for_events(upcasts)
+        };
+        let fits = |response: &Response<'_>| matches!(response, Response::Events { .. });
+        let waits = !wait.is_zero();
+        let time = Time {
+            deadline: self.now() + time,
+            wait_until: waits.then_some(wait_until),
+            takes_permit: !waits && !is_live,
+        };
+        let operation = if upcasts { Operation::UpcastRead } else { Operation::Read };
+        self.attempt(operation, acting, self.target(key, consistency), time, encode, fits).await
+    }
+
+    /// Reads an entity for the watches of end users. Returns a form of [`Response::Followed`], or [`Response::Refused`].
+    pub(crate) async fn follow(&self, key: &EntityKey, only: Option<&str>, time: Duration) -> Result<Reply, Code> {
+        let encode = |shard, _| peer::encode(&Request::Follow { shard, kind: key.kind(), id: key.id(), only }).ok();
+        let fits = |response: &Response<'_>| {
+            matches!(response, Response::Followed(_) | Response::FollowedIn(..) | Response::FollowedWith { .. })
+        };
+        self.attempt(
+            Operation::Read,
+            Acting::ANY_USER,
+            Target::Owner(key),
+            Time::until(self.now() + time),
+            encode,
+            fits,
+        )
+        .await
+    }
+
+    /// Waits up to `wait` until a child has another version or ancestry than [`Self::follow`] has found, which shows that all nodes
+    /// know this request. `time` includes the wait. Returns [`Response::Changed`] or [`Response::Refused`].
+    pub(crate) async fn await_change(
+        &self,
+        key: &EntityKey,
+        (version, ancestry): (Version, u64),
+        wait: Duration,
+        time: Duration,
+    ) -> Result<Reply, Code> {
+        let (kind, id, wait_until) = (key.kind(), key.id(), self.now() + wait);
+        let encode = |shard, _| {
+            let wait_millis = wait_until.since(self.now()).as_millis() as u32;
+            peer::encode(&Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis }).ok()
+        };
+        let fits = |response: &Response<'_>| matches!(response, Response::Changed(_));
+        let time = Time {
+            deadline: self.now() + time,
+            wait_until: (!wait.is_zero()).then_some(wait_until),
+            takes_permit: false,
+        };
+        self.attempt(Operation::Read, Acting::Trusted, Target::Owner(key), time, encode, fits).await
+    }
+
+    /// Asks any node for the kinds. Returns [`Response::Kinds`] or [`Response::Refused`].
+    pub(crate) async fn kinds(&self, acting: Acting<'_>, time: Duration) -> Result<Reply, Code> {
+        let encode = |_, _| peer::encode(&Request::Kinds).ok();
+        let fits = |response: &Response<'_>| matches!(response, Response::Kinds { .. });
+        self.attempt(Operation::Read, acting, Target::Anyone, Time::until(self.now() + time), encode, fits).await
+    }
+}

@@ -1,0 +1,137 @@
+//! Serves reads of one entity's present state and history.
+
+use std::time::Duration;
+
+use berth_shared::ids::ShardId;
+use berth_shared::key::EntityKey;
+use berth_shared::problem::Code;
+use berth_shared::protocol::message::Consistency;
+use berth_shared::protocol::peer::Reply;
+use berth_shared::round_trip::TimeLimit;
+use berth_shared::seam::BootInstant;
+
+use super::answering::Answering;
+use super::{Service, refuse, upcast};
+use crate::shard::reads::end_user::EndUser;
+use crate::shard::reads::polling::Poll;
+
+/// Limit on the time for which a lagging replica may delay a read.
+const TIMEOUT_MAX: TimeLimit = TimeLimit::from_secs(1).plus_trips(2);
+
+impl Service {
+    pub(super) fn read(
+        &self,
+        (shard, kind, id): (ShardId, &str, &str),
+        consistency: Consistency,
+        user: Option<EndUser>,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        let Some((key, hosted)) = self.locate(shard, kind, id) else {
+            return self.refuse_unlocated(shard, kind, id, reply);
+        };
+        if self.registry().get(kind).is_none() {
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
+        }
+        self.metrics.reads.increment();
+        let answering = Answering::new(&hosted, &key, &self.owners);
+        let user = match user {
+            Some(user) if key.has_parent() => {
+                let (clock, patience) = (self.seams.clock.clone(), self.patience(deadline));
+                return self.spawn_until(deadline, async move {
+                    let fresh_at = answering.reader.fresh_at();
+                    let answer = user.read_child(&answering.reader, &key, consistency, patience).await;
+                    answering.with_lag(consistency, fresh_at, &*clock).current(reply, answer);
+                });
+            }
+            user => user,
+        };
+        let shown = move |answering: &Answering, key: &EntityKey, answer| match user {
+            None => answer,
+            Some(user) => user.current(&answering.reader.shard, key, answer),
+        };
+        if consistency == Consistency::Linearizable
+            && let Some(answer) = hosted.reader.try_read(&key)
+        {
+            let answer = shown(&answering, &key, answer);
+            return answering.current(reply, answer);
+        }
+        let (clock, patience) = (self.seams.clock.clone(), self.patience(deadline));
+        let read = async move {
+            let reader = &answering.reader;
+            let fresh_at = if consistency == Consistency::Stale { reader.fresh_at() } else { None };
+            let answer = match consistency {
+                Consistency::Linearizable => reader.read(&key).await,
+                Consistency::Strict => reader.read_strict(&key).await,
+                Consistency::Session { at_least } => reader.read_here(&key, at_least, patience).await,
+                Consistency::Stale => reader.read_here(&key, None, patience).await,
+            };
+            let answer = shown(&answering, &key, answer);
+            answering.with_lag(consistency, fresh_at, &*clock).current(reply, answer);
+        };
+        self.spawn_until(deadline, read);
+    }
+
+    /// How long a lagging replica may delay a read: at most half of its time, which leaves enough to ask the owner.
+    pub(super) fn patience(&self, deadline: BootInstant) -> Duration {
+        (deadline.since(self.seams.clock.now()) / 2).min(self.seams.time(TIMEOUT_MAX))
+    }
+
+    pub(super) fn events(
+        &self,
+        (shard, kind, id): (ShardId, &str, &str),
+        poll: Poll,
+        upcasts: bool,
+        mut user: Option<EndUser>,
+        deadline: BootInstant,
+        reply: Reply,
+    ) {
+        let Some((key, hosted)) = self.locate(shard, kind, id) else {
+            return self.refuse_unlocated(shard, kind, id, reply);
+        };
+        if self.registry().get(kind).is_none() {
+            return refuse(reply, Code::UnknownKind, "there is no such kind");
+        }
+        self.metrics.reads.increment();
+        // Permit of a long poll, released with the answer, or when the caller has given up.
+        let place = match poll.wait.is_zero() {
+            true => None,
+            false => match self.polls.clone().try_acquire_owned() {
+                Ok(place) => Some((place, reply.given_up())),
+                Err(_) => return refuse(reply, Code::Overloaded, "the node has reached its limit of long polls"),
+            },
+        };
+        let answering = Answering::new(&hosted, &key, &self.owners);
+        let clock = self.seams.clock.clone();
+        let read = async move {
+            let begun_at = if poll.consistency == Consistency::Stale { answering.reader.fresh_at() } else { None };
+            let polling = async {
+                match &mut user {
+                    None => answering.reader.poll(&key, &poll).await,
+                    Some(user) => Box::pin(user.poll(&answering.reader, &key, &poll)).await,
+                }
+            };
+            let polled = match place {
+                None => polling.await,
+                Some((_place, given_up)) => match given_up.run_until_cancelled(polling).await {
+                    Some(polled) => polled,
+                    None => return,
+                },
+            };
+            let fresh_at = polled.as_ref().map_or(begun_at, |polled| polled.fresh_at);
+            let polled = match upcasts {
+                true => polled.and_then(|polled| upcast::page(&answering.reader.shard.registry(), &key, polled)),
+                false if user.is_some() => {
+                    polled.map(|polled| upcast::summary_of(&answering.reader.shard.registry(), &key, polled))
+                }
+                false => polled,
+            };
+            let polled = match user {
+                None => polled,
+                Some(user) => polled.map(|polled| user.shown_events(polled)),
+            };
+            answering.with_lag(poll.consistency, fresh_at, &*clock).page(reply, polled);
+        };
+        self.spawn_until(deadline, read);
+    }
+}
