@@ -21,6 +21,8 @@ from .pages import ROOT, Block, Defect, Page, all_fit, read
 COMMAND_SECONDS = 120
 EVENTUALLY_SECONDS = 60
 PAGES_AT_ONCE = 3
+# With other settings, Go would compile its standard library again.
+KEPT_VARIABLES = ("HOME", "LANG", "CGO_ENABLED", "GOCACHE", "GOFLAGS", "GOGC")
 DEFAULT_PORTS = [3000, 7400, 7490, 8080, 8090, 9083]
 NAMESPACE = ["unshare", "--user", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "-"]
 IS_READY = "curl -sf http://127.0.0.1:8090/readyz && berth status --check"
@@ -39,7 +41,7 @@ class Shell:
         (scratch / "page").mkdir()
         rust.install_programs(scratch / "bin", programs)
         path = os.pathsep.join(map(str, [programs, programs / "examples", scratch / "bin", os.environ["PATH"]]))
-        kept = {name: os.environ[name] for name in ("HOME", "LANG") if name in os.environ}
+        kept = {name: value for name, value in os.environ.items() if name in KEPT_VARIABLES}
         environment = {**kept, "PATH": path, "TMPDIR": str(scratch), "REPOSITORY": str(ROOT), "NO_COLOR": "1"}
         pipe = subprocess.PIPE
         self.bash = subprocess.Popen(["bash"], cwd=scratch / "page", env=environment, stdin=pipe, stdout=pipe, start_new_session=True)

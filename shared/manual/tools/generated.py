@@ -1,6 +1,7 @@
 """The files that are generated from the code: reference pages, the program of Rust examples, and diagrams."""
 
 import hashlib
+import json
 import re
 import shutil
 import subprocess
@@ -38,8 +39,8 @@ def metric_tables() -> str:
 
 
 def arms(path: str, function: str) -> Iterator[tuple[str, str]]:
-    """The variants that a function matches, each with the last word of its result."""
-    body = re.split(r"\n {0,4}\}\n", (ROOT / path).read_text(encoding="utf-8").partition(f"fn {function}(")[2])[0]
+    """The variants that the last function of this name matches, each with the last word of its result."""
+    body = re.split(r"\n {0,4}\}\n", (ROOT / path).read_text(encoding="utf-8").rpartition(f"fn {function}(")[2])[0]
     for patterns, result in re.findall(r'^\s*(\w+::.*) => (?:\{\s*)?(?:\w+::|")([\w-]+)', body, re.MULTILINE):
         yield from ((variant, result) for variant in re.findall(r"::(\w+)", patterns))
 
@@ -53,10 +54,13 @@ def error_codes() -> str:
     refusals = re.findall(rf'refusal\(\s*(\d+),\s*"([\w-]+)",\s*({metrics.STRING})', table, re.DOTALL)
     if not refusals or any(code not in grpc for _, code, _ in refusals):
         raise Defect("cannot read the gateway's error codes; adapt `error_codes` in shared/manual/tools/generated.py")
-    rows = ["| `code` | HTTP | gRPC | cause |", "| --- | --- | --- | --- |"]
+    advice = {(str(row["status"]), row["code"]): row for row in json.loads((ROOT / "shared/conformance/problems.json").read_text())}
+    rows = ["| `code` | HTTP | gRPC | `retry` | `outcome` | cause |", "| --- | --- | --- | --- | --- | --- |"]
     for status, code, literal in refusals:
         cause = re.sub(r"\\\n\s*", "", literal[1:-1]).replace('\\"', '"')
-        rows.append(f"| `{code}` | {status} | `{grpc[code]}` | {settings.markdown(cause[0].upper() + cause[1:])}. |")
+        retry, outcome = "yes" if advice[status, code]["retry"] else "no", advice[status, code]["outcome"]
+        cause = settings.markdown(cause[0].upper() + cause[1:])
+        rows.append(f"| `{code}` | {status} | `{grpc[code]}` | {retry} | `{outcome}` | {cause}. |")
     return "\n".join(rows)
 
 
