@@ -25,6 +25,10 @@ jobs:
       # Installs the version in rust-toolchain.toml, which is part of the cache's key.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: shared/go/go.mod
       # .ci/run would compile these.
       - uses: taiki-e/install-action@v2
         with:

@@ -22,13 +22,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "monorepo", "deploy", "examples", "packages", "from-git", "macos", "calls", "deployments", "npm-packages", "rehearsals", "mcp", "cost", "race", "placement", "large", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
+        job: ${{ fromJSON(inputs.jobs || '["connectors", "kafka", "browser", "monorepo", "deploy", "examples", "packages", "clients", "generators", "from-git", "macos", "calls", "deployments", "npm-packages", "rehearsals", "mcp", "cost", "race", "placement", "large", "planted", "seeds", "live", "power-cuts", "fuzz", "advisories"]') }}
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # Cargo cannot fetch from a shallow clone.
-          fetch-depth: ${{ matrix.job == 'from-git' && '0' || '1' }}
+          # These fetch from the clone, or need an earlier release.
+          fetch-depth: ${{ contains(fromJSON('["from-git", "clients", "generators"]'), matrix.job) && '0' || '1' }}
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
         with:

@@ -85,11 +85,13 @@ jobs:
         run: |
           for what in wheel npm; do deploy/image/build "$what" --programs "berth-$VERSION-linux-$ARCHITECTURE" --out out; done
           deploy/image/try_packages.py out
-      - name: Package the chart and the client
+      - name: Package the chart and the clients
         if: matrix.architecture == 'x86_64'
         run: |
           helm package deploy/chart --destination out
           npm pack ./shared/typescript --pack-destination out
+          python3 -m pip wheel --no-deps --wheel-dir out ./shared/python
+          git archive --prefix berth-go/ --output "out/berth-go-$VERSION.tar.gz" HEAD:shared/go
       - name: Leave the launcher to the job for x86-64
         if: matrix.architecture != 'x86_64'
         run: rm "out/berth-cli-$VERSION.tgz"

@@ -89,9 +89,10 @@ class Handler(BaseHTTPRequestHandler):
         _, name, gateway, path = target.split("/", 3)
         headers = {name.lower(): value for name, value in self.headers.items()}
         body = self.rfile.read(int(headers.get("content-length", 0)))
-        request = {"gateway": gateway, "method": self.command, "path": f"/{path}", "query": parse_qs(query), "headers": headers}
+        request: dict[str, Any] = {"gateway": gateway, "method": self.command, "path": f"/{path}", "query": parse_qs(query)}
         play = self.server.plays[name]
-        request |= {"body": json.loads(body) if body else None, "key": headers.get("idempotency-key", "").strip('"') or None}
+        request |= {"headers": headers, "body": json.loads(body) if body else None}
+        request["key"] = headers.get("idempotency-key", "").strip('"') or None
         answer = play.answer(request)
         self.close_connection = answer in ("cut", "silence", "half")
         if answer == "silence":
@@ -110,7 +111,7 @@ class Handler(BaseHTTPRequestHandler):
         if "stream" in answer:
             return self.stream(play, answer)
         if "code" in answer:
-            known = next((row for row in PROBLEMS if (row["status"], row["code"]) == (status, answer["code"])), {})
+            known: Any = next((row for row in PROBLEMS if (row["status"], row["code"]) == (status, answer["code"])), {})
             members = {name: value for name, value in (known | answer).items() if value is not None and name != "headers"}
             media, body = "application/problem+json", json.dumps({"detail": "as scripted", **members})
         elif "json" in answer:

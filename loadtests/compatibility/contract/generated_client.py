@@ -10,7 +10,7 @@ types.
 | --- | --- | --- |
 | Python | openapi-python-client, from PyPI | nothing |
 | TypeScript | openapi-generator (`typescript-fetch`), from PyPI | node 20 and npm |
-| Go | openapi-generator (`go`), from PyPI | Debian's golang-go and golang-gopkg-validator.v2-dev, which its clients import |
+| Go | openapi-generator (`go`), from PyPI | Go |
 
 BERTH_URL names a running gateway on which the tour has not run yet, for one language. Without it, each language gets a fresh
 cluster. BERTH_CLIENT_VENV is the folder for the generators, by default .venv-client
@@ -36,8 +36,6 @@ from harness import Local, Shape, add_programs_option  # noqa: E402
 
 PACKAGE = "berth_client"
 COMPILER = ["typescript@5.9.3", "@types/node@20.19.43"]
-# Folder in which Debian installs the sources of Go packages.
-GO_PACKAGES = "/usr/share/gocode"
 
 
 def tools() -> str:
@@ -89,14 +87,13 @@ def typescript(place: str, document: str, scratch: str, url: str) -> int:
 
 
 def go(place: str, document: str, scratch: str, url: str) -> int:
-    if not os.path.isdir(os.path.join(GO_PACKAGES, "src/gopkg.in/validator.v2")):
-        raise SystemExit("Debian's package golang-gopkg-validator.v2-dev is missing, which generated clients import")
-    package = os.path.join(scratch, "src", "berth")
-    generate(place, "go", document, package, "--additional-properties=packageName=berth,withGoMod=false")
+    generate(place, "go", document, scratch, "--additional-properties=packageName=berth,withGoMod=false")
     # Generated examples, which import a module with a placeholder in its name.
-    shutil.rmtree(os.path.join(package, "test"), ignore_errors=True)
-    # Takes packages from folders instead of a module proxy.
-    run(["go", "build", "-o", "tour", os.path.join(HERE, "tour.go")], scratch, GO111MODULE="off", GOPATH=f"{scratch}:{GO_PACKAGES}")
+    shutil.rmtree(os.path.join(scratch, "test"), ignore_errors=True)
+    os.mkdir(os.path.join(scratch, "main"))
+    shutil.copy(os.path.join(HERE, "tour.go"), os.path.join(scratch, "main"))
+    for words in (["mod", "init", "berth"], ["mod", "tidy"], ["build", "-o", "tour", "./main"]):
+        run(["go", *words], scratch)
     return compare(place, scratch, run([os.path.join(scratch, "tour"), url], scratch))
 
 

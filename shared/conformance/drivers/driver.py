@@ -5,6 +5,7 @@ The operations are written once, with `await`. For the plain client, each job ha
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import json
 import sys
@@ -50,7 +51,8 @@ def options_of(call: Any, *names: str) -> dict[str, Any]:
 
 
 def command_options(call: Any) -> dict[str, Any]:
-    options = options_of(call, "until") | {new: call[old] for old, new in (("key", "idempotency_key"), ("ifExists", "if_exists")) if old in call}
+    renamed = {"key": "idempotency_key", "ifExists": "if_exists"}
+    options = options_of(call, "until") | {new: call[old] for old, new in renamed.items() if old in call}
     if "ifVersion" in call:
         options["if_version"] = {"version": call["ifVersion"], "history": call.get("history")}
     return options | ({"sequence": (call["sender"], call["offset"], 0)} if "offset" in call else {})
@@ -64,7 +66,7 @@ async def perform(berth: Any, call: Any, emit: Callable[[Any], int]) -> Any:
     kind, operation = call["kind"], call["op"]
     entity = berth.entity(kind, call.get("id", ""))
     if operation in ("execute", "create"):
-        send = entity.execute if operation == "execute" else lambda *words, **more: berth.create(kind, *words, prefix=call["prefix"], **more)
+        send = entity.execute if operation == "execute" else functools.partial(berth.create, kind, prefix=call["prefix"])
         done = await settled(send(call["command"], call.get("body"), **command_options(call)))
         return state_of(done) | {"reply": done.reply, "replayed": done.replayed, "pending": done.pending}
     if operation == "delete":
@@ -134,7 +136,8 @@ async def run(job: Any) -> None:
 
     tokens = job.get("tokens", [None])
     token = tokens[0] if len(tokens) == 1 else lambda: tokens.pop(0) if len(tokens) > 1 else tokens[0]
-    berth = (AsyncClient if IS_ASYNC else Client)(job["urls"], token=token, deadline=job["deadlineMs"] / 1000, attempt=job["attemptMs"] / 1000)
+    connect = AsyncClient if IS_ASYNC else Client
+    berth = connect(job["urls"], token=token, deadline=job["deadlineMs"] / 1000, attempt=job["attemptMs"] / 1000)
     for call in job["calls"]:
         try:
             result = await perform(berth, call, lambda item: say("item", item))

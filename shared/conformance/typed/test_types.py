@@ -4,10 +4,9 @@ import asyncio
 import threading
 
 import pytest
-from kinds import AsyncTally, None_, Org, OrgIssue, OrgMember, Tally, TallyRejection
-
 from berth_client import AsyncClient, Client, Rejected
 from berth_client.testing import Fixture
+from kinds import AsyncTally, None_, Org, OrgIssue, OrgMember, Tally, TallyRejection
 
 
 def mistakes(client: Client) -> None:
