@@ -1,6 +1,6 @@
 //! Admission control: limits on the requests in flight in total, which bounds memory, per node, adapted to its latency, and per
 //! family; and on what one caller may use. Requests over a limit are refused at once instead of queued, so an overloaded
-//! gateway answers quickly and keeps serving what it has accepted. Only commands for a hot family, and requests to all shards,
+//! gateway answers quickly and keeps serving what it has accepted. Only the commands and queries of a hot family, and requests to all shards,
 //! wait for their turn, in bounded queues.
 //!
 //! Long polls, while they wait, and live histories are not counted here. They hold no permit, and their latency is no sign of
@@ -31,6 +31,8 @@ pub(crate) use nodes::NodePermit;
 /// Defaults of `entity_share`. A family gets at most its share of commands through in each round trip.
 const ENTITY_SHARE: usize = 4;
 const DISTANT_ENTITY_SHARE: usize = 64;
+/// Listings, queries and totals of one family that run at once while other families have some too.
+const SEARCH_SHARE: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Config {
@@ -58,6 +60,7 @@ pub(crate) struct Admission {
     queue: FairQueue,
     /// Takes the place of `queue` while the round trip is long, unless the share is configured.
     distant_queue: Option<FairQueue>,
+    searches: FairQueue,
     nodes: NodePermits,
 }
 
@@ -92,6 +95,7 @@ impl Admission {
             reads: EntityPermits::new(config.in_flight_per_entity_max),
             queue: FairQueue::new(config.entity_share.unwrap_or(ENTITY_SHARE)),
             distant_queue: config.entity_share.is_none().then(|| FairQueue::new(DISTANT_ENTITY_SHARE)),
+            searches: FairQueue::new(SEARCH_SHARE),
             nodes: NodePermits::new(of_node),
         }
     }
@@ -114,6 +118,11 @@ impl Admission {
     pub(crate) async fn take_turn(&self, key: &EntityKey, now: BootInstant, round_trip: RoundTrip) -> Turn {
         let queue = self.distant_queue.as_ref().filter(|_| round_trip.is_long()).unwrap_or(&self.queue);
         queue.take(&root_of(key), now).await
+    }
+
+    /// Waits for the turn of a listing, a query or totals in the family of `key`, after [`Self::enter_entity`].
+    pub(crate) async fn take_search_turn(&self, key: &EntityKey, now: BootInstant) -> Turn {
+        self.searches.take(&root_of(key), now).await
     }
 
     /// Admits a request to the node at `address`, unless the node's limit is reached.

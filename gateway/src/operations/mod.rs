@@ -47,7 +47,7 @@ use self::watch::Watches;
 use crate::admission::callers::{Callers, Held};
 use crate::admission::rate::{Quota, Rates};
 use crate::admission::turnstile::Turnstile;
-use crate::admission::{Access, Admission, LimitReached, Permit};
+use crate::admission::{Access, Admission, LimitReached, Permit, Turn};
 use crate::forward::{Forward, Reply};
 use crate::metrics::Metrics;
 use crate::nodes::Nodes;
@@ -85,6 +85,9 @@ pub(crate) struct Operations<N> {
     pub(crate) metrics: Arc<Metrics>,
 }
 
+/// What a listing, a query or totals hold while they run.
+type SearchPermits<'a> = (Option<(EntityPermit, Turn)>, SemaphorePermit<'a>, Permit);
+
 impl<N: Nodes> Operations<N> {
     /// Admits a request to the gateway. Call it before the body is read, so that bodies in memory are bounded too.
     pub(crate) fn admit(&self) -> Result<Permit, Problem> {
@@ -103,6 +106,25 @@ impl<N: Nodes> Operations<N> {
         let turn = turnstile.enter(self.seams.spawner, time / 2).await;
         let turn = turn.ok_or_else(|| Problem::new(Code::Overloaded, busy))?;
         Ok((turn, self.admit()?, time.saturating_sub(self.seams.clock.now().since(began))))
+    }
+
+    /// Admits a listing, a query or totals. One that names an entity of a `family` first waits for that family's turn, so that a
+    /// tenant cannot fill the turnstile. Also returns the time that is left.
+    async fn admit_search(
+        &self,
+        family: Option<EntityKey>,
+        time: Duration,
+    ) -> Result<(SearchPermits<'_>, Duration), Problem> {
+        let began = self.seams.clock.now();
+        let mut share = None;
+        if let Some(key) = &family {
+            let permit = self.admit_entity(key, Access::Read)?;
+            let turn = self.seams.spawner.timeout(time / 2, self.admission.take_search_turn(key, began)).await;
+            share = Some((permit, turn.ok_or_else(|| self.refuse(LimitReached::Entity))?));
+        }
+        let time = time.saturating_sub(self.seams.clock.now().since(began));
+        let (turn, permit, time) = self.admit_in_turn(self.forward.turns(family.is_some()), time).await?;
+        Ok(((share, turn, permit), time))
     }
 
     /// Admits a request to its entity, after [`Self::admit`]. Call it after the body is read, so that slow senders do not keep

@@ -371,6 +371,22 @@ async fn listings_queue_within_their_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_tenants_listings_leave_room_for_another() {
+    let api = api_with(1000, Box::new(content));
+    takes(&api, 400);
+    let busy = join_all(
+        (0..400).map(|_| ask(&api, "GET", "/v1/entities/org.issue?prefix=busy/", &[("prefer", "wait=30")], "")),
+    );
+    let other = async {
+        api.operations.seams.spawner.sleep(Duration::from_millis(10)).await;
+        ask(&api, "GET", "/v1/entities/org.issue?prefix=other/", &[("prefer", "wait=3")], "").await.status
+    };
+    let (busy, other) = tokio::join!(busy, other);
+    assert_eq!(other, 200);
+    assert!(busy.iter().all(|answer| answer.status == 200));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_queue_of_listings_is_bounded() {
     let room = 32 + crate::admission::turnstile::WAITING_MAX;
     let statuses = listings_at_once(room + 5, 20, "wait=30").await;

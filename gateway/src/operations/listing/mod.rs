@@ -22,8 +22,7 @@ impl<N: Nodes> Operations<N> {
     pub(crate) async fn list(&self, request: &ListRequest, caller: Caller<'_>) -> Result<Answer<FoundPage>, Problem> {
         let ListRequest { kind, prefix, paging } = request;
         let (after, limit) = (begin(request)?, paging.checked_limit()?);
-        let turns = self.forward.turns(ancestor_of_prefix(kind, prefix).is_some());
-        let (_turn, _permit, time) = self.admit_in_turn(turns, caller.time).await?;
+        let (_permits, time) = self.admit_search(ancestor_of_prefix(kind, prefix), caller.time).await?;
         let state_bytes_max = paging.includes_state.then_some(PAGE_BYTES_MAX);
         let grants = &caller.principal.grants;
         let (acting, prefixes) = match grants.readable(kind, prefix) {

@@ -186,8 +186,7 @@ impl<N: Nodes> Operations<N> {
         question: &Question<'_>,
         caller: Caller<'_>,
     ) -> Result<Answer<R::Content>, Problem> {
-        let (_turn, _permit, time) =
-            self.admit_in_turn(self.forward.turns(question.names_family()), caller.time).await?;
+        let (_permits, time) = self.admit_search(question.family(), caller.time).await?;
         self.run(request, question, Caller { time, ..caller }).await
     }
 

@@ -119,10 +119,13 @@ impl<'a> Question<'a> {
         Ok(self)
     }
 
-    /// True if the request is likely to ask only one shard. It takes no catalog to tell.
-    pub(super) fn names_family(&self) -> bool {
-        let fixes_id = |it: &Condition| it.operator == Operator::Eq && (it.field == TENANT || it.field == PARENT);
-        key::parent_kind(self.kind).is_some() && self.conditions.iter().any(fixes_id)
+    /// The root of the family that the request names, so that it is likely to ask only one shard. It takes no catalog to tell.
+    pub(super) fn family(&self) -> Option<key::EntityKey> {
+        key::parent_kind(self.kind)?;
+        let fixes_id = |it: &&Condition| it.operator == Operator::Eq && (it.field == TENANT || it.field == PARENT);
+        let value = &self.conditions.iter().find(fixes_id)?.value;
+        let id = serde_json::from_str::<String>(value).unwrap_or_else(|_| value.clone());
+        key::EntityKey::new(key::root_kind(self.kind), id.split('/').next()?).ok()
     }
 
     /// The conditions with typed values, narrowed to the caller's tenant, and the result of [`Scope::narrow`].
