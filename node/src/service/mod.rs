@@ -217,19 +217,13 @@ impl Service {
                 self.follow((shard, kind, id), only, rights.user, deadline, reply);
             }
             Request::AwaitChange { shard, kind, id, version, ancestry, wait_millis } => {
-                let wait = Duration::from_millis(wait_millis.into()).min(WAIT_MAX);
-                self.await_change((shard, kind, id), (version, ancestry), wait, deadline, reply);
+                self.await_change((shard, kind, id), (version, ancestry), wait_of(wait_millis), deadline, reply);
             }
             Request::Events { shard, kind, id, after, limit, bytes_max, wait_millis, consistency, traceparent } => {
                 let span = self.span("events", traceparent);
-                let poll = Poll {
-                    after,
-                    limit: limit.clamp(1, EVENTS_MAX) as usize,
-                    bytes_max: bytes_max as usize,
-                    consistency,
-                    wait: Duration::from_millis(wait_millis.into()).min(WAIT_MAX),
-                    patience: self.patience(deadline),
-                };
+                let (limit, bytes_max) = (limit.clamp(1, EVENTS_MAX) as usize, bytes_max as usize);
+                let (wait, patience) = (wait_of(wait_millis), self.patience(deadline));
+                let poll = Poll { after, limit, bytes_max, consistency, wait, patience };
                 span.in_scope(|| self.events((shard, kind, id), poll, upcasts, rights.user, deadline, reply));
             }
             Request::Past { shard, kind, id, moment, consistency, traceparent } => {
@@ -358,6 +352,11 @@ impl Service {
 /// The owners to which the requests for these parts should go, after this node has not answered for them.
 fn redirect(owners: &Owners, parts: &[PartId]) -> Vec<ShardOwner> {
     owners.redirect_parts(parts.iter().filter_map(|id| Part::of_id(owners.shards(), *id)))
+}
+
+/// The time for which a long poll waits.
+fn wait_of(millis: u32) -> Duration {
+    Duration::from_millis(millis.into()).min(WAIT_MAX)
 }
 
 fn refuse(reply: Reply, code: Code, detail: &str) {
