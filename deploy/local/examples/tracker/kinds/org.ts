@@ -40,7 +40,8 @@ export default kind({
   events: { founded: t.object({ name: line, user: t.string() }), seated: seat, left: user },
 
   decide: {
-    found(_, { name }, { id, principal: user, run }) {
+    found({ members }, { name }, { id, principal: user, run }) {
+      if (members.length > 0) return reject("exists");
       if (!/^[a-z0-9-]{2,40}$/.test(id)) return reject("bad-id");
       run({ kind: "org.billing", id: `${id}/plan`, command: "buy", body: { seats: 3, credits: 20 } });
       run({ ...profile(id, user), command: "create", body: { user } });

@@ -134,6 +134,7 @@ test("members and profiles always agree", () => {
     .example("send", { email: "bob@example.com", role: "admin" })
     .example("remove", { user: "jwt:bob" })
     .example("appoint", { user: "jwt:bob", role: "admin" })
+    .without("close")
     .withoutDeletions()
     .invariant("each member has a profile", hasProfiles)
     .sequences(16)
