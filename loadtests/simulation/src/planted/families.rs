@@ -6,7 +6,7 @@ use crate::plan::{Action, OWNER, Plan, Stop};
 
 /// Members work at the same moment, and one of them is removed while he waits for events. Nothing breaks.
 pub(super) fn members_come_and_go(seed: u64) -> Plan {
-    let mut plan = Plan { clients: 1, family_pause: Some(millis(40)), ..Plan::calm(seed, knob("lasts", 2000)) };
+    let mut plan = Plan { clients: 2, family_pause: Some(millis(40)), ..Plan::calm(seed, knob("lasts", 2000)) };
     plan.ending.settling = millis(300);
     plan
 }
@@ -15,7 +15,7 @@ pub(super) fn members_come_and_go(seed: u64) -> Plan {
 pub(super) fn families_fail_over_and_split(seed: u64) -> Plan {
     let derived = crate::plan::derived::Derived { users: 0, ..Default::default() };
     let mut plan =
-        Plan { clients: 1, family_pause: Some(millis(60)), derived: Some(derived), ..Plan::calm(seed, 2500) };
+        Plan { clients: 2, family_pause: Some(millis(60)), derived: Some(derived), ..Plan::calm(seed, 2500) };
     plan.at(700, Action::AssignRoles);
     plan.stop(700..1400, OWNER, Stop::Kill);
     plan.split(1500, 2);
