@@ -134,9 +134,7 @@ impl Executor {
     }
 
     fn hold(&mut self, queued: Queued, script: Option<Script>) {
-        // Messages and timers have as much room again, so that busy clients do not keep them out.
-        let room = self.config.mailbox_max * if queued.internal().is_some() { 2 } else { 1 };
-        if self.turns.len() >= room {
+        if self.turns.is_full_for(&queued, self.config.mailbox_max) {
             return queued.into_answer().refuse(Code::Overloaded, "too many commands wait for the entity's shard");
         }
         self.turns.hold(queued, script);

@@ -33,10 +33,11 @@ use crate::executor::queued::Queued;
 pub(super) struct Turns {
     /// In the order of their arrival.
     held: Vec<Held>,
-    /// These three sum up `held`. Families are named by their roots.
+    /// These four sum up `held`. Families are named by their roots.
     families: HashMap<EntityKey, Family>,
     streams: HashMap<PartId, Stream>,
     scopes: HashSet<Scope>,
+    clients: usize,
     /// The slow family with the lowest ticket is next, and then gets a new one.
     tickets: HashMap<EntityKey, u64>,
     last_ticket: u64,
@@ -83,6 +84,12 @@ struct Stream {
 impl Turns {
     pub(super) fn len(&self) -> usize {
         self.held.len()
+    }
+
+    /// True if there is no room for this command. Clients have `room` to themselves, so that the messages of one family do not keep
+    /// out the clients of others. Messages and timers have at least as much.
+    pub(super) fn is_full_for(&self, queued: &Queued, room: usize) -> bool {
+        if queued.internal().is_some() { self.len() >= 2 * room } else { self.clients >= room }
     }
 
     /// True if a command of the entity's family is here.
@@ -180,6 +187,7 @@ impl Turns {
         self.families.clear();
         self.streams.clear();
         self.scopes.clear();
+        self.clients = 0;
         std::mem::take(&mut self.held)
     }
 
@@ -206,6 +214,7 @@ impl Turns {
             let is_stalled = is_stalled || held.pace == Pace::Slow;
             self.streams.insert(received.from, Stream { last: received.number, round: held.round, is_stalled });
         }
+        self.clients += usize::from(held.queued.internal().is_none());
         self.held.push(held);
     }
 

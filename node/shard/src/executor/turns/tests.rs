@@ -80,6 +80,15 @@ fn many_children_get_only_the_turns_of_their_family() {
 }
 
 #[test]
+fn waiting_messages_leave_room_for_clients() {
+    let mut turns = Turns::default();
+    ["a1", "a2"].into_iter().for_each(|name| hold(&mut turns, message(name), SLOW));
+    assert!(turns.is_full_for(&message("a3").into(), 1) && !turns.is_full_for(&command("b1").into(), 1));
+    hold(&mut turns, command("b1"), None);
+    assert!(turns.is_full_for(&command("b2").into(), 1));
+}
+
+#[test]
 fn slow_entities_take_turns() {
     let (mut turns, mut waiting, mut ran) =
         (Turns::default(), ["a1", "a2", "a3", "b1", "b2", "c1"].map(String::from).to_vec(), vec![]);
