@@ -142,3 +142,34 @@ explore([book]).invariant("few loans", (all) => all.accepted(book, "lend").every
 explore(book).invariant("not lost", ({ status }) => status !== "lost");
 // @ts-expect-error: an invariant returns true or false
 explore([book]).invariant("exists", (all) => all.get(book, "a"));
+
+const MEMBER = { in: "@shelf.members" } as const;
+const child = kind({
+  ...valid,
+  name: "shelf.book",
+  rejections: ["lent"],
+  erasing: ["remind"],
+  access: [
+    allow.run(["lend"], "new", MEMBER),
+    allow.read(MEMBER, { in: "reader" }),
+    allow.delete({ claim: "verified", value: "true" }, { claim: "email", in: "note" }),
+  ],
+  decide: {
+    lend(_, { reader }, { run, read }) {
+      const count = run<number>({ kind: "shelf", id: "a", command: "count", ifExists: true });
+      // @ts-expect-error: the reply comes at once
+      run({ kind: "shelf", id: "a", command: "count", answer: "remind" });
+      // @ts-expect-error: the relative may not exist
+      void read("shelf.reader", reader).name;
+      return { reply: count + 1 };
+    },
+    remind: () => ({ erase: true }),
+  },
+});
+// @ts-expect-error: there is no such command
+kind({ ...valid, erasing: ["burn"] });
+// @ts-expect-error: the state has no such field
+kind({ ...valid, access: [allow.read(MEMBER, { in: "raeder" })] });
+// @ts-expect-error: a new entity has nothing to read
+allow.read(MEMBER, "new");
+scenario(child).givenRelative("shelf/test", {}).when("remind").thenRejectedByRelative("full");

@@ -77,6 +77,23 @@ fn stored_deployments_stay_readable() {
 }
 
 #[test]
+fn stored_families_stay_readable() {
+    let mut content: Value = serde_json::from_slice(include_bytes!("sample.json")).unwrap();
+    let mut child = content["manifest"]["kinds"]["box"].clone();
+    (child["start"], child["erasing"]) = (json!([]), json!(["put"]));
+    let who = json!({ "all": [{ "in": "@box.owner" }, { "claim-in": ["email", "name"] }] });
+    child["access"] = json!([{ "action": "read", "who": who }]);
+    content["manifest"]["kinds"]["box.item"] = child;
+    let deployment = Deployment::decode(&[&[1; 17][..], content.to_string().as_bytes()].concat()).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&deployment.encode()[17..]).unwrap(), content);
+
+    let registry = Registry::new().with_deployment(&deployment, None).unwrap();
+    let kind = registry.get("box.item").unwrap();
+    assert_eq!(kind.erasing(), ["put"]);
+    assert_eq!(kind.access().unwrap().readers().names(), ["claim-in:email=name&in:@box.owner"]);
+}
+
+#[test]
 fn stored_names_of_earlier_versions_stay_readable() {
     let mut content: Value = serde_json::from_slice(include_bytes!("sample.json")).unwrap();
     let shown = |content: &Value, version| {
