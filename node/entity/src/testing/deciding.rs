@@ -103,7 +103,9 @@ impl Runner {
 
     /// Deletes or erases the entity for a client.
     pub(super) fn remove(&mut self, tombstone: EventBody, effects: &mut Effects) -> Result<(), Error> {
-        if self.version == 0 {
+        if self.is_orphan() && !tombstone.is_erasure() {
+            effects.reject(NOT_FOUND, NO_PARENT_DETAIL.to_owned());
+        } else if self.version == 0 {
             effects.reject(NOT_FOUND, "the entity has no events".to_owned());
         } else if let Some(rejected) = family::refuse_deletion(&*self.kind, self.life(), &self.state)? {
             effects.reject(rejected.reason, rejected.detail);
@@ -124,8 +126,7 @@ impl Runner {
         if let Some(client) = self.client.take() {
             (ambient.claims, ambient.roles) = (client.claims, client.roles);
         }
-        let is_orphan = self.key.ancestors().any(|key| self.relatives.get(&key).is_none_or(|it| !it.exists));
-        let orphaned = is_orphan.then(|| Rejected { reason: NOT_FOUND, detail: NO_PARENT_DETAIL.to_owned() });
+        let orphaned = self.is_orphan().then(|| Rejected { reason: NOT_FOUND, detail: NO_PARENT_DETAIL.to_owned() });
         if let Some(rejected) = orphaned.or_else(|| family::retired(&self.registry, &*self.kind, self.life())) {
             return Ok(Group { verdict: Verdict::Rejected(rejected), refuser: None, relatives: Vec::new() });
         }
@@ -143,6 +144,10 @@ impl Runner {
             Some(relative) => Some(relative.member()),
             None => Some(Member { version: 0, life: Life::Unused, state: self.registry.get(key.kind())?.initial() }),
         })
+    }
+
+    fn is_orphan(&self) -> bool {
+        self.key.ancestors().any(|key| self.relatives.get(&key).is_none_or(|ancestor| !ancestor.exists))
     }
 
     fn member(&self) -> Member {

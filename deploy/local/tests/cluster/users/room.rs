@@ -53,6 +53,11 @@ async fn strangers_cannot_read_delete_or_reopen() {
     assert_eq!((alice.status("POST room/a/open").await, bob.status("GET room/a/events").await), (403, 404));
     assert_eq!(server.send("POST room/a/open", &[], "").await.json()["reason"], "id-retired");
     assert_eq!(Caller(&cluster, "moderator").status("GET room/a").await, 410);
+
+    // An erasure frees the id, but not for a stranger.
+    assert_eq!(Caller(&cluster, "admin").status("DELETE room/a?erase=true").await, 204);
+    assert_eq!((eve.status("POST room/a/open").await, server.status("POST room/a/open").await), (403, 200));
+    assert_eq!(server.get("room/a/events").await["events"].as_array().map(Vec::len), Some(2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -165,6 +165,7 @@ fn children_go_with_their_parent() {
     }
     let world = world.principal("").when_deleted("org.issue/acme/1");
     assert_eq!(ids(&world, "org.issue.comment"), ["acme/10/1"]);
+    let world = world.when_deleted("org.issue.comment/acme/1/1").then_rejected("not-found");
     let world = world.when("org.issue/acme/1", "open", json!({})).then_rejected("id-retired");
     let world = world.when("org/acme", "close", json!({}));
     assert!(["org", "org.seat", "org.issue", "org.issue.comment"].iter().all(|kind| ids(&world, kind).is_empty()));
