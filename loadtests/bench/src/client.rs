@@ -11,6 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A keep-alive connection.
 pub(crate) struct Connection {
     reader: BufReader<TcpStream>,
+    host: &'static str,
     /// Further header lines of each request.
     headers: String,
 }
@@ -25,11 +26,16 @@ impl Connection {
         let stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], port)), TIMEOUT)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout))?;
-        Ok(Self { reader: BufReader::new(stream), headers: String::new() })
+        Ok(Self { reader: BufReader::new(stream), host: "berth", headers: String::new() })
     }
 
     pub(crate) fn with_key(self, key: &str) -> Self {
         Self { headers: format!("Authorization: Bearer {key}\r\n"), ..self }
+    }
+
+    /// Names the address that it is connected to, as a deployment without a credential must.
+    pub(crate) fn with_loopback_host(self) -> Self {
+        Self { host: "127.0.0.1", ..self }
     }
 
     /// Sends a request and returns status and body of the response.
@@ -40,8 +46,8 @@ impl Connection {
 
     /// Sends a request without waiting for its answer.
     pub(crate) fn request(&mut self, method: &str, path: &str, body: &str) -> Result<()> {
-        let (length, headers) = (body.len(), &self.headers);
-        let head = format!("{method} {path} HTTP/1.1\r\nHost: berth\r\nContent-Type: application/json\r\n");
+        let (length, host, headers) = (body.len(), self.host, &self.headers);
+        let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n");
         let request = format!("{head}{headers}Content-Length: {length}\r\n\r\n{body}");
         Ok(self.reader.get_mut().write_all(request.as_bytes())?)
     }

@@ -108,7 +108,8 @@ fn deploy(admin_port: u16) -> Result<()> {
     let modules = json!({ "shared.js": KINDS, "org.js": export("org"), "project.js": export("project"), "issue.js": export("issue") });
     let (body, begun) = (json!({ "modules": modules }).to_string(), crate::now());
     loop {
-        let mut connection = Connection::with_timeout(admin_port, std::time::Duration::from_mins(1))?;
+        let mut connection =
+            Connection::with_timeout(admin_port, std::time::Duration::from_mins(1))?.with_loopback_host();
         let (status, answer) = connection.send("PUT", "/v1/deployment", &body)?;
         if status == 200 && answer.contains("\"complete\":true") {
             return Ok(());
