@@ -48,12 +48,16 @@ const FILES = {
 // The characters beyond ASCII and the line break come before the user's code in the bundle.
 const OLD = "exports.half = (n) => { if (n < 0 || /😀ä/.test(`\n${n}`)) throw new Error('negative'); return n / 2; };";
 
+// A package's source map may name files outside of it.
+const MAP = { version: 3, sources: ["../../src/half.ts", "webpack://old/./index.ts"], mappings: "AAAA,QCAA" };
+const COMMENT = `\n//# sourceMappingURL=data:application/json;base64,${btoa(JSON.stringify(MAP))}`;
+
 /** Writes a project, whose package is linked from `store`, and returns a function that runs `berth` in it. */
 function project(changes = {}, store = "node_modules/.store") {
   const folder = mkdtempSync(join(scratch, "project-"));
   const old = `${store}/node_modules/old`;
   mkdirSync(join(folder, "node_modules"));
-  for (const [name, text] of Object.entries({ ...FILES, [`${old}/index.js`]: OLD, ...changes })) {
+  for (const [name, text] of Object.entries({ ...FILES, [`${old}/index.js`]: OLD + COMMENT, ...changes })) {
     mkdirSync(dirname(join(folder, name)), { recursive: true });
     writeFileSync(join(folder, name), text);
   }

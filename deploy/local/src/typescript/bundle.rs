@@ -39,17 +39,19 @@ pub(super) fn of(
         }
         origins.note(file, source.as_bytes());
     }
-    module(&bundled, origins).ok_or_else(|| Mistake::new("the source map that esbuild has written cannot be read"))
+    module(esbuild, &bundled, origins)
+        .ok_or_else(|| Mistake::new("the source map that esbuild has written cannot be read"))
 }
 
 fn is_own(file: &str) -> bool {
     file != ENTRY && !file.starts_with("(disabled):") && !file.starts_with('<') && paths::in_package(file).is_none()
 }
 
-fn module(Bundled { code, map, .. }: &Bundled, mut origins: Origins) -> Option<Modules> {
+fn module(esbuild: &Esbuild, Bundled { code, map, inputs }: &Bundled, mut origins: Origins) -> Option<Modules> {
     let (mut text, mut packages) = (String::with_capacity(code.len()), BTreeMap::<&str, String>::new());
     let (mut copied, mut package) = (0, None);
-    let sources: Vec<_> = map.sources.iter().map(|file| (file.as_str(), paths::in_package(file))).collect();
+    let roots: BTreeSet<&str> = inputs.keys().filter_map(|file| paths::package_folder(file)).collect();
+    let sources: Vec<_> = map.sources.iter().map(|file| source(esbuild, &roots, file)).collect();
     for mapping in map.mappings(code)? {
         let piece = code.get(copied..mapping.offset)?;
         let start = text.len();
@@ -57,14 +59,9 @@ fn module(Bundled { code, map, .. }: &Bundled, mut origins: Origins) -> Option<M
         if let Some(name) = package {
             packages.entry(name).or_default().push_str(&text[start..]);
         }
-        let (file, in_package) = *sources.get(mapping.source)?;
-        (copied, package) = (mapping.offset, in_package.map(|(name, _)| name));
-        let origin = match in_package {
-            Some((_, file)) => Origin { file, position: None },
-            None if file.ends_with(ENTRY) => Origin { file: Origins::BUNDLE, position: None },
-            None if file.rsplit('.').next() == Some("json") => Origin { file, position: None },
-            None => Origin { file, position: Some((mapping.line, mapping.column)) },
-        };
+        let (file, in_package, has_lines) = *sources.get(mapping.source)?;
+        (copied, package) = (mapping.offset, in_package);
+        let origin = Origin { file, position: has_lines.then_some((mapping.line, mapping.column)) };
         origins.mark(u32::try_from(text.len()).ok()?, origin);
     }
     push_without_paths(&mut text, &code[copied..]);
@@ -72,6 +69,17 @@ fn module(Bundled { code, map, .. }: &Bundled, mut origins: Origins) -> Option<M
         origins.note(name, code.as_bytes());
     }
     Some(origins.with_code(&text))
+}
+
+/// The name of a source in the map, its package, and whether its lines mean anything to the user. A package's own source map may
+/// name any path. Where that leads depends on the machine, so outside the bundled packages only the file's name is kept.
+fn source<'a>(esbuild: &Esbuild, roots: &BTreeSet<&str>, file: &'a str) -> (&'a str, Option<&'a str>, bool) {
+    let is_bundled = paths::package_folder(file).is_some_and(|root| roots.contains(root));
+    match paths::in_package(file) {
+        Some((name, path)) if is_bundled => (path, Some(name), false),
+        None if esbuild.folder.join(file).is_file() => (file, None, file.rsplit('.').next() != Some("json")),
+        _ => (file.rsplit('/').next().unwrap_or_default(), None, false),
+    }
 }
 
 /// esbuild names the function that loads a module of CommonJS after its path, as in `__commonJS({"../node_modules/a/b.js"(`.

@@ -30,6 +30,10 @@ pub(super) fn in_package(file: &str) -> Option<(&str, &str)> {
     Some((&path[..end], path))
 }
 
+pub(super) fn package_folder(file: &str) -> Option<&str> {
+    in_package(file).map(|(name, path)| &file[..file.len() - path.len() + name.len()])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
