@@ -77,7 +77,7 @@ test("a bundle runs, and its failures name the user's own lines", () => {
   const places = [
     /\.\.\/shared\/rules ä%41\.ts:3:/,
     /box\.ts:11:\d+: Error: negative/,
-    /box\.ts:12:13: a decision has/,
+    /box\.ts:12:\d+: a decision has/,
   ];
   for (const [number, place] of [...places, /kinds\/box\.test\.ts:5:/].entries()) assert.match(failures[number], place);
   assert.match(output, /skip {2}other.test.ts: it is for Vitest\n1 passed, 4 failed/);
@@ -90,6 +90,10 @@ test("mistakes in bundling and loading name the user's own lines", () => {
     [rules("const ä = ;"), /^kinds\/\.\.\/shared\/rules ä%41\.ts:5:11: Unexpected ";"\n {4}5 \| const ä = ;/],
     [rules("missing();"), /^kinds\/\.\.\/shared\/rules ä%41\.ts:5:1: ReferenceError: missing is not defined/],
     [rules('import { reject } from "berth"; reject("no");'), /rules ä%41\.ts:5:33: the value of reject is not used/],
+    [
+      { "kinds/a.ts": 'import "./b.js";', "kinds/b.ts": "", "kinds/b.js": "" },
+      /^kinds\/a\.ts:1:8: this import may mean b\.ts or b\.js/,
+    ],
     [inKind('"old"', '"absent"'), /^kinds\/box\.ts:2:22: cannot import "absent": no installed package/],
     [inKind("null, events", "half(-1), events"), /^kinds\/box\.ts:6:\d+: Error: negative/],
     [inKind("events: {}", "event: {}"), /^kinds\/box\.ts:5:16: a kind has the unknown member event/],

@@ -8,9 +8,9 @@ use berth_node::entity::script::{Modules, Origin, Origins, Place};
 use berth_shared::process::cause::in_one_line;
 use berth_shared::views::deployment_view::Mistake;
 
-use super::esbuild::{Bundled, Complaint, ENTRY, Esbuild};
+use super::esbuild::{Bundled, Complaint, ENTRY, Esbuild, Import};
 use super::strip::check_rejections;
-use super::{mistake, paths};
+use super::{mistake, paths, selection};
 
 /// Bundles these files of the folder. It adds to `read` the user's files that have mattered, also if it fails.
 pub(super) fn of(
@@ -31,6 +31,7 @@ pub(super) fn of(
     let files = bundled.inputs.keys().map(|name| name.split(" with {").next().unwrap_or_default());
     let own: Vec<&str> = files.filter(|file| is_own(file)).collect();
     read.extend(own.iter().filter_map(|file| path(file)));
+    check_copies(esbuild, &bundled)?;
     let mut origins = Origins::default();
     for file in own {
         let source = esbuild.read(file).unwrap_or_default();
@@ -41,6 +42,20 @@ pub(super) fn of(
     }
     module(esbuild, &bundled, origins)
         .ok_or_else(|| Mistake::new("the source map that esbuild has written cannot be read"))
+}
+
+/// For `tsc`, an import of "./a.js" means a.ts. esbuild takes a.js if that exists, although it may be an old output of `tsc`.
+fn check_copies(esbuild: &Esbuild, bundled: &Bundled) -> Result<(), Mistake> {
+    for (importer, input) in bundled.inputs.iter().filter(|(file, _)| is_own(file) && selection::is_typed(file)) {
+        for import in input.imports.iter().filter(|import| is_own(&import.path) && !import.path.starts_with("../")) {
+            let Some(stem) = import.path.strip_suffix(".js") else { continue };
+            if esbuild.folder.join(format!("{stem}.ts")).is_file() {
+                let message = format!("this import may mean {stem}.ts or {stem}.js; remove one of these files");
+                return Err(mistake::at(place_of(esbuild, importer, import), message));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn is_own(file: &str) -> bool {
@@ -130,12 +145,16 @@ fn import_of(esbuild: &Esbuild, entries: &[&str], external: &[&str], file: &str)
         for (importer, input) in &inputs {
             let Some(import) = input.imports.iter().find(|import| import.path == imported) else { continue };
             if is_own(importer) {
-                let (source, module) = (esbuild.read(importer)?, import.original.as_deref()?);
-                let at = ['"', '\''].iter().find_map(|quote| source.find(&format!("{quote}{module}{quote}")));
-                return Some(mistake::place_at(importer, &source, at.unwrap_or(0)));
+                return place_of(esbuild, importer, import);
             }
             unread.extend(seen.insert(importer.as_str()).then_some(importer.as_str()));
         }
     }
     None
+}
+
+fn place_of(esbuild: &Esbuild, importer: &str, import: &Import) -> Option<Place> {
+    let (source, module) = (esbuild.read(importer)?, import.original.as_deref()?);
+    let at = ['"', '\''].iter().find_map(|quote| source.find(&format!("{quote}{module}{quote}")));
+    Some(mistake::place_at(importer, &source, at.unwrap_or(0)))
 }

@@ -217,12 +217,12 @@ declare module "berth" {
     /** Runs a command of a relative in the same commit, and returns its reply. Its rejection rejects this command too. */
     run<Reply = Json, const Given extends Run = KnownRun>(
       message: Given & NoInfer<KnownRun extends Given ? unknown : Or<MessageMistake<Given, keyof Run>, unknown>>,
-    ): KnownRun extends Given ? Reply : PartOf<Given["kind"], "reply", Reply>;
+    ): NoInfer<KnownRun extends Given ? Reply : PartOf<Given["kind"], "reply", Reply>>;
     /** The state of a relative, or null if the family has no such entity. */
     read<State = JsonObject, const To extends Suggested<keyof ProjectKinds> = string>(
       kind: To extends unknown ? Or<KindMistake<To>, To> : never,
       id: string,
-    ): PartOf<To, "state", State> | null;
+    ): NoInfer<PartOf<To, "state", State>> | null;
   }
 
   /** A command for another entity, which takes effect exactly once. */
@@ -384,8 +384,16 @@ declare module "berth" {
   type ObjectOf<Fields, Which extends Form = "output"> = keyof Fields extends never
     ? Record<string, never>
     : Flat<
-        { [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? never : Key]: In<Fields[Key], Which> } & {
-          [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? Key : never]?: In<Fields[Key], Which>;
+        {
+          [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? never : Key]: In<
+            Fields[Key],
+            Which
+          >;
+        } & {
+          [Key in keyof Fields as Fields[Key] extends MayLack<Fields[Key], Which> ? Key : never]?: In<
+            Fields[Key],
+            Which
+          >;
         }
       >;
   type Form = "input" | "output";
@@ -417,14 +425,21 @@ declare module "berth" {
   type Suggested<Known> = (Known & string) | (string & {});
   type Run = Pick<Message, "kind" | "id" | "command" | "body" | "ifExists">;
   /** What `run` takes after a type argument, when TypeScript infers nothing. */
-  type KnownRun = Or<
-    {
-      [To in keyof ProjectKinds]: { kind: To; id: string; ifExists?: boolean } & Bodies<CommandsOf<To>>;
-    }[keyof ProjectKinds],
-    Run
-  >;
+  type KnownRun = Run &
+    Or<
+      {
+        [To in keyof ProjectKinds]: { kind: To; id: string; ifExists?: boolean } & Bodies<CommandsOf<To>>;
+      }[keyof ProjectKinds],
+      Run
+    >;
   /** The state or the reply of a kind, if the project says what it is. */
-  type PartOf<To, Part, Otherwise> = Or<Checkable<At<At<ProjectKinds, To>, Part>>, Otherwise>;
+  type PartOf<To, Part, Otherwise> = Or<AsJson<Checkable<At<At<ProjectKinds, To>, Part>>>, Otherwise>;
+  /** Generated types have `unknown` for any JSON. */
+  type AsJson<Value> = Json extends Value
+    ? Json
+    : Value extends object
+      ? { [Key in keyof Value]: AsJson<Value[Key]> }
+      : Value;
   type Indexed<State> = Path<State> | "@updated" | "@tenant" | "@parent";
 
   // TypeScript lets a function return more fields than its type has, and explains a wrong one at great length. So `kind` infers

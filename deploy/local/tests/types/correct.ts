@@ -64,6 +64,18 @@ kind({
   },
 });
 
+// A relative's state may have any JSON, and that fits wherever JSON does.
+kind({
+  ...base,
+  evolve,
+  decide: {
+    go: (_, { guest }, { read, run }) => ({
+      events: [{ type: "any", data: read("order", guest) }],
+      reply: run({ kind: "team", id: guest, command: "next-number", body: { title: guest } }),
+    }),
+  },
+});
+
 // Messages whose types say too little to be wrong, and those for kinds in Rust.
 const widened = { kind: "seat", id: "a", command: "hold", body: { guest: "ann" } };
 const typed: Message<never> = widened;
