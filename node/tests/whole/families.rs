@@ -34,14 +34,20 @@ fn tickets(more: &str) -> String {
     )
 }
 
-async fn start(kinds: Registry, mut configure: impl FnMut(&mut Config)) -> TestCluster {
+fn build(seed: u64, mut configure: impl FnMut(&mut Config)) -> TestCluster {
     let mut gateway = berth_testkit::GatewayConfig::default();
     gateway.auth.anonymous_roles = vec!["write".to_owned(), "erase".to_owned()];
-    let nodes = TestCluster::nodes(1).shards(1).kinds(kinds).configure(|config| {
+    let nodes = TestCluster::nodes(1).seed(seed).shards(1).kinds(teams::kinds()).configure(|config| {
         (config.scripts.enabled, config.feed.kinds) = (true, vec!["*".to_owned()]);
         configure(config);
     });
-    nodes.with_gateway_config(gateway).start().await
+    nodes.with_gateway_config(gateway).build()
+}
+
+async fn start(configure: impl FnMut(&mut Config)) -> TestCluster {
+    let mut cluster = build(1, configure);
+    cluster.start().await;
+    cluster
 }
 
 async fn deploy(cluster: &TestCluster, source: String) {
@@ -64,7 +70,7 @@ async fn events(cluster: &TestCluster, key: &str) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn scripts_and_rust_kinds_race_for_credits_without_a_gap() {
-    let cluster = start(teams::kinds(), |_| {}).await;
+    let cluster = start(|_| {}).await;
     deploy(&cluster, tickets("")).await;
     act(&cluster, "team/t", json!([{ "add": 20 }])).await;
     let open = async |n: usize| match n % 4 {
@@ -100,14 +106,17 @@ async fn restored(archive: &Path, time: Timestamp) -> TestCluster {
         config.archive.restore_from = Some(archive.display().to_string());
         config.archive.restore = Some(Restore::Time(time));
     };
-    start(teams::kinds(), configure).await
+    let mut cluster = build(2, configure);
+    // Its clock must be past the archive.
+    cluster.pass(120).await;
+    cluster.start().await;
+    cluster
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restore_keeps_a_group_whole_and_finishes_an_erasure() {
     let archive = tempfile::tempdir().unwrap();
-    let mut cluster =
-        start(teams::kinds(), |config| config.archive.url = Some(archive.path().display().to_string())).await;
+    let mut cluster = start(|config| config.archive.url = Some(archive.path().display().to_string())).await;
     cluster.pass(10).await;
     act(&cluster, "team/gone", json!([{ "run": ["a", [{ "run": ["note", []] }]] }])).await;
     act(&cluster, "team/t", json!([{ "add": 2 }])).await;
@@ -135,7 +144,7 @@ async fn a_restore_keeps_a_group_whole_and_finishes_an_erasure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_family_above_the_shard_size_is_named() {
-    let cluster = start(teams::kinds(), |config| config.cluster.shard_size.0 = 1 << 20).await;
+    let cluster = start(|config| config.cluster.shard_size.0 = 1 << 20).await;
     let blob = r#"import { kind, t } from "berth";
         const put = t.object({ text: t.string() });
         kind({ name: "team.blob", state: t.object({}), initial: {}, commands: { put }, events: { put },

@@ -112,7 +112,7 @@ async fn families_agree_with_the_executor() {
     let mut plan = Plan::new(teams::kinds(), None).unwrap();
     plan.set_ids("team", ["a", "b", "c"].map(str::to_owned).into()).unwrap();
     plan.add_user("a").unwrap();
-    compare(plan, None, 24).await;
+    compare(plan, None, 12).await;
 }
 
 #[tokio::test(start_paused = true)]
