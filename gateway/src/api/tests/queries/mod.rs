@@ -161,7 +161,7 @@ async fn mistakes_are_named_before_any_index_is_read() {
     let began = api.operations.seams.clock.now();
     for (path, cause) in [
         (format!("{CARTS}?where=totl:eq:1"), "no field \"totl\"; it has due, note, status, total"),
-        (format!("{CARTS}?order=@created"), "@updated and @tenant"),
+        (format!("{CARTS}?order=@created"), "@updated, @tenant and @parent"),
         (format!("{CARTS}?order="), "not a path"),
         (format!("{CARTS}?where=total:gt:ten"), "\"total\" holds a number"),
         (format!("{CARTS}?where=total:prefix:1"), "prefix needs a field with text"),

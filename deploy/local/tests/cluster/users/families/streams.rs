@@ -8,7 +8,7 @@ use super::super::{Caller, Stream};
 use super::{NOTES, set, started};
 
 async fn listen(caller: Caller<'_>, path: &str) -> Stream {
-    caller.begin(&format!("GET {path}"), &[("accept", "text/event-stream")], "").await
+    caller.begin(&format!("GET {path}"), &[("accept", "text/event-stream, application/problem+json")], "").await
 }
 
 #[tokio::test(start_paused = true)]
