@@ -5,7 +5,8 @@ import { lazily } from "berth/sealing";
 import { native, stringify } from "berth/shared";
 
 const COLLATION = ["sensitivity", "numeric", "caseFirst", "ignorePunctuation"];
-const DIGITS = ["minimumIntegerDigits", "minimumFractionDigits", "maximumFractionDigits", "useGrouping"];
+const DIGITS = ["minimumIntegerDigits", "minimumFractionDigits", "maximumFractionDigits", "useGrouping", "signDisplay"];
+const SIGN_DISPLAYS = ["auto", "always", "exceptZero", "negative", "never"];
 /** These languages have their own rules for upper and lower case. */
 const SPECIAL_CASES = /^(az|el|hy|lt|tr)(-|$)/i;
 
@@ -60,13 +61,22 @@ export function formatNumber(number, locales, options, method = "toLocaleString"
   if (!Number.isInteger(width) || width < 1 || width > 21)
     throw new RangeError("minimumIntegerDigits must be from 1 to 21");
   if (typeof useGrouping !== "boolean") throw unsupported(method, `useGrouping: ${useGrouping}`);
-  if (Number.isNaN(number)) return "NaN";
-  const sign = number < 0 || Object.is(number, -0) ? "-" : "";
-  if (number === Infinity || number === -Infinity) return `${sign}∞`;
+  const { signDisplay = "auto" } = given;
+  if (!SIGN_DISPLAYS.includes(signDisplay)) throw unsupported(method, `signDisplay: ${signDisplay}`);
+  if (Number.isNaN(number)) return `${signOf(number, true, signDisplay)}NaN`;
+  if (number === Infinity || number === -Infinity) return `${signOf(number, false, signDisplay)}∞`;
   const digits = String(scaled(number < 0 ? -number : number, most)).padStart(most + width, "0");
   const whole = digits.slice(0, digits.length - most);
   const fraction = digits.slice(whole.length).replace(/0+$/, "").padEnd(least, "0");
+  const sign = signOf(number, !/[1-9]/.test(digits), signDisplay);
   return sign + (useGrouping ? grouped(whole) : whole) + (fraction === "" ? "" : `.${fraction}`);
+}
+
+/** @type {(number: number | bigint, isZero: boolean, display: string) => string} `isZero` is about the rounded number. */
+function signOf(number, isZero, display) {
+  if (display === "never" || (isZero && (display === "exceptZero" || display === "negative"))) return "";
+  if (number < 0 || Object.is(number, -0)) return "-";
+  return display === "always" || display === "exceptZero" ? "+" : "";
 }
 
 /** Multiplies by 10 ** places and rounds. As in browsers, that applies to the decimal form: 1.0005 becomes 1.001. */
