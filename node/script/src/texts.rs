@@ -31,7 +31,7 @@ fn text<'js>(ctx: &Ctx<'js>, outline: Outline) -> Result<Value<'js>> {
             Some(name) => members.named(name.to_string()?.as_bytes()),
             None => members.get(key.get()?),
         };
-        found.map(|member| described(&ctx, &member)).transpose()
+        found.map(|member| described(&ctx, &member, end - start >= LARGE_BYTES)).transpose()
     };
     text.set("find", Function::new(ctx.clone(), find)?)?;
 
@@ -70,9 +70,10 @@ fn misplaced(ctx: &Ctx<'_>) -> rquickjs::Error {
 }
 
 /// Where the member begins, where its value begins and ends, whether that is an array, and the value unless it gets a draft.
-fn described<'js>(ctx: &Ctx<'js>, member: &Member<'_>) -> Result<Value<'js>> {
+/// Only the members of large containers do, so a script that visits everything makes few proxies.
+fn described<'js>(ctx: &Ctx<'js>, member: &Member<'_>, is_in_large: bool) -> Result<Value<'js>> {
     let (json, place) = (member.value(), member.place());
-    let value = (!gets_draft(json)).then(|| ctx.json_parse(json)).transpose()?;
+    let value = (!is_in_large || !gets_draft(json)).then(|| ctx.json_parse(json)).transpose()?;
     List((member.start, place.start, place.end, json.starts_with(b"["), value)).into_js(ctx)
 }
 
