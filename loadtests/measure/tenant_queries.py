@@ -112,7 +112,7 @@ def cost_ms(cluster: Cluster, request: Callable[[Get], None], seconds: float) ->
 
 def measure(options: argparse.Namespace) -> bool:
     key = f'[{{name="member-19", hash="sha256:{hashlib.sha256(b"member-19").hexdigest()}", roles=["use"]}}]'
-    callers = {"BERTH_AUTH__KEYS": key, "BERTH_AUTH__ANONYMOUS_ROLES": "admin"}
+    callers = {"BERTH_AUTH__KEYS": key, "BERTH_AUTH__ANONYMOUS_ROLES": "write"}
     with Cluster(Shape(options.programs, nodes=1, node_settings=SETTINGS, gateway_settings=callers)) as cluster:
         upload(cluster, {"org.js": SOURCE})
         create(cluster, "org", ["acme"])
