@@ -48,7 +48,7 @@ const ON_OBJECTS = [
   (it, key, value) =>
     void Object.defineProperty(it, key, { value, enumerable: true, writable: true, configurable: true }),
   (it, key, value) => [((Object.create(it)[key] = value), typeof it[key])],
-  (it, _, value) => void (it.copy = { ...value, at: it.at }),
+  (it, _, value) => void (it.copy = { ...Object(value), at: it.at }),
 ];
 const ON_ARRAYS = [
   (it, _, value) => [it.push(value, 1), it.at(-2) === value],
