@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -20,9 +21,8 @@ import (
 )
 
 const (
-	pauseFirst    = 50 * time.Millisecond
-	pauseMax      = 2 * time.Second
-	retryAfterMax = 3600
+	pauseFirst, pauseMax = 50 * time.Millisecond, 2 * time.Second
+	retryAfterMax        = 3600
 	// grace is what an answer may take beyond the time that its gateway was given.
 	grace          = time.Second
 	answerBytesMax = 64 << 20
@@ -30,26 +30,45 @@ const (
 
 // call is a request, to whichever gateway.
 type call struct {
-	method      string
-	path        string
-	query       url.Values
-	header      http.Header
-	body        []byte
-	key         string
-	isCommand   bool
-	consistency Consistency
+	method, path, key string
+	query             url.Values
+	header            http.Header
+	body              []byte
+	isCommand         bool
+	consistency       Consistency
 	// These replace the client's.
 	deadline, attempt time.Duration
 	// wait is how long the gateway waits for events, on top of all time limits.
 	wait time.Duration
+	// err is the first mistake in the arguments. A call that has one is not sent.
+	err error
+}
+
+// require notes a mistake unless the condition holds.
+func (c *call) require(holds bool, format string, values ...any) {
+	if !holds && c.err == nil {
+		c.err = invalid(format, values...)
+	}
 }
 
 func newCall(method, path string) *call {
 	return &call{method: method, path: path, query: url.Values{}, header: http.Header{}}
 }
 
-// send makes attempts until there is an answer, a refusal that will not change, or no time left. An error of parse is final.
-func (c *Client) send(ctx context.Context, call *call, parse func(*http.Response, []byte) error) error {
+func (c *call) setBody(body any) {
+	var err error
+	c.body, err = json.Marshal(body)
+	c.require(err == nil, "the body cannot be written as JSON: %v", err)
+}
+
+// parser reads a success and its body. Its error is final.
+type parser func(*http.Response, []byte) error
+
+// send makes attempts until there is an answer, a refusal that will not change, or no time left.
+func (c *Client) send(ctx context.Context, call *call, parse parser) error {
+	if call.err != nil {
+		return call.err
+	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(call.deadline, c.config.Deadline)+call.wait)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
@@ -77,7 +96,7 @@ func (c *Client) send(ctx context.Context, call *call, parse func(*http.Response
 	}
 }
 
-func (c *Client) attempt(ctx context.Context, call *call, index int32, left time.Duration, parse func(*http.Response, []byte) error) *failure {
+func (c *Client) attempt(ctx context.Context, call *call, index int32, left time.Duration, parse parser) *failure {
 	attempt := min(cmp.Or(call.attempt, c.config.Attempt), left)
 	ctx, cancel := context.WithTimeout(ctx, attempt+grace+call.wait)
 	defer cancel()
@@ -224,33 +243,22 @@ func (r *retry) judge(failed *failure) (time.Duration, bool) {
 
 // outlast logs an error that may pass, and pauses. It returns any other error, or that of the context.
 func (c *Client) outlast(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	pause, err := c.outagePause(err)
-	if err == nil && !sleep(ctx, pause) {
-		return ctx.Err()
-	}
-	return err
-}
-
-func (c *Client) outagePause(err error) (time.Duration, error) {
 	pause := time.Second
 	var refused *Refused
 	if errors.As(err, &refused) && refused.Retry {
 		pause = max(pause, refused.retryAfter)
 	} else if !errors.As(err, new(*Unavailable)) {
-		return 0, err
+		return err
 	}
-	c.config.Logger.Warn("berth: trying again", "error", err)
-	return pause, nil
+	if ctx.Err() == nil {
+		c.config.Logger.Warn("berth: trying again", "error", err)
+	}
+	sleep(ctx, pause)
+	return ctx.Err()
 }
 
 // sleep returns false if the context has ended.
 func sleep(ctx context.Context, pause time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(pause):
-	}
+	await(ctx, nil, pause)
 	return ctx.Err() == nil
 }

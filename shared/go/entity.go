@@ -96,11 +96,8 @@ func CreationOf[S, R any](client *Client, kind, prefix string) Entity[S, R] {
 // Execute runs a command, whose body may be nil. All attempts share one idempotency key, so it has at most one effect.
 func (e Entity[S, R]) Execute(ctx context.Context, command string, body any, options ...Option) (Outcome[S, R], error) {
 	var outcome Outcome[S, R]
-	call, err := commandCall(e.Kind, e.ID, e.prefix, command, body)
-	if err != nil {
-		return outcome, err
-	}
-	err = e.client.perform(ctx, call, inCommand, options, func(response *http.Response, body []byte) error {
+	call := commandCall(e.Kind, e.ID, e.prefix, command, body)
+	err := e.client.perform(ctx, call, inCommand, options, func(response *http.Response, body []byte) error {
 		snapshot, reply, err := snapshotOf[S](response, body)
 		outcome = Outcome[S, R]{Snapshot: snapshot, Replayed: response.Header.Get("Idempotency-Replayed") == "true", IdempotencyKey: call.key}
 		return errors.Join(err, decode(reply, &outcome.Reply))
@@ -110,10 +107,7 @@ func (e Entity[S, R]) Execute(ctx context.Context, command string, body any, opt
 
 // Delete deletes the entity, and returns the version of the deletion. The history stays, except with [Erase].
 func (e Entity[S, R]) Delete(ctx context.Context, options ...Option) (tag Tag, err error) {
-	call, err := entityCall(http.MethodDelete, e.Kind, e.ID, "")
-	if err != nil {
-		return tag, err
-	}
+	call := entityCall(http.MethodDelete, e.Kind, e.ID, "")
 	err = e.client.perform(ctx, call, inDelete, options, func(response *http.Response, _ []byte) error {
 		if tag = tagOf(response); tag.Version == 0 {
 			return errors.New("it has no ETag")
@@ -125,10 +119,7 @@ func (e Entity[S, R]) Delete(ctx context.Context, options ...Option) (tag Tag, e
 
 // Get reads the state. If there is none, [IsAbsent] is true for the error.
 func (e Entity[S, R]) Get(ctx context.Context, options ...Option) (snapshot Snapshot[S], err error) {
-	call, err := entityCall(http.MethodGet, e.Kind, e.ID, "")
-	if err != nil {
-		return snapshot, err
-	}
+	call := entityCall(http.MethodGet, e.Kind, e.ID, "")
 	err = e.client.perform(ctx, call, inGet, options, func(response *http.Response, body []byte) (err error) {
 		snapshot, _, err = snapshotOf[S](response, body)
 		return err
@@ -151,10 +142,8 @@ func (e Entity[S, R]) Watch(ctx context.Context) iter.Seq2[Update[S], error] {
 	return Watch[S](ctx, e.client, Key{e.Kind, e.ID})
 }
 
-func (c *Client) perform(ctx context.Context, call *call, use use, options []Option, parse func(*http.Response, []byte) error) error {
-	if err := call.apply(use, options); err != nil {
-		return err
-	}
+func (c *Client) perform(ctx context.Context, call *call, use use, options []Option, parse parser) error {
+	call.apply(use, options)
 	call.deadline = c.config.Deadline + call.attempt
 	call.isCommand = use&inWrite != 0
 	if call.isCommand && call.key == "" && !call.query.Has("sequenced") {
@@ -164,14 +153,9 @@ func (c *Client) perform(ctx context.Context, call *call, use use, options []Opt
 }
 
 func (c *Client) events(ctx context.Context, kind, id string, options []Option, follows bool, yield func(Event) bool) error {
-	call, err := entityCall(http.MethodGet, kind, id, "/events")
-	if err != nil {
-		return err
-	}
+	call := entityCall(http.MethodGet, kind, id, "/events")
 	call.setAfter(Tag{})
-	if err := call.apply(inHistory, options); err != nil {
-		return err
-	}
+	call.apply(inHistory, options)
 	for hasWorked := false; ; hasWorked = true {
 		var page struct {
 			Events []Event
@@ -206,52 +190,41 @@ func (c *Client) events(ctx context.Context, kind, id string, options []Option, 
 	}
 }
 
-func commandCall(kind, id string, prefix *string, command string, body any) (call *call, err error) {
-	if !namePattern.MatchString(command) || command == "events" {
-		return nil, invalid("%q is not the name of a command; use lowercase letters, digits and hyphens", command)
-	}
+func commandCall(kind, id string, prefix *string, command string, body any) (call *call) {
 	if prefix == nil {
-		call, err = entityCall(http.MethodPost, kind, id, "/"+command)
-	} else if call, err = kindCall(http.MethodPost, "/v1/entities/", kind); err == nil {
+		call = entityCall(http.MethodPost, kind, id, "/"+command)
+	} else {
+		call = kindCall(http.MethodPost, "/v1/entities/", kind)
 		call.set("command", command)
 		call.set("prefix", *prefix)
 	}
-	if err == nil && body != nil {
-		if call.body, err = json.Marshal(body); err != nil {
-			return nil, invalid("the body cannot be written as JSON: %v", err)
-		}
+	call.require(namePattern.MatchString(command) && command != "events", "%q is not the name of a command", command)
+	if body != nil {
+		call.setBody(body)
 	}
-	return call, err
+	return call
 }
 
-func kindCall(method, path, kind string) (*call, error) {
-	if !namePattern.MatchString(kind) {
-		return nil, invalid("%q is not the name of a kind; use lowercase letters, digits and hyphens", kind)
-	}
-	return newCall(method, path+kind), nil
+func kindCall(method, path, kind string) *call {
+	call := newCall(method, path+kind)
+	call.require(namePattern.MatchString(kind), "%q is not the name of a kind; use lowercase letters, digits and hyphens", kind)
+	return call
 }
 
 // entityCall gives a child's id a segment for each name in its kind. With more or fewer, the path would name something else.
-func entityCall(method, kind, id, suffix string) (*call, error) {
-	call, err := kindCall(method, "/v1/entities/", kind)
-	if err != nil {
-		return nil, err
-	}
+func entityCall(method, kind, id, suffix string) *call {
+	call := kindCall(method, "/v1/entities/", kind)
 	segments, wanted := []string{id}, strings.Count(kind, ".")+1
 	if wanted > 1 {
 		segments = strings.Split(id, "/")
 	}
-	if len(segments) != wanted {
-		return nil, invalid("an id of the kind %s has %d segments, divided by '/', and %q does not", kind, wanted, id)
-	}
+	call.require(len(segments) == wanted, "an id of the kind %s has %d segments, divided by '/', and %q does not", kind, wanted, id)
 	for _, segment := range segments {
-		if segment == "" || segment == "." || segment == ".." {
-			return nil, invalid("the id %q is not allowed, because it or a segment of it is empty, '.' or '..'", id)
-		}
+		call.require(segment != "" && segment != "." && segment != "..", "the id %q, or a segment of it, is empty, '.' or '..'", id)
 		call.path += "/" + strings.ReplaceAll(url.QueryEscape(segment), "+", "%20")
 	}
 	call.path += suffix
-	return call, nil
+	return call
 }
 
 // item is an entity as answers have it.

@@ -107,10 +107,9 @@ func (e *UnknownOutcome) Unwrap() error { return e.Err }
 
 // failure tells how an attempt has ended without a result.
 type failure struct {
-	cause     error
-	retry     bool
-	isUnknown bool
-	problem   *Problem
+	cause            error
+	retry, isUnknown bool
+	problem          *Problem
 }
 
 func refusal(problem *Problem) *failure {

@@ -2,7 +2,6 @@ package berth
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"iter"
 	"net/http"
@@ -49,14 +48,13 @@ func (c *Client) Feed(ctx context.Context, filter Filter, start Position) iter.S
 			page, err := c.feedPage(ctx, filter, position, wait)
 			// After an error too, because a gateway with too many long polls still serves requests without a wait.
 			wait = 0
+			if err != nil && hasWorked {
+				if err = c.outlast(ctx, err); err == nil {
+					continue
+				}
+			}
 			if err != nil {
-				if hasWorked {
-					err = c.outlast(ctx, err)
-				}
-				if err != nil {
-					return err
-				}
-				continue
+				return err
 			}
 			if (len(page.Events) > 0 || (page.CaughtUp && !hasCaughtUp)) && !yield(page) {
 				return nil
@@ -84,8 +82,7 @@ func (c *Client) feedPage(ctx context.Context, filter Filter, position Position,
 	}
 	call := newCall(http.MethodPost, "/v1/feed")
 	call.wait = time.Duration(wait) * time.Second
-	// Texts and numbers cannot fail.
-	call.body, _ = json.Marshal(request)
+	call.setBody(request)
 	err = c.send(ctx, call, func(_ *http.Response, body []byte) error { return decodeWith(body, "cursor", &page) })
 	return page, err
 }

@@ -10,7 +10,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"iter"
 	"net/http"
@@ -24,8 +23,7 @@ const (
 	lease        = 9 * time.Second
 	syncInterval = 2 * time.Second
 	// Attempts are short, so that a member leaves a silent gateway for another before its lease ends.
-	syncAttempt  = 2 * time.Second
-	syncDeadline = 7 * time.Second
+	syncAttempt, syncDeadline = 2 * time.Second, 7 * time.Second
 	// A long poll counts as idle after this time. Events that were already waiting would have ended it by then.
 	idleAfter       = 500 * time.Millisecond
 	redeliveryPause = time.Second
@@ -88,11 +86,9 @@ func (c *Client) Consume(ctx context.Context, group Group) iter.Seq2[*GroupPage,
 		}
 		m.start(func() error { return m.keep(background) })
 		for ctx.Err() == nil {
-			page, err := m.take()
-			if err != nil {
+			if page, err := m.take(); err != nil {
 				return err
-			}
-			if page == nil {
+			} else if page == nil {
 				await(ctx, m.hasNews, redeliveryPause)
 			} else if !yield(page) {
 				return nil
@@ -204,7 +200,7 @@ func (m *member) keep(background context.Context) error {
 		began = time.Now()
 		// It is not cancelled, because it might then arrive after the one that leaves.
 		if err := m.sync(context.WithoutCancel(background), background, false); err != nil {
-			if _, err = m.client.outagePause(err); err != nil {
+			if err = m.client.outlast(background, err); err != nil && !errors.Is(err, context.Canceled) {
 				// Cursors that were read with too few permissions must never be reported.
 				m.mayReport = false
 				return err
@@ -225,19 +221,16 @@ func (m *member) leave(ctx context.Context, stop context.CancelFunc) {
 
 // sync stores the cursors and renews the lease. The readers of new partitions end with background.
 func (m *member) sync(ctx, background context.Context, leave bool) error {
-	call, err := entityCall(http.MethodPost, "berth-consumer", m.group.Name, "/sync")
-	if err != nil {
-		return err
-	}
+	call := entityCall(http.MethodPost, "berth-consumer", m.group.Name, "/sync")
 	sent, group := time.Now(), m.group
 	filter := map[string]any{"kinds": List[string](group.Kinds), "prefix": group.Prefix, "view": cmp.Or(group.View, "events")}
 	body := map[string]any{"member": m.name, "filter": filter, "from": cmp.Or(group.From, "start"), "reports": m.reports(), "leave": leave}
-	if call.body, err = json.Marshal(body); err != nil {
-		return err
-	}
+	call.setBody(body)
 	if call.attempt = syncAttempt; m.mayReport {
 		// Otherwise a member would create a deleted group again, and read everything once more.
 		call.header.Set("If-Match", "*")
+	}
+	if m.mayReport && !leave {
 		call.deadline = syncDeadline
 	}
 	var answer synced

@@ -1,6 +1,7 @@
 package berth
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strconv"
@@ -44,33 +45,29 @@ const (
 
 // Condition is a condition of a query or of [Until].
 type Condition struct {
-	field    string
-	operator Operator
-	value    any
+	text string
+	err  error
 }
 
 // Where compares a field, such as "address.city" or "@updated", with a value.
 func Where(field string, operator Operator, value any) Condition {
-	return Condition{field, operator, value}
+	// As JSON, the text "123" is never taken for a number.
+	text, err := json.Marshal(value)
+	return Condition{fmt.Sprintf("%s:%s:%s", field, operator, text), err}
 }
 
-func (c *call) addConditions(parameter string, conditions []Condition) error {
+func (c *call) addConditions(parameter string, conditions []Condition) {
 	for _, condition := range conditions {
-		// As JSON, the text "123" is never taken for a number.
-		value, err := json.Marshal(condition.value)
-		if err != nil {
-			return invalid("the value for %s cannot be written as JSON: %v", condition.field, err)
-		}
-		c.query.Add(parameter, fmt.Sprintf("%s:%s:%s", condition.field, condition.operator, value))
+		c.require(condition.err == nil, "the value after %s cannot be written as JSON: %v", condition.text, condition.err)
+		c.query.Add(parameter, condition.text)
 	}
-	return nil
 }
 
 // Option changes a call of an entity. A call that it does not apply to fails with [ErrInvalid].
 type Option struct {
 	name    string
 	applies use
-	apply   func(*call) error
+	apply   func(*call)
 }
 
 type use int
@@ -83,25 +80,19 @@ const (
 	inWrite = inCommand | inDelete
 )
 
-func (c *call) apply(use use, options []Option) error {
+func (c *call) apply(use use, options []Option) {
 	for _, option := range options {
-		if option.applies&use == 0 {
-			return invalid("the option %s does not apply to this call", option.name)
-		}
-		if err := option.apply(c); err != nil {
-			return err
+		if c.require(option.applies&use != 0, "the option %s does not apply to this call", option.name); c.err == nil {
+			option.apply(c)
 		}
 	}
-	return nil
 }
 
 // IdempotencyKey replaces the random key of a command or deletion. Give one if the command must survive a crash of this process.
 func IdempotencyKey(key string) Option {
-	return Option{"IdempotencyKey", inWrite, func(c *call) error {
-		if c.key = key; !isVisible(key) {
-			return invalid("an idempotency key must be visible ASCII characters without spaces")
-		}
-		return nil
+	return Option{"IdempotencyKey", inWrite, func(c *call) {
+		c.require(isVisible(key), "an idempotency key must be visible ASCII characters without spaces")
+		c.key = key
 	}}
 }
 
@@ -117,9 +108,9 @@ func Sequence(sender string, offset uint64, output uint32) Option {
 		}
 	}
 	numbered := header("Sequence", "Berth-Sequence", fmt.Sprintf("%s;n=%d-%d", &encoded, offset, output))
-	return Option{"Sequence", inWrite, func(c *call) error {
+	return Option{"Sequence", inWrite, func(c *call) {
 		c.query.Set("sequenced", "true")
-		return numbered.apply(c)
+		numbered.apply(c)
 	}}
 }
 
@@ -130,13 +121,8 @@ func IfVersion(tag Tag) Option {
 
 // IfExists requires that the entity exists, and is not deleted.
 func IfExists() Option {
-	return Option{"IfExists", inWrite, func(c *call) error {
-		// IfVersion says more.
-		if c.header.Get("If-Match") == "" {
-			c.header.Set("If-Match", "*")
-		}
-		return nil
-	}}
+	// IfVersion says more, so it stays.
+	return Option{"IfExists", inWrite, func(c *call) { c.header.Set("If-Match", cmp.Or(c.header.Get("If-Match"), "*")) }}
 }
 
 // IfAbsent requires that the entity does not exist, or is deleted.
@@ -147,16 +133,14 @@ func Traceparent(traceparent string) Option { return header("Traceparent", "Trac
 
 // Until makes a command or a read wait for a state that meets all conditions. If the time passes first, the result is pending.
 func Until(conditions ...Condition) Option {
-	return Option{"Until", inCommand | inGet, func(c *call) error { return c.addConditions("until", conditions) }}
+	return Option{"Until", inCommand | inGet, func(c *call) { c.addConditions("until", conditions) }}
 }
 
 // Wait sets how long [Until] waits, up to 30 seconds. The default is the time of one attempt. The deadline grows by as much.
 func Wait(wait time.Duration) Option {
-	return Option{"Wait", inCommand | inGet, func(c *call) error {
-		if c.attempt = wait; wait <= 0 || wait > 30*time.Second {
-			return invalid("Wait must be more than 0 and at most 30 seconds")
-		}
-		return nil
+	return Option{"Wait", inCommand | inGet, func(c *call) {
+		c.require(wait > 0 && wait <= 30*time.Second, "Wait must be more than 0 and at most 30 seconds")
+		c.attempt = wait
 	}}
 }
 
@@ -172,25 +156,21 @@ func AtVersion(version uint64) Option {
 }
 
 // AtTime reads the state at a time more than a second ago.
-func AtTime(at time.Time) Option { return parameter("AtTime", inGet, "at", timeText(at)) }
+func AtTime(at time.Time) Option {
+	return parameter("AtTime", inGet, "at", at.UTC().Format(time.RFC3339Nano))
+}
 
 // Upcast gives events as their kind writes them today, so that they match the generated types.
 func Upcast() Option { return parameter("Upcast", inHistory, "upcast", "true") }
 
 // After begins a history after this version.
 func After(tag Tag) Option {
-	return Option{"After", inHistory, func(c *call) error {
-		c.setAfter(tag)
-		return nil
-	}}
+	return Option{"After", inHistory, func(c *call) { c.setAfter(tag) }}
 }
 
 // WithConsistency sets what a read of a state or history includes.
 func WithConsistency(consistency Consistency) Option {
-	return Option{"WithConsistency", inGet | inHistory, func(c *call) error {
-		c.consistency = consistency
-		return nil
-	}}
+	return Option{"WithConsistency", inGet | inHistory, func(c *call) { c.consistency = consistency }}
 }
 
 func (c *call) setAfter(tag Tag) {
@@ -207,21 +187,12 @@ func (c *call) set(name, value string) {
 }
 
 func header(option, name, value string) Option {
-	return Option{option, inWrite, func(c *call) error {
-		if c.header.Set(name, value); !isVisible(value) {
-			return invalid("%s needs visible ASCII characters without spaces", option)
-		}
-		return nil
+	return Option{option, inWrite, func(c *call) {
+		c.require(isVisible(value), "%s needs visible ASCII characters without spaces", option)
+		c.header.Set(name, value)
 	}}
 }
 
 func parameter(option string, applies use, name, value string) Option {
-	return Option{option, applies, func(c *call) error {
-		c.set(name, value)
-		return nil
-	}}
-}
-
-func timeText(at time.Time) string {
-	return at.UTC().Format(time.RFC3339Nano)
+	return Option{option, applies, func(c *call) { c.set(name, value) }}
 }

@@ -92,30 +92,25 @@ func Matches[S any](ctx context.Context, client *Client, kind string, query Quer
 
 // ReadPage reads one page of a query.
 func ReadPage[S any](ctx context.Context, client *Client, kind string, query Query) (Page[S], error) {
-	return read(ctx, client, kind, query.call, pageOf[S])
+	return read(ctx, client, query.call(kind), pageOf[S])
 }
 
 // WatchQuery yields the first page of a query whenever it changes.
 func WatchQuery[S any](ctx context.Context, client *Client, kind string, query Query) iter.Seq2[Page[S], error] {
-	return watchResults(ctx, client, kind, query.call, pageOf[S])
+	return watchResults(ctx, client, query.call(kind), pageOf[S])
 }
 
 // Totals counts the entities of a kind, and adds up their fields.
 func (c *Client) Totals(ctx context.Context, kind string, query TotalsQuery) (Totals, error) {
-	return read(ctx, c, kind, query.call, totalsOf)
+	return read(ctx, c, query.call(kind), totalsOf)
 }
 
 // WatchTotals yields totals whenever they change.
 func (c *Client) WatchTotals(ctx context.Context, kind string, query TotalsQuery) iter.Seq2[Totals, error] {
-	return watchResults(ctx, c, kind, query.call, totalsOf)
+	return watchResults(ctx, c, query.call(kind), totalsOf)
 }
 
-func read[T any](ctx context.Context, c *Client, kind string, build func(string) (*call, error), parse func([]byte) (T, error)) (T, error) {
-	var result T
-	call, err := build(kind)
-	if err != nil {
-		return result, err
-	}
+func read[T any](ctx context.Context, c *Client, call *call, parse func([]byte) (T, error)) (result T, err error) {
 	err = c.send(ctx, call, func(_ *http.Response, body []byte) (err error) {
 		result, err = parse(body)
 		return err
@@ -123,11 +118,8 @@ func read[T any](ctx context.Context, c *Client, kind string, build func(string)
 	return result, err
 }
 
-func (q Query) call(kind string) (*call, error) {
-	call, err := kindCall(http.MethodGet, "/v1/entities/", kind)
-	if err != nil {
-		return nil, err
-	}
+func (q Query) call(kind string) *call {
+	call := kindCall(http.MethodGet, "/v1/entities/", kind)
 	call.consistency = q.Consistency
 	call.set("order", q.Order)
 	call.set("prefix", q.Prefix)
@@ -138,17 +130,16 @@ func (q Query) call(kind string) (*call, error) {
 	if call.query["include"] = slices.Clone(q.Include); !q.WithoutStates {
 		call.query.Add("include", "state")
 	}
-	return call, call.addConditions("where", q.Where)
+	call.addConditions("where", q.Where)
+	return call
 }
 
-func (q TotalsQuery) call(kind string) (*call, error) {
-	call, err := kindCall(http.MethodGet, "/v1/totals/", kind)
-	if err != nil {
-		return nil, err
-	}
+func (q TotalsQuery) call(kind string) *call {
+	call := kindCall(http.MethodGet, "/v1/totals/", kind)
 	call.consistency = q.Consistency
 	call.query["group"], call.query["sum"], call.query["min"], call.query["max"] = q.Group, q.Sum, q.Min, q.Max
-	return call, call.addConditions("where", q.Where)
+	call.addConditions("where", q.Where)
+	return call
 }
 
 func pageOf[S any](body []byte) (Page[S], error) {

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -36,8 +35,7 @@ func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Up
 				named[i] = map[string]any{"kind": key.Kind, "id": key.ID, "version": versions[key]}
 			}
 			call := newCall(http.MethodPost, "/v1/watch")
-			// Texts and numbers cannot fail.
-			call.body, _ = json.Marshal(map[string]any{"entities": named})
+			call.setBody(map[string]any{"entities": named})
 			return call
 		}
 		return client.listen(ctx, next, func(data []byte) *failure {
@@ -64,13 +62,10 @@ func Watch[S any](ctx context.Context, client *Client, keys ...Key) iter.Seq2[Up
 }
 
 // watchResults leaves out the first result of a new stream, if it equals the last one.
-func watchResults[T any](
-	ctx context.Context, c *Client, kind string, build func(string) (*call, error), parse func([]byte) (T, error),
-) iter.Seq2[T, error] {
+func watchResults[T any](ctx context.Context, c *Client, request *call, parse func([]byte) (T, error)) iter.Seq2[T, error] {
 	return sequence(func(yield func(T) bool) error {
-		request, err := build(kind)
-		if err != nil {
-			return err
+		if request.err != nil {
+			return request.err
 		}
 		var last []byte
 		return c.listen(ctx, func() *call { return request }, func(data []byte) *failure {

@@ -172,7 +172,8 @@ class AsyncMember:
         reports = [self._report(slot, sent) for slot in self._readers]
         body = {"member": self._name, "filter": selected, "from": request["from"] or "start", "reports": reports, "leave": leave}
         # Without the condition, a member would create a deleted group again, and read everything once more.
-        headers, deadline = ({"if-match": "*"}, SYNC_DEADLINE) if self._has_joined else ({}, None)
+        headers = {"if-match": "*"} if self._has_joined else {}
+        deadline = SYNC_DEADLINE if self._has_joined and not leave else None
         call = Call("POST", self._path, headers=headers, body=o.to_json(body), attempt=SYNC_ATTEMPT, deadline=deadline)
         sending = self._session.send(call, lambda _, answer: (answer["reply"]["held"], answer.get("state")))
         held, state = await run_async(self._http, sending)
