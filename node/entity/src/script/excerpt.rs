@@ -4,7 +4,7 @@
 //! itself. The *excerpt* leaves such members out. If it fits the schema, so does the state. The reverse need not hold, so the
 //! caller then checks the whole state. Where a schema relates members to each other, as `uniqueItems` does, all of them stay.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use serde_json::Value;
@@ -86,7 +86,7 @@ impl<'a> Cutter<'a> {
         let head = old.all().zip(new.all()).take_while(equal).count();
         let tail = old.all().rev().zip(new.all().rev()).take(old.count().min(new.count()) - head);
         let tail = tail.take_while(equal).count();
-        let between: HashSet<&[u8]> = old.all().take(old.count() - tail).skip(head).map(|it| it.text).collect();
+        let between: BTreeSet<&[u8]> = old.all().take(old.count() - tail).skip(head).map(|it| it.text).collect();
 
         self.excerpt.push(brackets[0]);
         let mut comma: &[u8] = b"";
