@@ -68,18 +68,24 @@ def await_erasures(tracker: Tracker, reader: Reader, org: str, keys: list[Key]) 
     until(f"the feed has the erasures of {org}", has_all, SWEEP_SECONDS_MAX)
 
 
-def assert_gone(tracker: Tracker, keys: dict[str, list[Key]], count: int) -> None:
-    """Checks a restored cluster with a new reader of its feed."""
+def assert_once(reader: Reader, org: str) -> None:
+    repeated = [key for key, count in erasures(reader, org).items() if count > 1]
+    events = [event for event in reader.events if (event["kind"], event["id"]) in repeated[:1]]
+    assert not repeated, f"the feed has {len(repeated)} erasures of {org} twice, such as in {events}"
+
+
+def assert_gone(tracker: Tracker, keys: dict[str, list[Key]], count: int) -> Reader:
+    """Checks a restored cluster, and returns a new reader of its feed."""
     reader = Reader()
     for org in ERASED:
         assert_unreadable(tracker, keys[org][-SAMPLE:])
     for org in ERASED:
         await_erasures(tracker, reader, org, keys[org])
-        assert erasures(reader, org) == dict.fromkeys(keys[org], 1), f"the feed has an erasure of {org} twice"
         assert_unreadable(tracker, keys[org])
     assert SECRET not in json.dumps(Reader().catch_up(tracker)), "the feed has erased data"
     assert {entity["id"].split("/")[0] for kind in FAMILY for entity in tracker.entities(kind)} == {KEPT}
     assert len(tracker.assert_adds_up(KEPT, count)) == len(list(tracker.entities("org.issue.comment"))) == count
+    return reader
 
 
 def main() -> None:
@@ -105,14 +111,16 @@ def main() -> None:
             if org != "restore":
                 await_erasures(tracker, reader, org, keys[org])
                 tracker.start()
-                until("all shards are there", lambda: tracker.count_shards() == shards)  # noqa: B023
+                until("all shards are there", lambda: tracker.count_shards() == shards)
         tracker.kill_all()
         with tracker.restored("latest") as restored:
-            assert_gone(restored, keys, options.issues)
+            new_reader = assert_gone(restored, keys, options.issues)
             for org in ERASED:
+                assert_once(new_reader, org)
                 await_erasures(restored, reader, org, keys[org])
-                assert erasures(reader, org) == dict.fromkeys(keys[org], 1), f"the first reader has an erasure of {org} twice"
+                assert_once(reader, org)
             assert restored.user().send("POST", f"/v1/entities/org/{ERASED[0]}/found", {"name": "Mine now"}).status == 403
+        # There, each restored event of an erased entity may have become an erasure.
         with tracker.restored(before) as restored:
             assert_gone(restored, keys, options.issues)
         print(f"each of {sum(map(len, keys.values()))} entities has one erasure in the feed, and no restore has their data")

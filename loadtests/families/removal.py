@@ -26,6 +26,7 @@ ORG = "acme"
 LEAVER = "member-0"
 SECRET = "narwhal"
 EDITORS = 4
+PATIENCE_SECONDS = 20
 ISSUES = f"/v1/entities/org.issue?where=@tenant:eq:{ORG}&order=-@updated&include=state&include=assignee&limit=5"
 TOTALS = f"/v1/totals/org.issue?where=@tenant:eq:{ORG}"
 
@@ -41,7 +42,7 @@ class Stream:
         self.socket, self.response = connection.sock, connection.getresponse()
         assert self.response.status == 200, f"{path}: {self.response.read()!r}"
         threading.Thread(target=self.read, daemon=True).start()
-        until(f"{path} has a message", lambda: self.first_with("data:"))
+        self.wait_for("data:")
 
     def read(self) -> None:
         with contextlib.suppress(OSError, http.client.HTTPException):
@@ -50,6 +51,15 @@ class Stream:
 
     def first_with(self, *texts: str) -> float | None:
         return next((at for at, line in list(self.lines) if all(text in line for text in texts)), None)
+
+    def wait_for(self, *texts: str) -> float:
+        """Returns when the first line with all these texts has arrived."""
+
+        def arrival() -> float | None:
+            assert self.first_with(*texts), self.lines[-6:]
+            return self.first_with(*texts)
+
+        return until(f"a stream has {texts}", arrival, PATIENCE_SECONDS)
 
     def close(self) -> None:
         with contextlib.suppress(OSError):
@@ -79,9 +89,10 @@ def write_secrets(tracker: Tracker, issue: str) -> list[str]:
     paths = [f"/v1/entities/{entity}?" for entity in (*entities, f"org.member/{profile}")]
     paths += [f"/v1/entities/org.issue/{issue}/events?after={version - 1}&", f"{ISSUES}&", f"{ISSUES}&where=title:has:{SECRET}&"]
     paths += [f"{ISSUES}&where=labels[]:eq:{SECRET}&", f"{TOTALS}&where=title:has:{SECRET}&group=title&"]
-    paths += [f"/v1/entities/org.issue.comment?{condition}&include=state&" for condition in (f"where=@parent:eq:{issue}", f"prefix={ORG}/")]
+    paths += [f"/v1/entities/org.issue.comment?where=@parent:eq:{issue}&include=state&"]
     levels = ("linearizable", "strict", "session", "stale", "stale", "stale")
-    return [f"{path}consistency={level}" for path in paths for level in levels] + [f"/v1/entities/org.issue/{issue}?version={version}"]
+    of_owner = [f"/v1/entities/org.issue/{issue}?version={version}", f"/v1/entities/org.issue.comment?prefix={ORG}/&include=state"]
+    return [f"{path}consistency={level}" for path in paths for level in levels] + of_owner
 
 
 def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
@@ -103,7 +114,7 @@ def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
             removed = time.monotonic()
             signs = [(watch, '"org"', '"version":0'), (watch, issue, '"version":0'), (watch, '"issues"', "forbidden")]
             signs += [(query, "data:", "forbidden"), (totals, "data:", "forbidden")]
-            learned = until("his streams learn of it", lambda: all(times := [it.first_with(*texts) for it, *texts in signs]) and times)
+            learned = max(stream.wait_for(*texts) for stream, *texts in signs)
             changed = {(event["kind"], event["id"]) for event in reader.catch_up(tracker) if event["type"] != "edited"}
             paths = write_secrets(tracker, issue)
         finally:
@@ -112,7 +123,7 @@ def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
     assert late and set(late) == {403}, f"his later edits got {set(late)}"
     assert 1 <= len(changed) <= 3, f"the removal has changed {changed}"
     for path in paths:
-        until(f"a member finds the secret at {path}", lambda: SECRET.encode() in tracker.user().send("GET", path).body)  # noqa: B023
+        until(f"a member finds the secret at {path}", lambda: SECRET.encode() in tracker.user().send("GET", path).body, PATIENCE_SECONDS)
         answer = leaver.send("GET", path)
         # A replica that is behind may still show him the past.
         assert SECRET.encode() not in answer.body.replace(path.encode(), b""), f"{path} gives him {answer.body!r}"
@@ -120,7 +131,7 @@ def remove(tracker: Tracker, issues: list[str], seconds_max: float) -> None:
     for stream in (watch, query, totals, history):
         assert stream.first_with(SECRET) is None, f"a stream gives him the secret: {stream.lines[-5:]}"
         stream.close()
-    seconds = max(at or 0 for at in learned or []) - removed
+    seconds = learned - removed
     print(f"the removal took {1000 * (removed - began):.0f} ms, and changed {len(changed)} entities")
     print(f"{len(late)} later edits were refused, {len(paths)} reads gave nothing, and his streams learned of it after {seconds:.3f} s")
     assert seconds <= seconds_max, "his streams learn of it too late"

@@ -131,8 +131,7 @@ test("a removed member loses the page, and can be invited back", async () => {
 });
 
 test("the tracker's types are those of its kinds", async () => {
-  const input = await (await fetch(`${site}/id/sign-in/ann`, { method: "POST" })).text();
-  const generated = execFileSync(join(programs, "berth"), ["types", "--url", berth.url, "--token-file", "-"], { input, encoding: "utf8" });
+  const generated = execFileSync(join(programs, "berth"), ["types", "--kinds", join(TRACKER, "kinds")], { encoding: "utf8" });
   assert.equal(await readFile(join(TRACKER, "src/kinds.d.ts"), "utf8"), generated, "write kinds.d.ts again, as the README says");
 });
 
