@@ -1,9 +1,10 @@
-// A family of kinds through every way into a real cluster: REST, roles, the client, the feed, MCP, the commands and the console.
+// A family of kinds through every way into a real cluster: REST, gRPC, MCP, roles, the client, the feed, the programs and the console.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import http2 from "node:http2";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -29,7 +30,7 @@ const KINDS = {
     "org.issue",
     '{ title: t.string(), labels: t.array(t.string()), assignee: t.ref("org.member") }',
     '{ title: "", labels: [], assignee: "none/none" }',
-    `${MEMBERS} indexes: [{ on: ["@parent", "@updated"], with: ["title", "labels[]", "assignee"] }],`,
+    `${MEMBERS} shownState: ["title"], indexes: [{ on: ["@parent", "@updated"], with: ["title", "labels[]", "assignee"] }],`,
   ),
 };
 const ROLES = { ops: ["admin"], acme: ["write:*:{name}/", "write:org:{name}", "read:org.issue:acme/"] };
@@ -116,6 +117,23 @@ test("a live query searches by word and label, and follows an included entity", 
   }
 });
 
+test("gRPC reads a child, and an event stream names its path", async (context) => {
+  const session = http2.connect(cluster.url);
+  context.after(() => session.destroy());
+  const field = (number, text) => [(number << 3) | 2, text.length, ...Buffer.from(text)];
+  const message = [...field(1, "org.issue"), ...field(2, "acme/1")];
+  const head = { ":method": "POST", ":path": "/berth.v1.Entities/Get", "content-type": "application/grpc", authorization: "Bearer ops-key" };
+  const call = session.request(head).end(Buffer.from([0, 0, 0, 0, message.length, ...message]));
+  assert.match(Buffer.concat(await call.toArray()).toString(), /Login fails/);
+
+  const headers = { authorization: "Bearer ops-key", accept: "text/event-stream" };
+  let text = "";
+  for await (const piece of (await fetch(`${cluster.url}/v1/entities/org.issue/acme/1/events`, { headers })).body) {
+    if ((text += Buffer.from(piece)).includes('"subject"')) break;
+  }
+  assert.match(text, /"source":"[^"]*\/v1\/entities\/org\.issue\/acme\/1"/);
+});
+
 test("tools have no dots, and reach their kinds", async () => {
   const headers = { authorization: "Bearer ops-key", "content-type": "application/json", accept: "application/json, text/event-stream" };
   const call = async (method, params) => {
@@ -127,7 +145,7 @@ test("tools have no dots, and reach their kinds", async () => {
   assert.match((await call("tools/call", { name: "org_issue_comment_set", arguments: given })).structuredContent.id, /^acme2\/1\//);
 });
 
-test("commands and imports take children", () => {
+test("commands, imports and flows take children", () => {
   assert.match(run("berth", "call", "org.issue.comment/acme2/1/cli", "set", '{"text":"Typed"}').text, /version 1/);
   assert.match(run("berth", "history", "org.issue.comment/acme2/1/cli").text, /Typed/);
   assert.match(run("berth", "get", "org.issue/acme").text, /2 segments, as in ORG\/ISSUE/);
@@ -141,6 +159,10 @@ test("commands and imports take children", () => {
   const { text } = run("berth-connect", "--url", cluster.url, "--token-file", join(folder, "token"), "import", file, "--keep-going");
   assert.equal(text.match(/parent does not exist/g)?.length, 1, text);
   assert.match(run("berth", "get", "org.member/h/a").text, /version 1/);
+
+  const flow = `[flows.a]\nfrom = [{ feed = "org.issue", prefix = "acme2/" }]\nsteps = [{ jq = "{id}" }]\nto = { files = "${folder}/out" }`;
+  writeFileSync(join(folder, "flows.toml"), flow);
+  assert.match(run("berth-connect", "--url", cluster.url, "--config", join(folder, "flows.toml"), "try", "a").text, /^{"id":"acme2\/1"}\n[^{]*$/);
 });
 
 test("the console shows a family, a column per field, and a user's view", async (context) => {
@@ -180,6 +202,7 @@ test("the console shows a family, a column per field, and a user's view", async 
   await shows(page.getByRole("rowheader"), ["acme/1", "acme/2"]);
   await viewAs("jwt:ann");
   await shows(page.getByRole("rowheader"), ["acme/1", "acme/2"]);
+  await shows(page.getByRole("columnheader"), ["Id", "Version", "title"]);
   assert.equal(await page.getByRole("link", { name: /^(New|acme\/1)$/ }).count(), 0);
   await check("user");
   await page.setViewportSize({ width: 375, height: 740 });
