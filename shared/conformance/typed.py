@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the types that `berth types` writes for Python and Go, and the two fixtures.
 
-    shared/conformance/typed.py [--programs FOLDER]
+    shared/conformance/typed.py [--programs FOLDER] [--fuzz SECONDS]
 
 The types of the shop, of the built-in kinds in Rust, and of `kinds/` and `typed/kinds/` must pass `mypy --strict`, gofmt and `go vet`.
 The tests in `typed/` then use the last two. It needs Go, and a Python with httpx, pytest and mypy.
@@ -32,7 +32,9 @@ def write_types(folder: Path, name: str, source: list[str | Path]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--programs", type=Path, default=ROOT / "target/debug", metavar="FOLDER", help="default: target/debug")
-    os.environ["PATH"] = f"{parser.parse_args().programs.resolve()}{os.pathsep}{os.environ['PATH']}"
+    parser.add_argument("--fuzz", type=int, default=0, metavar="SECONDS", help="also fuzz the event streams of the Go client")
+    options = parser.parse_args()
+    os.environ["PATH"] = f"{options.programs.resolve()}{os.pathsep}{os.environ['PATH']}"
     os.environ["PYTHONPATH"] = os.environ["MYPYPATH"] = str(ROOT / "shared/python")
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(shutil.copytree(HERE / "typed", Path(scratch, "project")))
@@ -57,6 +59,7 @@ def main() -> None:
             run("gofmt", "-d", "."),
             run("go", "vet", "./..."),
             run("go", "test", "-vet=off", "."),
+            run("go", "test", "-vet=off", "-run", "none", "-fuzz", "FuzzStream", "-fuzztime", f"{options.fuzz}s") if options.fuzz else "",
         ]
         (folder / "misspelt.go").write_text(MISSPELT)
         faults.append("" if "unknown field Bye" in run("go", "build", ".") else "a misspelt field compiles in Go")
