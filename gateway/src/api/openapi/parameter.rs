@@ -71,7 +71,7 @@ shared! {
         ObjectBuilder::new().schema_type(Type::Boolean).default(Some(json!(false))).build());
     after => "after", in_query("after", "The page starts after this version.",
         number(0).maximum(Some(usize::MAX)).default(Some(json!(0))).build());
-    history => "history", in_query("history",
+    history => "history-name", in_query("history",
         "The history in which `after` counts: the `Berth-History` of the last page, if it had one. `present` skips that check.",
         text().pattern(Some("^([0-9a-f]{8}|present)$")).build());
     upcast => "upcast", in_query("upcast",

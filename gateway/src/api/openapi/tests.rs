@@ -100,6 +100,17 @@ fn operations_have_names_of_their_own() {
     assert_eq!((names.len(), all > 10), (all, true));
 }
 
+/// oapi-codegen makes a type of each schema and of each shared parameter.
+#[test]
+fn schemas_and_parameters_have_different_names_in_go() {
+    let document = document(&lamp());
+    let names = ["schemas", "parameters"].map(|part| document["components"][part].as_object().unwrap().keys());
+    let mut taken = std::collections::BTreeSet::new();
+    for name in names.into_iter().flatten() {
+        assert!(taken.insert(name.to_lowercase().replace(['-', '.'], "")), "{name}");
+    }
+}
+
 #[test]
 fn what_is_described_is_what_is_allowed() {
     let document = document(&lamp());

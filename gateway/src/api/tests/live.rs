@@ -7,6 +7,7 @@ use super::*;
 
 const EVENTS: &str = "/v1/entities/counter/alice/events";
 const STREAM: (&str, &str) = ("accept", "text/event-stream");
+const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 /// The history of an entity as one node has it, written by the test. Long polls without an event fail at once.
 #[derive(Clone, Default)]
@@ -220,7 +221,10 @@ async fn what_cannot_be_followed_is_refused_before_the_stream_begins() {
     assert!(Reader::open(&api, ALICE, &[]).await.is_err_and(|refused| refused.code() == "not-acceptable"));
     assert!(Reader::open(&api, &format!("{EVENTS}?limit=0"), &[]).await.is_err_and(|refused| refused.status == 400));
     let head = ask(&api, "HEAD", EVENTS, &[STREAM], "").await;
-    assert_eq!((head.status, head.header("content-type"), head.header("content-length")), (200, Some(STREAM.1), None));
+    assert_eq!(
+        (head.status, head.header("content-type"), head.header("content-length")),
+        (200, Some(EVENT_STREAM), None)
+    );
     assert_eq!(api.operations.streams.taken(), 0);
 }
 
@@ -232,7 +236,7 @@ async fn a_temporary_refusal_gives_the_stream_a_retry_hint() {
         let (mut reader, headers) = Reader::open(&api, EVENTS, &[]).await.ok().unwrap();
         assert_eq!(
             (&headers["content-type"], &headers["retry-after"]),
-            (&STREAM.1.parse().unwrap(), &"1".parse().unwrap())
+            (&EVENT_STREAM.parse().unwrap(), &"1".parse().unwrap())
         );
         assert!(!reader.until(Duration::from_secs(1), |_| false).await);
         let millis: u64 = reader.text.strip_prefix("retry: ").unwrap().trim_end().parse().unwrap();
