@@ -109,7 +109,7 @@ for (const [manager, command, workspace] of [
     const { gateway, url, stop } = await startBerth({
       nodes: 3,
       args,
-      config: full ? "" : 'node.scripts.time_max = "10s"',
+      config: full ? "" : 'node.scripts.time_max = "5s"',
     });
     context.after(stop);
     const browser = await launch();
